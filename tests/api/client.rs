@@ -63,10 +63,7 @@ impl RawClient {
                     .unwrap()
             }
         };
-        Self {
-            access,
-            tls: Arc::new(tls),
-        }
+        Self { access, tls: Arc::new(tls) }
     }
 
     /// `host:port`.
@@ -121,15 +118,8 @@ impl RawClient {
         let (mut parts, body) = request.into_parts();
         let host = self.endpoint().parse()?;
         parts.headers.insert("host", host);
-        parts.uri = parts
-            .uri
-            .path_and_query()
-            .context("the URI has no path")?
-            .as_str()
-            .parse()?;
-        Ok(sender
-            .send_request(Request::from_parts(parts, body))
-            .await?)
+        parts.uri = parts.uri.path_and_query().context("the URI has no path")?.as_str().parse()?;
+        Ok(sender.send_request(Request::from_parts(parts, body)).await?)
     }
 
     /// Sends a request and reads the whole response.
@@ -202,11 +192,7 @@ impl Reply {
         let (parts, body) = response.into_parts();
         let body = Limited::new(body, MAX_BODY_BYTES).collect().await;
         let body = body.map_err(|error| anyhow::anyhow!("{error}"))?;
-        Ok(Self {
-            code: parts.status.as_u16(),
-            headers: parts.headers,
-            body: body.to_bytes(),
-        })
+        Ok(Self { code: parts.status.as_u16(), headers: parts.headers, body: body.to_bytes() })
     }
 
     pub fn text(&self) -> String {
@@ -222,21 +208,11 @@ impl Reply {
     /// Checks for an error with this code, whose `Status` has this reason and a message that contains `fragment`.
     pub fn expect_error(&self, code: u16, reason: &str, fragment: &str) -> Result<()> {
         let excerpt: String = self.text().chars().take(600).collect();
-        ensure!(
-            self.code == code,
-            "expected {code}, got {}: {excerpt}",
-            self.code
-        );
+        ensure!(self.code == code, "expected {code}, got {}: {excerpt}", self.code);
         let status: Value = serde_json::from_slice(&self.body).context(excerpt.clone())?;
-        ensure!(
-            status["reason"] == reason,
-            "expected reason {reason}: {excerpt}"
-        );
+        ensure!(status["reason"] == reason, "expected reason {reason}: {excerpt}");
         let message = status["message"].as_str().unwrap_or_default();
-        ensure!(
-            message.contains(fragment),
-            "expected {fragment:?} in: {excerpt}"
-        );
+        ensure!(message.contains(fragment), "expected {fragment:?} in: {excerpt}");
         Ok(())
     }
 

@@ -56,20 +56,12 @@ impl Case {
         description: &'static str,
         check: for<'a> fn(&'a TestServer) -> BoxFuture<'a, Result<()>>,
     ) -> Self {
-        Self {
-            number,
-            description,
-            memory_bytes: 96 * MIB,
-            check,
-        }
+        Self { number, description, memory_bytes: 96 * MIB, check }
     }
 
     /// Raises the memory allowance, for cases that open many connections or streams.
     const fn with_memory(self, memory_bytes: u64) -> Self {
-        Self {
-            memory_bytes,
-            ..self
-        }
+        Self { memory_bytes, ..self }
     }
 }
 
@@ -100,10 +92,7 @@ async fn run(case: &Case, server: &TestServer) -> Result<()> {
         grown / MIB,
         case.memory_bytes / MIB
     );
-    server
-        .check_health()
-        .await
-        .context("health check after the case")
+    server.check_health().await.context("health check after the case")
 }
 
 #[test]
@@ -111,9 +100,7 @@ fn server_survives_hostile_input() {
     // Some cases name metadata and link-local addresses. Even if the server's guard fails, nothing may reach them, so this
     // thread and all that it starts get a network with only loopback.
     unshare(CloneFlags::CLONE_NEWNET).expect("creating a network namespace needs root");
-    let loopback = Command::new("ip")
-        .args(["link", "set", "lo", "up"])
-        .status();
+    let loopback = Command::new("ip").args(["link", "set", "lo", "up"]).status();
     assert!(loopback.unwrap().success());
     Runtime::new().unwrap().block_on(run_all_cases());
 }
@@ -129,10 +116,7 @@ async fn run_all_cases() {
     let mut failures = Vec::new();
     for case in ALL_CASES.iter().copied().flatten() {
         let name = format!("{}: {}", case.number, case.description);
-        if only
-            .as_ref()
-            .is_some_and(|only| *only != case.number.to_string())
-        {
+        if only.as_ref().is_some_and(|only| *only != case.number.to_string()) {
             continue;
         }
         eprintln!("case {name}");

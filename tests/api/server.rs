@@ -48,10 +48,7 @@ impl TestServer {
     /// Starts a server, with its configuration adjusted by `configure`, and waits until it is ready.
     pub async fn start(configure: impl FnOnce(&mut ServerConfig)) -> Self {
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let dir = tempfile::Builder::new()
-            .prefix("kontiki-api-")
-            .tempdir()
-            .unwrap();
+        let dir = tempfile::Builder::new().prefix("kontiki-api-").tempdir().unwrap();
         let policy = dir.path().join("audit.yaml");
         fs::write(&policy, AUDIT_POLICY).unwrap();
         let [listen, peer_listen] = free_addresses();
@@ -83,13 +80,7 @@ impl TestServer {
             .spawn()
             .unwrap();
         let admin = client(&config, &authority, Some(&Subject::admin()), None);
-        let server = Self {
-            dir,
-            config,
-            authority,
-            admin,
-            process,
-        };
+        let server = Self { dir, config, authority, admin, process };
         let admin = server.admin();
         eventually("the server is ready", || async {
             admin.get("/readyz").await.ok().filter(|it| it.code == 200)
@@ -112,11 +103,7 @@ impl TestServer {
     }
 
     pub fn user(&self, name: &str) -> RawClient {
-        let subject = Subject {
-            name: name.into(),
-            client: true,
-            ..Subject::default()
-        };
+        let subject = Subject { name: name.into(), client: true, ..Subject::default() };
         self.client(Some(&subject), None)
     }
 
@@ -228,9 +215,8 @@ fn client(
 /// Finds unused loopback ports.
 fn free_addresses<const N: usize>() -> [SocketAddr; N] {
     // Bind all of them at once, so that the ports differ.
-    let bound: Vec<TcpListener> = (0..N)
-        .map(|_| TcpListener::bind("127.0.0.1:0").unwrap())
-        .collect();
+    let bound: Vec<TcpListener> =
+        (0..N).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
     std::array::from_fn(|idx| bound[idx].local_addr().unwrap())
 }
 

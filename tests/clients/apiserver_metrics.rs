@@ -14,9 +14,7 @@ const READS: &str = r#"verb=~"LIST|GET",subresource!~"proxy|attach|log|exec|port
 fn samples(text: &str) -> BTreeMap<&str, f64> {
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     let samples = lines.map(|line| line.rsplit_once(' ').unwrap());
-    samples
-        .map(|(series, value)| (series, value.parse().unwrap()))
-        .collect()
+    samples.map(|(series, value)| (series, value.parse().unwrap())).collect()
 }
 
 /// Each query has exactly one result if the metrics are right.
@@ -74,11 +72,7 @@ async fn queries_for_kube_apiserver_have_results() {
         + "\n"
         + &run("get --raw /metrics/slis").await.unwrap();
     let after = after.replace("\n\n", "\n");
-    promtool(
-        &["check", "metrics"],
-        None,
-        &format!("{}\n", after.trim_end()),
-    );
+    promtool(&["check", "metrics"], None, &format!("{}\n", after.trim_end()));
 
     let before = samples(&before);
     let series = samples(&after).into_iter().map(|(series, value)| {

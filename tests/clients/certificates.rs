@@ -42,43 +42,27 @@ async fn approved_csr_yields_a_working_client_certificate() {
     }
     let deny = kubectl.run(&["certificate", "deny", "eve"]).await.unwrap();
     assert!(deny.contains("denied"), "{deny}");
-    kubectl
-        .run(&["certificate", "approve", "ann"])
-        .await
-        .unwrap();
+    kubectl.run(&["certificate", "approve", "ann"]).await.unwrap();
     let pem = eventually("the certificate is issued", || async {
         let request = kubectl.json(&["get", "csr", "ann"]).await.ok()?;
-        STANDARD
-            .decode(request["status"]["certificate"].as_str()?)
-            .ok()
+        STANDARD.decode(request["status"]["certificate"].as_str()?).ok()
     })
     .await;
     let table = kubectl.run(&["get", "csr"]).await.unwrap();
-    assert!(
-        table.contains("Approved,Issued") && table.contains("Denied"),
-        "{table}"
-    );
+    assert!(table.contains("Approved,Issued") && table.contains("Denied"), "{table}");
 
     let access = kubeconfig::read(&cluster.kubeconfig()).unwrap();
-    let identity = CertKeyPair {
-        cert_pem: String::from_utf8(pem).unwrap(),
-        key_pem: KEY.to_owned(),
-    };
+    let identity =
+        CertKeyPair { cert_pem: String::from_utf8(pem).unwrap(), key_pem: KEY.to_owned() };
     let path = cluster.scratch().join("ann.kubeconfig");
     kubeconfig::write(&path, &access.server, &access.ca_pem, &identity).unwrap();
     let review = json!({"kind": "SelfSubjectReview", "apiVersion": "authentication.k8s.io/v1"});
     let response = Kubectl::new(path)
-        .run_with(
-            &["create", "--validate=false", "-o", "json", "-f", "-"],
-            &review.to_string(),
-        )
+        .run_with(&["create", "--validate=false", "-o", "json", "-f", "-"], &review.to_string())
         .await
         .unwrap();
     let response: Value = serde_json::from_str(&response).unwrap();
     let user = &response["status"]["userInfo"];
     assert_eq!(user["username"], "ann");
-    assert_eq!(
-        user["groups"],
-        json!(["dev", "ops", "system:authenticated"])
-    );
+    assert_eq!(user["groups"], json!(["dev", "ops", "system:authenticated"]));
 }

@@ -13,47 +13,22 @@ const MAKE_IMAGE: &str = "mkdir -p bin && cp /bin/busybox bin/ && for it in tar 
 pub async fn check_cp(kubectl: &Kubectl) {
     let dir = tempfile::tempdir().unwrap();
     let sh = |script: &str| {
-        let status = Command::new("sh")
-            .args(["-c", script])
-            .current_dir(dir.path())
-            .status();
+        let status = Command::new("sh").args(["-c", script]).current_dir(dir.path()).status();
         assert!(status.unwrap().success(), "{script}");
     };
     sh(MAKE_IMAGE);
     let image = format!("--image={IMAGE}");
-    let run = [
-        "run",
-        "copied",
-        &image,
-        "--command",
-        "--",
-        "/bin/sleep",
-        "600",
-    ];
+    let run = ["run", "copied", &image, "--command", "--", "/bin/sleep", "600"];
     kubectl.run(&run).await.unwrap();
-    let ready = [
-        "wait",
-        "--for=condition=Ready",
-        "pod/copied",
-        "--timeout=60s",
-    ];
+    let ready = ["wait", "--for=condition=Ready", "pod/copied", "--timeout=60s"];
     kubectl.run(&ready).await.unwrap();
     sh("mkdir -p sent/below && printf hello >sent/below/file");
     let path = |name: &str| dir.path().join(name).display().to_string();
-    kubectl
-        .run(&["cp", &path("sent"), "copied:/taken"])
-        .await
-        .unwrap();
+    kubectl.run(&["cp", &path("sent"), "copied:/taken"]).await.unwrap();
     let read = ["exec", "copied", "--", "cat", "/taken/below/file"];
     assert_eq!(kubectl.run(&read).await.unwrap(), "hello");
-    kubectl
-        .run(&["cp", "copied:/taken/below/file", &path("back")])
-        .await
-        .unwrap();
-    assert_eq!(
-        std::fs::read_to_string(dir.path().join("back")).unwrap(),
-        "hello"
-    );
+    kubectl.run(&["cp", "copied:/taken/below/file", &path("back")]).await.unwrap();
+    assert_eq!(std::fs::read_to_string(dir.path().join("back")).unwrap(), "hello");
     check_malicious_tar(kubectl, dir.path()).await;
     let delete = ["delete", "pod", "copied", "--grace-period=1"];
     kubectl.run(&delete).await.unwrap();
@@ -92,9 +67,7 @@ async fn check_malicious_tar(kubectl: &Kubectl, dir: &Path) {
         (&format!("{to}/absolute"), Regular, ""),
     ] {
         let data: &[u8] = if kind.is_file() { b"evil" } else { b"" };
-        archive
-            .append(&unchecked_header(name, kind, link), data)
-            .unwrap();
+        archive.append(&unchecked_header(name, kind, link), data).unwrap();
     }
     std::fs::write(dir.join("hostile.tar"), archive.into_inner().unwrap()).unwrap();
     let path = |name: &str| dir.join(name).display().to_string();
@@ -105,9 +78,7 @@ async fn check_malicious_tar(kubectl: &Kubectl, dir: &Path) {
     let replace = ["exec", "copied", "--", "/bin/busybox", "sh", "-c", script];
     kubectl.run(&replace).await.unwrap();
     // kubectl may either fail or skip the bad entries.
-    let _ = kubectl
-        .run(&["cp", "copied:/bait", &path("got/bait")])
-        .await;
+    let _ = kubectl.run(&["cp", "copied:/bait", &path("got/bait")]).await;
     let good = std::fs::read_to_string(dir.join("got/bait/good")).unwrap();
     assert_eq!(good, "evil", "the replaced tar did not run");
     let escaped: Vec<_> = std::fs::read_dir(&outside).unwrap().collect();

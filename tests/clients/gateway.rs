@@ -25,10 +25,7 @@ async fn create(client: &Client, name: &str) {
     let body = Bytes::from(body.to_string());
     eventually("the ConfigMap is created", || async {
         let mut connection = client.connect().await.ok()?;
-        let sent = connection
-            .send("POST", CONFIG_MAPS, body.clone())
-            .await
-            .ok()?;
+        let sent = connection.send("POST", CONFIG_MAPS, body.clone()).await.ok()?;
         // 409 means that an earlier attempt with an unknown outcome succeeded.
         matches!(sent.code, 201 | 409).then_some(())
     })
@@ -37,10 +34,7 @@ async fn create(client: &Client, name: &str) {
 
 async fn watch(client: &Client, query: &str) -> Lines {
     let mut connection = client.connect().await.unwrap();
-    connection
-        .stream(&format!("{CONFIG_MAPS}?watch=1&{query}"))
-        .await
-        .unwrap()
+    connection.stream(&format!("{CONFIG_MAPS}?watch=1&{query}")).await.unwrap()
 }
 
 /// Type and name of the next event.
@@ -49,10 +43,7 @@ async fn next(lines: &mut Lines) -> (String, String) {
     let line = line.unwrap().unwrap().expect("the watch ended");
     let event: Value = serde_json::from_slice(&line).unwrap();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    (
-        text(&event["type"]),
-        text(&event["object"]["metadata"]["name"]),
-    )
+    (text(&event["type"]), text(&event["object"]["metadata"]["name"]))
 }
 
 fn added(name: &str) -> (String, String) {
@@ -138,13 +129,8 @@ async fn forward(
         ..proto::ForwardedClient::default()
     };
     let request = "GET /api/v1/secrets HTTP/1.1\r\nhost: x\r\n\r\n";
-    let messages = [
-        Content::Client(forwarded),
-        Content::Data(request.as_bytes().into()),
-    ];
-    let messages = messages.map(|content| proto::ForwardRequest {
-        content: Some(content),
-    });
+    let messages = [Content::Client(forwarded), Content::Data(request.as_bytes().into())];
+    let messages = messages.map(|content| proto::ForwardRequest { content: Some(content) });
     // Like a real gateway, keep the request stream open until the response arrives.
     let messages = futures::stream::iter(messages).chain(futures::stream::pending());
     let result = client.forward(messages).await;
@@ -188,27 +174,15 @@ async fn forged_gateway_identity_is_rejected() {
     let rejected = forward(&mut client, forged).await;
     assert_eq!(rejected, Err(Code::Unauthenticated));
     // The gateway's own certificate grants no API permissions.
-    let as_user = ClientConfig {
-        identity: Some(own),
-        ..gateway.access()
-    };
+    let as_user = ClientConfig { identity: Some(own), ..gateway.access() };
     for server in [as_user.server.clone(), access.server.clone()] {
-        let client = Client::new(ClientConfig {
-            server,
-            ..as_user.clone()
-        });
-        assert_eq!(
-            client.unwrap().get("/api/v1/secrets").await.unwrap().code,
-            403
-        );
+        let client = Client::new(ClientConfig { server, ..as_user.clone() });
+        assert_eq!(client.unwrap().get("/api/v1/secrets").await.unwrap().code, 403);
     }
     // A renewed certificate keeps its name and hosts.
     let (_, csr_pem) = kontiki_pki::certificate_request().unwrap();
     let renewed = client
-        .renew_certificate(proto::RenewCertificateRequest {
-            csr_pem,
-            ..Default::default()
-        })
+        .renew_certificate(proto::RenewCertificateRequest { csr_pem, ..Default::default() })
         .await
         .unwrap()
         .into_inner();
@@ -216,10 +190,7 @@ async fn forged_gateway_identity_is_rejected() {
         let der = kontiki_pki::first_der(pem).unwrap();
         kontiki_pki::Subject::from_client_cert(&der).unwrap()
     };
-    let (old, new) = (
-        subject(&gateway.identity().cert_pem),
-        subject(&renewed.certificate_pem),
-    );
+    let (old, new) = (subject(&gateway.identity().cert_pem), subject(&renewed.certificate_pem));
     assert_eq!((old.name, old.hosts), (new.name, new.hosts));
 }
 

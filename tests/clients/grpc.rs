@@ -24,9 +24,7 @@ async fn rust_example_runs() {
     let cluster = LocalCluster::up(3, 0);
     let (server, ca, token) = access(&cluster);
     let read = |path: &Path| std::fs::read_to_string(path).unwrap();
-    objects::run(&server, &read(&ca), &read(&token))
-        .await
-        .unwrap();
+    objects::run(&server, &read(&ca), &read(&token)).await.unwrap();
 }
 
 #[test]

@@ -31,10 +31,7 @@ async fn client(cluster: &LocalCluster) -> Client {
 
 fn config_map(name: &str, value: &str) -> ConfigMap {
     ConfigMap {
-        metadata: kube::api::ObjectMeta {
-            name: Some(name.to_owned()),
-            ..Default::default()
-        },
+        metadata: kube::api::ObjectMeta { name: Some(name.to_owned()), ..Default::default() },
         data: Some(BTreeMap::from([("key".to_owned(), value.to_owned())])),
         ..ConfigMap::default()
     }
@@ -45,27 +42,17 @@ async fn client_reads_and_writes_objects() {
     let cluster = LocalCluster::up(1, 0);
     let client = client(&cluster).await;
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), NAMESPACE);
-    let created = maps
-        .create(&PostParams::default(), &config_map("a", "1"))
-        .await;
+    let created = maps.create(&PostParams::default(), &config_map("a", "1")).await;
     let mut created = created.unwrap();
-    let again = maps
-        .create(&PostParams::default(), &config_map("a", "1"))
-        .await;
+    let again = maps.create(&PostParams::default(), &config_map("a", "1")).await;
     let kube::Error::Api(status) = again.unwrap_err() else {
         panic!("expected an API error");
     };
     assert_eq!((status.code, &*status.reason), (409, "AlreadyExists"));
     created.data = Some(BTreeMap::from([("key".to_owned(), "2".to_owned())]));
-    let replaced = maps
-        .replace("a", &PostParams::default(), &created)
-        .await
-        .unwrap();
+    let replaced = maps.replace("a", &PostParams::default(), &created).await.unwrap();
     assert!(replaced.resource_version() > created.resource_version());
-    let stale = maps
-        .replace("a", &PostParams::default(), &created)
-        .await
-        .unwrap_err();
+    let stale = maps.replace("a", &PostParams::default(), &created).await.unwrap_err();
     assert!(matches!(stale, kube::Error::Api(status) if status.is_conflict()));
     assert!(maps.get_opt("absent").await.unwrap().is_none());
     let names = maps.list_metadata(&ListParams::default()).await.unwrap();
@@ -83,10 +70,7 @@ async fn client_reads_and_writes_objects() {
         },
     });
     let one = PatchParams::apply("one");
-    let created = deployments
-        .patch("web", &one, &Patch::Apply(&applied))
-        .await
-        .unwrap();
+    let created = deployments.patch("web", &one, &Patch::Apply(&applied)).await.unwrap();
     assert_eq!(created.spec.replicas, Some(2));
     let mut other = applied.clone();
     other["spec"]["replicas"] = json!(3);
@@ -96,17 +80,11 @@ async fn client_reads_and_writes_objects() {
     let scale = deployments.get_scale("web").await.unwrap();
     assert_eq!(scale.spec.unwrap().replicas, Some(2));
     let merge = Patch::Merge(json!({"spec": {"replicas": 4}}));
-    let scale = deployments
-        .patch_scale("web", &PatchParams::default(), &merge)
-        .await
-        .unwrap();
+    let scale = deployments.patch_scale("web", &PatchParams::default(), &merge).await.unwrap();
     assert_eq!(scale.spec.unwrap().replicas, Some(4));
 
     let namespaces: Api<Namespace> = Api::all(client);
-    let gone = namespaces
-        .delete("default", &DeleteParams::default())
-        .await
-        .unwrap_err();
+    let gone = namespaces.delete("default", &DeleteParams::default()).await.unwrap_err();
     assert!(matches!(gone, kube::Error::Api(status) if status.is_forbidden()));
 }
 
@@ -137,9 +115,7 @@ async fn watchers_survive_leader_failover() {
         map.labels_mut().insert("watched".into(), "yes".into());
         map
     };
-    maps.create(&PostParams::default(), &labelled("first"))
-        .await
-        .unwrap();
+    maps.create(&PostParams::default(), &labelled("first")).await.unwrap();
     let config = watcher::Config::default().labels("watched=yes");
     let listing = watcher(maps.clone(), config.clone()).default_backoff();
     let streaming = watcher(maps.clone(), config.streaming_lists()).default_backoff();
@@ -151,9 +127,7 @@ async fn watchers_survive_leader_failover() {
     let leader = cluster.leader().await;
     cluster.kill_server(leader).await;
     eventually("a write succeeds after the failover", || async {
-        let created = maps
-            .create(&PostParams::default(), &labelled("second"))
-            .await;
+        let created = maps.create(&PostParams::default(), &labelled("second")).await;
         match created {
             Ok(_) => Some(()),
             Err(kube::Error::Api(status)) if status.is_already_exists() => Some(()),
@@ -161,9 +135,7 @@ async fn watchers_survive_leader_failover() {
         }
     })
     .await;
-    maps.delete("first", &DeleteParams::default())
-        .await
-        .unwrap();
+    maps.delete("first", &DeleteParams::default()).await.unwrap();
     for expected in ["set second", "gone first"] {
         assert_eq!(next(&mut listing).await, expected);
         assert_eq!(next(&mut streaming).await, expected);
@@ -207,9 +179,7 @@ async fn reconcile(map: Arc<ConfigMap>, client: Arc<Client>) -> Result<Action, F
             }
         }
     };
-    finalizer(&maps, "kontiki.test/copier", map, step)
-        .await
-        .map_err(failed)
+    finalizer(&maps, "kontiki.test/copier", map, step).await.map_err(failed)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -253,23 +223,13 @@ async fn converges(maps: &Api<ConfigMap>, secrets: &Api<Secret>) {
     };
     let first = eventually("the Secret is created", has_value("1")).await;
     let patch = Patch::Merge(json!({"data": {"key": "2"}}));
-    maps.patch("settings", &PatchParams::default(), &patch)
-        .await
-        .unwrap();
-    assert_eq!(
-        eventually("the Secret is updated", has_value("2")).await,
-        first
-    );
-    secrets
-        .delete("settings", &DeleteParams::default())
-        .await
-        .unwrap();
+    maps.patch("settings", &PatchParams::default(), &patch).await.unwrap();
+    assert_eq!(eventually("the Secret is updated", has_value("2")).await, first);
+    secrets.delete("settings", &DeleteParams::default()).await.unwrap();
     let second = eventually("the Secret is recreated", has_value("2")).await;
     assert_ne!(second, first);
 
-    maps.delete("settings", &DeleteParams::default())
-        .await
-        .unwrap();
+    maps.delete("settings", &DeleteParams::default()).await.unwrap();
     eventually("the owner and its copy are gone", || async {
         let gone = maps.get_opt("settings").await.unwrap().is_none()
             && secrets.get_opt("settings").await.unwrap().is_none();

@@ -19,11 +19,7 @@ struct Line {
 }
 
 const fn line(command: &'static str, expected: &'static [&'static str]) -> Line {
-    Line {
-        command,
-        input: "",
-        expected,
-    }
+    Line { command, input: "", expected }
 }
 
 const fn piped(
@@ -31,23 +27,12 @@ const fn piped(
     input: &'static str,
     expected: &'static [&'static str],
 ) -> Line {
-    Line {
-        command,
-        input,
-        expected,
-    }
+    Line { command, input, expected }
 }
 
 async fn run(kubectl: &Kubectl, minor: u64, lines: &[Line]) {
-    for Line {
-        command,
-        input,
-        expected,
-    } in lines
-    {
-        let since = MIN_VERSIONS
-            .iter()
-            .find(|(start, _)| command.starts_with(start));
+    for Line { command, input, expected } in lines {
+        let since = MIN_VERSIONS.iter().find(|(start, _)| command.starts_with(start));
         if since.is_some_and(|(_, since)| minor < *since) {
             println!("skipped, kubectl is too old: {command}");
             continue;
@@ -106,14 +91,8 @@ async fn run_all_tables(kubectl: &Kubectl) {
     let error = kubectl.run(&["get", "crontabs"]).await.unwrap_err();
     let error = format!("{error:#}");
     // The message depends on whether kubectl still has the kind in its discovery cache.
-    let fragment = [
-        "doesn't have a resource type",
-        "could not find the requested resource",
-    ];
-    assert!(
-        fragment.iter().any(|fragment| error.contains(fragment)),
-        "{error}"
-    );
+    let fragment = ["doesn't have a resource type", "could not find the requested resource"];
+    assert!(fragment.iter().any(|fragment| error.contains(fragment)), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -42,12 +42,8 @@ fn every_alert_has_a_passing_rule_test() {
     };
     let text = |value: &Value| value.as_str().unwrap().to_owned();
     let rules = read(&alerts)["groups"][0]["rules"].clone();
-    let defined: BTreeSet<_> = rules
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|it| text(&it["alert"]))
-        .collect();
+    let defined: BTreeSet<_> =
+        rules.as_array().unwrap().iter().map(|it| text(&it["alert"])).collect();
     let cases = read(&cases)["tests"].clone();
     let cases = cases.as_array().unwrap().iter();
     let fired = cases
@@ -66,11 +62,7 @@ fn dashboard_is_importable_and_its_queries_parse() {
     let variable = &dashboard["templating"]["list"][0];
     assert_eq!(
         (&variable["name"], &variable["type"], &variable["query"]),
-        (
-            &json!("datasource"),
-            &json!("datasource"),
-            &json!("prometheus")
-        )
+        (&json!("datasource"), &json!("datasource"), &json!("prometheus"))
     );
     let source = json!({"type": "prometheus", "uid": "${datasource}"});
     let (mut ids, mut positions, mut rules) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
@@ -79,10 +71,7 @@ fn dashboard_is_importable_and_its_queries_parse() {
         assert!(panel["title"].is_string() && panel["type"].is_string());
         let id = panel["id"].as_u64().unwrap();
         let position = &panel["gridPos"];
-        assert!(
-            ids.insert(id) && positions.insert(position.to_string()),
-            "{panel}"
-        );
+        assert!(ids.insert(id) && positions.insert(position.to_string()), "{panel}");
         for target in panel["targets"].as_array().unwrap() {
             let name = format!("panel{id}:{}", target["refId"].as_str().unwrap());
             rules.push(json!({"record": name, "expr": target["expr"]}));

@@ -60,9 +60,7 @@ async fn generated_requests_cause_no_server_error() {
 /// Removes the `watch` parameter, which would turn a list into a response that never ends.
 fn remove_watch_parameter(schema: &mut Value) {
     let paths = schema["paths"].as_object_mut().unwrap();
-    let operations = paths
-        .values_mut()
-        .flat_map(|path| path.as_object_mut().unwrap().values_mut());
+    let operations = paths.values_mut().flat_map(|path| path.as_object_mut().unwrap().values_mut());
     let parameters = operations.filter_map(|it| it.get_mut("parameters")?.as_array_mut());
     parameters.for_each(|all| all.retain(|parameter| parameter["name"] != "watch"));
 }

@@ -94,31 +94,17 @@ async fn plan_foresees_what_apply_accepts_and_rejects() {
     let (code, unchanged) = plan(&cluster, &["-f", file]);
     assert_eq!((code, actions(&unchanged)), (Some(0), vec!["none"]));
     for (text, expected) in [
-        (
-            last.replace("ConfigMap", "Configmap"),
-            "did you mean ConfigMap in v1?",
-        ),
-        (
-            last.replace("}}", "}, dat: {}}"),
-            "unknown field \"dat\" (did you mean \"data\"?)",
-        ),
-        (
-            last.replace("}}", "}, data: {a: 1}}"),
-            "data: expected a string, found a number",
-        ),
+        (last.replace("ConfigMap", "Configmap"), "did you mean ConfigMap in v1?"),
+        (last.replace("}}", "}, dat: {}}"), "unknown field \"dat\" (did you mean \"data\"?)"),
+        (last.replace("}}", "}, data: {a: 1}}"), "data: expected a string, found a number"),
     ] {
         std::fs::write(&path, text).unwrap();
         assert_eq!(plan(&cluster, &["-f", file]).0, Some(255));
         let error = cluster.run_err(&["apply", "-f", file]);
         assert!(error.contains(expected), "{error}");
     }
-    let error = cluster.run_err(&[
-        "apply",
-        "-f",
-        file,
-        "--check",
-        unchanged["index"].as_str().unwrap(),
-    ]);
+    let error =
+        cluster.run_err(&["apply", "-f", file, "--check", unchanged["index"].as_str().unwrap()]);
     assert!(error.contains("files have changed"), "{error}");
 
     // kubectl's annotation cannot hold this object.

@@ -53,20 +53,14 @@ async fn one_backup_is_taken_per_interval_across_leader_changes() {
     }
     assert_eq!(list().trim(), first.unwrap());
     let summary = cluster.run_ok(&["status"]);
-    assert!(
-        summary.contains("last backup ") && summary.contains("is not encrypted"),
-        "{summary}"
-    );
+    assert!(summary.contains("last backup ") && summary.contains("is not encrypted"), "{summary}");
     assert!(log(&cluster).contains("backups are not encrypted"));
     assert!(metric(&cluster.client_for(1), "backup_last_success_seconds").await > 0);
 
     // The remaining replicas continue, and retention leaves another cluster's backups alone.
     let foreign = dir.join("kontiki-0-000001-20200101T000000Z.snapshot");
     std::fs::write(&foreign, "").unwrap();
-    let often = BackupConfig {
-        keep: 2,
-        ..every("1s")
-    };
+    let often = BackupConfig { keep: 2, ..every("1s") };
     for server in [1, 2] {
         restart_with(&cluster, server, |it| it.backup = Some(often.clone())).await;
     }
@@ -125,27 +119,15 @@ async fn encrypted_s3_backup_can_be_restored() {
     assert!(cluster.run_ok(&["status"]).contains("backup failed "));
     assert!(metric(&client, "backup_failures_total").await >= 2);
     let curl = |args: &[&str]| {
-        let signed = [
-            "-fsS",
-            "--noproxy",
-            "*",
-            "--aws-sigv4",
-            "aws:amz:us-east-1:s3",
-            "-u",
-            "id:canary",
-        ];
+        let signed =
+            ["-fsS", "--noproxy", "*", "--aws-sigv4", "aws:amz:us-east-1:s3", "-u", "id:canary"];
         run("curl", &[&signed, args].concat()).unwrap()
     };
     curl(&["-X", "PUT", &format!("{endpoint}/bucket")]);
     let first = status(&cluster, "/last", Value::is_object).await["last"].take();
     assert!(first["sizeBytes"].as_u64().unwrap() > 16 << 20, "{first}");
 
-    let s3 = [
-        "--s3-endpoint",
-        &endpoint,
-        "--s3-credentials-file",
-        text(&credentials),
-    ];
+    let s3 = ["--s3-endpoint", &endpoint, "--s3-credentials-file", text(&credentials)];
     let to = config.to.clone();
     let list = || cluster.run_ok(&[&["snapshot", "list", &to], &s3[..]].concat());
     eventually("the first backup has been pruned", || async {
@@ -154,65 +136,27 @@ async fn encrypted_s3_backup_can_be_restored() {
     .await;
     config.interval = "1d".into();
     restart_with(&cluster, 1, |it| it.backup = Some(config.clone())).await;
-    assert_eq!(
-        cluster.status().unwrap()["backup"]["lastError"],
-        Value::Null
-    );
-    assert!(
-        !log(&cluster).contains("X-Amz-"),
-        "the log holds a signed URL"
-    );
+    assert_eq!(cluster.status().unwrap()["backup"]["lastError"], Value::Null);
+    assert!(!log(&cluster).contains("X-Amz-"), "the log holds a signed URL");
 
     // The age program can decrypt it without Kontiki.
     let newest = list();
     let (_, name) = newest.trim().rsplit_once('/').unwrap();
     let (encrypted, plain) = (scratch.join("encrypted"), scratch.join("plain"));
-    curl(&[
-        "-o",
-        text(&encrypted),
-        &format!("{endpoint}/bucket/a%20b%2Bc/{name}"),
-    ]);
-    run(
-        "age",
-        &[
-            "-d",
-            "-i",
-            text(&identity),
-            "-o",
-            text(&plain),
-            text(&encrypted),
-        ],
-    )
-    .unwrap();
+    curl(&["-o", text(&encrypted), &format!("{endpoint}/bucket/a%20b%2Bc/{name}")]);
+    run("age", &["-d", "-i", text(&identity), "-o", text(&plain), text(&encrypted)]).unwrap();
     cluster.run_ok(&["snapshot", "status", text(&plain)]);
 
     let (dir, api, peer) = (scratch.join("restored"), free_address(), free_address());
     let addresses = ["--advertise", &api, "--advertise-peer", &peer];
-    let restore = [
-        &["snapshot", "restore", &to, "--to", text(&dir)],
-        &s3[..],
-        &addresses,
-    ]
-    .concat();
+    let restore = [&["snapshot", "restore", &to, "--to", text(&dir)], &s3[..], &addresses].concat();
     assert!(cluster.run_err(&restore).contains("--identity"));
     cluster.run_ok(&[&restore[..], &["--identity", text(&identity)]].concat());
-    let serve = [
-        "--data-dir",
-        text(&dir),
-        "--listen",
-        &api,
-        "--peer-listen",
-        &peer,
-    ];
+    let serve = ["--data-dir", text(&dir), "--listen", &api, "--peer-listen", &peer];
     let _restored = KillOnDrop::server(&serve, &scratch.join("restored.log"));
     let map = eventually("the restored cluster has the data", || async {
         let client = Client::new(kubeconfig::read(&dir.join("kubeconfig")).ok()?).ok()?;
-        client
-            .get(&format!("{CONFIG_MAPS}/m23"))
-            .await
-            .ok()?
-            .json()
-            .ok()
+        client.get(&format!("{CONFIG_MAPS}/m23")).await.ok()?.json().ok()
     })
     .await;
     assert!(map["binaryData"] == last_map["binaryData"]);

@@ -14,14 +14,7 @@ use nix::sys::signal::Signal;
 use crate::membership::machine::Machine;
 
 /// Method, path and body, then upstream's status code and reason, and a fragment of the message.
-type Case = (
-    &'static str,
-    &'static str,
-    String,
-    u16,
-    &'static str,
-    &'static str,
-);
+type Case = (&'static str, &'static str, String, u16, &'static str, &'static str);
 
 fn cases() -> Vec<Case> {
     let config_map = |metadata: &str, rest: &str| {
@@ -78,23 +71,15 @@ async fn invalid_requests_get_upstream_status_codes() {
     for (method, path, body, code, reason, fragment) in cases() {
         let excerpt = &body[..body.len().min(60)];
         let mut connection = client.connect().await.unwrap();
-        let response = connection
-            .send(method, path, Bytes::from(body.clone()))
-            .await;
+        let response = connection.send(method, path, Bytes::from(body.clone())).await;
         let response =
             response.unwrap_or_else(|error| panic!("{method} {path} {excerpt}: {error:#}"));
         let text = String::from_utf8_lossy(&response.body).into_owned();
         assert_eq!(response.code, code, "{method} {path} {excerpt}: {text}");
         if !reason.is_empty() {
             let status: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
-            assert_eq!(
-                status["reason"], reason,
-                "{method} {path} {excerpt}: {text}"
-            );
-            assert!(
-                status["message"].as_str().unwrap().contains(fragment),
-                "{fragment}: {text}"
-            );
+            assert_eq!(status["reason"], reason, "{method} {path} {excerpt}: {text}");
+            assert!(status["message"].as_str().unwrap().contains(fragment), "{fragment}: {text}");
         }
         assert_eq!(
             client.get("/readyz").await.unwrap().code,
@@ -109,33 +94,17 @@ async fn stale_resource_version_conflicts_and_changes_nothing() {
     let cluster = LocalCluster::up(1, 0);
     let mut connection = cluster.client().connect().await.unwrap();
     let body = r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"a"},"data":{"k":"1"}}"#;
-    let created = connection
-        .send("POST", CONFIG_MAPS, Bytes::from(body))
-        .await
-        .unwrap();
+    let created = connection.send("POST", CONFIG_MAPS, Bytes::from(body)).await.unwrap();
     let first = created.json().unwrap();
     let path = format!("{CONFIG_MAPS}/a");
     let mut second = first.clone();
     second["data"]["k"] = "2".into();
-    connection
-        .send("PUT", &path, second.to_string().into())
-        .await
-        .unwrap()
-        .json()
-        .unwrap();
+    connection.send("PUT", &path, second.to_string().into()).await.unwrap().json().unwrap();
     let mut stale = first;
     stale["data"]["k"] = "3".into();
-    let response = connection
-        .send("PUT", &path, stale.to_string().into())
-        .await
-        .unwrap();
+    let response = connection.send("PUT", &path, stale.to_string().into()).await.unwrap();
     assert_eq!(response.code, 409);
-    let now = connection
-        .send("GET", &path, Bytes::new())
-        .await
-        .unwrap()
-        .json()
-        .unwrap();
+    let now = connection.send("GET", &path, Bytes::new()).await.unwrap().json().unwrap();
     assert_eq!(now["data"]["k"], "2");
 }
 
@@ -179,11 +148,7 @@ async fn invalid_credentials_are_rejected() {
     }
 
     // A valid certificate for a user without permissions.
-    let unprivileged = Subject {
-        name: "nobody".into(),
-        client: true,
-        ..Subject::default()
-    };
+    let unprivileged = Subject { name: "nobody".into(), client: true, ..Subject::default() };
     access.identity = Some(own.issue(&unprivileged).unwrap());
     let response = list_pods(&access).await.unwrap();
     assert_eq!(response.code, 403, "{response:?}");
@@ -201,10 +166,7 @@ async fn invalid_credentials_are_rejected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn agent_reports_invalid_join_tokens() {
     let cluster = LocalCluster::up(1, 0);
-    let endpoint = kubeconfig::read(&cluster.kubeconfig())
-        .unwrap()
-        .endpoint()
-        .to_owned();
+    let endpoint = kubeconfig::read(&cluster.kubeconfig()).unwrap().endpoint().to_owned();
     let dir = cluster.scratch().join("agent");
     let foreign = format!("K1.{}.abcdef.{}", "0".repeat(64), "0".repeat(32));
     let digest = kontiki_pki::digest_of_pem(
@@ -213,22 +175,11 @@ async fn agent_reports_invalid_join_tokens() {
     let unknown = format!("K1.{}.abcdef.{}", digest.unwrap(), "0".repeat(32));
     for token in ["nonsense", &foreign, &unknown] {
         let data_dir = dir.to_str().unwrap();
-        let args = [
-            "agent",
-            "--data-dir",
-            data_dir,
-            "--join",
-            &endpoint,
-            "--token",
-            token,
-        ];
+        let args = ["agent", "--data-dir", data_dir, "--join", &endpoint, "--token", token];
         let output = cluster.kontiki(&args);
         assert!(!output.status.success(), "{token}");
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(
-            stderr.lines().any(|line| line.starts_with("kontiki: ")),
-            "{stderr}"
-        );
+        assert!(stderr.lines().any(|line| line.starts_with("kontiki: ")), "{stderr}");
         assert!(!dir.join("pki/node.crt").exists());
     }
 }
@@ -244,10 +195,7 @@ async fn unknown_config_key_is_named_in_the_error() {
         .unwrap();
     assert!(!output.status.success());
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(
-        stderr.contains("peer-lisen") && stderr.trim().lines().count() == 1,
-        "{stderr}"
-    );
+    assert!(stderr.contains("peer-lisen") && stderr.trim().lines().count() == 1, "{stderr}");
 }
 
 #[test]
@@ -273,14 +221,8 @@ fn invalid_addresses_and_log_filters_are_named_in_the_error() {
             .output()
             .unwrap();
         let error = String::from_utf8_lossy(&output.stderr);
-        assert!(
-            error.starts_with(&format!("kontiki: invalid {key} ")),
-            "{command}: {error}"
-        );
-        assert!(
-            !output.status.success() && !data.exists(),
-            "{command} {key}"
-        );
+        assert!(error.starts_with(&format!("kontiki: invalid {key} ")), "{command}: {error}");
+        assert!(!output.status.success() && !data.exists(), "{command} {key}");
     }
 }
 
@@ -309,12 +251,7 @@ async fn replica_with_truncated_log_refuses_to_start() {
     for idx in 0..50 {
         let body =
             format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"w-{idx}"}}}}"#);
-        connection
-            .send("POST", CONFIG_MAPS, body.into())
-            .await
-            .unwrap()
-            .json()
-            .unwrap();
+        connection.send("POST", CONFIG_MAPS, body.into()).await.unwrap().json().unwrap();
     }
     eventually("the writes are applied", || async {
         let status = cluster.status()?;
@@ -330,27 +267,16 @@ async fn replica_with_truncated_log_refuses_to_start() {
     // Empty the log's files, but keep the watermark.
     let log = cluster.layout.data(&name).join("store/log");
     for entry in std::fs::read_dir(&log).unwrap().flatten() {
-        if entry
-            .path()
-            .extension()
-            .is_some_and(|extension| extension == "log")
-        {
+        if entry.path().extension().is_some_and(|extension| extension == "log") {
             std::fs::write(entry.path(), b"").unwrap();
         }
     }
     let output = cluster.kontiki(&["up", "--detach"]);
-    assert!(
-        !output.status.success(),
-        "a replica that lost acknowledged entries must not vote"
-    );
+    assert!(!output.status.success(), "a replica that lost acknowledged entries must not vote");
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(stderr.contains(&name), "{stderr}");
     let mut connection = cluster.client_for(leader).connect().await.unwrap();
     let body = r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"after"}}"#;
     let created = connection.send("POST", CONFIG_MAPS, body.into()).await;
-    assert_eq!(
-        created.unwrap().code,
-        201,
-        "the other replicas must accept writes"
-    );
+    assert_eq!(created.unwrap().code, 201, "the other replicas must accept writes");
 }

@@ -42,10 +42,7 @@ async fn start_hollow_nodes(cluster: &LocalCluster) -> KillOnDrop {
     eventually("all nodes are ready", || async {
         let found = client.get("/api/v1/nodes").await.ok()?.json().ok()?;
         let is_ready = |node: &&Value| {
-            let mut conditions = node["status"]["conditions"]
-                .as_array()
-                .into_iter()
-                .flatten();
+            let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
             conditions.any(|it| it["type"] == "Ready" && it["status"] == "True")
         };
         let ready = found["items"].as_array()?.iter().filter(is_ready).count();
@@ -60,10 +57,7 @@ fn check_spreads(rows: &Value) {
     let rows = rows.as_object().unwrap().values();
     for (key, spread) in rows.flat_map(|row| row.as_object().unwrap()) {
         let [min, median, max] = ["min", "median", "max"].map(|name| spread[name].as_f64());
-        assert!(
-            min.is_some() && min <= median && median <= max,
-            "{key}: {spread}"
-        );
+        assert!(min.is_some() && min <= median && median <= max, "{key}: {spread}");
     }
 }
 
@@ -147,10 +141,7 @@ async fn election_benchmark_waits_for_a_binding_and_can_keep_its_objects() {
 #[tokio::test(flavor = "multi_thread")]
 async fn growth_benchmark_compares_two_sizes() {
     let cluster = LocalCluster::up(1, 0);
-    let report = run_bench(
-        &cluster,
-        "growth --count 30 --deployments 10 --policies 2 --samples 2",
-    );
+    let report = run_bench(&cluster, "growth --count 30 --deployments 10 --policies 2 --samples 2");
     assert_eq!(figure(&report, "small", "deployments"), 1.0);
     assert_eq!(figure(&report, "large", "pods"), 30.0);
     for operation in ["pod's labels", "new Service", "new node"] {
@@ -228,12 +219,6 @@ async fn every_benchmark_reports_figures_processes_and_settings() {
 async fn repeated_runs_are_summarized_in_one_text_report() {
     let cluster = LocalCluster::up(1, 0);
     let output = cluster.run_ok(&["bench", "raft", "--count", "20", "--repeat", "3"]);
-    assert!(
-        output.contains("P50 MS") && output.contains(" to "),
-        "{output}"
-    );
-    assert!(
-        !output.contains("SYNCS"),
-        "disk figures need --data-dir: {output}"
-    );
+    assert!(output.contains("P50 MS") && output.contains(" to "), "{output}");
+    assert!(!output.contains("SYNCS"), "disk figures need --data-dir: {output}");
 }

@@ -55,20 +55,14 @@ async fn every_fault_preserves_linearizability() {
     let duration = Duration::from_secs(env_or("KONTIKI_CHAOS_SECONDS", 0));
     // Selects the faults whose name contains this text.
     let name_filter = std::env::var("KONTIKI_CHAOS_FAULTS").unwrap_or_default();
-    let faults: Vec<_> = FAULTS
-        .iter()
-        .filter(|fault| fault.name.contains(&name_filter))
-        .collect();
+    let faults: Vec<_> = FAULTS.iter().filter(|fault| fault.name.contains(&name_filter)).collect();
     let is_upgraded = faults.iter().any(|fault| fault.name == UPGRADE);
     let first = previous_binary().filter(|_| is_upgraded);
     let mut testbed =
         Testbed::start(replica_count as usize, first.unwrap_or_else(kontiki_binary)).await;
     let clients = testbed.replicas.clients();
     clients::prepare(&clients).await;
-    let mut checkpoint = Checkpoint {
-        state: clients::state(&clients).await,
-        pending: Vec::new(),
-    };
+    let mut checkpoint = Checkpoint { state: clients::state(&clients).await, pending: Vec::new() };
     let mut run = Run {
         faults,
         started: Instant::now(),
@@ -79,10 +73,7 @@ async fn every_fault_preserves_linearizability() {
     for round in 0.. {
         checkpoint = run.round(round, &mut testbed, checkpoint).await;
         println!("{run}");
-        println!(
-            "longest gaps between writes, and between watch events: {:#.1?}",
-            testbed.gaps
-        );
+        println!("longest gaps between writes, and between watch events: {:#.1?}", testbed.gaps);
         if run.is_over() {
             break;
         }

@@ -32,9 +32,7 @@ struct Dashboard {
 impl Dashboard {
     fn start(kubeconfig: &Path) -> Self {
         let mut command = Command::new(kontiki_binary());
-        command
-            .args(["dashboard", "--no-browser", "--kubeconfig"])
-            .arg(kubeconfig);
+        command.args(["dashboard", "--no-browser", "--kubeconfig"]).arg(kubeconfig);
         let mut process = KillOnDrop(command.stdout(Stdio::piped()).spawn().unwrap());
         let mut lines = BufReader::new(process.0.stdout.as_mut().unwrap()).lines();
         let link = lines.next().unwrap().unwrap();
@@ -66,11 +64,8 @@ impl Dashboard {
     async fn log_in(&mut self) -> Value {
         let request =
             Request::post("/dashboard/api/login").header("content-type", "application/json");
-        let answer = json_of(
-            self.send(request, json!({"code": self.code}).to_string())
-                .await,
-        )
-        .await;
+        let answer =
+            json_of(self.send(request, json!({"code": self.code}).to_string()).await).await;
         if let Some(token) = answer["token"].as_str() {
             token.clone_into(&mut self.token);
         }
@@ -89,19 +84,9 @@ async fn dashboard_needs_its_link_and_leaves_a_replica_that_hangs() {
     let leader = cluster.leader().await;
     let access = cluster.client_for(leader).config().clone();
     let path = cluster.scratch().join("leader");
-    kubeconfig::write(
-        &path,
-        &access.server,
-        &access.ca_pem,
-        &access.identity.unwrap(),
-    )
-    .unwrap();
+    kubeconfig::write(&path, &access.server, &access.ca_pem, &access.identity.unwrap()).unwrap();
     let mut dashboard = Dashboard::start(&path);
-    for path in [
-        NAMESPACES,
-        HEALTH,
-        "/dashboard/api/history?kind=ns&name=default",
-    ] {
+    for path in [NAMESPACES, HEALTH, "/dashboard/api/history?kind=ns&name=default"] {
         assert_eq!(dashboard.get(path).await["code"], 401, "{path}");
     }
     assert!(dashboard.log_in().await["token"].is_string());
@@ -128,15 +113,10 @@ async fn dashboard_needs_its_link_and_leaves_a_replica_that_hangs() {
     let closing = spawn(TaskKind::Request, async move {
         tokio::io::copy(&mut socket, &mut tokio::io::sink()).await
     });
-    eventually("the socket is closed", || async {
-        closing.is_finished().then_some(())
-    })
-    .await;
+    eventually("the socket is closed", || async { closing.is_finished().then_some(()) }).await;
     eventually("another replica reports the failure", || may_fail(0)).await;
     eventually("lists work again", || async {
-        dashboard.get(NAMESPACES).await["items"]
-            .is_array()
-            .then_some(())
+        dashboard.get(NAMESPACES).await["items"].is_array().then_some(())
     })
     .await;
     cluster.signal(&name, Signal::SIGKILL).await;
@@ -149,10 +129,7 @@ async fn health_is_for_administrators_at_replicas_and_gateways() {
     std::fs::write(cluster.layout.pki().join("tokens.csv"), "token-a,anna,1\n").unwrap();
     for admin in [cluster.client(), gateway.client()] {
         let health = admin.get(HEALTH).await.unwrap().json().unwrap();
-        assert_eq!(
-            health["quorum"],
-            json!({"voters": 1, "up": 1, "needed": 1, "mayFail": 0})
-        );
+        assert_eq!(health["quorum"], json!({"voters": 1, "up": 1, "needed": 1, "mayFail": 0}));
         assert!(health["certificates"][0]["daysLeft"].as_i64().unwrap() > 0);
         assert_eq!(health["notes"], json!([]));
 

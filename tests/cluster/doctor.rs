@@ -28,9 +28,7 @@ fn finding(output: &Output, check: &str) -> Value {
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     let mut findings = report["findings"].as_array().unwrap().iter();
     let found = findings.find(|it| it["check"] == check);
-    found
-        .unwrap_or_else(|| panic!("no {check}: {report}"))
-        .clone()
+    found.unwrap_or_else(|| panic!("no {check}: {report}")).clone()
 }
 
 #[test]
@@ -45,10 +43,7 @@ fn newcomer_is_told_what_to_install() {
     ] {
         let finding = finding(&output, check);
         assert_eq!(finding["status"], status, "{finding}");
-        assert!(
-            finding["remedy"].as_str().unwrap().contains(remedy),
-            "{finding}"
-        );
+        assert!(finding["remedy"].as_str().unwrap().contains(remedy), "{finding}");
     }
     assert_eq!(std::fs::read_dir(home.path()).unwrap().count(), 0);
 
@@ -74,22 +69,11 @@ fn running_cluster_passes_and_stopped_one_fails() {
     let env = [("KUBECONFIG", kubeconfig.to_str().unwrap())];
     let output = doctor(cluster.scratch(), &["--json"], &env);
     assert!(output.status.success(), "{output:?}");
-    for check in [
-        "processes",
-        "kubeconfig",
-        "api",
-        "replicas",
-        "certificates",
-        "pods",
-    ] {
+    for check in ["processes", "kubeconfig", "api", "replicas", "certificates", "pods"] {
         assert_eq!(finding(&output, check)["status"], "ok", "{check}");
     }
     assert_eq!(finding(&output, "nodes")["status"], "warning");
-    assert!(
-        cluster
-            .run_ok(&["member", "list", "-o", "yaml"])
-            .contains("leader: true")
-    );
+    assert!(cluster.run_ok(&["member", "list", "-o", "yaml"]).contains("leader: true"));
 
     cluster.run_ok(&["down"]);
     let output = doctor(cluster.scratch(), &["--json"], &env);

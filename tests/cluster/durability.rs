@@ -36,10 +36,7 @@ async fn write(client: Client, writer: usize, acknowledged: Acknowledged, stop: 
                 "apiVersion": "v1", "kind": "ConfigMap",
                 "metadata": { "name": name }, "data": { "value": name },
             });
-            match connection
-                .send("POST", CONFIG_MAPS, Bytes::from(body.to_string()))
-                .await
-            {
+            match connection.send("POST", CONFIG_MAPS, Bytes::from(body.to_string())).await {
                 Ok(response) if response.code == 201 => {
                     acknowledged.lock().unwrap().insert(name);
                 }
@@ -76,10 +73,7 @@ async fn no_acknowledged_write_is_lost() {
             more_writes(&acknowledged).await;
             cluster.restart_stopped();
         }
-        eprintln!(
-            "round {round}: {} acknowledged",
-            acknowledged.lock().unwrap().len()
-        );
+        eprintln!("round {round}: {} acknowledged", acknowledged.lock().unwrap().len());
     }
     for _ in 0..KILLS_OF_ALL {
         more_writes(&acknowledged).await;
@@ -97,10 +91,6 @@ async fn no_acknowledged_write_is_lost() {
     for server in 1..=3 {
         let stored = names(&cluster.client_for(server)).await;
         let lost: Vec<_> = acknowledged.difference(&stored).collect();
-        assert!(
-            lost.is_empty(),
-            "server-{server} lost {lost:?} of {}",
-            acknowledged.len()
-        );
+        assert!(lost.is_empty(), "server-{server} lost {lost:?} of {}", acknowledged.len());
     }
 }

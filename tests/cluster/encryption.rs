@@ -81,9 +81,7 @@ async fn settled(cluster: &LocalCluster, replica_count: usize, rotation: u64) ->
         let done = |replica: &&Value| {
             replica["settled"] == true
                 && replica["rotation"].as_u64() >= Some(rotation)
-                && replica["keys"]
-                    .as_array()
-                    .is_some_and(|keys| keys.len() == 1)
+                && replica["keys"].as_array().is_some_and(|keys| keys.len() == 1)
         };
         let keys: Vec<_> = replicas
             .iter()
@@ -144,16 +142,8 @@ async fn more_writes(written: &AtomicU64) {
 async fn secrets_stay_encrypted_through_key_rotation_and_kills() {
     let cluster = LocalCluster::up(3, 0);
     let canary = Arc::new(Canary::new());
-    let (written, stop) = (
-        Arc::new(AtomicU64::new(0)),
-        Arc::new(AtomicBool::new(false)),
-    );
-    let writing = write(
-        cluster.client(),
-        canary.clone(),
-        written.clone(),
-        stop.clone(),
-    );
+    let (written, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+    let writing = write(cluster.client(), canary.clone(), written.clone(), stop.clone());
     let writing = spawn(TaskKind::Command, writing);
     more_writes(&written).await;
     // From here on, only the history has this Secret.
@@ -186,10 +176,7 @@ async fn secrets_stay_encrypted_through_key_rotation_and_kills() {
     let done = tokio::task::spawn_blocking(move || rotating.0.wait().unwrap().success());
     assert!(done.await.unwrap(), "kontiki encryption rotate failed");
     let after = settled(&cluster, 3, 1).await;
-    assert!(
-        before.iter().all(|key| !after.contains(key)),
-        "{before:?} {after:?}"
-    );
+    assert!(before.iter().all(|key| !after.contains(key)), "{before:?} {after:?}");
     stop.store(true, Ordering::Relaxed);
     writing.await.unwrap();
 
@@ -253,10 +240,7 @@ async fn joining_replica_encrypts_secrets_with_its_own_key() {
     })
     .await;
     let both = settled(&cluster, 2, 0).await;
-    assert!(
-        both.contains(&first[0]) && both[0] != both[1],
-        "{first:?} {both:?}"
-    );
+    assert!(both.contains(&first[0]) && both[0] != both[1], "{first:?} {both:?}");
     eventually("the new replica records that it is a voter", || async {
         joined.join("had-vote").exists().then_some(())
     })
@@ -285,36 +269,20 @@ async fn restored_snapshot_decrypts_secrets_only_with_its_keyring() {
         let body = Bytes::from(secret.to_string());
         let response = connection.send("POST", PATH, body).await.unwrap();
         assert!(matches!(response.code, 400 | 422), "{}", response.code);
-        assert!(
-            !canary.is_in(&response.body),
-            "{}",
-            String::from_utf8_lossy(&response.body)
-        );
+        assert!(!canary.is_in(&response.body), "{}", String::from_utf8_lossy(&response.body));
     }
     let file = cluster.scratch().join("cluster.snapshot");
     let (file, restored) = (file.to_str().unwrap(), cluster.scratch().join("restored"));
     cluster.run_ok(&["snapshot", "save", file]);
-    cluster.run_ok(&[
-        "snapshot",
-        "restore",
-        file,
-        "--to",
-        restored.to_str().unwrap(),
-    ]);
+    cluster.run_ok(&["snapshot", "restore", file, "--to", restored.to_str().unwrap()]);
     assert_eq!(canary.find_in(cluster.scratch()), Vec::<PathBuf>::new());
 
     let keyring = restored.join("pki").join(kontiki_server::KEYRING_FILE);
     let aside = cluster.scratch().join("keyring-aside");
     std::fs::rename(&keyring, &aside).unwrap();
     let (listen, peer) = (free_address(), free_address());
-    let args = [
-        "--data-dir",
-        restored.to_str().unwrap(),
-        "--listen",
-        &listen,
-        "--peer-listen",
-        &peer,
-    ];
+    let args =
+        ["--data-dir", restored.to_str().unwrap(), "--listen", &listen, "--peer-listen", &peer];
     let log = cluster.scratch().join("restored.log");
     let mut rejected = KillOnDrop::server(&args, &log);
     let status = tokio::task::spawn_blocking(move || rejected.0.wait().unwrap());
@@ -322,15 +290,9 @@ async fn restored_snapshot_decrypts_secrets_only_with_its_keyring() {
     let stderr = std::fs::read_to_string(&log).unwrap();
     let stderr = stderr.lines().last().unwrap();
     let ring = std::fs::read_to_string(&aside).unwrap();
-    let key = ring
-        .lines()
-        .find_map(|line| line.strip_prefix("key "))
-        .unwrap();
+    let key = ring.lines().find_map(|line| line.strip_prefix("key ")).unwrap();
     let (id, secret) = key.split_once(' ').unwrap();
-    assert!(
-        stderr.contains(id) && stderr.contains(keyring.to_str().unwrap()),
-        "{stderr}"
-    );
+    assert!(stderr.contains(id) && stderr.contains(keyring.to_str().unwrap()), "{stderr}");
     assert!(!stderr.contains(&secret[..64]), "{stderr}");
 
     std::fs::rename(&aside, &keyring).unwrap();

@@ -22,10 +22,8 @@ async fn writes_resume_after_the_leader_is_killed() {
                 "metadata": { "generateName": format!("after-kill-{kill}-") },
             });
             let mut connection = client.connect().await.ok()?;
-            let response = connection
-                .send("POST", CONFIG_MAPS, Bytes::from(body.to_string()))
-                .await
-                .ok()?;
+            let response =
+                connection.send("POST", CONFIG_MAPS, Bytes::from(body.to_string())).await.ok()?;
             (response.code == 201).then_some(())
         })
         .await;
@@ -54,23 +52,14 @@ async fn paused_leader_is_replaced_and_acknowledges_no_lost_write() {
         });
         let client = cluster.client_for(other);
         let mut connection = client.connect().await.ok()?;
-        let response = connection
-            .send("POST", CONFIG_MAPS, Bytes::from(body.to_string()))
-            .await
-            .ok()?;
+        let response =
+            connection.send("POST", CONFIG_MAPS, Bytes::from(body.to_string())).await.ok()?;
         (response.code == 201).then_some(())
     })
     .await;
     cluster.signal(&name, Signal::SIGCONT).await;
-    if late
-        .await
-        .unwrap()
-        .is_ok_and(|response| response.code == 201)
-    {
-        let kept = cluster
-            .client_for(other)
-            .get(&format!("{CONFIG_MAPS}/late"))
-            .await;
+    if late.await.unwrap().is_ok_and(|response| response.code == 201) {
+        let kept = cluster.client_for(other).get(&format!("{CONFIG_MAPS}/late")).await;
         assert_eq!(
             kept.unwrap().code,
             200,
@@ -85,9 +74,7 @@ async fn paused_leader_is_replaced_and_acknowledges_no_lost_write() {
     .await;
     let items = read["items"].as_array().unwrap();
     let matching = items.iter().filter(|item| {
-        item["metadata"]["name"]
-            .as_str()
-            .is_some_and(|name| name.starts_with("while-paused-"))
+        item["metadata"]["name"].as_str().is_some_and(|name| name.starts_with("while-paused-"))
     });
     assert!(matching.count() >= 1);
 }
@@ -95,14 +82,11 @@ async fn paused_leader_is_replaced_and_acknowledges_no_lost_write() {
 #[tokio::test(flavor = "multi_thread")]
 async fn kubeconfig_fails_over_to_other_replicas() {
     let cluster = LocalCluster::up(3, 0);
-    let (original, copy) = (
-        cluster.layout.data("server-1").join("kubeconfig"),
-        cluster.scratch().join("copy"),
-    );
+    let (original, copy) =
+        (cluster.layout.data("server-1").join("kubeconfig"), cluster.scratch().join("copy"));
     eventually("the kubeconfig lists the other replicas", || async {
         let text = std::fs::read_to_string(&original).ok()?;
-        text.contains("kontiki-server-3")
-            .then(|| std::fs::write(&copy, text).unwrap())
+        text.contains("kontiki-server-3").then(|| std::fs::write(&copy, text).unwrap())
     })
     .await;
     let path = copy.to_str().unwrap();
@@ -114,24 +98,9 @@ async fn kubeconfig_fails_over_to_other_replicas() {
         })
         .await;
     }
-    let with_context = [
-        "--context",
-        "kontiki-server-2",
-        "get",
-        "namespace",
-        "default",
-    ];
-    Kubectl::new(copy.clone())
-        .json(&with_context)
-        .await
-        .unwrap();
-    let error = cluster.run_err(&[
-        "status",
-        "--kubeconfig",
-        path,
-        "--context",
-        "kontiki-server-1",
-    ]);
+    let with_context = ["--context", "kontiki-server-2", "get", "namespace", "default"];
+    Kubectl::new(copy.clone()).json(&with_context).await.unwrap();
+    let error = cluster.run_err(&["status", "--kubeconfig", path, "--context", "kontiki-server-1"]);
     assert!(error.contains("no API server answers"), "{error}");
 }
 
@@ -142,9 +111,7 @@ async fn replica_and_gateway_end_watches_without_a_leader() {
     let mut watches = Vec::new();
     for client in [cluster.client_for(3), gateway.client()] {
         let mut connection = client.connect().await.unwrap();
-        let events = connection
-            .stream(&format!("{CONFIG_MAPS}?watch=true"))
-            .await;
+        let events = connection.stream(&format!("{CONFIG_MAPS}?watch=true")).await;
         watches.push((connection, events.unwrap()));
     }
     for name in ["server-1", "server-2"] {

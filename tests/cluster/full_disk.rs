@@ -24,10 +24,7 @@ struct SmallDisk(TempDir);
 
 impl SmallDisk {
     fn new() -> Self {
-        let dir = tempfile::Builder::new()
-            .prefix("kontiki-disk-")
-            .tempdir()
-            .unwrap();
+        let dir = tempfile::Builder::new().prefix("kontiki-disk-").tempdir().unwrap();
         let tmpfs = Some("tmpfs");
         mount(tmpfs, dir.path(), tmpfs, MsFlags::empty(), Some(DISK)).unwrap();
         Self(dir)
@@ -77,18 +74,11 @@ async fn full_disk_rejects_writes_and_loses_nothing() {
     let rejected = eventually("a write is rejected", || {
         written += 1;
         let (client, name) = (&client, format!("filling-{written}"));
-        async move {
-            create(client, &name)
-                .await
-                .filter(|response| response.code != 201)
-        }
+        async move { create(client, &name).await.filter(|response| response.code != 201) }
     })
     .await;
     let status: serde_json::Value = serde_json::from_slice(&rejected.body).unwrap();
-    assert_eq!(
-        (rejected.code, &status["reason"]),
-        (503, &json!("ServiceUnavailable"))
-    );
+    assert_eq!((rejected.code, &status["reason"]), (503, &json!("ServiceUnavailable")));
     let message = status["message"].as_str().unwrap();
     assert!(message.contains("disk is nearly full"), "{message}");
     let read = client.get(&format!("{CONFIG_MAPS}/before")).await.unwrap();
@@ -102,9 +92,8 @@ async fn full_disk_rejects_writes_and_loses_nothing() {
     .await;
     cluster.kill_server(1).await;
     cluster.restart_stopped();
-    let expected = (1..written)
-        .map(|n| format!("filling-{n}"))
-        .chain(["before".into(), "after".into()]);
+    let expected =
+        (1..written).map(|n| format!("filling-{n}")).chain(["before".into(), "after".into()]);
     for name in expected {
         let read = client.get(&format!("{CONFIG_MAPS}/{name}")).await.unwrap();
         assert_eq!(read.code, 200, "{name}");
@@ -118,12 +107,7 @@ async fn leader_with_a_full_disk_transfers_leadership() {
     first.start();
     first.write("before").await;
     let [second, _third] = first.grow().await;
-    assert!(
-        second
-            .kontiki(&["member", "transfer", "1"])
-            .status
-            .success()
-    );
+    assert!(second.kontiki(&["member", "transfer", "1"]).status.success());
 
     fill(disk.path());
     eventually("another replica leads", || async {
@@ -136,10 +120,7 @@ async fn leader_with_a_full_disk_transfers_leadership() {
     first.write("nearly-full").await;
     let output = second.kontiki(&["member", "transfer", "1"]);
     let error = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        error.contains("disk of replica 1 is nearly full"),
-        "{error}"
-    );
+    assert!(error.contains("disk of replica 1 is nearly full"), "{error}");
     let metrics = first.client().unwrap().get("/metrics").await.unwrap().body;
     let metrics = String::from_utf8_lossy(&metrics);
     let mut lines = metrics.lines();
@@ -153,9 +134,7 @@ async fn leader_with_a_full_disk_transfers_leadership() {
     while first.is_running() {
         written += 1;
         assert!(written < 200, "the full disk was never noticed");
-        second
-            .write_sized(&format!("full-{written}"), 500_000)
-            .await;
+        second.write_sized(&format!("full-{written}"), 500_000).await;
     }
     second.write("without-the-first").await;
 

@@ -12,10 +12,7 @@ async fn version_reports_client_and_server() {
     let short = cluster.run_ok(&["--version"]);
     let short = short.trim().strip_prefix("kontiki ").unwrap();
     let output = cluster.run_ok(&["version"]);
-    assert!(
-        output.starts_with(&format!("Client Version: v{short}\n")),
-        "{output}"
-    );
+    assert!(output.starts_with(&format!("Client Version: v{short}\n")), "{output}");
     assert!(output.contains("Server Version: v1."), "{output}");
 
     cluster.run_ok(&["down"]);

@@ -31,43 +31,26 @@ async fn deleted_namespace_is_brought_back_after_a_restart() {
     ] {
         cluster.kubectl().apply(&object.to_string()).await.unwrap();
     }
-    cluster
-        .kubectl()
-        .run(&["delete", "namespace", "shop"])
-        .await
-        .unwrap();
+    cluster.kubectl().run(&["delete", "namespace", "shop"]).await.unwrap();
     cluster.kill_server(1).await;
     cluster.restart_stopped();
 
     let recent: Value = serde_json::from_str(&cluster.run_ok(&["history", "--json"])).unwrap();
     let last = recent["changes"].as_array().unwrap().last().unwrap();
-    assert_eq!(
-        (&last["name"], &last["change"]),
-        (&json!("shop"), &json!("deleted"))
-    );
+    assert_eq!((&last["name"], &last["change"]), (&json!("shop"), &json!("deleted")));
     let refused = cluster.run_err(&["undo", "namespace/shop", "--to", "999999"]);
     assert!(refused.contains("no revision 999999"), "{refused}");
     let report = cluster.run_ok(&["undo", "namespace/shop"]);
-    assert!(
-        report.contains("its data cannot be brought back"),
-        "{report}"
-    );
+    assert!(report.contains("its data cannot be brought back"), "{report}");
     let client = cluster.client();
     let secret = get(&client, &format!("{SHOP}/secrets/db")).await.unwrap();
     assert_eq!(secret["data"]["key"], "bmV3");
-    assert!(
-        get(&client, "/apis/batch/v1/namespaces/shop/jobs/import")
-            .await
-            .is_some()
-    );
+    assert!(get(&client, "/apis/batch/v1/namespaces/shop/jobs/import").await.is_some());
 
     let history = cluster.run_ok(&["history", "secret/db", "-n", "shop", "--json"]);
     let history: Value = serde_json::from_str(&history).unwrap();
     let versions = history["versions"].as_array().unwrap();
-    let changes: Vec<_> = versions
-        .iter()
-        .map(|it| it["change"].as_str().unwrap())
-        .collect();
+    let changes: Vec<_> = versions.iter().map(|it| it["change"].as_str().unwrap()).collect();
     assert_eq!(changes, ["created", "changed", "deleted", "created"]);
     assert_eq!(versions[0]["by"], "kubectl-client-side-apply");
     for version in versions {

@@ -18,10 +18,7 @@ fn first_replica() -> FakeHost {
 
 fn join(cluster: &FakeHost, name: &str) -> FakeHost {
     let host = FakeHost::default();
-    let (command, flags) = (
-        cluster.join_command("server"),
-        FakeHost::replica_flags(name),
-    );
+    let (command, flags) = (cluster.join_command("server"), FakeHost::replica_flags(name));
     host.run(&format!("{command} --no-node {flags}"));
     host
 }
@@ -64,10 +61,7 @@ async fn uninstall_never_costs_the_quorum_and_leaves_no_file() {
     assert_eq!(members(&second, 1).await.len(), 1);
 
     assert_contains(&second.fail("sudo kontiki uninstall"), "--yes");
-    assert_contains(
-        &second.fail("echo n | sudo kontiki uninstall"),
-        "DELETE THE CLUSTER",
-    );
+    assert_contains(&second.fail("echo n | sudo kontiki uninstall"), "DELETE THE CLUSTER");
     second.run("echo y | sudo kontiki uninstall --keep-program");
     for host in [first, second, third] {
         assert_eq!(host.files(), untouched);
@@ -86,22 +80,12 @@ async fn restore_brings_the_settings_and_keeps_the_old_replicas_out() {
         "cluster-cidr = '10.50.0.0/16'\nservice-cidr = '10.60.0.0/16'\nnode-port-last = 30100\n[backup]\nto = {backups:?}\n"
     );
     fs::write(first.path("first.toml"), config).unwrap();
-    first.run(&format!(
-        "sudo kontiki install server {flags} --config $ROOT/first.toml"
-    ));
+    first.run(&format!("sudo kontiki install server {flags} --config $ROOT/first.toml"));
     let (second, third) = (join(&first, "second"), join(&first, "third"));
     let wait_for_backups = async |n_expected: usize| {
-        let n_listed = || {
-            first
-                .shell("kontiki snapshot list $ROOT/backups")
-                .stdout
-                .lines()
-                .count()
-        };
-        eventually("a backup is taken", || async {
-            (n_listed() == n_expected).then_some(())
-        })
-        .await;
+        let n_listed = || first.shell("kontiki snapshot list $ROOT/backups").stdout.lines().count();
+        eventually("a backup is taken", || async { (n_listed() == n_expected).then_some(()) })
+            .await;
     };
     wait_for_backups(1).await;
     for host in [&first, &second, &third] {
@@ -163,21 +147,13 @@ fn gateway_with_a_wrong_token_shows_the_cause_and_can_try_again() {
     assert_contains(&host.fail("sudo kontiki install gateway"), "--join");
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let command = cluster.join_command("gateway");
-    let refusal = host.fail(&format!(
-        "{command} --listen {}",
-        taken.local_addr().unwrap()
-    ));
+    let refusal = host.fail(&format!("{command} --listen {}", taken.local_addr().unwrap()));
     assert_contains(&refusal, "is in use");
     assert_eq!(host.files(), untouched);
 
-    let wrong = cluster
-        .join_command("node")
-        .replace("install agent", "install gateway");
+    let wrong = cluster.join_command("node").replace("install agent", "install gateway");
     let failure = host.fail(&format!("{wrong} {listen}"));
-    assert_contains(
-        failure.lines().last().unwrap(),
-        "not valid for this cluster and role",
-    );
+    assert_contains(failure.lines().last().unwrap(), "not valid for this cluster and role");
     let state = host.systemctl(&["show", "kontiki@gateway.service"]);
     assert!(!state.contains("enabled"), "{state}");
 
@@ -202,11 +178,8 @@ async fn replica_installed_by_hand_is_uninstalled_but_its_backups_stay() {
         fs::create_dir_all(host.path(to).parent().unwrap()).unwrap();
         fs::write(host.path(to), text).unwrap();
     };
-    for unit in [
-        "kontiki@.service",
-        "kontiki@agent.service.d/order.conf",
-        "kontiki-snapshot.timer",
-    ] {
+    for unit in ["kontiki@.service", "kontiki@agent.service.d/order.conf", "kontiki-snapshot.timer"]
+    {
         copy(unit, &format!("etc/systemd/system/{unit}"));
     }
     copy("single.toml", "etc/kontiki/server.toml");
@@ -220,10 +193,7 @@ async fn replica_installed_by_hand_is_uninstalled_but_its_backups_stay() {
     })
     .await;
 
-    assert_contains(
-        &host.run("sudo kontiki uninstall --yes"),
-        "var/backups/kontiki",
-    );
+    assert_contains(&host.run("sudo kontiki uninstall --yes"), "var/backups/kontiki");
     expected.retain(|path| path != "./usr/local/bin/kontiki");
     let mut files = host.files();
     files.retain(|path| !path.starts_with("./var/backups"));

@@ -26,12 +26,7 @@ impl Fixture {
         let admin = kubeconfig::read(&cluster.kubeconfig()).unwrap();
         let token = fs::read_to_string(cluster.layout.admin_token()).unwrap();
         let home = cluster.scratch().join("home");
-        let fixture = Self {
-            cluster,
-            home,
-            server: admin.server,
-            token,
-        };
+        let fixture = Self { cluster, home, server: admin.server, token };
         fixture.write("ca.crt", &admin.ca_pem);
         let manifest =
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "probe"}});
@@ -191,15 +186,11 @@ fn kubectls_context_comes_before_the_local_cluster() {
     fixture.assert_works(&[("KUBECONFIG", &list)]);
 
     let config = fs::read_to_string(&kubectl).unwrap();
-    let config = config.replace(
-        r#""user": "test""#,
-        r#""user": "test", "namespace": "kube-public""#,
-    );
+    let config =
+        config.replace(r#""user": "test""#, r#""user": "test", "namespace": "kube-public""#);
     fs::write(kubectl, config).unwrap();
     fixture.assert_works(&[]);
-    fixture
-        .cluster
-        .run_ok(&["history", "configmap/probe", "-n", "kube-public"]);
+    fixture.cluster.run_ok(&["history", "configmap/probe", "-n", "kube-public"]);
 }
 
 #[test]

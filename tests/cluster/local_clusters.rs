@@ -49,24 +49,14 @@ async fn named_clusters_run_side_by_side_and_leave_nothing() {
         home.run(&format!("start --name {name} --servers 1 --nodes 0"));
     }
     let kubectl = Kubectl::new(home.0.path().join(".kube/config"));
-    kubectl
-        .run(&["create", "namespace", "in-two"])
-        .await
-        .unwrap();
+    kubectl.run(&["create", "namespace", "in-two"]).await.unwrap();
     for (context, is_there) in [("kontiki-one", false), ("kontiki-two", true)] {
-        let listed = kubectl
-            .run(&["get", "namespaces", "--context", context])
-            .await;
+        let listed = kubectl.run(&["get", "namespaces", "--context", context]).await;
         assert_eq!(listed.unwrap().contains("in-two"), is_there);
     }
     home.run("stop --name one");
     assert_eq!(home.states(), ["one Stopped", "two Running"]);
-    assert_eq!(
-        home.run("logs --name one --tail 2 server-1")
-            .lines()
-            .count(),
-        2
-    );
+    assert_eq!(home.run("logs --name one --tail 2 server-1").lines().count(), 2);
     let refused = home.output("logs");
     assert!(String::from_utf8_lossy(&refused.stderr).contains("journalctl"));
     for name in NAMES {
@@ -94,14 +84,8 @@ async fn delete_names_its_cluster_and_never_guesses() {
     assert!(String::from_utf8_lossy(&stopped.stderr).contains("`kontiki stop --name one`"));
 
     let kubectl = Kubectl::new(home.0.path().join(".kube/config"));
-    kubectl
-        .run(&["config", "use-context", "kontiki"])
-        .await
-        .unwrap();
-    assert!(
-        home.run("delete")
-            .contains("Deleting the cluster \"default\"")
-    );
+    kubectl.run(&["config", "use-context", "kontiki"]).await.unwrap();
+    assert!(home.run("delete").contains("Deleting the cluster \"default\""));
     assert_eq!(home.states(), ["one Running"]);
 }
 
@@ -113,10 +97,7 @@ async fn up_follows_removals_recoveries_and_restores() {
     let snapshot = text(cluster.scratch().join("saved.snapshot"));
     kubectl.run(&["create", "configmap", "kept"]).await.unwrap();
     cluster.run_ok(&["snapshot", "save", &snapshot]);
-    kubectl
-        .run(&["create", "configmap", "later"])
-        .await
-        .unwrap();
+    kubectl.run(&["create", "configmap", "later"]).await.unwrap();
     let restart = async |running: [bool; 3], has_later: bool| {
         cluster.restart_stopped();
         let is_running = |idx| cluster.process(&format!("server-{idx}")).pid().is_some();

@@ -29,10 +29,8 @@ async fn member_remove_shrinks_the_cluster() {
     let leader = cluster.leader().await;
     let removed = leader % 3 + 1;
     cluster.run_ok(&["member", "remove", &removed.to_string()]);
-    eventually("two members are left", || async {
-        (members(&cluster)?.len() == 2).then_some(())
-    })
-    .await;
+    eventually("two members are left", || async { (members(&cluster)?.len() == 2).then_some(()) })
+        .await;
     let stderr = cluster.run_err(&["member", "remove", "99"]);
     assert!(stderr.contains("99"), "{stderr}");
 }
@@ -41,10 +39,9 @@ async fn member_remove_shrinks_the_cluster() {
 async fn status_reports_unreachable_replicas_and_lost_quorum() {
     let cluster = LocalCluster::up(3, 0);
     let leader = cluster.leader().await;
-    for (unreachable, victim, expected) in [
-        (1, leader % 3 + 1, "none may fail"),
-        (2, leader, "no quorum"),
-    ] {
+    for (unreachable, victim, expected) in
+        [(1, leader % 3 + 1, "none may fail"), (2, leader, "no quorum")]
+    {
         let name = format!("server-{victim}");
         cluster.signal(&name, Signal::SIGKILL).await;
         eventually("the status reports the failure", || async {
@@ -69,9 +66,7 @@ async fn unreachable_joiner_is_not_added_and_logs_its_port() {
     let mut joiner = first.joiner();
     joiner.config.advertise_peer = closed.to_string();
     joiner.start();
-    joiner
-        .wait_for_log(&format!("port {}/tcp", closed.port()))
-        .await;
+    joiner.wait_for_log(&format!("port {}/tcp", closed.port())).await;
     let (peer, api) = (closed.to_string(), joiner.config.listen.to_string());
     let add = ["member", "add", "2", "--name", "second"];
     let endpoints = ["--peer-endpoint", &peer, "--api-endpoint", &api];
@@ -93,9 +88,7 @@ async fn replica_rejoins_after_restarting_at_a_new_address() {
         machine.config.listen = free_address().parse().unwrap();
         machine.config.peer_listen = free_address().parse().unwrap();
         machine.start();
-        machine
-            .wait_for_log("has recorded this replica's new address")
-            .await;
+        machine.wait_for_log("has recorded this replica's new address").await;
         machine.write(name).await;
     };
     move_and_write(&mut first, "alone").await;

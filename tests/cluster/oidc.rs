@@ -82,10 +82,7 @@ async fn oidc_login_survives_provider_outage_key_rotation_and_reload() {
     write(&file, &configuration);
 
     // The replica starts and serves while the provider is down.
-    restart_with(&cluster, 1, |it| {
-        it.authentication_config = Some(file.clone())
-    })
-    .await;
+    restart_with(&cluster, 1, |it| it.authentication_config = Some(file.clone())).await;
     wait_for_log(&cluster, "cannot fetch the OIDC provider's keys").await;
     let running = provider.start("RS256").await;
     let first = provider.login("kontiki", "anna");
@@ -102,19 +99,13 @@ async fn oidc_login_survives_provider_outage_key_rotation_and_reload() {
     ] {
         assert_eq!(user_of(&token, &client).await, None, "{reason}");
         let status = review(&client, &token).await;
-        assert!(
-            status["error"].as_str().unwrap().contains(reason),
-            "{status}"
-        );
+        assert!(status["error"].as_str().unwrap().contains(reason), "{status}");
     }
 
     // A new key is fetched, and the old one is dropped.
     drop(running);
     let running = provider.start("ES256").await;
-    let (anna, ben) = (
-        provider.login("kontiki", "anna"),
-        provider.login("kontiki", "ben"),
-    );
+    let (anna, ben) = (provider.login("kontiki", "anna"), provider.login("kontiki", "ben"));
     eventually("the new key is accepted", || user_of(&anna, &client)).await;
     assert_eq!(user_of(&first, &client).await, None);
 

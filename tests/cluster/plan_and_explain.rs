@@ -12,14 +12,7 @@ async fn create_nodes(kubectl: &Kubectl) {
         let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}});
         kubectl.apply(&node.to_string()).await.unwrap();
         let status = json!({"status": {"allocatable": {"cpu": cpu, "memory": "8Gi", "pods": "9"}}});
-        let patch = [
-            "patch",
-            "node",
-            name,
-            "--subresource=status",
-            "-p",
-            &status.to_string(),
-        ];
+        let patch = ["patch", "node", name, "--subresource=status", "-p", &status.to_string()];
         kubectl.run(&patch).await.unwrap();
     }
 }
@@ -67,11 +60,7 @@ async fn plan_predicts_changes_and_placement() {
     let again = apply(index);
     assert!(!again.status.success(), "--check must reject a stale index");
     let (code, second) = plan();
-    assert_eq!(
-        (code, &second["changes"][0]["action"]),
-        (Some(0), &json!("none")),
-        "{second:#}"
-    );
+    assert_eq!((code, &second["changes"][0]["action"]), (Some(0), &json!("none")), "{second:#}");
 
     write_manifest(&cluster, &deployment(3, "3"));
     let (_, third) = plan();
@@ -103,30 +92,16 @@ async fn explain_reports_why_each_node_rejects_a_pending_pod() {
     let output: Value = serde_json::from_slice(&output.stdout).expect(&error);
     let node = |name: &str| {
         let create_nodes = output["nodes"].as_array().unwrap();
-        create_nodes
-            .iter()
-            .find(|node| node["node"] == name)
-            .unwrap()
-            .clone()
+        create_nodes.iter().find(|node| node["node"] == name).unwrap().clone()
     };
     assert_eq!(node("large")["fits"], true, "{output:#}");
     let rejection = &node("small")["refusals"][0];
-    assert_eq!(
-        rejection["reasons"],
-        json!(["Insufficient cpu"]),
-        "{output:#}"
-    );
+    assert_eq!(rejection["reasons"], json!(["Insufficient cpu"]), "{output:#}");
     assert_eq!(rejection["remedy"], "3000m cpu free, has 1000m");
     let plain = cluster.run_ok(&["explain", "pod", "big"]);
-    assert!(
-        plain.contains("3000m cpu free") && !plain.contains("SCORE"),
-        "{plain}"
-    );
+    assert!(plain.contains("3000m cpu free") && !plain.contains("SCORE"), "{plain}");
     let scored = cluster.run_ok(&["explain", "pod", "big", "--scores"]);
-    assert!(
-        scored.contains("SCORE") && scored.contains("large"),
-        "{scored}"
-    );
+    assert!(scored.contains("SCORE") && scored.contains("large"), "{scored}");
     let output = cluster.kontiki(&["explain", "pod", "nobody"]);
     assert!(String::from_utf8_lossy(&output.stderr).contains("there is no pod nobody"));
 }

@@ -39,11 +39,8 @@ pub async fn metric(client: &Client, name: &str) -> u64 {
 
 /// The user of a bearer token at a replica or gateway, or `None` if the token is refused.
 pub async fn user_of(token: &str, client: &Client) -> Option<Value> {
-    let access = ClientConfig {
-        identity: None,
-        token: Some(token.to_owned()),
-        ..client.config().clone()
-    };
+    let access =
+        ClientConfig { identity: None, token: Some(token.to_owned()), ..client.config().clone() };
     let mut connection = Client::new(access).unwrap().connect().await.unwrap();
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";

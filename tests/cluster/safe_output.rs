@@ -40,10 +40,7 @@ async fn commands_never_print_secret_values() {
     for (manifest, expected) in [
         (secret("missing", "stringData", VALUES[1].into()), "db"),
         (secret("default", "data", VALUES[1].into()), "db"),
-        (
-            secret("default", "stringData", 4_711_471_147_u64.into()),
-            "db",
-        ),
+        (secret("default", "stringData", 4_711_471_147_u64.into()), "db"),
         (format!("a: {}\nb: c: d\n", VALUES[1]), "line 2"),
         (secret("default", "stringData", VALUES[1].into()), "db"),
     ] {
@@ -88,10 +85,7 @@ async fn control_characters_are_escaped_in_output_and_logs() {
         &["apply", "-f", file],
     ] {
         let text = output(&cluster, args);
-        assert!(
-            text.contains("title") && is_plain(&text),
-            "{args:?}: {text:?}"
-        );
+        assert!(text.contains("title") && is_plain(&text), "{args:?}: {text:?}");
     }
 
     // A replica applies the manifests in this directory, and logs its failures.

@@ -35,10 +35,7 @@ async fn snapshot_restores_unless_it_is_corrupt() {
         assert_eq!(key.permissions().mode() & 0o777, 0o600, "{name}");
     }
     let output = cluster.kontiki(&["snapshot", "restore", path, "--to", dir]);
-    assert!(
-        !output.status.success(),
-        "restored into a non-empty directory"
-    );
+    assert!(!output.status.success(), "restored into a non-empty directory");
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(stderr.contains("is not empty"), "{stderr}");
 
@@ -48,13 +45,7 @@ async fn snapshot_restores_unless_it_is_corrupt() {
     let damaged = cluster.scratch().join("damaged.snapshot");
     std::fs::write(&damaged, bytes).unwrap();
     let other = cluster.scratch().join("other");
-    let args = [
-        "snapshot",
-        "restore",
-        damaged.to_str().unwrap(),
-        "--to",
-        other.to_str().unwrap(),
-    ];
+    let args = ["snapshot", "restore", damaged.to_str().unwrap(), "--to", other.to_str().unwrap()];
     cluster.run_err(&args);
     assert!(!other.exists(), "the failed restore left files behind");
 }
@@ -67,13 +58,7 @@ async fn keep_only_removes_the_clusters_own_snapshots() {
         let entries = std::fs::read_dir(&dir).unwrap();
         entries.map(|it| it.unwrap().path()).collect::<Vec<_>>()
     };
-    let save = [
-        "snapshot",
-        "save",
-        dir.path().to_str().unwrap(),
-        "--keep",
-        "2",
-    ];
+    let save = ["snapshot", "save", dir.path().to_str().unwrap(), "--keep", "2"];
     other_cluster.run_ok(&save);
     std::fs::write(dir.path().join("kontiki-20200101T000000Z.snapshot"), "?").unwrap();
     let foreign = files();

@@ -12,10 +12,7 @@ async fn create(client: &Client, idx: usize) -> Response {
     let body =
         json!({"metadata": {"name": format!("large-{idx}")}, "data": {"a": "x".repeat(1_000_000)}});
     let mut connection = client.connect().await.unwrap();
-    connection
-        .send("POST", CONFIG_MAPS, body.to_string().into())
-        .await
-        .unwrap()
+    connection.send("POST", CONFIG_MAPS, body.to_string().into()).await.unwrap()
 }
 
 async fn wait_for_quota(client: &Client) {
@@ -39,10 +36,7 @@ async fn smallest_replica_limits_the_store_and_deletions_make_room() {
     assert!(metric(&client, "store_size_bytes").await > QUOTA_MIB << 20);
     let status = cluster.run_ok(&["status"]);
     assert!(status.contains("server-3 sets the quota"), "{status}");
-    assert_eq!(
-        cluster.status().unwrap()["store"]["quotaBytes"],
-        QUOTA_MIB << 20
-    );
+    assert_eq!(cluster.status().unwrap()["store"]["quotaBytes"], QUOTA_MIB << 20);
     // Replacing the small replica takes a token.
     cluster.join_token("server");
 
@@ -53,10 +47,7 @@ async fn smallest_replica_limits_the_store_and_deletions_make_room() {
     let refusal = create(&client, 17).await;
     let message = String::from_utf8_lossy(&refusal.body);
     assert_eq!(refusal.code, 403, "{message}");
-    assert!(
-        message.contains("quota is 16 MiB, set by replica server-3"),
-        "{message}"
-    );
+    assert!(message.contains("quota is 16 MiB, set by replica server-3"), "{message}");
 
     let mut connection = client.connect().await.unwrap();
     for idx in 0..3 {

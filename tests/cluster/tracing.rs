@@ -102,20 +102,15 @@ async fn create_by_rest(client: &Client, name: &str, context: &'static str) {
 }
 
 async fn create_by_grpc(client: &Client, name: &str, context: &'static str) {
-    let channel = kontiki_client::grpc::channel(client.config())
-        .await
-        .unwrap();
+    let channel = kontiki_client::grpc::channel(client.config()).await.unwrap();
     let pods = ObjectRef {
         version: "v1".into(),
         resource: "pods".into(),
         namespace: "default".into(),
         ..ObjectRef::default()
     };
-    let mut request = tonic::Request::new(CreateRequest {
-        r#ref: Some(pods),
-        json: pod(name),
-        options: None,
-    });
+    let mut request =
+        tonic::Request::new(CreateRequest { r#ref: Some(pods), json: pod(name), options: None });
     let context = tonic::metadata::MetadataValue::from_static(context);
     request.metadata_mut().insert(trace::HEADER, context);
     let mut objects = ObjectServiceClient::new(channel);

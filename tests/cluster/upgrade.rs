@@ -23,10 +23,7 @@ async fn failed_upgrade_takes_the_whole_cluster_back() {
     let cluster = new.cluster(1, 0);
     let gateway = Gateway::join(&cluster).await;
     let pid = cluster.process("server-1").pid();
-    assert_contains(
-        &new.upgrade(&cluster, &["--dry-run"]),
-        "2 processes would be upgraded",
-    );
+    assert_contains(&new.upgrade(&cluster, &["--dry-run"]), "2 processes would be upgraded");
     assert!(!cluster.layout.data("server-1").join("upgrade").exists());
 
     new.sabotage("gateway rehearsal crash");
@@ -48,11 +45,7 @@ async fn failed_upgrade_takes_the_whole_cluster_back() {
     assert!(!new.runs_as(&cluster, "server-1"));
     assert_eq!(cluster.process("server-1").pid(), pid);
     wait_for_readyz(&gateway.client()).await;
-    cluster.run_ok(&[
-        "snapshot",
-        "status",
-        cluster.scratch().join("before").to_str().unwrap(),
-    ]);
+    cluster.run_ok(&["snapshot", "status", cluster.scratch().join("before").to_str().unwrap()]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -65,12 +58,7 @@ async fn upgrade_survives_a_killed_command_and_a_reboot() {
         wait_for_readyz(&cluster.client()).await;
     };
     let start = |flags: &[&str]| {
-        KillOnDrop(
-            new.command(&cluster, flags)
-                .stdout(Stdio::null())
-                .spawn()
-                .unwrap(),
-        )
+        KillOnDrop(new.command(&cluster, flags).stdout(Stdio::null()).spawn().unwrap())
     };
     new.sabotage("server trial hang");
     let command = start(&[]);
@@ -84,14 +72,8 @@ async fn upgrade_survives_a_killed_command_and_a_reboot() {
     let n_starts = || log(&cluster).matches(" serving").count();
     let n_before = n_starts();
     let command = start(&["--settle", "600"]);
-    eventually("the new binary serves", || async {
-        (n_starts() > n_before).then_some(())
-    })
-    .await;
-    assert_contains(
-        &new.fail_to_upgrade(&cluster, &[]),
-        "another upgrade is running",
-    );
+    eventually("the new binary serves", || async { (n_starts() > n_before).then_some(()) }).await;
+    assert_contains(&new.fail_to_upgrade(&cluster, &[]), "another upgrade is running");
     drop(command);
     assert_contains(&new.upgrade(&cluster, &[]), "upgraded, 1 of 1");
     reboot().await;
@@ -102,10 +84,8 @@ async fn upgrade_survives_a_killed_command_and_a_reboot() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_administrators_upgrade_and_only_where_it_is_turned_on() {
     let cluster = LocalCluster::up(1, 0);
-    let (policy, audit_log) = (
-        cluster.scratch().join("policy.yaml"),
-        cluster.scratch().join("audit.log"),
-    );
+    let (policy, audit_log) =
+        (cluster.scratch().join("policy.yaml"), cluster.scratch().join("audit.log"));
     std::fs::write(
         &policy,
         "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: Metadata}]\n",
@@ -120,38 +100,20 @@ async fn only_administrators_upgrade_and_only_where_it_is_turned_on() {
     let client = cluster.client();
     std::fs::write(cluster.layout.pki().join("tokens.csv"), "token-a,anna,1\n").unwrap();
     eventually("the token works", || user_of("token-a", &client)).await;
-    let bind = [
-        "create",
-        "clusterrolebinding",
-        "anna",
-        "--clusterrole=cluster-admin",
-        "--user=anna",
-    ];
+    let bind =
+        ["create", "clusterrolebinding", "anna", "--clusterrole=cluster-admin", "--user=anna"];
     cluster.kubectl().run(&bind).await.unwrap();
 
     let mut anna = kubeconfig::read(&cluster.kubeconfig()).unwrap();
     (anna.identity, anna.token) = (None, Some("token-a".into()));
-    let mut upgrades = grpc::connect(&anna, UpgradeServiceClient::with_origin)
-        .await
-        .unwrap();
-    let refused = upgrades
-        .call_process(CallProcessRequest::default())
-        .await
-        .unwrap_err();
+    let mut upgrades = grpc::connect(&anna, UpgradeServiceClient::with_origin).await.unwrap();
+    let refused = upgrades.call_process(CallProcessRequest::default()).await.unwrap_err();
     assert_eq!(refused.code(), Code::PermissionDenied);
     let mut as_master = tonic::Request::new(ListProcessesRequest::default());
-    as_master
-        .metadata_mut()
-        .insert("impersonate-user", "root".parse().unwrap());
-    as_master
-        .metadata_mut()
-        .insert("impersonate-group", "system:masters".parse().unwrap());
+    as_master.metadata_mut().insert("impersonate-user", "root".parse().unwrap());
+    as_master.metadata_mut().insert("impersonate-group", "system:masters".parse().unwrap());
     assert_contains(
-        upgrades
-            .list_processes(as_master)
-            .await
-            .unwrap_err()
-            .message(),
+        upgrades.list_processes(as_master).await.unwrap_err().message(),
         "impersonation",
     );
     let stream = upgrades.serve_requests(futures::stream::pending()).await;
@@ -169,16 +131,11 @@ async fn only_administrators_upgrade_and_only_where_it_is_turned_on() {
     std::fs::write(&other, bytes).unwrap();
     let output = cluster.kontiki(&["upgrade", other.to_str().unwrap()]);
     assert!(!output.status.success());
-    assert_contains(
-        &String::from_utf8_lossy(&output.stdout),
-        "remote-upgrade = false",
-    );
+    assert_contains(&String::from_utf8_lossy(&output.stdout), "remote-upgrade = false");
     eventually("the calls are audited", || async {
         let log = std::fs::read_to_string(&audit_log).ok()?;
-        let calls: Vec<&str> = log
-            .lines()
-            .filter(|it| it.contains("UpgradeService/CallProcess"))
-            .collect();
+        let calls: Vec<&str> =
+            log.lines().filter(|it| it.contains("UpgradeService/CallProcess")).collect();
         let has = |part: &str| calls.iter().any(|call| call.contains(part));
         (has("\"anna\"") && has("replica/server-1")).then_some(())
     })

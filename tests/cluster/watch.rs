@@ -23,9 +23,7 @@ async fn write_all(client: Client, written: Arc<std::sync::atomic::AtomicUsize>)
             let Ok(mut connection) = client.connect().await else {
                 continue;
             };
-            let sent = connection
-                .send("POST", CONFIG_MAPS, Bytes::from(body.to_string()))
-                .await;
+            let sent = connection.send("POST", CONFIG_MAPS, Bytes::from(body.to_string())).await;
             // 409 means that an earlier attempt with an unknown outcome succeeded.
             if sent.is_ok_and(|response| matches!(response.code, 201 | 409)) {
                 break;
@@ -50,11 +48,7 @@ async fn follow(
         match event["type"].as_str().unwrap() {
             "ADDED" => {
                 let metadata = &event["object"]["metadata"];
-                let revision = metadata["resourceVersion"]
-                    .as_str()
-                    .unwrap()
-                    .parse()
-                    .unwrap();
+                let revision = metadata["resourceVersion"].as_str().unwrap().parse().unwrap();
                 seen.push((metadata["name"].as_str().unwrap().to_owned(), revision));
             }
             "ERROR" => return Err(event["object"]["code"].as_u64().unwrap()),
@@ -72,22 +66,10 @@ async fn watch_resumes_on_another_replica_without_a_relist() {
     let cluster = LocalCluster::up(3, 0);
     let leader = cluster.leader().await;
     let other = leader % 3 + 1;
-    let list = cluster
-        .client_for(leader)
-        .get(CONFIG_MAPS)
-        .await
-        .unwrap()
-        .json()
-        .unwrap();
-    let start = list["metadata"]["resourceVersion"]
-        .as_str()
-        .unwrap()
-        .to_owned();
+    let list = cluster.client_for(leader).get(CONFIG_MAPS).await.unwrap().json().unwrap();
+    let start = list["metadata"]["resourceVersion"].as_str().unwrap().to_owned();
     let written = Arc::new(std::sync::atomic::AtomicUsize::new(0));
-    let writer = spawn(
-        TaskKind::Command,
-        write_all(cluster.client_for(other), written.clone()),
-    );
+    let writer = spawn(TaskKind::Command, write_all(cluster.client_for(other), written.clone()));
     let killed = AtomicBool::new(false);
     let mut seen = Vec::new();
     // Watch at the leader first, and kill it in the middle of the writes.
@@ -99,29 +81,18 @@ async fn watch_resumes_on_another_replica_without_a_relist() {
         false
     })
     .await;
-    assert_eq!(
-        first,
-        Err(0),
-        "the watch at the killed leader must end without a 410"
-    );
+    assert_eq!(first, Err(0), "the watch at the killed leader must end without a 410");
     assert!(killed.load(Ordering::Relaxed));
     let is_last = |seen: &[(String, u64)]| {
-        seen.last()
-            .is_some_and(|(name, _)| *name == format!("w-{:04}", WRITES - 1))
+        seen.last().is_some_and(|(name, _)| *name == format!("w-{:04}", WRITES - 1))
     };
     let from = seen.last().unwrap().1.to_string();
     let second = follow(&cluster.client_for(other), &from, &mut seen, is_last).await;
     assert_eq!(second, Ok(()), "the resumed watch must not need a relist");
     writer.await.unwrap();
-    let names: Vec<&str> = seen
-        .iter()
-        .map(|(name, _)| name.as_str())
-        .filter(|name| name.starts_with("w-"))
-        .collect();
+    let names: Vec<&str> =
+        seen.iter().map(|(name, _)| name.as_str()).filter(|name| name.starts_with("w-")).collect();
     let expected: Vec<String> = (0..WRITES).map(|idx| format!("w-{idx:04}")).collect();
     assert_eq!(names, expected, "each event must arrive once, in order");
-    assert!(
-        seen.windows(2).all(|pair| pair[0].1 < pair[1].1),
-        "revisions must increase"
-    );
+    assert!(seen.windows(2).all(|pair| pair[0].1 < pair[1].1), "revisions must increase");
 }

@@ -25,9 +25,7 @@ struct Server {
 
 impl Server {
     fn new() -> Self {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.unwrap();
         let router = runtime.block_on(async {
             let server = testing::server().await;
@@ -53,10 +51,7 @@ impl Server {
         let exchange = async {
             let response = self.router.clone().oneshot(request).await;
             let (parts, body) = response.unwrap().into_parts();
-            (
-                parts.status.as_u16(),
-                body.collect().await.unwrap().to_bytes(),
-            )
+            (parts.status.as_u16(), body.collect().await.unwrap().to_bytes())
         };
         let (code, reply) = self.runtime.block_on(exchange);
         let excerpt = String::from_utf8_lossy(&reply[..reply.len().min(2000)]).into_owned();
@@ -73,19 +68,12 @@ impl Server {
 
 fn fuzz_bodies(name: &str, method: &str, path: &str, content_type: &str) {
     let server = Server::new();
-    fuzz(name, ROUNDS, |input| {
-        server.send(method, path, content_type, input)
-    });
+    fuzz(name, ROUNDS, |input| server.send(method, path, content_type, input));
 }
 
 #[test]
 fn json_creates() {
-    fuzz_bodies(
-        "object",
-        "POST",
-        &format!("{PODS}?dryRun=All"),
-        "application/json",
-    );
+    fuzz_bodies("object", "POST", &format!("{PODS}?dryRun=All"), "application/json");
 }
 
 #[test]
@@ -103,12 +91,7 @@ fn json_patches() {
 #[test]
 fn merge_patches() {
     let path = format!("{PODS}/a?dryRun=All&fieldValidation=Warn");
-    fuzz_bodies(
-        "merge-patch",
-        "PATCH",
-        &path,
-        "application/merge-patch+json",
-    );
+    fuzz_bodies("merge-patch", "PATCH", &path, "application/merge-patch+json");
 }
 
 #[test]
@@ -128,12 +111,7 @@ fn server_side_applies() {
 #[test]
 fn managed_fields() {
     let path = format!("{PODS}/a?dryRun=All");
-    fuzz_bodies(
-        "managed-fields",
-        "PATCH",
-        &path,
-        "application/merge-patch+json",
-    );
+    fuzz_bodies("managed-fields", "PATCH", &path, "application/merge-patch+json");
 }
 
 #[test]
@@ -148,11 +126,7 @@ fn queries() {
 /// Percent-encodes a byte, but keeps the query syntax (`=`, `&`, `%`, `+`) so that the fuzzer can reach it.
 fn percent_encode(byte: u8) -> String {
     let is_literal = byte.is_ascii_alphanumeric() || b"=&%-._~+".contains(&byte);
-    if is_literal {
-        char::from(byte).to_string()
-    } else {
-        format!("%{byte:02x}")
-    }
+    if is_literal { char::from(byte).to_string() } else { format!("%{byte:02x}") }
 }
 
 #[test]

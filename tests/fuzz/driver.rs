@@ -149,10 +149,7 @@ pub fn steps(input: &[u8]) -> impl Iterator<Item = (u8, u8)> {
 /// Runs a test on a thread with a small stack, where a recursion over the input overflows early. The runtime's clock is paused.
 pub fn on_small_stack(test: impl FnOnce(&Runtime) + Send + 'static) {
     let run = || {
-        let runtime = Builder::new_current_thread()
-            .enable_all()
-            .start_paused(true)
-            .build();
+        let runtime = Builder::new_current_thread().enable_all().start_paused(true).build();
         test(&runtime.unwrap());
     };
     let thread = std::thread::Builder::new().stack_size(SMALL_STACK_BYTES);
@@ -164,11 +161,7 @@ pub fn on_small_stack(test: impl FnOnce(&Runtime) + Send + 'static) {
 /// The file that holds the current input. Every input is written, so a tmpfs is preferred.
 fn input_file(name: &str) -> PathBuf {
     let memory = PathBuf::from("/dev/shm");
-    let dir = if memory.is_dir() {
-        memory
-    } else {
-        std::env::temp_dir()
-    };
+    let dir = if memory.is_dir() { memory } else { std::env::temp_dir() };
     dir.join(format!("kontiki-fuzz-{name}"))
 }
 
@@ -178,10 +171,7 @@ fn try_input(name: &str, target: &impl Fn(&[u8]) -> Verdict, input: &[u8]) {
     fs::write(&path, input).unwrap();
     if let Err(reason) = run_target(target, input) {
         let excerpt = String::from_utf8_lossy(&input[..input.len().min(2000)]);
-        panic!(
-            "{name}: {reason}\ninput, also in {}:\n{excerpt}",
-            path.display()
-        );
+        panic!("{name}: {reason}\ninput, also in {}:\n{excerpt}", path.display());
     }
 }
 
@@ -198,10 +188,8 @@ fn corpus(name: &str) -> Vec<Vec<u8>> {
     if let Ok(text) = fs::read_to_string(&lines) {
         return text.lines().map(|line| line.as_bytes().to_vec()).collect();
     }
-    let mut paths: Vec<PathBuf> = fs::read_dir(dir.join(name))
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-        .collect();
+    let mut paths: Vec<PathBuf> =
+        fs::read_dir(dir.join(name)).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     paths.iter().map(|path| fs::read(path).unwrap()).collect()
 }

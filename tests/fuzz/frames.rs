@@ -54,10 +54,7 @@ impl NodeTunnel for SilentNode {
 }
 
 async fn gateway() -> Router {
-    let options = Options {
-        node_tunnel: Arc::new(SilentNode),
-        ..Options::default()
-    };
+    let options = Options { node_tunnel: Arc::new(SilentNode), ..Options::default() };
     let server = testing::server_with_options(MemoryStore::default(), options).await;
     let mut pod = testing::pod("a");
     pod["spec"]["nodeName"] = "node".into();
@@ -105,8 +102,7 @@ fn spdy_headers(zlib: &mut Compress, stream_type: &str) -> Vec<u8> {
         plain.extend(text.bytes());
     }
     let mut block = Vec::with_capacity(256);
-    zlib.compress_vec(&plain, &mut block, FlushCompress::Sync)
-        .unwrap();
+    zlib.compress_vec(&plain, &mut block, FlushCompress::Sync).unwrap();
     block
 }
 
@@ -122,10 +118,7 @@ fn spdy_frames(input: &[u8]) -> Vec<u8> {
             0 => spdy_control(4, &[]),
             1 => spdy_control(6, &stream),
             2 => spdy_control(3, &[stream, [0, 0, 0, 5]].concat()),
-            3 => spdy_control(
-                1,
-                &[&new_streams.next().unwrap()[..], &[0; 6], &headers()].concat(),
-            ),
+            3 => spdy_control(1, &[&new_streams.next().unwrap()[..], &[0; 6], &headers()].concat()),
             4 => spdy_control(8, &[&stream[..], &headers()].concat()),
             5 => [&stream[..], &[0, 0, 0, 2], b"{}"].concat(),
             6 => [stream, [1, 0, 0, 0]].concat(),
@@ -157,9 +150,7 @@ async fn exchange(router: &Router, request: &str, frames: &[u8]) -> Verdict {
     };
     let both = futures::future::join(connection.with_upgrades(), run_client);
     let ended = tokio::time::timeout(DEADLINE, both).await;
-    ended
-        .map_err(|_| "the server did not close the connection".to_owned())?
-        .1
+    ended.map_err(|_| "the server did not close the connection".to_owned())?.1
 }
 
 fn fuzz_endpoint(corpus: &'static str, path: &str, upgrade: &str, frames: fn(&[u8]) -> Vec<u8>) {
@@ -169,9 +160,7 @@ fn fuzz_endpoint(corpus: &'static str, path: &str, upgrade: &str, frames: fn(&[u
     );
     on_small_stack(move |runtime| {
         let router = runtime.block_on(gateway());
-        fuzz(corpus, ROUNDS, |input| {
-            runtime.block_on(exchange(&router, &request, &frames(input)))
-        });
+        fuzz(corpus, ROUNDS, |input| runtime.block_on(exchange(&router, &request, &frames(input))));
     });
 }
 
@@ -179,28 +168,14 @@ fn fuzz_endpoint(corpus: &'static str, path: &str, upgrade: &str, frames: fn(&[u
 fn websocket_frame_sequences_terminate() {
     let tunnelled_spdy = |input: &[u8]| {
         let frames = spdy_frames(input);
-        let messages = frames
-            .chunks(1000)
-            .flat_map(|part| websocket_frame(0x82, part));
+        let messages = frames.chunks(1000).flat_map(|part| websocket_frame(0x82, part));
         messages.take(SENT_BYTES).collect()
     };
     for (path, protocol, frames) in [
-        (
-            "?watch=true",
-            "binary.k8s.io",
-            websocket_frames as fn(&[u8]) -> Vec<u8>,
-        ),
+        ("?watch=true", "binary.k8s.io", websocket_frames as fn(&[u8]) -> Vec<u8>),
         (EXEC, "v5.channel.k8s.io", websocket_frames),
-        (
-            "/a/portforward?ports=80",
-            "v4.channel.k8s.io",
-            websocket_frames,
-        ),
-        (
-            "/a/portforward",
-            "SPDY/3.1+portforward.k8s.io",
-            tunnelled_spdy,
-        ),
+        ("/a/portforward?ports=80", "v4.channel.k8s.io", websocket_frames),
+        ("/a/portforward", "SPDY/3.1+portforward.k8s.io", tunnelled_spdy),
     ] {
         let upgrade = format!(
             "upgrade: websocket\r\nsec-websocket-version: 13\r\n\
@@ -212,10 +187,8 @@ fn websocket_frame_sequences_terminate() {
 
 #[test]
 fn spdy_frame_sequences_terminate() {
-    for (path, protocol) in [
-        (EXEC, "v4.channel.k8s.io"),
-        ("/a/portforward", "portforward.k8s.io"),
-    ] {
+    for (path, protocol) in [(EXEC, "v4.channel.k8s.io"), ("/a/portforward", "portforward.k8s.io")]
+    {
         let upgrade = format!("upgrade: SPDY/3.1\r\nx-stream-protocol-version: {protocol}");
         fuzz_endpoint("spdy-frames", path, &upgrade, spdy_frames);
     }

@@ -34,20 +34,13 @@ fn quantities_round_trip() {
             return Ok(());
         };
         let written = quantity.to_string();
-        let reparsed: Quantity = written
-            .parse()
-            .map_err(|error| format!("{written}: {error}"))?;
-        ensure(
-            reparsed == quantity && reparsed.to_string() == written,
-            || format!("{written} reads as {reparsed}"),
-        )?;
-        ensure(written.len() <= MAX_QUANTITY_BYTES, || {
-            format!("long: {written}")
+        let reparsed: Quantity = written.parse().map_err(|error| format!("{written}: {error}"))?;
+        ensure(reparsed == quantity && reparsed.to_string() == written, || {
+            format!("{written} reads as {reparsed}")
         })?;
+        ensure(written.len() <= MAX_QUANTITY_BYTES, || format!("long: {written}"))?;
         let doubled = quantity.saturating_add(quantity).saturating_sub(quantity);
-        ensure(doubled.sign() * quantity.sign() >= 0, || {
-            format!("{quantity} changes its sign")
-        })
+        ensure(doubled.sign() * quantity.sign() >= 0, || format!("{quantity} changes its sign"))
     });
 }
 
@@ -76,13 +69,9 @@ fn timestamps_round_trip() {
         };
         let seconds = time_ms / 1000 * 1000;
         let written = time::rfc3339(time_ms);
-        ensure(time::parse(&written) == Some(seconds), || {
-            format!("{time_ms} is {written}")
-        })?;
+        ensure(time::parse(&written) == Some(seconds), || format!("{time_ms} is {written}"))?;
         let micro = time::rfc3339_micro(time_ms);
-        ensure(time::parse(&micro) == Some(time_ms), || {
-            format!("{time_ms} is {micro}")
-        })
+        ensure(time::parse(&micro) == Some(time_ms), || format!("{time_ms} is {micro}"))
     });
 }
 
@@ -97,9 +86,7 @@ fn parsed_selectors_are_consistent() {
             return Ok(());
         };
         let matched = selector.matches(&labels);
-        ensure(!selector.is_everything() || matched, || {
-            "the empty selector must match".to_owned()
-        })
+        ensure(!selector.is_everything() || matched, || "the empty selector must match".to_owned())
     });
     fuzz("field-selector", ROUNDS, |input| {
         let text = text(input);
@@ -116,16 +103,14 @@ fn parsed_selectors_are_consistent() {
 
 #[test]
 fn cel_expressions_terminate_or_fail_with_a_bounded_error() {
-    let environment = Environment::new()
-        .with_variable("object", Type::Dyn)
-        .with_variable("self", Type::Dyn);
+    let environment =
+        Environment::new().with_variable("object", Type::Dyn).with_variable("self", Type::Dyn);
     fuzz("expression", ROUNDS / 6, |input| {
         let source = text(input);
         match Program::compile(&source, &environment) {
-            Err(error) => ensure(
-                error.to_string().len() <= 64 * 1024 + 4 * source.len(),
-                || "the error message is too long".to_owned(),
-            ),
+            Err(error) => ensure(error.to_string().len() <= 64 * 1024 + 4 * source.len(), || {
+                "the error message is too long".to_owned()
+            }),
             Ok(program) => {
                 let object =
                     serde_json::json!({"a": [1, 2, {"b": "c"}], "s": "text", "n": -1, "d": 1.5});
@@ -163,22 +148,17 @@ fn json_bodies_parse_like_serde_json() {
         let reference: Result<Value, _> = serde_json::from_slice(input);
         match (Body::from_json(input), reference) {
             (Ok(body), Ok(reference)) => {
-                ensure(body.value == reference, || {
-                    format!("{} and {reference}", body.value)
-                })?;
+                ensure(body.value == reference, || format!("{} and {reference}", body.value))?;
                 let reparsed = Body::from_json(body.value.to_string().as_bytes());
                 let reparsed = reparsed.map_err(|status| status.message)?;
                 ensure(reparsed.value == body.value, || {
                     format!("{} and {}", reparsed.value, body.value)
                 })?;
-                ensure(reparsed.duplicates.is_empty(), || {
-                    format!("{:?}", reparsed.duplicates)
-                })
+                ensure(reparsed.duplicates.is_empty(), || format!("{:?}", reparsed.duplicates))
             }
-            (Ok(body), Err(reason)) => Err(format!(
-                "accepted {}, but serde_json says: {reason}",
-                body.value
-            )),
+            (Ok(body), Err(reason)) => {
+                Err(format!("accepted {}, but serde_json says: {reason}", body.value))
+            }
             // Our parser may be stricter, for example about nesting depth.
             (Err(_), _) => Ok(()),
         }

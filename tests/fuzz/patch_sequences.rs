@@ -40,14 +40,7 @@ fn operations(kind: u8, argument: u8) -> Vec<Value> {
         5 => vec![add("/spec/list/0", json!(argument))],
         6 => vec![take("move", "/spec/list/0", "/spec/list/-")],
         _ => {
-            let paths = [
-                "",
-                "/spec",
-                X,
-                "/spec/x/a",
-                "/spec/list/0",
-                "/metadata/labels",
-            ];
+            let paths = ["", "/spec", X, "/spec/x/a", "/spec/list/0", "/metadata/labels"];
             let path = |idx: u8| paths[usize::from(idx) % paths.len()];
             let op = ["move", "copy", "remove"][usize::from(argument) % 3];
             vec![take(op, path(argument / 3), path(argument / 18))]
@@ -72,19 +65,14 @@ async fn object(server: &ApiServer) -> Target {
     testing::define(server, definition).await;
     let kinds = server.kinds();
     let things = Target::collection(
-        kinds
-            .by_resource(&ResourceId::new("things.example.com"))
-            .unwrap(),
+        kinds.by_resource(&ResourceId::new("things.example.com")).unwrap(),
         "default",
     );
     let thing = json!({"metadata": {"name": "a"}, "spec": {"x": "text".repeat(256), "list": [0]}});
     let (context, options) = (admin(), WriteOptions::default());
     let created = server.create(&context, &things, thing.into(), &options);
     created.await.unwrap();
-    Target {
-        name: "a".into(),
-        ..things
-    }
+    Target { name: "a".into(), ..things }
 }
 
 #[test]
@@ -92,23 +80,15 @@ fn patch_sequences_stay_within_the_limits() {
     on_small_stack(|runtime| {
         let server = runtime.block_on(testing::server());
         let target = runtime.block_on(object(&server));
-        let options = WriteOptions {
-            dry_run: true,
-            ..WriteOptions::default()
-        };
+        let options = WriteOptions { dry_run: true, ..WriteOptions::default() };
         let (context, deepest) = (admin(), Cell::new(0));
         fuzz("patch-sequence", ROUNDS, |input| {
             let patch: Value = steps(input)
                 .flat_map(|(kind, argument)| operations(kind, argument))
                 .take(PATCH_OPS / 4)
                 .collect();
-            let patched = server.patch(
-                &context,
-                &target,
-                PatchType::Json,
-                Body::from(patch),
-                &options,
-            );
+            let patched =
+                server.patch(&context, &target, PatchType::Json, Body::from(patch), &options);
             let object = match runtime.block_on(patched) {
                 Ok(written) => written.object.value(),
                 Err(status) if status.http_code() < 500 => return Ok(()),
@@ -126,11 +106,7 @@ fn patch_sequences_stay_within_the_limits() {
             Ok(())
         });
         if std::env::var_os("KONTIKI_FUZZ_INPUT").is_none() {
-            assert_eq!(
-                deepest.get(),
-                NESTING_DEPTH,
-                "the corpus must reach the limit"
-            );
+            assert_eq!(deepest.get(), NESTING_DEPTH, "the corpus must reach the limit");
         }
     });
 }

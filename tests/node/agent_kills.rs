@@ -65,10 +65,7 @@ fn containers(cluster: &LocalCluster) -> Vec<Container> {
 fn assert_no_duplicates(all: &[Container], once: &BTreeSet<String>) {
     let mut running = BTreeSet::new();
     for (uid, name, attempt, is_running) in all {
-        assert!(
-            !is_running || running.insert((uid, name)),
-            "two at once: {all:?}"
-        );
+        assert!(!is_running || running.insert((uid, name)), "two at once: {all:?}");
         let is_rerun = name == "main" && attempt != "0" && once.contains(uid);
         assert!(!is_rerun, "pod {uid} ran again: {all:?}");
     }
@@ -104,10 +101,7 @@ async fn settle(cluster: &LocalCluster, api: &Client, expected: &Expected) {
         }
         let all = containers(cluster);
         let running = all.iter().filter(|(.., is_running)| *is_running).count();
-        let expected_running = 2 * uids
-            .values()
-            .filter(|keeps_running| **keeps_running)
-            .count();
+        let expected_running = 2 * uids.values().filter(|keeps_running| **keeps_running).count();
         let has_orphans = all.iter().any(|(uid, ..)| !uids.contains_key(uid));
         (pods.len() == expected.len() && running == expected_running && !has_orphans).then_some(())
     })

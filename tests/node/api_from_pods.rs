@@ -79,9 +79,7 @@ fn who_am_i(pid: &str, ip: &str) -> Option<Value> {
         .args(["--cacert", &format!("{dir}/ca.crt"), "-d", review])
         .args(["-H", "Content-Type: application/json", "-H"])
         .arg(format!("Authorization: Bearer {token}"))
-        .arg(format!(
-            "https://{ip}/apis/authentication.k8s.io/v1/selfsubjectreviews"
-        ))
+        .arg(format!("https://{ip}/apis/authentication.k8s.io/v1/selfsubjectreviews"))
         .output()
         .unwrap();
     let response: Value = serde_json::from_slice(&output.stdout).ok()?;
@@ -117,8 +115,5 @@ async fn pod_authenticates_with_its_mounted_token() {
     let mounts = std::fs::read_to_string(format!("/proc/{pid}/mounts")).unwrap();
     let is_token_mount = |line: &&str| line.contains("/secrets/kubernetes.io/serviceaccount ");
     let mount = mounts.lines().find(is_token_mount).unwrap();
-    assert!(
-        mount.starts_with("tmpfs "),
-        "the token must not be on disk: {mount}"
-    );
+    assert!(mount.starts_with("tmpfs "), "the token must not be on disk: {mount}");
 }

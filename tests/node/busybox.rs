@@ -14,11 +14,7 @@ pub fn load_busybox() {
         .spawn()
         .unwrap();
     let archive = tar.stdout.take().unwrap();
-    run_checked(
-        Command::new("docker")
-            .args(["import", "-", IMAGE])
-            .stdin(archive),
-    );
+    run_checked(Command::new("docker").args(["import", "-", IMAGE]).stdin(archive));
     assert!(tar.wait().unwrap().success());
 }
 

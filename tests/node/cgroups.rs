@@ -56,9 +56,7 @@ spec:
 
 async fn running(kubectl: &Kubectl, name: &str) -> Value {
     eventually(&format!("{name} runs"), || async {
-        pod(kubectl, name)
-            .await
-            .filter(|pod| pod["status"]["phase"] == "Running")
+        pod(kubectl, name).await.filter(|pod| pod["status"]["phase"] == "Running")
     })
     .await
 }
@@ -74,32 +72,18 @@ impl PodCgroup {
         let id = container_id(pod, 0);
         let memberships = std::fs::read_to_string(format!("/proc/{}/cgroup", pid(&id))).unwrap();
         let line = memberships.lines().find(|line| line.contains(&id)).unwrap();
-        let path = Path::new(line.split_once(":/").unwrap().1)
-            .parent()
-            .unwrap();
+        let path = Path::new(line.split_once(":/").unwrap().1).parent().unwrap();
         let root = Path::new("/sys/fs/cgroup");
         let is_v2 = root.join("cgroup.controllers").exists();
         let dir = |controller| root.join(if is_v2 { "" } else { controller }).join(path);
-        Self {
-            cpu: dir("cpu"),
-            memory: dir("memory"),
-        }
+        Self { cpu: dir("cpu"), memory: dir("memory") }
     }
 
     /// The CPU quota in microseconds, and the memory limit in bytes.
     fn limits(&self) -> (u64, u64) {
         let number = |dir: &Path, names: [&str; 2]| {
-            let mut texts = names
-                .iter()
-                .flat_map(|name| std::fs::read_to_string(dir.join(name)));
-            texts
-                .next()
-                .unwrap()
-                .split_whitespace()
-                .next()
-                .unwrap()
-                .parse()
-                .unwrap()
+            let mut texts = names.iter().flat_map(|name| std::fs::read_to_string(dir.join(name)));
+            texts.next().unwrap().split_whitespace().next().unwrap().parse().unwrap()
         };
         (
             number(&self.cpu, ["cpu.max", "cpu.cfs_quota_us"]),
@@ -132,14 +116,9 @@ async fn pod_cgroups_enforce_limits_follow_resizes_and_are_removed() {
     let cgroup = PodCgroup::of(&resized);
     let name = cgroup.memory.to_str().unwrap().replace('_', "-");
     let uid = resized["metadata"]["uid"].as_str().unwrap();
-    assert!(
-        name.contains("/kubepods") && name.contains(&format!("pod{uid}")),
-        "{name}"
-    );
+    assert!(name.contains("/kubepods") && name.contains(&format!("pod{uid}")), "{name}");
     assert_eq!(cgroup.limits(), (50_000, 32 * MIB));
-    let shm = run_in(&kubectl, "resized", &["df", "-k", "/dev/shm"])
-        .await
-        .unwrap();
+    let shm = run_in(&kubectl, "resized", &["df", "-k", "/dev/shm"]).await.unwrap();
     assert!(shm.contains(" 32768 "), "{shm}");
     let best_effort = PodCgroup::of(&running(&kubectl, "csi-node").await);
     assert!(best_effort.memory.to_str().unwrap().contains("besteffort"));
@@ -147,24 +126,16 @@ async fn pod_cgroups_enforce_limits_follow_resizes_and_are_removed() {
     eventually("the containers together exceed the pod's limit", || async {
         let pod = pod(&kubectl, "shared-limit").await?;
         let mut statuses = pod["status"]["containerStatuses"].as_array()?.iter();
-        statuses
-            .any(|it| it["state"]["terminated"]["exitCode"] == 137)
-            .then_some(())
+        statuses.any(|it| it["state"]["terminated"]["exitCode"] == 137).then_some(())
     })
     .await;
-    kubectl
-        .run(&["delete", "pod", "shared-limit"])
-        .await
-        .unwrap();
+    kubectl.run(&["delete", "pod", "shared-limit"]).await.unwrap();
 
     resize(&cluster, &cgroup, 700, 24 * MIB).await;
     cluster.signal("node-1", Signal::SIGKILL).await;
     cluster.start_node("node-1");
     resize(&cluster, &cgroup, 300, 48 * MIB).await;
-    assert_eq!(
-        container_id(&running(&kubectl, "resized").await, 0),
-        container_id(&resized, 0)
-    );
+    assert_eq!(container_id(&running(&kubectl, "resized").await, 0), container_id(&resized, 0));
 
     kubectl.run(&["delete", "pod", "resized"]).await.unwrap();
     eventually("the cgroup of the deleted pod is removed", || async {

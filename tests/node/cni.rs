@@ -132,18 +132,12 @@ async fn cni_plugins_connect_pods_and_clean_up() {
     }
     let web = kubectl.json(&["get", "pod", "web"]).await.unwrap();
     let pod_ip = web["status"]["podIP"].as_str().unwrap();
-    assert!(
-        leftovers(&cluster)
-            .iter()
-            .any(|leftover| leftover == pod_ip)
-    );
+    assert!(leftovers(&cluster).iter().any(|leftover| leftover == pod_ip));
     let service = kubectl.json(&["get", "service", "web"]).await.unwrap();
     let service_ip = service["spec"]["clusterIP"].as_str().unwrap();
-    for (pod, address, port) in [
-        ("client", pod_ip, 8080),
-        ("client", service_ip, 80),
-        ("web", service_ip, 80),
-    ] {
+    for (pod, address, port) in
+        [("client", pod_ip, 8080), ("client", service_ip, 80), ("web", service_ip, 80)]
+    {
         eventually(&format!("{pod} gets a page of {address}"), || async {
             let page = page_at(&kubectl, pod, address, port).await?;
             (page == "web").then_some(())
@@ -157,8 +151,5 @@ async fn cni_plugins_connect_pods_and_clean_up() {
 
     let delete = ["delete", "pod", "web", "client"];
     kubectl.run(&delete).await.unwrap();
-    eventually("no trace is left", || async {
-        leftovers(&cluster).is_empty().then_some(())
-    })
-    .await;
+    eventually("no trace is left", || async { leftovers(&cluster).is_empty().then_some(()) }).await;
 }

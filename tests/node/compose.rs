@@ -22,11 +22,7 @@ async fn compose_projects_have_their_own_names_volumes_and_ports() {
     let cluster = LocalCluster::up(1, 1);
     let file = cluster.scratch().join("compose.yaml");
     let line = |project: &'static str, words: &[&'static str]| {
-        [
-            &["compose", "-f", file.to_str().unwrap(), "-p", project],
-            words,
-        ]
-        .concat()
+        [&["compose", "-f", file.to_str().unwrap(), "-p", project], words].concat()
     };
     let compose = |project, words: &[&'static str]| cluster.run_ok(&line(project, words));
     let up = |project: &'static str, ports: &str| {
@@ -60,41 +56,24 @@ volumes: {{bin: {{}}}}"
     for project in ["blog", "wiki"] {
         let selector = format!("app.kubernetes.io/part-of={project}");
         let kubectl = cluster.kubectl();
-        let pods = kubectl
-            .json(&["get", "pods", "-l", &selector])
-            .await
-            .unwrap();
-        let expected = format!(
-            "Address: {}\n",
-            pods["items"][0]["status"]["podIP"].as_str().unwrap()
-        );
+        let pods = kubectl.json(&["get", "pods", "-l", &selector]).await.unwrap();
+        let expected =
+            format!("Address: {}\n", pods["items"][0]["status"]["podIP"].as_str().unwrap());
         eventually("the name leads to the project's own service", || async {
-            let found = cluster.kontiki(&line(
-                project,
-                &["exec", "my_db", "/bin/busybox", "sh", "-c", lookup],
-            ));
-            String::from_utf8_lossy(&found.stdout)
-                .contains(&expected)
-                .then_some(())
+            let found = cluster
+                .kontiki(&line(project, &["exec", "my_db", "/bin/busybox", "sh", "-c", lookup]));
+            String::from_utf8_lossy(&found.stdout).contains(&expected).then_some(())
         })
         .await;
     }
     let script = "/bin/busybox touch /bin/kept; exit 3${KUBERNETES_PORT}";
-    let exited = cluster.kontiki(&line(
-        "blog",
-        &["exec", "my_db", "/bin/busybox", "sh", "-c", script],
-    ));
+    let exited =
+        cluster.kontiki(&line("blog", &["exec", "my_db", "/bin/busybox", "sh", "-c", script]));
     assert_eq!(exited.status.code(), Some(3));
 
     up("blog", "");
-    eventually("the port is closed", || async {
-        page(&address).is_none().then_some(())
-    })
-    .await;
-    compose(
-        "blog",
-        &["exec", "my_db", "/bin/busybox", "ls", "/bin/kept"],
-    );
+    eventually("the port is closed", || async { page(&address).is_none().then_some(()) }).await;
+    compose("blog", &["exec", "my_db", "/bin/busybox", "ls", "/bin/kept"]);
     compose("blog", &["down", "--volumes"]);
     assert_eq!(compose("blog", &["ps", "--services"]), "");
     assert_eq!(compose("wiki", &["ps", "--services"]), "my_db\n");

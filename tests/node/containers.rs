@@ -61,9 +61,7 @@ async fn container_status_reports_completion_and_waiting_reasons() {
     kubectl.apply(PODS).await.unwrap();
 
     let done = eventually("the pod has run", || async {
-        pod(&kubectl, "env")
-            .await
-            .filter(|pod| pod["status"]["phase"] == "Succeeded")
+        pod(&kubectl, "env").await.filter(|pod| pod["status"]["phase"] == "Succeeded")
     })
     .await;
     let state = &done["status"]["containerStatuses"][0]["state"]["terminated"];
@@ -91,12 +89,7 @@ async fn container_status_reports_completion_and_waiting_reasons() {
 
     eventually("the scheduler says why a pod is pending", || async {
         let events = kubectl
-            .json(&[
-                "get",
-                "events",
-                "--field-selector",
-                "involvedObject.name=too-big",
-            ])
+            .json(&["get", "events", "--field-selector", "involvedObject.name=too-big"])
             .await
             .ok()?;
         let reported = events["items"].as_array()?.iter().any(|event| {
@@ -150,10 +143,8 @@ async fn memory_empty_dir_is_size_limited_and_unmounted_with_its_pod() {
     assert!(volumes[0].starts_with("tmpfs ") && volumes[0].contains("size=3072k"));
 
     kubectl.run(&["delete", "pod", "in-memory"]).await.unwrap();
-    eventually("nothing is mounted any more", || async {
-        mounted(&name).is_empty().then_some(())
-    })
-    .await;
+    eventually("nothing is mounted any more", || async { mounted(&name).is_empty().then_some(()) })
+        .await;
 }
 
 /// Succeeds if the image volume and a `subPath` of it are both mounted read-only.

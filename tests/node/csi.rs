@@ -108,10 +108,7 @@ async fn csi_volume_is_provisioned_mounted_expanded_and_deleted() {
     .await;
     assert!(!driver.dir(volume).exists());
     let pods = std::path::Path::new("/var/lib/kubelet/pods");
-    assert!(
-        pods.exists(),
-        "drivers mount this directory, so it must stay"
-    );
+    assert!(pods.exists(), "drivers mount this directory, so it must stay");
     let all = kubectl.json(&["get", "volumeattachments"]).await.unwrap();
     assert_eq!(all["items"].as_array().unwrap().len(), 0, "{all}");
     let calls = [
@@ -137,11 +134,8 @@ async fn check_foreign_claim_is_rejected(kubectl: &Kubectl, volume: &str) {
         let events = kubectl.json(&events).await.ok()?;
         let mut events = events["items"].as_array()?.iter();
         let expected = "is not bound to persistentvolumeclaim \"thief\"";
-        let reported = events.any(|it| {
-            it["message"]
-                .as_str()
-                .is_some_and(|it| it.contains(expected))
-        });
+        let reported =
+            events.any(|it| it["message"].as_str().is_some_and(|it| it.contains(expected)));
         reported.then_some(())
     })
     .await;

@@ -104,14 +104,9 @@ fn grpc_frame(message: &[u8]) -> Bytes {
 }
 
 fn devices() -> ListAndWatchResponse {
-    let device = |(id, health): (&str, &str)| Device {
-        id: id.into(),
-        health: health.into(),
-    };
+    let device = |(id, health): (&str, &str)| Device { id: id.into(), health: health.into() };
     let devices = [("a", "Healthy"), ("b", "Healthy"), ("c", "Unhealthy")];
-    ListAndWatchResponse {
-        devices: devices.map(device).into(),
-    }
+    ListAndWatchResponse { devices: devices.map(device).into() }
 }
 
 fn allocate(request: &AllocateRequest, library: &Path) -> AllocateResponse {
@@ -128,9 +123,7 @@ fn allocate(request: &AllocateRequest, library: &Path) -> AllocateResponse {
             permissions: "rw".into(),
         }],
     };
-    AllocateResponse {
-        container_responses: vec![response],
-    }
+    AllocateResponse { container_responses: vec![response] }
 }
 
 async fn handle(
@@ -173,9 +166,7 @@ fn use_private_kubelet_dir() {
 /// Starts the plugin and registers it, as a real one does whenever there is a new `kubelet.sock`.
 async fn start_plugin(cluster: &LocalCluster) {
     let to_agent = eventually("the cluster's agent serves kubelet.sock", || async {
-        let stream = UnixStream::connect(Path::new(DIR).join("kubelet.sock"))
-            .await
-            .ok()?;
+        let stream = UnixStream::connect(Path::new(DIR).join("kubelet.sock")).await.ok()?;
         let agent = cluster.process("node-1").pid()?.as_raw();
         (stream.peer_cred().ok()?.pid() == Some(agent)).then_some(stream)
     })
@@ -187,11 +178,7 @@ async fn start_plugin(cluster: &LocalCluster) {
         let (stream, _) = listener.accept().await.unwrap();
         let service = service_fn(move |request| handle(request, library.clone()));
         let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-        drop(
-            builder
-                .serve_connection(TokioIo::new(stream), service)
-                .await,
-        );
+        drop(builder.serve_connection(TokioIo::new(stream), service).await);
     });
 
     let handshake =
@@ -226,9 +213,7 @@ async fn create(kubectl: &Kubectl, name: &str, node: Option<&str>) {
 
 async fn wait_for_phase(kubectl: &Kubectl, name: &str, phase: &str) -> Value {
     eventually(&format!("{name} is {phase}"), || async {
-        pod(kubectl, name)
-            .await
-            .filter(|pod| pod["status"]["phase"] == phase)
+        pod(kubectl, name).await.filter(|pod| pod["status"]["phase"] == phase)
     })
     .await
 }

@@ -32,23 +32,11 @@ spec:
         pod("db-0", "hostname: db-0\n  subdomain: db"),
         pod("client", ""),
         pod("stranger", ""),
-        pod(
-            "on-host",
-            "hostNetwork: true\n  dnsPolicy: ClusterFirstWithHostNet",
-        )
-        .replace(
-            "exec /bin/busybox httpd -f -p 8080",
-            "exec /bin/busybox sleep 3600",
-        ),
+        pod("on-host", "hostNetwork: true\n  dnsPolicy: ClusterFirstWithHostNet")
+            .replace("exec /bin/busybox httpd -f -p 8080", "exec /bin/busybox sleep 3600"),
         service("web", &format!("{{selector: {{app: web}}, {ports}}}")),
-        service(
-            "db",
-            &format!("{{selector: {{app: db-0}}, clusterIP: None, {ports}}}"),
-        ),
-        service(
-            "elsewhere",
-            "{type: ExternalName, externalName: web.default.svc.cluster.local}",
-        ),
+        service("db", &format!("{{selector: {{app: db-0}}, clusterIP: None, {ports}}}")),
+        service("elsewhere", "{type: ExternalName, externalName: web.default.svc.cluster.local}"),
     ]
     .concat()
 }
@@ -114,10 +102,7 @@ pub async fn check_names_and_policies(cluster: &LocalCluster) {
     .await;
     let seen = page(&kubectl, "client", "web", 80).await;
     assert_eq!(seen.as_deref(), Some("web"));
-    kubectl
-        .run(&["delete", "networkpolicy", "web"])
-        .await
-        .unwrap();
+    kubectl.run(&["delete", "networkpolicy", "web"]).await.unwrap();
     eventually("other pods are allowed again", || async {
         let page = page(&kubectl, "stranger", "web", 80).await?;
         (page == "web").then_some(())

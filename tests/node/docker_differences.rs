@@ -126,9 +126,7 @@ async fn check_probe_leaves_no_process(kubectl: &Kubectl) {
 async fn check_nested_mounts(kubectl: &Kubectl) {
     ready(kubectl, "nested").await;
     let script = "echo -n cached >/app/labels/cache/entry";
-    run_in(kubectl, "nested", &["sh", "-c", script])
-        .await
-        .unwrap();
+    run_in(kubectl, "nested", &["sh", "-c", script]).await.unwrap();
     let label = ["label", "pod", "nested", "version=new", "--overwrite"];
     kubectl.run(&label).await.unwrap();
     eventually("the outer volume is updated", || async {
@@ -141,10 +139,7 @@ async fn check_nested_mounts(kubectl: &Kubectl) {
         ("/part/cache/entry", "cached"),
         ("/app/file", "old"),
         ("/part/version", "old"),
-        (
-            "/var/run/secrets/kubernetes.io/serviceaccount/namespace",
-            "default",
-        ),
+        ("/var/run/secrets/kubernetes.io/serviceaccount/namespace", "default"),
     ] {
         let content = run_in(kubectl, "nested", &["cat", path]).await;
         assert_eq!(content.as_deref(), Some(expected), "{path}");

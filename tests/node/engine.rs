@@ -112,9 +112,7 @@ impl Engine {
         let engine = Self { dir, process };
         engine.wait_until_ready().await;
         let mut load = Command::new(kontiki_binary());
-        let load = load
-            .args(["image", "sample"])
-            .env("DOCKER_HOST", engine.host());
+        let load = load.args(["image", "sample"]).env("DOCKER_HOST", engine.host());
         assert!(load.status().unwrap().success());
         engine
     }

@@ -59,10 +59,7 @@ async fn idle_cluster_writes_nothing_and_uses_little_memory() {
     })
     .await;
     for (names, limit) in [
-        (
-            ["server-1", "server-2", "server-3"].as_slice(),
-            REPLICA_BYTES,
-        ),
+        (["server-1", "server-2", "server-3"].as_slice(), REPLICA_BYTES),
         (["node-1", "node-2"].as_slice(), AGENT_BYTES),
     ] {
         for name in names {

@@ -27,10 +27,7 @@ fn certificate() -> (CertificateDer<'static>, String) {
     let key = rcgen::KeyPair::generate().unwrap();
     let params = rcgen::CertificateParams::new(vec![HOST.to_owned()]).unwrap();
     let certificate = params.self_signed(&key).unwrap();
-    let (chain, key) = (
-        STANDARD.encode(certificate.pem()),
-        STANDARD.encode(key.serialize_pem()),
-    );
+    let (chain, key) = (STANDARD.encode(certificate.pem()), STANDARD.encode(key.serialize_pem()));
     let secret = format!(
         "apiVersion: v1
 kind: Secret
@@ -101,10 +98,7 @@ async fn send_get(mut stream: impl AsyncRead + AsyncWrite + Unpin, head: &str) -
         stream.read_to_string(&mut response).await?;
         std::io::Result::Ok(response)
     };
-    tokio::time::timeout(REQUEST_TIMEOUT, request)
-        .await
-        .ok()?
-        .ok()
+    tokio::time::timeout(REQUEST_TIMEOUT, request).await.ok()?.ok()
 }
 
 async fn get(port: SocketAddr, head: &str) -> Option<String> {
@@ -113,10 +107,7 @@ async fn get(port: SocketAddr, head: &str) -> Option<String> {
 
 async fn get_https(port: SocketAddr, tls: &TlsConnector) -> Option<String> {
     let stream = TcpStream::connect(port).await.ok()?;
-    let stream = tls
-        .connect(ServerName::try_from(HOST).unwrap(), stream)
-        .await
-        .ok()?;
+    let stream = tls.connect(ServerName::try_from(HOST).unwrap(), stream).await.ok()?;
     send_get(stream, &format!("/ HTTP/1.1\r\nHost: {HOST}")).await
 }
 
@@ -131,9 +122,7 @@ fn trusting(certificates: &[&CertificateDer<'static>]) -> TlsConnector {
 
 /// Starts a server that accepts any upgrade and then echoes its input.
 async fn echo() -> SocketAddr {
-    let listener = TcpListener::bind((kontiki_config::primary_address(), 0))
-        .await
-        .unwrap();
+    let listener = TcpListener::bind((kontiki_config::primary_address(), 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
     spawn(TaskKind::Listener, async move {
         while let Ok((mut stream, _)) = listener.accept().await {
@@ -164,22 +153,16 @@ async fn no_request_fails_during_a_rolling_update_and_a_certificate_change() {
     wait_ready(&kubectl, "web", 4).await;
     eventually("the Ingress reports its address", || async {
         let ingress = kubectl.json(&["get", "ingress", "web"]).await.ok()?;
-        let ip = ingress
-            .pointer("/status/loadBalancer/ingress/0/ip")?
-            .clone();
+        let ip = ingress.pointer("/status/loadBalancer/ingress/0/ip")?.clone();
         (ip == http.ip().to_string()).then_some(())
     })
     .await;
     let by_host = format!("/ HTTP/1.1\r\nHost: {HOST}");
     let is_served =
         |response: Option<String>| response.is_some_and(|it| it.starts_with("HTTP/1.1 200"));
-    eventually("the pods respond", || async {
-        is_served(get(http, &by_host).await).then_some(())
-    })
-    .await;
-    let unknown_host = get(http, "/ HTTP/1.1\r\nHost: other.example.com")
-        .await
-        .unwrap();
+    eventually("the pods respond", || async { is_served(get(http, &by_host).await).then_some(()) })
+        .await;
+    let unknown_host = get(http, "/ HTTP/1.1\r\nHost: other.example.com").await.unwrap();
     assert!(unknown_host.starts_with("HTTP/1.1 404"), "{unknown_host}");
 
     // Keep a WebSocket, HTTP requests and HTTPS requests going throughout the update.
@@ -222,15 +205,9 @@ async fn no_request_fails_during_a_rolling_update_and_a_certificate_change() {
     let rollout = ["rollout", "status", "deployment/web", "--timeout=120s"];
     kubectl.run(&rollout).await.unwrap();
     let renewed = trusting(&[&new]);
-    eventually(
-        "the new pods are served with the new certificate",
-        || async {
-            get_https(https, &renewed)
-                .await?
-                .contains("v2")
-                .then_some(())
-        },
-    )
+    eventually("the new pods are served with the new certificate", || async {
+        get_https(https, &renewed).await?.contains("v2").then_some(())
+    })
     .await;
     load.wait_for_requests().await;
     load.stop();
@@ -244,12 +221,7 @@ async fn no_request_fails_during_a_rolling_update_and_a_certificate_change() {
 /// Checks the Gateway API on the same port.
 async fn check_gateway_api(kubectl: &Kubectl, http: SocketAddr) {
     kubectl.apply(GATEWAY).await.unwrap();
-    let programmed = [
-        "wait",
-        "--for=condition=Programmed",
-        "gateway/gate",
-        "--timeout=30s",
-    ];
+    let programmed = ["wait", "--for=condition=Programmed", "gateway/gate", "--timeout=30s"];
     kubectl.run(&programmed).await.unwrap();
     let host = "HTTP/1.1\r\nHost: www.gate.example.com";
     let beta = format!("/shop/healthz {host}\r\nX-Beta: yes");
@@ -260,28 +232,16 @@ async fn check_gateway_api(kubectl: &Kubectl, http: SocketAddr) {
     .await;
     let redirect = get(http, &format!("/shop?a=b {host}")).await.unwrap();
     assert!(redirect.starts_with("HTTP/1.1 301"), "{redirect}");
-    assert!(
-        redirect.contains("location: https://www.gate.example.com/shop?a=b\r\n"),
-        "{redirect}"
-    );
+    assert!(redirect.contains("location: https://www.gate.example.com/shop?a=b\r\n"), "{redirect}");
     let route = kubectl.json(&["get", "httproute", "web"]).await.unwrap();
     let conditions = route.pointer("/status/parents/0/conditions").unwrap();
-    let all_true = conditions
-        .as_array()
-        .unwrap()
-        .iter()
-        .all(|it| it["status"] == "True");
+    let all_true = conditions.as_array().unwrap().iter().all(|it| it["status"] == "True");
     assert!(all_true, "{conditions}");
     let wrong = GATEWAY.replace("/shop", "shop");
     let rejected = kubectl.apply(&wrong).await.unwrap_err().to_string();
-    assert!(
-        rejected.contains("the path must begin with /"),
-        "{rejected}"
-    );
-    let explained = kubectl
-        .run(&["explain", "httproute.spec.rules.filters.urlRewrite"])
-        .await
-        .unwrap();
+    assert!(rejected.contains("the path must begin with /"), "{rejected}");
+    let explained =
+        kubectl.run(&["explain", "httproute.spec.rules.filters.urlRewrite"]).await.unwrap();
     assert!(
         explained.contains("replacePrefixMatch") || explained.contains("hostname"),
         "{explained}"

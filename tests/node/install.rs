@@ -23,16 +23,10 @@ async fn install_runs_a_pod_and_uninstall_leaves_no_trace() {
     for path in ["home/.kube", "home/.kube/config"] {
         assert_eq!(host.path(path).metadata().unwrap().uid(), USER, "{path}");
     }
-    let url = printed
-        .lines()
-        .find_map(|it| it.trim().strip_prefix("curl http://"));
+    let url = printed.lines().find_map(|it| it.trim().strip_prefix("curl http://"));
     eventually("the sample responds", || get(url.unwrap())).await;
     let tokens = host.run("kontiki token list --json");
-    assert_eq!(
-        tokens.trim(),
-        "[]",
-        "the node's token must not outlast its use"
-    );
+    assert_eq!(tokens.trim(), "[]", "the node's token must not outlast its use");
 
     let printed = host.run("sudo kontiki uninstall agent --yes");
     assert!(

@@ -106,22 +106,13 @@ async fn wait_for_phase(kubectl: &Kubectl, name: &str, phase: &str) -> Value {
 /// Waits for an event about a pod.
 async fn event(kubectl: &Kubectl, name: &str, reason: &str, fragment: &str) {
     let selector = format!("involvedObject.name={name},reason={reason}");
-    eventually(
-        &format!("{name} has a {reason} event with {fragment:?}"),
-        || async {
-            let events = kubectl
-                .json(&["get", "events", "--field-selector", &selector])
-                .await
-                .ok()?;
-            let events = events["items"].as_array()?.clone();
-            let matches = |event: &Value| {
-                event["message"]
-                    .as_str()
-                    .is_some_and(|it| it.contains(fragment))
-            };
-            events.iter().any(matches).then_some(())
-        },
-    )
+    eventually(&format!("{name} has a {reason} event with {fragment:?}"), || async {
+        let events = kubectl.json(&["get", "events", "--field-selector", &selector]).await.ok()?;
+        let events = events["items"].as_array()?.clone();
+        let matches =
+            |event: &Value| event["message"].as_str().is_some_and(|it| it.contains(fragment));
+        events.iter().any(matches).then_some(())
+    })
     .await;
 }
 
@@ -156,12 +147,7 @@ async fn check_admission(kubectl: &Kubectl) {
     for (name, reason, container, spec) in [
         ("port", "NodePorts", json!({"ports": port}), json!({})),
         ("cpu", "OutOfcpu", json!({"resources": cpu}), json!({})),
-        (
-            "label",
-            "NodeAffinity",
-            json!({}),
-            json!({"nodeSelector": {"no": "such"}}),
-        ),
+        ("label", "NodeAffinity", json!({}), json!({"nodeSelector": {"no": "such"}})),
         (
             "kernel",
             "SysctlForbidden",
@@ -191,10 +177,7 @@ async fn check_failure_reasons(kubectl: &Kubectl) {
         last.is_object().then(|| last.clone())
     })
     .await;
-    assert_eq!(
-        (&ended["reason"], &ended["exitCode"]),
-        (&json!("ContainerCannotRun"), &json!(127))
-    );
+    assert_eq!((&ended["reason"], &ended["exitCode"]), (&json!("ContainerCannotRun"), &json!(127)));
     event(kubectl, "no-command", "Failed", "no such file or directory").await;
     eventually("the restart is backed off", || async {
         let pod = pod(kubectl, "no-command").await?;
@@ -202,30 +185,17 @@ async fn check_failure_reasons(kubectl: &Kubectl) {
         (waiting["reason"] == "CrashLoopBackOff").then_some(())
     })
     .await;
-    event(
-        kubectl,
-        "no-volume",
-        "FailedMount",
-        "configmap \"no-such-map\" not found",
-    )
-    .await;
+    event(kubectl, "no-volume", "FailedMount", "configmap \"no-such-map\" not found").await;
     event(kubectl, "climbing", "Failed", "must stay within").await;
 
     wait_for_phase(kubectl, "quotes", "Succeeded").await;
     let output = kubectl.run(&["logs", "quotes"]).await.unwrap();
-    assert_eq!(
-        output,
-        "quotes says: $(reboot) `id`; \"a\" 'b' $(POD) x\ny\n"
-    );
+    assert_eq!(output, "quotes says: $(reboot) `id`; \"a\" 'b' $(POD) x\ny\n");
 
     let long = wait_for_phase(kubectl, "long-line", "Failed").await;
     let ended = &long["status"]["containerStatuses"][0]["state"]["terminated"];
     let fragment = ended["message"].as_str().unwrap();
-    assert!(
-        fragment.len() <= 2048 && fragment.ends_with("the end\n"),
-        "{}",
-        fragment.len()
-    );
+    assert!(fragment.len() <= 2048 && fragment.ends_with("the end\n"), "{}", fragment.len());
 }
 
 /// The process of an exec probe that timed out is killed.
@@ -272,22 +242,12 @@ async fn check_loopback(main: &Value) {
         exec curl -sS -m 2 http://127.0.0.1:{port}/"
     );
     let output = Command::new("nsenter")
-        .args([
-            "--target",
-            &pid(&container_id(main, 0)),
-            "--net",
-            "sh",
-            "-c",
-            &script,
-        ])
+        .args(["--target", &pid(&container_id(main, 0)), "--net", "sh", "-c", &script])
         .output()
         .unwrap();
     assert!(matches!(output.status.code(), Some(7 | 28)), "{output:?}");
     trap.set_nonblocking(true).unwrap();
-    assert!(
-        trap.accept().is_err(),
-        "the pod reached the host's loopback"
-    );
+    assert!(trap.accept().is_err(), "the pod reached the host's loopback");
 }
 
 async fn check_resize(cluster: &LocalCluster, kubectl: &Kubectl, main: &Value) {
@@ -307,10 +267,7 @@ async fn check_resize(cluster: &LocalCluster, kubectl: &Kubectl, main: &Value) {
     .await;
     let now = pod(kubectl, "main").await.unwrap();
     assert_eq!(
-        (
-            container_id(&now, 0),
-            &now["status"]["containerStatuses"][0]["restartCount"]
-        ),
+        (container_id(&now, 0), &now["status"]["containerStatuses"][0]["restartCount"]),
         (id, &json!(0))
     );
 }
@@ -325,21 +282,15 @@ async fn check_static_pods(cluster: &LocalCluster, kubectl: &Kubectl) {
     let mirror = wait_for_phase(kubectl, "own-node-1", "Running").await;
     let output = kubectl.run(&["logs", "own-node-1"]).await.unwrap();
     assert!(output.contains("listening"), "{output}");
-    kubectl
-        .run(&["delete", "pod", "own-node-1", "--wait=false"])
-        .await
-        .unwrap();
-    eventually(
-        "the mirror pod is recreated for the same container",
-        || async {
-            let again = pod(kubectl, "own-node-1").await?;
-            let is_new = again["metadata"]["uid"] != mirror["metadata"]["uid"];
-            (is_new
-                && again["status"]["phase"] == "Running"
-                && container_id(&again, 0) == container_id(&mirror, 0))
-            .then_some(())
-        },
-    )
+    kubectl.run(&["delete", "pod", "own-node-1", "--wait=false"]).await.unwrap();
+    eventually("the mirror pod is recreated for the same container", || async {
+        let again = pod(kubectl, "own-node-1").await?;
+        let is_new = again["metadata"]["uid"] != mirror["metadata"]["uid"];
+        (is_new
+            && again["status"]["phase"] == "Running"
+            && container_id(&again, 0) == container_id(&mirror, 0))
+        .then_some(())
+    })
     .await;
     let other = manifest.replace("name: own", "labels: {is: other}, name: own");
     std::fs::write(dir.join("own.yaml"), other).unwrap();
@@ -355,14 +306,8 @@ async fn check_static_pods(cluster: &LocalCluster, kubectl: &Kubectl) {
     })
     .await;
 
-    let logs = kubectl
-        .run(&["get", "--raw", "/api/v1/nodes/node-1/proxy/logs/"])
-        .await
-        .unwrap();
-    assert!(
-        logs.contains("<pre>") && logs.contains("dpkg.log"),
-        "{logs}"
-    );
+    let logs = kubectl.run(&["get", "--raw", "/api/v1/nodes/node-1/proxy/logs/"]).await.unwrap();
+    assert!(logs.contains("<pre>") && logs.contains("dpkg.log"), "{logs}");
 }
 
 /// `kontiki image load`, from an archive and by image name.

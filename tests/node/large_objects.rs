@@ -74,21 +74,10 @@ async fn largest_objects_of_one_team_leave_another_team_working() {
     ] {
         create(&kubectl, &object).await.unwrap();
     }
-    let ready = [
-        "wait",
-        "--for=condition=Ready",
-        "pod/selected",
-        "--timeout=120s",
-    ];
-    kubectl
-        .run(&[&ready[..], &["-n", NAMESPACE]].concat())
-        .await
-        .unwrap();
+    let ready = ["wait", "--for=condition=Ready", "pod/selected", "--timeout=120s"];
+    kubectl.run(&[&ready[..], &["-n", NAMESPACE]].concat()).await.unwrap();
     eventually("the pod with too large variables says so", || async {
-        let pod = kubectl
-            .json(&["get", "pod", "doubling", "-n", NAMESPACE])
-            .await
-            .ok()?;
+        let pod = kubectl.json(&["get", "pod", "doubling", "-n", NAMESPACE]).await.ok()?;
         let reason = pod.pointer("/status/containerStatuses/0/state/waiting/reason")?;
         (reason == "CreateContainerConfigError").then_some(())
     })

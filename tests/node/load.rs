@@ -25,8 +25,7 @@ impl Load {
 
     pub fn count(&self, is_served: bool) {
         self.sent.fetch_add(1, Ordering::Relaxed);
-        self.failed
-            .fetch_add(usize::from(!is_served), Ordering::Relaxed);
+        self.failed.fetch_add(usize::from(!is_served), Ordering::Relaxed);
     }
 
     /// Waits until the clients have completed another [`MIN_REQUESTS`] requests.

@@ -68,30 +68,17 @@ async fn directory_outlives_its_volume_until_its_deletion_is_ordered() {
     let kubectl = cluster.kubectl();
     let volume = filled_claim(&kubectl, "db").await;
     let delete = ["volume", "delete", &volume, "--node", "node-1"];
-    assert!(
-        cluster
-            .run_err(&delete)
-            .contains("belongs to the PersistentVolume")
-    );
+    assert!(cluster.run_err(&delete).contains("belongs to the PersistentVolume"));
 
     let retain = r#"{"spec": {"persistentVolumeReclaimPolicy": "Retain"}}"#;
-    kubectl
-        .run(&["patch", "pv", &volume, "-p", retain])
-        .await
-        .unwrap();
+    kubectl.run(&["patch", "pv", &volume, "-p", retain]).await.unwrap();
     kubectl.run(&["delete", "pvc", "db"]).await.unwrap();
     kubectl.run(&["delete", "pv", &volume]).await.unwrap();
     // A volume with the policy Delete takes its directory along, and no other.
     let scratch = filled_claim(&kubectl, "scratch").await;
-    kubectl
-        .run(&["delete", "pv", &scratch, "--wait=false"])
-        .await
-        .unwrap();
+    kubectl.run(&["delete", "pv", &scratch, "--wait=false"]).await.unwrap();
     kubectl.run(&["delete", "pvc", "scratch"]).await.unwrap();
-    kubectl
-        .run(&["delete", "pv", &scratch, "--ignore-not-found"])
-        .await
-        .unwrap();
+    kubectl.run(&["delete", "pv", &scratch, "--ignore-not-found"]).await.unwrap();
     let orphan = json!({"node": "node-1", "name": volume, "status": "Orphaned", "volume": null, "claim": "default/db"});
     assert_eq!(directories(&cluster), json!([orphan]));
     assert!(doctor(&cluster).contains(&format!("kontiki volume adopt {volume} --node node-1")));

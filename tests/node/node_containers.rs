@@ -41,21 +41,14 @@ impl User {
         let home = self.home.path();
         let mut command = Command::new(home.join("kontiki"));
         command.args(line.split(' ')).uid(UID).gid(self.group);
-        command
-            .current_dir(home)
-            .env("HOME", home)
-            .env_remove("KUBECONFIG");
+        command.current_dir(home).env("HOME", home).env_remove("KUBECONFIG");
         command.env("DOCKER_HOST", kontiki_local::docker::host());
         command.output().unwrap()
     }
 
     fn run(&self, line: &str) {
         let output = self.output(line);
-        assert!(
-            output.status.success(),
-            "{line}: {output:?}\n{:?}",
-            self.output("logs --tail 15")
-        );
+        assert!(output.status.success(), "{line}: {output:?}\n{:?}", self.output("logs --tail 15"));
     }
 }
 
@@ -102,9 +95,7 @@ spec:
 async fn wait_for_answer(port: u16, expected: &str) {
     let address = format!("127.0.0.1:{port}");
     eventually(&format!("{address} answers {expected}"), || async {
-        get(&address)
-            .await
-            .filter(|answer| answer.contains(expected))
+        get(&address).await.filter(|answer| answer.contains(expected))
     })
     .await;
 }
@@ -145,11 +136,7 @@ async fn user_runs_a_cluster_in_containers_and_purge_leaves_no_trace() {
         let listed = docker(listing);
         assert!(!listed.contains(id), "{listed}");
     }
-    assert!(
-        !fs::read_to_string("/proc/self/mounts")
-            .unwrap()
-            .contains(id)
-    );
+    assert!(!fs::read_to_string("/proc/self/mounts").unwrap().contains(id));
     assert!(!home.join(".kontiki").exists() && !home.join(".kube/config").exists());
     assert!(home.join("src/greeting").exists());
 }

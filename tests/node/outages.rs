@@ -18,36 +18,18 @@ async fn restarted_agent_adopts_running_containers() {
     kubectl.apply(&manifest("web", 3, NODE_PORT)).await.unwrap();
     wait_ready(&kubectl, "web", 3).await;
     let before = containers(&cluster);
-    assert_eq!(
-        before.len(),
-        6,
-        "three pods with their pause containers: {before:?}"
-    );
+    assert_eq!(before.len(), 6, "three pods with their pause containers: {before:?}");
     for _ in 0..3 {
         cluster.signal("node-1", Signal::SIGKILL).await;
-        assert_eq!(
-            containers(&cluster),
-            before,
-            "containers must outlive their agent"
-        );
+        assert_eq!(containers(&cluster), before, "containers must outlive their agent");
         cluster.restart_stopped();
         // Scaling up proves that the new agent works.
-        kubectl
-            .run(&["scale", "deployment/web", "--replicas=4"])
-            .await
-            .unwrap();
+        kubectl.run(&["scale", "deployment/web", "--replicas=4"]).await.unwrap();
         wait_ready(&kubectl, "web", 4).await;
         let after = containers(&cluster);
-        assert!(
-            before
-                .iter()
-                .all(|container| after.iter().any(|other| other == container))
-        );
+        assert!(before.iter().all(|container| after.iter().any(|other| other == container)));
         assert_eq!(after.len(), 8, "no duplicates: {after:?}");
-        kubectl
-            .run(&["scale", "deployment/web", "--replicas=3"])
-            .await
-            .unwrap();
+        kubectl.run(&["scale", "deployment/web", "--replicas=3"]).await.unwrap();
         eventually("the newest pod is gone", || async {
             (containers(&cluster).len() == 6).then_some(())
         })
@@ -76,11 +58,7 @@ async fn containers_keep_running_without_a_control_plane() {
     }
     let outage_start = tokio::time::Instant::now();
     eventually_within(3 * OUTAGE, "the outage is over", || async {
-        assert!(
-            get(&address).await.is_some(),
-            "no response after {:?}",
-            outage_start.elapsed()
-        );
+        assert!(get(&address).await.is_some(), "no response after {:?}", outage_start.elapsed());
         (outage_start.elapsed() >= OUTAGE).then_some(())
     })
     .await;

@@ -19,27 +19,10 @@ pub fn host_state() -> Vec<String> {
         .filter_map(|line| line.split_whitespace().next())
         .map(|name| format!("link {name}"))
         .collect();
-    lines.extend(
-        run("nft", &["list", "tables"])
-            .lines()
-            .map(|table| format!("nft {table}")),
-    );
-    lines.extend(
-        run("ip", &["route"])
-            .lines()
-            .map(|route| format!("route {}", route.trim_end())),
-    );
-    lines.extend(
-        run("iptables-save", &[])
-            .lines()
-            .filter(|l| l.starts_with("-A"))
-            .map(Into::into),
-    );
-    lines.extend(
-        run("ip", &["netns", "list"])
-            .lines()
-            .map(|name| format!("netns {name}")),
-    );
+    lines.extend(run("nft", &["list", "tables"]).lines().map(|table| format!("nft {table}")));
+    lines.extend(run("ip", &["route"]).lines().map(|route| format!("route {}", route.trim_end())));
+    lines.extend(run("iptables-save", &[]).lines().filter(|l| l.starts_with("-A")).map(Into::into));
+    lines.extend(run("ip", &["netns", "list"]).lines().map(|name| format!("netns {name}")));
     let logs = ["/var/log/containers", "/var/log/pods", "-type", "l"];
     lines.extend(run("find", &logs).lines().map(Into::into));
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
@@ -56,11 +39,7 @@ async fn purge_leaves_no_trace() {
     let kubectl = cluster.kubectl();
     kubectl.apply(&manifest("web", 4, NODE_PORT)).await.unwrap();
     wait_ready(&kubectl, "web", 4).await;
-    assert_ne!(
-        host_state(),
-        before,
-        "a running cluster must change the host"
-    );
+    assert_ne!(host_state(), before, "a running cluster must change the host");
     let localhost = format!("127.0.0.1:{NODE_PORT}");
     eventually("the NodePort responds on localhost", || get(&localhost)).await;
     let settings = cluster.settings();
@@ -73,19 +52,10 @@ async fn purge_leaves_no_trace() {
     assert!(listener.is_ok(), "the NodePort is still open: {listener:?}");
     // A zombie process has an empty command line.
     let command = |pid| std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let left = processes
-        .into_iter()
-        .filter(|pid| !command(*pid).is_empty());
+    let left = processes.into_iter().filter(|pid| !command(*pid).is_empty());
     assert_eq!(left.count(), 0, "{processes:?}");
     let filter = format!("label=kontiki.cluster={}", settings.cluster_id);
-    let left = Command::new("docker")
-        .args(["ps", "-aq", "--filter", &filter])
-        .output()
-        .unwrap();
-    assert!(
-        left.stdout.is_empty(),
-        "{}",
-        String::from_utf8_lossy(&left.stdout)
-    );
+    let left = Command::new("docker").args(["ps", "-aq", "--filter", &filter]).output().unwrap();
+    assert!(left.stdout.is_empty(), "{}", String::from_utf8_lossy(&left.stdout));
     assert!(!cluster.layout.dir().exists());
 }

@@ -47,11 +47,7 @@ impl Registry {
             .stderr(File::create(&log).unwrap())
             .spawn()
             .unwrap();
-        let mut registry = Self {
-            process,
-            address: String::new(),
-            image: String::new(),
-        };
+        let mut registry = Self { process, address: String::new(), image: String::new() };
         registry.address = eventually("the registry listens", || async {
             let text = std::fs::read_to_string(&log).unwrap();
             let (_, address) = text.split_once("listening on ")?;
@@ -68,9 +64,7 @@ impl Registry {
         let (address, image) = (self.address.as_str(), self.image.as_str());
         docker(&["tag", IMAGE, image]);
         let (user, password) = (USER, PASSWORD);
-        docker(&[
-            "--config", &config, "login", "-u", user, "-p", password, address,
-        ]);
+        docker(&["--config", &config, "login", "-u", user, "-p", password, address]);
         docker(&["--config", &config, "push", image]);
         docker(&["rmi", image]);
     }
@@ -133,10 +127,7 @@ async fn private_image_requires_a_pull_secret() {
     let kind = "docker-registry";
     let secret = ["create", "secret", kind, "pull", &server, &user, &password];
     kubectl.run(&secret).await.unwrap();
-    kubectl
-        .run(&["create", "namespace", "other"])
-        .await
-        .unwrap();
+    kubectl.run(&["create", "namespace", "other"]).await.unwrap();
 
     let image = registry.image.as_str();
     let failed = ["ErrImagePull", "ImagePullBackOff"];
@@ -155,10 +146,7 @@ async fn private_image_requires_a_pull_secret() {
     for (name, policy) in [("other", "IfNotPresent"), ("never", "Never")] {
         let manifest = pod("other", name, image, policy, "{name: pull}");
         // Retry until the new namespace has its default ServiceAccount.
-        eventually("the pod is created", || async {
-            kubectl.apply(&manifest).await.ok()
-        })
-        .await;
+        eventually("the pod is created", || async { kubectl.apply(&manifest).await.ok() }).await;
     }
     wait_for_reason(&kubectl, "other", "other", &failed, no_login).await;
     let fragment = "does not have the proper credentials";

@@ -20,10 +20,7 @@ const PACE: Duration = Duration::from_millis(100);
 async fn no_request_fails_during_a_rolling_update() {
     let cluster = LocalCluster::up(3, 2);
     let kubectl = cluster.kubectl();
-    kubectl
-        .apply(&manifest("web", REPLICAS as u32, NODE_PORT))
-        .await
-        .unwrap();
+    kubectl.apply(&manifest("web", REPLICAS as u32, NODE_PORT)).await.unwrap();
     wait_ready(&kubectl, "web", REPLICAS).await;
     let address = node_port(NODE_PORT);
     let seen = eventually("requests reach every pod", || async {
@@ -50,14 +47,8 @@ async fn no_request_fails_during_a_rolling_update() {
         })
         .collect();
     load.wait_for_requests().await;
-    kubectl
-        .run(&["set", "image", "deployment/web", "web=kontiki-sample:v2"])
-        .await
-        .unwrap();
-    kubectl
-        .run(&["rollout", "status", "deployment/web", "--timeout=120s"])
-        .await
-        .unwrap();
+    kubectl.run(&["set", "image", "deployment/web", "web=kontiki-sample:v2"]).await.unwrap();
+    kubectl.run(&["rollout", "status", "deployment/web", "--timeout=120s"]).await.unwrap();
     eventually("only v2 responds", || async {
         let mut all_new = true;
         for _ in 0..REPLICAS * 5 {
@@ -73,21 +64,10 @@ async fn no_request_fails_during_a_rolling_update() {
     }
     load.assert_no_failures(&address);
 
-    let history = kubectl
-        .run(&["rollout", "history", "deployment/web"])
-        .await
-        .unwrap();
+    let history = kubectl.run(&["rollout", "history", "deployment/web"]).await.unwrap();
     assert!(history.contains('2'), "{history}");
-    kubectl
-        .run(&["rollout", "undo", "deployment/web"])
-        .await
-        .unwrap();
-    kubectl
-        .run(&["rollout", "status", "deployment/web", "--timeout=120s"])
-        .await
-        .unwrap();
-    eventually("v1 responds again", || async {
-        get(&address).await?.contains("v1").then_some(())
-    })
-    .await;
+    kubectl.run(&["rollout", "undo", "deployment/web"]).await.unwrap();
+    kubectl.run(&["rollout", "status", "deployment/web", "--timeout=120s"]).await.unwrap();
+    eventually("v1 responds again", || async { get(&address).await?.contains("v1").then_some(()) })
+        .await;
 }

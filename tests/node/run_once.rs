@@ -40,10 +40,9 @@ async fn results_stay_when_containers_are_removed_and_the_cluster_restarts() {
     assert_eq!(docker(&["rm", &finished]), finished);
     cluster.run_ok(&["down", "--now"]);
     cluster.restart_stopped();
-    let after = pod_where(&kubectl, "once", "the pod has failed", |status| {
-        status["phase"] == "Failed"
-    })
-    .await;
+    let after =
+        pod_where(&kubectl, "once", "the pod has failed", |status| status["phase"] == "Failed")
+            .await;
     let status = |pod: &Value, idx: usize| pod["status"]["containerStatuses"][idx].clone();
     assert_eq!(status(&after, 0), status(&before, 0));
     assert_eq!(container_id(&after, 1), container_id(&before, 1));

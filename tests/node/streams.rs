@@ -58,10 +58,7 @@ async fn check_streams(kubectl: &Kubectl) {
     let exec = ["exec", "web", "-c", "main", "--", SAMPLE];
     let run = |args: &[&'static str]| [&exec[..], args].concat();
 
-    let output = kubectl
-        .run(&run(&["--once", "hello", "world"]))
-        .await
-        .unwrap();
+    let output = kubectl.run(&run(&["--once", "hello", "world"])).await.unwrap();
     assert!(output.ends_with("says: hello world\n"), "{output}");
     let failed = kubectl.run(&run(&["--exit", "3"])).await.unwrap_err();
     assert!(failed.to_string().contains("exit code 3"), "{failed}");
@@ -80,17 +77,9 @@ async fn check_streams(kubectl: &Kubectl) {
 
     let rejected = kubectl.run(&["exec", "web", "-c", "none", "--", "x"]).await;
     let rejected = rejected.unwrap_err().to_string();
-    assert!(
-        rejected.contains("container none is not valid for pod web"),
-        "{rejected}"
-    );
+    assert!(rejected.contains("container none is not valid for pod web"), "{rejected}");
 
-    for path in [
-        "pods/web:8080",
-        "pods/web",
-        "services/web:80",
-        "services/web:http",
-    ] {
+    for path in ["pods/web:8080", "pods/web", "services/web:80", "services/web:http"] {
         let url = format!("/api/v1/namespaces/default/{path}/proxy/");
         let page = eventually("the proxy responds", || async {
             kubectl.run(&["get", "--raw", &url]).await.ok()
@@ -100,15 +89,8 @@ async fn check_streams(kubectl: &Kubectl) {
         assert_eq!(page["pod"], "web", "{path}");
     }
     let url = "/api/v1/namespaces/default/pods/web:81/proxy/";
-    let rejected = kubectl
-        .run(&["get", "--raw", url])
-        .await
-        .unwrap_err()
-        .to_string();
-    assert!(
-        rejected.contains("error trying to reach service"),
-        "{rejected}"
-    );
+    let rejected = kubectl.run(&["get", "--raw", url]).await.unwrap_err().to_string();
+    assert!(rejected.contains("error trying to reach service"), "{rejected}");
 
     check_port_forward(kubectl).await;
 }
@@ -119,13 +101,7 @@ async fn check_port_forward(kubectl: &Kubectl) {
     let mut forwarding = forwarding.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(forwarding.stdout.take().unwrap()).lines();
     let line = lines.next_line().await.unwrap().unwrap();
-    let port = line
-        .split(" -> ")
-        .next()
-        .unwrap()
-        .rsplit(':')
-        .next()
-        .unwrap();
+    let port = line.split(" -> ").next().unwrap().rsplit(':').next().unwrap();
     let port: u16 = port.parse().unwrap();
     for _ in 0..2 {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();

@@ -15,9 +15,7 @@ const HOST_PORT: u16 = 18095;
 const PACE: Duration = Duration::from_millis(25);
 /// Requests wait while an agent restarts, which takes long on a busy machine.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-const PROCESSES: [&str; 6] = [
-    "server-1", "server-2", "server-3", "node-1", "node-2", "node-3",
-];
+const PROCESSES: [&str; 6] = ["server-1", "server-2", "server-3", "node-1", "node-2", "node-3"];
 
 /// An Ingress, a pod with a host port, and on each node a client that resolves the Service's name and calls its address.
 fn others(service_ip: &str) -> String {
@@ -63,10 +61,7 @@ async fn upgrade_fails_no_request_and_restarts_no_pod() {
     kubectl.apply(&manifest("web", 3, NODE_PORT)).await.unwrap();
     wait_ready(&kubectl, "web", 3).await;
     let service = kubectl.json(&["get", "service", "web"]).await.unwrap();
-    kubectl
-        .apply(&others(service["spec"]["clusterIP"].as_str().unwrap()))
-        .await
-        .unwrap();
+    kubectl.apply(&others(service["spec"]["clusterIP"].as_str().unwrap())).await.unwrap();
     let addresses = [
         node_port(NODE_PORT),
         node_port(HOST_PORT),
@@ -76,21 +71,13 @@ async fn upgrade_fails_no_request_and_restarts_no_pod() {
     for address in &addresses {
         eventually(address, || get_within(REQUEST_TIMEOUT, address)).await;
     }
-    kubectl
-        .run(&["rollout", "status", "daemonset/client", "--timeout=120s"])
-        .await
-        .unwrap();
+    kubectl.run(&["rollout", "status", "daemonset/client", "--timeout=120s"]).await.unwrap();
     // The number of the clients' rounds, and their failures.
     let clients = async || {
-        let logs = kubectl
-            .run(&["logs", "-l", "app=client", "--tail=-1", "--prefix"])
-            .await
-            .ok()?;
-        let failures: Vec<String> = logs
-            .lines()
-            .filter(|it| it.contains("failed"))
-            .map(Into::into)
-            .collect();
+        let logs =
+            kubectl.run(&["logs", "-l", "app=client", "--tail=-1", "--prefix"]).await.ok()?;
+        let failures: Vec<String> =
+            logs.lines().filter(|it| it.contains("failed")).map(Into::into).collect();
         Some((logs.matches("sent").count(), failures))
     };
     let (n_rounds, early_failures) = eventually("the clients' logs can be read", clients).await;
@@ -112,10 +99,7 @@ async fn upgrade_fails_no_request_and_restarts_no_pod() {
     new.sabotage("agent trial crash");
     let leader = cluster.leader().await;
     let output = new.fail_to_upgrade(&cluster, &["--no-rollback", "--timeout", "120"]);
-    assert!(
-        output.contains("node/node-1 is back on its previous binary"),
-        "{output}"
-    );
+    assert!(output.contains("node/node-1 is back on its previous binary"), "{output}");
     assert_eq!(
         PROCESSES.map(|name| new.runs_as(&cluster, name)),
         [true, true, true, false, false, false]

@@ -16,10 +16,7 @@ use crate::workload::pods;
 async fn cluster_with_backups() -> LocalCluster {
     load_busybox();
     let cluster = LocalCluster::up(1, 2);
-    let (key, to) = (
-        cluster.scratch().join("key"),
-        cluster.scratch().join("backups"),
-    );
+    let (key, to) = (cluster.scratch().join("key"), cluster.scratch().join("backups"));
     run_checked(Command::new("age-keygen").arg("-o").arg(&key));
     let recipient = run_checked(Command::new("age-keygen").arg("-y").arg(&key));
     let table = format!(
@@ -59,10 +56,7 @@ async fn in_pod(kubectl: &Kubectl, script: &str) -> (String, String) {
         let name = pod["metadata"]["name"].as_str()?;
         let exec = ["exec", name, "--", "/bin/busybox", "sh", "-c", script];
         let output = kubectl.run(&exec).await.ok()?;
-        Some((
-            pod["spec"]["nodeName"].as_str()?.to_owned(),
-            output.trim().to_owned(),
-        ))
+        Some((pod["spec"]["nodeName"].as_str()?.to_owned(), output.trim().to_owned()))
     })
     .await
 }
@@ -81,10 +75,7 @@ fn files(cluster: &LocalCluster, status: &str, claim: &str, name: &str) -> Vec<S
     let mut contents: Vec<String> = (listed["directories"].as_array().unwrap().iter())
         .filter(|it| it["status"] == status && it["claim"] == claim)
         .map(|it| {
-            let volumes = cluster
-                .layout
-                .data(it["node"].as_str().unwrap())
-                .join("local-volumes");
+            let volumes = cluster.layout.data(it["node"].as_str().unwrap()).join("local-volumes");
             fs::read_to_string(volumes.join(it["name"].as_str().unwrap()).join(name)).unwrap()
         })
         .collect();
@@ -98,11 +89,7 @@ async fn restores_and_moves_keep_every_directory() {
     let kubectl = cluster.kubectl();
     deploy(&kubectl, json!({})).await;
     let (first, _) = in_pod(&kubectl, "echo one >file").await;
-    let second = if first == "node-1" {
-        "node-2"
-    } else {
-        "node-1"
-    };
+    let second = if first == "node-1" { "node-2" } else { "node-1" };
     let refusal = |line: &str| cluster.run_err(&line_of(line));
     assert!(refusal("restore default/db").contains("has no backups"));
     volume(&cluster, "backup default/db");
@@ -119,46 +106,25 @@ async fn restores_and_moves_keep_every_directory() {
     let move_it = format!("move default/db --node {second}");
     assert!(refusal(&move_it).contains(".restoring"));
     let read = "/bin/busybox cat file stopped && /bin/busybox rm stopped";
-    assert_eq!(
-        in_pod(&kubectl, read).await,
-        (first.clone(), "two\nyes".into())
-    );
+    assert_eq!(in_pod(&kubectl, read).await, (first.clone(), "two\nyes".into()));
     fs::remove_file(obstacle).unwrap();
     volume(&cluster, &move_it);
-    assert_eq!(
-        in_pod(&kubectl, read).await,
-        (second.into(), "two\nyes".into())
-    );
+    assert_eq!(in_pod(&kubectl, read).await, (second.into(), "two\nyes".into()));
 
     in_pod(&kubectl, "echo three >file").await;
-    volume(
-        &cluster,
-        &format!("restore default/db --backup {id} --replace"),
-    );
+    volume(&cluster, &format!("restore default/db --backup {id} --replace"));
     assert_eq!(in_pod(&kubectl, "/bin/busybox cat file").await.1, "one");
-    volume(
-        &cluster,
-        &format!("restore default/db --to default/copy --node {first}"),
-    );
-    assert_eq!(
-        files(&cluster, "Present", "default/copy", "file"),
-        ["two\n"]
-    );
+    volume(&cluster, &format!("restore default/db --to default/copy --node {first}"));
+    assert_eq!(files(&cluster, "Present", "default/copy", "file"), ["two\n"]);
 
     // The reclaim policy still deletes the claim's current directory, and no backup.
-    kubectl
-        .run(&["delete", "deployment/db", "pvc/db"])
-        .await
-        .unwrap();
+    kubectl.run(&["delete", "deployment/db", "pvc/db"]).await.unwrap();
     eventually("the volume is deleted", || async {
         let volumes = kubectl.run(&["get", "pv"]).await.ok()?;
         (!volumes.contains("default/db")).then_some(())
     })
     .await;
-    assert_eq!(
-        files(&cluster, "Orphaned", "default/db", "file"),
-        ["three\n", "two\n"]
-    );
+    assert_eq!(files(&cluster, "Orphaned", "default/db", "file"), ["three\n", "two\n"]);
     volume(&cluster, "restore default/db");
     assert_eq!(files(&cluster, "Present", "default/db", "file"), ["two\n"]);
     let claim = kubectl.json(&["get", "pvc", "db"]).await.unwrap();
@@ -192,27 +158,16 @@ async fn failed_hook_is_reported_and_the_after_command_still_runs() {
     kubectl.run(&scheduled).await.unwrap();
 
     let cause = "exit code 3: not ready";
-    assert!(
-        cluster
-            .run_err(&line_of("backup default/db"))
-            .contains(cause)
-    );
+    assert!(cluster.run_err(&line_of("backup default/db")).contains(cause));
     let events = kubectl.run(&["describe", "pvc", "db"]).await.unwrap();
-    assert!(
-        events.contains("BackupFailed") && events.contains(cause),
-        "{events}"
-    );
+    assert!(events.contains("BackupFailed") && events.contains(cause), "{events}");
     let doctor = || String::from_utf8(cluster.kontiki(&["doctor"]).stdout).unwrap();
     assert!(doctor().contains(cause), "{}", doctor());
     let (_, log) = in_pod(&kubectl, "echo >ready; /bin/busybox cat log").await;
     assert!(log.starts_with("before\nafter"), "{log}");
 
     volume(&cluster, "backup default/db");
-    assert!(
-        doctor().contains("1 claim, none failed or overdue"),
-        "{}",
-        doctor()
-    );
+    assert!(doctor().contains("1 claim, none failed or overdue"), "{}", doctor());
     volume(&cluster, "restore default/db --to default/copy");
     assert!(files(&cluster, "Present", "default/copy", "log")[0].ends_with("after\nbefore\n"));
 }

@@ -56,9 +56,7 @@ pub fn containers(cluster: &LocalCluster) -> Containers {
     let filter = format!("label=kontiki.cluster={}", cluster.settings().cluster_id);
     let ids =
         run_checked(Command::new("docker").args(["ps", "--no-trunc", "-q", "--filter", &filter]));
-    ids.lines()
-        .map(|id| (id.to_owned(), started_at(id)))
-        .collect()
+    ids.lines().map(|id| (id.to_owned(), started_at(id))).collect()
 }
 
 /// The host PID of a container's main process.
@@ -72,10 +70,7 @@ fn started_at(id: &str) -> String {
 
 /// The pods with the label `app`.
 pub async fn pods(kubectl: &Kubectl, app: &str) -> Vec<Value> {
-    let list = kubectl
-        .json(&["get", "pods", "-l", &format!("app={app}")])
-        .await
-        .unwrap();
+    let list = kubectl.json(&["get", "pods", "-l", &format!("app={app}")]).await.unwrap();
     list["items"].as_array().unwrap().clone()
 }
 
@@ -94,9 +89,7 @@ pub async fn get_within(limit: std::time::Duration, address: &str) -> Option<Str
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let request = async {
         let mut stream = tokio::net::TcpStream::connect(address).await?;
-        stream
-            .write_all(b"GET / HTTP/1.1\r\nHost: sample\r\nConnection: close\r\n\r\n")
-            .await?;
+        stream.write_all(b"GET / HTTP/1.1\r\nHost: sample\r\nConnection: close\r\n\r\n").await?;
         let mut response = String::new();
         stream.read_to_string(&mut response).await?;
         std::io::Result::Ok(response)

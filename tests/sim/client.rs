@@ -38,11 +38,9 @@ pub async fn work(world: Arc<World>, client: u64, until: Instant) {
         let key = match world.below(8) {
             // A key that transactions write too.
             0 => Key::new(ResourceId::new(RESOURCE), "pairs", "left"),
-            _ => Key::new(
-                ResourceId::new(RESOURCE),
-                "default",
-                format!("key-{}", world.below(KEYS)),
-            ),
+            _ => {
+                Key::new(ResourceId::new(RESOURCE), "default", format!("key-{}", world.below(KEYS)))
+            }
         };
         n += 1;
         match world.below(12) {
@@ -99,19 +97,14 @@ async fn read(world: &World, replica: Id, key: Key) {
 }
 
 fn body(content: &str, uid: &str) -> Bytes {
-    serde_json::json!({ "content": content, "metadata": { "uid": uid } })
-        .to_string()
-        .into()
+    serde_json::json!({ "content": content, "metadata": { "uid": uid } }).to_string().into()
 }
 
 /// Creates an object with unique content.
 pub fn create(key: Key, unique: &str) -> Op {
     Op::Create {
         key,
-        header: Header {
-            uid: unique.into(),
-            ..Header::default()
-        },
+        header: Header { uid: unique.into(), ..Header::default() },
         bytes: body(unique, unique),
     }
 }
@@ -120,14 +113,8 @@ fn update(object: &Object, unique: &str) -> Op {
     let uid = &object.header.uid;
     Op::Update {
         key: object.key.clone(),
-        pre: Precondition {
-            uid: Some(uid.clone()),
-            revision: Some(object.revision),
-        },
-        header: Header {
-            uid: uid.clone(),
-            ..Header::default()
-        },
+        pre: Precondition { uid: Some(uid.clone()), revision: Some(object.revision) },
+        header: Header { uid: uid.clone(), ..Header::default() },
         bytes: body(unique, uid),
     }
 }
@@ -173,11 +160,7 @@ pub async fn write(world: &World, replica: Id, key: Key, unique: String) {
                 WriteResult::Acked(world.history().tick(), *revision)
             }
             OpResult::Conflict { current, .. } => {
-                let conflict = Conflict {
-                    key,
-                    invoked_at: write.invoked_at,
-                    current: *current,
-                };
+                let conflict = Conflict { key, invoked_at: write.invoked_at, current: *current };
                 // A delete conflicts on the uid, which says nothing about revisions.
                 if write.content.is_some() {
                     world.history().conflicts.push(conflict);
@@ -203,20 +186,11 @@ pub async fn write(world: &World, replica: Id, key: Key, unique: String) {
 
 /// Writes the same content again, without preconditions.
 async fn retry_blindly(world: &World, op: Op) {
-    let (Op::Create { key, header, bytes }
-    | Op::Update {
-        key, header, bytes, ..
-    }) = op
-    else {
+    let (Op::Create { key, header, bytes } | Op::Update { key, header, bytes, .. }) = op else {
         return;
     };
     let pre = Precondition::NONE;
-    let again = Op::Update {
-        key,
-        pre,
-        header,
-        bytes,
-    };
+    let again = Op::Update { key, pre, header, bytes };
     let leader = world.leader().unwrap_or_else(|| world.any_replica());
     propose(world, leader, Proposal::batch(vec![again])).await;
 }
@@ -231,10 +205,7 @@ async fn transact(world: &World, replica: Id, unique: String) {
         let key = Key::new(ResourceId::new(RESOURCE), "pairs", name);
         let content = format!("{unique}-{name}");
         let (op, expected) = match snapshot.get(&key) {
-            Some(object) => (
-                update(&object, &content),
-                Expected::Revision(object.revision),
-            ),
+            Some(object) => (update(&object, &content), Expected::Revision(object.revision)),
             None => (create(key.clone(), &content), Expected::Absent),
         };
         (op, key, content, expected)
@@ -337,13 +308,7 @@ pub async fn write_as_leader(world: Arc<World>, replica: Id, until: Instant) {
             ProposeResult::Unknown => WriteResult::Unknown,
         };
         let content = Some(unique);
-        let write = Write {
-            key,
-            content,
-            expected: Expected::Absent,
-            invoked_at,
-            result,
-        };
+        let write = Write { key, content, expected: Expected::Absent, invoked_at, result };
         world.history().writes.push(write);
     }
 }
@@ -387,11 +352,7 @@ pub async fn watch(world: Arc<World>, until: Instant) {
                     continue;
                 }
             };
-        let batch = WatchBatch {
-            after: from,
-            to,
-            events,
-        };
+        let batch = WatchBatch { after: from, to, events };
         world.history().watched.push(batch);
         after = Some(to);
     }
@@ -414,11 +375,8 @@ pub async fn list(world: Arc<World>, until: Instant) {
         };
         let mut found = page(&first, false);
         pause(&world, 300).await;
-        let second = if world.has(Bug::PagesOfTwoRevisions) {
-            store.snapshot()
-        } else {
-            first.clone()
-        };
+        let second =
+            if world.has(Bug::PagesOfTwoRevisions) { store.snapshot() } else { first.clone() };
         found.extend(page(&second, true));
         let revision = first.revision();
         world.history().lists.push(PagedList { revision, found });

@@ -43,13 +43,8 @@ const EPOCH_MS: u64 = 1_767_322_800_000;
 pub fn actors(world: &Arc<World>, until: Instant) -> Vec<BoxFuture<'static, ()>> {
     let slots = world.slots().into_iter();
     let managers = slots.map(|id| manager::run(world.clone(), id).boxed());
-    let nodes = NODES
-        .iter()
-        .map(|name| node::run(world.clone(), name).boxed());
-    managers
-        .chain(nodes)
-        .chain([user(world.clone(), until).boxed()])
-        .collect()
+    let nodes = NODES.iter().map(|name| node::run(world.clone(), name).boxed());
+    managers.chain(nodes).chain([user(world.clone(), until).boxed()]).collect()
 }
 
 /// The wall clock of a machine, including its skew.
@@ -67,11 +62,7 @@ pub struct WallClock {
 
 impl WallClock {
     pub fn for_replica(world: &Arc<World>, id: Id) -> Self {
-        Self {
-            world: Arc::downgrade(world),
-            start_time: world.start_time,
-            machine_id: id,
-        }
+        Self { world: Arc::downgrade(world), start_time: world.start_time, machine_id: id }
     }
 
     pub fn for_node(world: &Arc<World>, name: &str) -> Self {
@@ -92,10 +83,7 @@ impl Clock for WallClock {
 
 /// Turns the user's writes into operations, through the product's write path.
 fn to_ops(world: &World, snapshot: &Snapshot, writes: Vec<Write>) -> Vec<kontiki_state::Op> {
-    let actor = Actor::Controller {
-        name: "kubectl",
-        field_manager: "kubectl",
-    };
+    let actor = Actor::Controller { name: "kubectl", field_manager: "kubectl" };
     let component = component(snapshot, now_ms(world, 0), world.below(u64::MAX), actor);
     ready(commit(&Kinds::built_in(), component, writes, false)).ops
 }
@@ -170,11 +158,9 @@ async fn user(world: Arc<World>, until: Instant) {
         }
     })
     .await;
-    write_with_retries(&world, |snapshot| {
-        match snapshot.find(STATEFUL_SETS, "default", "db") {
-            None => workloads(),
-            Some(_) => Vec::new(),
-        }
+    write_with_retries(&world, |snapshot| match snapshot.find(STATEFUL_SETS, "default", "db") {
+        None => workloads(),
+        Some(_) => Vec::new(),
     })
     .await;
     while Instant::now() < until {
@@ -194,21 +180,13 @@ fn scale(snapshot: &Snapshot, replicas: u64) -> Vec<Write> {
     let scaled = set.map(|set| {
         let mut object = set.value();
         object["spec"]["replicas"] = replicas.into();
-        Write::Update {
-            key: set.key.clone(),
-            revision: set.revision,
-            object,
-            subresource: None,
-        }
+        Write::Update { key: set.key.clone(), revision: set.revision, object, subresource: None }
     });
     scaled.into_iter().collect()
 }
 
 fn delete(snapshot: &Snapshot, nth: usize) -> Vec<Write> {
-    let pod = snapshot
-        .list(PODS, None, None)
-        .filter(|pod| !pod.header.deleting)
-        .nth(nth);
+    let pod = snapshot.list(PODS, None, None).filter(|pod| !pod.header.deleting).nth(nth);
     let deleted = pod.map(|pod| Write::Delete {
         key: pod.key.clone(),
         uid: pod.header.uid.clone(),

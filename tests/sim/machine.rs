@@ -68,10 +68,10 @@ pub fn record_fences(world: &World, entry: &Entry, applied: &Applied) {
         if let Some(computed_in) = proposal.fence
             && results.iter().any(OpResult::is_done)
         {
-            world.history().fenced_writes.push(FencedWrite {
-                computed_in,
-                applied_in: entry.id.term,
-            });
+            world
+                .history()
+                .fenced_writes
+                .push(FencedWrite { computed_in, applied_in: entry.id.term });
         }
     }
 }

@@ -114,21 +114,14 @@ fn assert_stable(latency: Latency, max_failover: Duration) {
 #[test]
 fn slow_disks_cause_no_election_and_fail_no_request() {
     for fast_disk in [None, Some(2)] {
-        let latency = Latency {
-            sync: Duration::from_millis(600),
-            fast_disk,
-            ..Latency::default()
-        };
+        let latency = Latency { sync: Duration::from_millis(600), fast_disk, ..Latency::default() };
         assert_stable(latency, Duration::from_secs(15));
     }
 }
 
 #[test]
 fn slow_links_cause_no_election_and_fail_no_request() {
-    let latency = Latency {
-        round_trip: Duration::from_millis(250),
-        ..Latency::default()
-    };
+    let latency = Latency { round_trip: Duration::from_millis(250), ..Latency::default() };
     assert_stable(latency, Duration::from_secs(10));
 }
 
@@ -242,10 +235,7 @@ fn run_seeds(part: u64) {
     // A schedule whose faults never fired, or whose clients did nothing, would prove nothing.
     let seeds = seeds / PARTS;
     let missing = total.missing();
-    assert!(
-        missing.is_empty() || seeds < SEEDS / PARTS,
-        "{missing:?} never happened"
-    );
+    assert!(missing.is_empty() || seeds < SEEDS / PARTS, "{missing:?} never happened");
     assert!(total.acknowledged > 10 * seeds, "{total:#?}");
     assert!(total.containers > 3 * seeds, "{total:#?}");
     assert!(total.crashes > seeds, "{total:#?}");

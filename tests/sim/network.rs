@@ -54,11 +54,7 @@ impl Network {
         limit: Duration,
         handle: impl FnOnce(Arc<dyn Inbound>) -> BoxFuture<'static, A> + Send + 'static,
     ) -> Result<A, TransportError> {
-        let RunningReplica {
-            process: receiver,
-            consensus,
-            ..
-        } = self.find(to).await?;
+        let RunningReplica { process: receiver, consensus, .. } = self.find(to).await?;
         let (mut caller, reply) = oneshot::channel();
         spawn(async move {
             let (sender, world) = (&self.0, &self.0.world);
@@ -274,12 +270,7 @@ impl Transport for Network {
         let handle = move |inbound: Arc<dyn Inbound>| {
             let chunks = snapshot.chunks().map(|chunk| {
                 let (file, offset, data) = chunk.unwrap();
-                Ok(Chunk {
-                    file,
-                    offset,
-                    data: data.into(),
-                    sum: 0,
-                })
+                Ok(Chunk { file, offset, data: data.into(), sum: 0 })
             });
             let (manifest, chunks) = (snapshot.manifest().clone(), stream::iter(chunks).boxed());
             inbound.install_snapshot(from, vote, Bytes::new(), manifest, chunks)

@@ -48,10 +48,7 @@ impl Settings {
                 election_max: LEASE,
                 ..Timing::default()
             },
-            retention: Retention {
-                snapshot_entries: 30,
-                keep_entries: 10,
-            },
+            retention: Retention { snapshot_entries: 30, keep_entries: 10 },
         }
     }
 }
@@ -124,9 +121,6 @@ fn config(id: Id, settings: Settings) -> Config {
         },
         timing: settings.timing,
         retention: settings.retention,
-        encryption: EncryptionConfig {
-            keyring: Default::default(),
-            resources: ResourceSet::NONE,
-        },
+        encryption: EncryptionConfig { keyring: Default::default(), resources: ResourceSet::NONE },
     }
 }

@@ -112,10 +112,7 @@ pub struct World {
 }
 
 /// Starts a task of the simulation.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a panic must end the run, not the process"
-)]
+#[expect(clippy::disallowed_methods, reason = "a panic must end the run, not the process")]
 pub fn spawn<F: Future<Output = ()> + Send + 'static>(future: F) -> JoinHandle<()> {
     tokio::spawn(future)
 }
@@ -162,20 +159,13 @@ impl World {
 
     async fn bootstrap_with(seed: u64, bug: Option<Bug>, settings: Settings) -> Arc<Self> {
         let random = SeededRandom::new(seed);
-        let n_replicas = if random.below(FIVE_REPLICAS_ONE_IN) == 0 {
-            5
-        } else {
-            3
-        };
+        let n_replicas = if random.below(FIVE_REPLICAS_ONE_IN) == 0 { 5 } else { 3 };
         let rates = match random.below(2) {
             0 => FaultRates::MILD,
             _ => FaultRates::HARSH,
         };
         let loses_node = random.below(LOST_NODE_ONE_IN) == 0;
-        let slot = |id| Slot {
-            is_member: id <= n_replicas,
-            ..Slot::default()
-        };
+        let slot = |id| Slot { is_member: id <= n_replicas, ..Slot::default() };
         let ids = 1..=n_replicas + SPARE_REPLICAS;
         let world = Arc::new(Self {
             random,
@@ -229,11 +219,7 @@ impl World {
             client::list(world.clone(), stop).boxed(),
             client::read_at_old_leaders(world.clone(), stop).boxed(),
         ];
-        let clients: Vec<_> = work
-            .chain(leaders)
-            .chain(readers)
-            .map(spawn_with_signal)
-            .collect();
+        let clients: Vec<_> = work.chain(leaders).chain(readers).map(spawn_with_signal).collect();
         world.run_faults(stop, clients).await;
         world.finish().await
     }
@@ -388,11 +374,7 @@ impl World {
         }
         stats.reads = history.reads.len() as u64;
         stats.snapshots = history.snapshots;
-        stats.watched = history
-            .watched
-            .iter()
-            .map(|it| it.events.len() as u64)
-            .sum();
+        stats.watched = history.watched.iter().map(|it| it.events.len() as u64).sum();
         stats.fenced_writes = history.fenced_writes.len() as u64;
         stats.containers = history.containers.len() as u64;
         stats.revision = last[0].revision();

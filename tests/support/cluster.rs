@@ -64,33 +64,16 @@ impl LocalCluster {
     fn new(parent: &Path, environment: Vec<(&'static str, String)>, binary: PathBuf) -> Self {
         let _ = rustls::crypto::ring::default_provider().install_default();
         remove_stale_clusters(parent);
-        let dir = tempfile::Builder::new()
-            .prefix(PREFIX)
-            .tempdir_in(parent)
-            .unwrap();
+        let dir = tempfile::Builder::new().prefix(PREFIX).tempdir_in(parent).unwrap();
         let owner = std::process::id().to_string();
         std::fs::write(dir.path().join(OWNER), owner).unwrap();
         let layout = Layout::new(&dir.path().join("cluster"));
-        Self {
-            dir,
-            layout,
-            environment,
-            binary,
-        }
+        Self { dir, layout, environment, binary }
     }
 
     fn run_up(&self, servers: u32, nodes: u32, extra_args: &[&str]) {
         let (servers, nodes) = (servers.to_string(), nodes.to_string());
-        let args = [
-            "up",
-            "--detach",
-            "--port",
-            "0",
-            "--servers",
-            &servers,
-            "--nodes",
-            &nodes,
-        ];
+        let args = ["up", "--detach", "--port", "0", "--servers", &servers, "--nodes", &nodes];
         self.run_ok(&[&args, extra_args].concat());
     }
 
@@ -158,9 +141,7 @@ impl LocalCluster {
         if matches!(args.first(), Some(&"up" | &"down")) {
             command.arg("--data-dir").arg(self.layout.dir());
         }
-        command
-            .output()
-            .expect("failed to start the binary under test")
+        command.output().expect("failed to start the binary under test")
     }
 
     /// A temporary directory that is removed with the cluster.
@@ -202,9 +183,7 @@ impl LocalCluster {
     /// Sends a signal to a process of the cluster and, for SIGKILL, waits until it is gone.
     pub async fn signal(&self, name: &str, signal: Signal) {
         let process = self.process(name);
-        let pid = process
-            .pid()
-            .unwrap_or_else(|| panic!("{name} is not running"));
+        let pid = process.pid().unwrap_or_else(|| panic!("{name} is not running"));
         kill(pid, signal).unwrap();
         if signal == Signal::SIGKILL {
             eventually("the killed process is gone", || async {
@@ -273,11 +252,7 @@ fn text(output: &Output) -> String {
 impl Drop for LocalCluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            for entry in std::fs::read_dir(self.layout.logs())
-                .into_iter()
-                .flatten()
-                .flatten()
-            {
+            for entry in std::fs::read_dir(self.layout.logs()).into_iter().flatten().flatten() {
                 let log = std::fs::read_to_string(entry.path()).unwrap_or_default();
                 let tail: Vec<&str> = log.lines().rev().take(15).collect();
                 eprintln!("--- end of {}", entry.path().display());

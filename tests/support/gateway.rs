@@ -29,11 +29,8 @@ impl Gateway {
         let dir = cluster.scratch().join(&name);
         std::fs::create_dir(&dir).unwrap();
         let settings = cluster.settings();
-        let servers: Vec<String> = settings
-            .server_ports
-            .iter()
-            .map(|(api, _)| loopback(*api).to_string())
-            .collect();
+        let servers: Vec<String> =
+            settings.server_ports.iter().map(|(api, _)| loopback(*api).to_string()).collect();
         let mut command = Command::new(kontiki_binary());
         command
             .args(["gateway", "--name", &name, "--log", "info"])
@@ -52,11 +49,7 @@ impl Gateway {
             .stderr(Stdio::from(log))
             .spawn()
             .unwrap();
-        let mut gateway = Self {
-            dir,
-            address,
-            process,
-        };
+        let mut gateway = Self { dir, address, process };
         gateway.write_kubeconfig(&cluster.kubeconfig());
         wait_for_readyz(&gateway.client()).await;
         assert!(gateway.process.try_wait().unwrap().is_none());

@@ -104,9 +104,7 @@ impl Drop for FakeHost {
     fn drop(&mut self) {
         for role in ["agent", "gateway", "server"] {
             let mut systemctl = Command::new(self.path("usr/bin/systemctl"));
-            let _ = systemctl
-                .args(["stop", &format!("kontiki@{role}.service")])
-                .output();
+            let _ = systemctl.args(["stop", &format!("kontiki@{role}.service")]).output();
         }
         if self.path("etc/kontiki/agent.toml").exists() {
             self.shell(r#"kontiki agent --cleanup --now --config "$ROOT/etc/kontiki/agent.toml""#);

@@ -41,20 +41,14 @@ impl Kubectl {
     /// Like `run`, with `input` on stdin.
     pub async fn run_with(&self, args: &[&str], input: &str) -> Result<String> {
         let mut command = self.command(args);
-        command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().context("failed to start kubectl")?;
         let mut stdin = child.stdin.take().context("stdin is piped")?;
         stdin.write_all(input.as_bytes()).await?;
         drop(stdin);
         let output = child.wait_with_output().await?;
         if !output.status.success() {
-            bail!(
-                "kubectl {args:?}: {}",
-                String::from_utf8_lossy(&output.stderr).trim()
-            );
+            bail!("kubectl {args:?}: {}", String::from_utf8_lossy(&output.stderr).trim());
         }
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }

@@ -38,10 +38,8 @@ pub fn kontiki_binary() -> std::path::PathBuf {
         None => {
             let test = std::env::current_exe().expect("failed to locate the test binary");
             // target/debug/deps/test-hash -> target/debug/kontiki
-            let dir = test
-                .ancestors()
-                .nth(2)
-                .expect("the test binary is not in target/PROFILE/deps");
+            let dir =
+                test.ancestors().nth(2).expect("the test binary is not in target/PROFILE/deps");
             dir.join("kontiki")
         }
     }

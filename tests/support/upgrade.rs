@@ -15,20 +15,13 @@ pub struct NewBinary(TempDir);
 impl NewBinary {
     pub fn create() -> Self {
         let new = Self(tempfile::tempdir().unwrap());
-        run_checked(
-            Command::new("strip")
-                .arg("-o")
-                .arg(new.path())
-                .arg(kontiki_binary()),
-        );
+        run_checked(Command::new("strip").arg("-o").arg(new.path()).arg(kontiki_binary()));
         let file = std::fs::File::options().append(true).open(new.path());
         file.unwrap().write_all(b"new").unwrap();
         let mut compiler = Command::new("cc");
         compiler.args(["-Wall", "-Werror", "-shared", "-fPIC", "-o"]);
         run_checked(
-            compiler
-                .arg(new.file("sabotage.so"))
-                .arg(repo_root().join("tests/support/sabotage.c")),
+            compiler.arg(new.file("sabotage.so")).arg(repo_root().join("tests/support/sabotage.c")),
         );
         new
     }
@@ -43,10 +36,8 @@ impl NewBinary {
 
     /// Starts a cluster in which [`sabotage`](Self::sabotage) works.
     pub fn cluster(&self, servers: u32, nodes: u32) -> LocalCluster {
-        let environment = vec![
-            ("LD_PRELOAD", self.file("sabotage.so")),
-            ("SABOTAGE_FILE", self.file("fault")),
-        ];
+        let environment =
+            vec![("LD_PRELOAD", self.file("sabotage.so")), ("SABOTAGE_FILE", self.file("fault"))];
         LocalCluster::up_with(servers, nodes, environment, &[])
     }
 
@@ -62,9 +53,7 @@ impl NewBinary {
         if !flags.contains(&"--settle") {
             command.args(["--settle", "0"]);
         }
-        command
-            .env("KUBECONFIG", cluster.kubeconfig())
-            .current_dir(cluster.scratch());
+        command.env("KUBECONFIG", cluster.kubeconfig()).current_dir(cluster.scratch());
         command
     }
 
@@ -79,11 +68,7 @@ impl NewBinary {
     }
 
     fn run(&self, cluster: &LocalCluster, flags: &[&str], succeeds: bool) -> String {
-        let Output {
-            status,
-            stdout,
-            stderr,
-        } = self.command(cluster, flags).output().unwrap();
+        let Output { status, stdout, stderr } = self.command(cluster, flags).output().unwrap();
         let text = String::from_utf8([stdout, stderr].concat()).unwrap();
         assert_eq!(status.success(), succeeds, "{text}");
         text
@@ -91,10 +76,8 @@ impl NewBinary {
 
     /// Whether a process of a local cluster runs this binary.
     pub fn runs_as(&self, cluster: &LocalCluster, name: &str) -> bool {
-        let running = cluster
-            .process(name)
-            .pid()
-            .map(|pid| PathBuf::from(format!("/proc/{pid}/exe")));
+        let running =
+            cluster.process(name).pid().map(|pid| PathBuf::from(format!("/proc/{pid}/exe")));
         let size = |path: PathBuf| path.metadata().ok().map(|it| it.size());
         running.and_then(size) == size(self.path().into())
     }

@@ -32,10 +32,7 @@ const LICENSES: &[&str] = &[
 const BANNED: &[(&str, &str)] = &[
     ("openssl-sys", "one TLS stack: rustls"),
     ("native-tls", "one TLS stack: rustls"),
-    (
-        "aws-lc-sys",
-        "one crypto provider: ring; this one needs cmake and builds slowly",
-    ),
+    ("aws-lc-sys", "one crypto provider: ring; this one needs cmake and builds slowly"),
     ("serde_yaml", "unmaintained, no bound on aliases"),
     ("async-std", "one runtime: tokio"),
 ];
@@ -56,11 +53,9 @@ fn is_allowed(expression: &str) -> bool {
     let expression = expression.replace('/', " OR ");
     let inner = |text: &str| text.trim().trim_matches(['(', ')']).trim().to_owned();
     // Published crates do not mix `AND` and `OR` without parentheses.
-    expression.split(" AND ").all(|all| {
-        inner(all)
-            .split(" OR ")
-            .any(|one| LICENSES.contains(&inner(one).as_str()))
-    })
+    expression
+        .split(" AND ")
+        .all(|all| inner(all).split(" OR ").any(|one| LICENSES.contains(&inner(one).as_str())))
 }
 
 #[test]
@@ -107,10 +102,7 @@ fn no_dependency_is_unused() {
             // Its tests include the examples as modules.
             sources.extend(super::sources(&super::root().join("examples")));
         }
-        let text: String = sources
-            .iter()
-            .map(|path| fs::read_to_string(path).unwrap())
-            .collect();
+        let text: String = sources.iter().map(|path| fs::read_to_string(path).unwrap()).collect();
         let names: BTreeSet<&str> = text.split(is_between_names).collect();
         for dependency in package["dependencies"].as_array().unwrap() {
             let renamed = dependency["rename"].as_str();

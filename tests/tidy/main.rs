@@ -1,9 +1,6 @@
 //! Checks the rules that ARCHITECTURE.md sets for the source tree.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "clippy only allows `unwrap` in the tests themselves"
-)]
+#![expect(clippy::unwrap_used, reason = "clippy only allows `unwrap` in the tests themselves")]
 
 mod dependencies;
 mod monitoring;
@@ -38,10 +35,7 @@ const INTERNAL_WRITERS: &[&str] = &[
 const MAX_FILE_LINES: usize = 600;
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../..")
-        .canonicalize()
-        .unwrap()
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
 }
 
 fn packages() -> Vec<Value> {
@@ -94,10 +88,7 @@ fn project_sources() -> Vec<(PathBuf, String)> {
     files.extend(sources(&root.join("patches")));
     files.extend(sources(&root.join("tests")));
     assert!(files.len() > 100, "only {} files found", files.len());
-    files
-        .into_iter()
-        .map(|path| (path.clone(), fs::read_to_string(path).unwrap()))
-        .collect()
+    files.into_iter().map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
 }
 
 #[test]
@@ -105,9 +96,7 @@ fn dependencies_follow_the_code_map() {
     let (page, crates, packages) = (architecture_page(), root().join("crates"), packages());
     let mut rows = BTreeMap::new();
     for package in &packages {
-        let folder = Path::new(package["manifest_path"].as_str().unwrap())
-            .parent()
-            .unwrap();
+        let folder = Path::new(package["manifest_path"].as_str().unwrap()).parent().unwrap();
         if let Ok(folder) = folder.strip_prefix(&crates) {
             let row = page.find(&format!("\n| `{}` |", folder.display()));
             let row =
@@ -118,10 +107,7 @@ fn dependencies_follow_the_code_map() {
     assert!(rows.len() > 20, "only {} crates found", rows.len());
     for (name, (row, package)) in &rows {
         for dependency in dependencies(package, false).filter(|name| name.starts_with("kontiki")) {
-            assert!(
-                rows[dependency].0 < *row,
-                "{name} may not depend on {dependency}"
-            );
+            assert!(rows[dependency].0 < *row, "{name} may not depend on {dependency}");
         }
     }
 }
@@ -143,18 +129,8 @@ fn control_plane_builds_without_rocksdb() {
         seen.contains(library)
     };
     assert!(links("kontiki-server", "rocksdb"));
-    for name in [
-        "apiserver",
-        "rest",
-        "controllers",
-        "controller-manager",
-        "dispatcher",
-        "agent",
-    ] {
-        assert!(
-            !links(&format!("kontiki-{name}"), "rocksdb"),
-            "{name} needs RocksDB"
-        );
+    for name in ["apiserver", "rest", "controllers", "controller-manager", "dispatcher", "agent"] {
+        assert!(!links(&format!("kontiki-{name}"), "rocksdb"), "{name} needs RocksDB");
     }
     assert!(!links("kontiki-agent", "kontiki-state"));
 }
@@ -167,11 +143,10 @@ fn only_the_registry_builds_operations_for_objects() {
         let text = fs::read_to_string(&path).unwrap();
         let code = text.split("\nmod tests {").next().unwrap();
         let path = path.strip_prefix(&crates).unwrap().to_str().unwrap();
-        let is_exempt = ["store/", "control-plane/registry/"]
-            .iter()
-            .any(|folder| path.starts_with(folder))
-            || path.contains("/test")
-            || path.contains("/fake");
+        let is_exempt =
+            ["store/", "control-plane/registry/"].iter().any(|folder| path.starts_with(folder))
+                || path.contains("/test")
+                || path.contains("/fake");
         if !is_exempt
             && ["Op::Create {", "Op::Update {", "registry::testing"]
                 .iter()
@@ -200,13 +175,7 @@ fn each_engine_has_one_owner() {
 
 #[test]
 fn pure_crates_use_no_runtime_or_clock() {
-    const IMPURE: &[&str] = &[
-        "tokio::",
-        "tonic::",
-        "axum::",
-        "SystemTime::now",
-        "Instant::now",
-    ];
+    const IMPURE: &[&str] = &["tokio::", "tonic::", "axum::", "SystemTime::now", "Instant::now"];
     for folder in [
         "store/state",
         "control-plane/registry",
@@ -225,17 +194,9 @@ fn pure_crates_use_no_runtime_or_clock() {
 #[test]
 fn files_have_a_header_and_a_limited_length() {
     for (path, text) in project_sources() {
-        assert!(
-            text.starts_with("//!"),
-            "{} has no `//!` header",
-            path.display()
-        );
+        assert!(text.starts_with("//!"), "{} has no `//!` header", path.display());
         let n_lines = text.lines().count();
-        assert!(
-            n_lines <= MAX_FILE_LINES,
-            "{} has {n_lines} lines",
-            path.display()
-        );
+        assert!(n_lines <= MAX_FILE_LINES, "{} has {n_lines} lines", path.display());
     }
 }
 
@@ -245,11 +206,7 @@ fn tests_are_not_ignored_and_do_not_sleep() {
     for (path, text) in project_sources() {
         assert!(!text.contains(ignored), "{} ignores a test", path.display());
         let in_tests = path.starts_with(root().join("tests"));
-        assert!(
-            !in_tests || !text.contains(sleep),
-            "{} sleeps",
-            path.display()
-        );
+        assert!(!in_tests || !text.contains(sleep), "{} sleeps", path.display());
     }
 }
 
@@ -278,16 +235,9 @@ fn metric_names_appear_only_in_the_catalog() {
 #[test]
 fn invariants_name_tests_that_exist() {
     let page = architecture_page();
-    let all: String = project_sources()
-        .into_iter()
-        .map(|(_, text)| text)
-        .collect();
+    let all: String = project_sources().into_iter().map(|(_, text)| text).collect();
     let mut n_named = 0;
-    for name in page
-        .split("test:`")
-        .skip(1)
-        .filter_map(|rest| rest.split('`').next())
-    {
+    for name in page.split("test:`").skip(1).filter_map(|rest| rest.split('`').next()) {
         n_named += 1;
         assert!(
             all.contains(&format!("fn {name}(")),

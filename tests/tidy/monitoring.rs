@@ -14,10 +14,7 @@ const PREFIX: &str = "kontiki_";
 fn named(text: &str) -> BTreeSet<String> {
     let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let words = text.split(|c| !is_name(c));
-    words
-        .filter_map(|word| word.strip_prefix(PREFIX))
-        .map(str::to_owned)
-        .collect()
+    words.filter_map(|word| word.strip_prefix(PREFIX)).map(str::to_owned).collect()
 }
 
 #[test]
@@ -31,17 +28,10 @@ fn dashboard_and_alerts_use_existing_metrics() {
     let rules = rules["groups"][0]["rules"].as_array().unwrap();
     assert!(rules.len() > 5);
     for rule in rules {
-        let fields = [
-            &rule["alert"],
-            &rule["expr"],
-            &rule["annotations"]["summary"],
-        ];
+        let fields = [&rule["alert"], &rule["expr"], &rule["annotations"]["summary"]];
         assert!(fields.iter().all(|text| text.is_string()), "{rule}");
     }
-    let known: BTreeSet<String> = CATALOG
-        .iter()
-        .map(|(name, _, _)| (*name).to_owned())
-        .collect();
+    let known: BTreeSet<String> = CATALOG.iter().map(|(name, _, _)| (*name).to_owned()).collect();
     for text in [dashboard, alerts] {
         let named = named(&text);
         assert!(named.len() > 5, "{named:?}");

@@ -34,12 +34,18 @@ fn workspace_hack_selects_the_features_of_the_whole_workspace() {
     let workspace = resolved(&["--workspace"]);
     // The hack leaves out RocksDB, which only this crate uses.
     assert_eq!(
-        resolved(&["-p", NAME, "-p", "kontiki-storage"]).symmetric_difference(&workspace).collect::<Vec<_>>(),
+        resolved(&["-p", NAME, "-p", "kontiki-storage"])
+            .symmetric_difference(&workspace)
+            .collect::<Vec<_>>(),
         Vec::<&String>::new(),
         "add the missing dependency or feature to tests/workspace-hack/Cargo.toml"
     );
-    let changed_by_rocksdb: Vec<_> = resolved(&["-p", NAME]).difference(&workspace).cloned().collect();
-    assert!(changed_by_rocksdb.is_empty(), "these lack a feature in the hack: {changed_by_rocksdb:?}");
+    let changed_by_rocksdb: Vec<_> =
+        resolved(&["-p", NAME]).difference(&workspace).cloned().collect();
+    assert!(
+        changed_by_rocksdb.is_empty(),
+        "these lack a feature in the hack: {changed_by_rocksdb:?}"
+    );
 }
 
 #[test]

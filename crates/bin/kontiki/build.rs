@@ -28,23 +28,15 @@ fn embed_commit() {
         "" => "clean",
         _ => "dirty",
     };
-    let date = git(&[
-        "log",
-        "-1",
-        "--date=format-local:%Y-%m-%dT%H:%M:%SZ",
-        "--format=%cd",
-    ]);
+    let date = git(&["log", "-1", "--date=format-local:%Y-%m-%dT%H:%M:%SZ", "--format=%cd"]);
     let package = std::env::var("CARGO_PKG_VERSION").unwrap_or_default();
     let version = match commit.get(..12) {
         Some(short) => format!("{package} ({short})"),
         None => package,
     };
-    for (name, value) in [
-        ("VERSION", &*version),
-        ("COMMIT", &*commit),
-        ("TREE_STATE", tree_state),
-        ("DATE", &date),
-    ] {
+    for (name, value) in
+        [("VERSION", &*version), ("COMMIT", &*commit), ("TREE_STATE", tree_state), ("DATE", &date)]
+    {
         println!("cargo:rustc-env=KONTIKI_{name}={value}");
     }
 }

@@ -22,18 +22,8 @@ fn compile(source: &Path, name: &str) {
     let status = Command::new(rustc)
         .args(["--target", &target])
         .args(linker)
-        .args([
-            "--edition=2024",
-            "--crate-type=bin",
-            "-Copt-level=s",
-            "-Cpanic=abort",
-        ])
-        .args([
-            "-Clto=fat",
-            "-Ccodegen-units=1",
-            "-Cstrip=symbols",
-            "-Ctarget-feature=+crt-static",
-        ])
+        .args(["--edition=2024", "--crate-type=bin", "-Copt-level=s", "-Cpanic=abort"])
+        .args(["-Clto=fat", "-Ccodegen-units=1", "-Cstrip=symbols", "-Ctarget-feature=+crt-static"])
         .args(["-Crelocation-model=static", "--crate-name", name])
         .arg("-o")
         .arg(&out)

@@ -48,10 +48,7 @@ fn add_folder(folder: &str, table: &mut String) -> io::Result<()> {
             return Err(io::Error::other(message));
         };
         let file = format!("concat!(env!(\"CARGO_MANIFEST_DIR\"), \"/assets/\", {path:?})");
-        let _ = writeln!(
-            table,
-            "({path:?}, {content_type:?}, include_bytes!({file})),"
-        );
+        let _ = writeln!(table, "({path:?}, {content_type:?}, include_bytes!({file})),");
     }
     Ok(())
 }

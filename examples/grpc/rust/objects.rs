@@ -79,10 +79,7 @@ async fn names(objects: &mut Objects) -> Result<Vec<String>> {
 
 /// Watches the collection until its initial events end, and returns the token that resumes after them.
 async fn initial_resume_token(objects: &mut Objects) -> Result<String> {
-    let request = WatchRequest {
-        r#ref: config_map(""),
-        ..WatchRequest::default()
-    };
+    let request = WatchRequest { r#ref: config_map(""), ..WatchRequest::default() };
     let mut events = objects.watch(request).await?.into_inner();
     while let Some(event) = events.message().await? {
         if event.r#type() == Type::InitialEnd {
@@ -94,11 +91,7 @@ async fn initial_resume_token(objects: &mut Objects) -> Result<String> {
 
 /// Returns the object's first event after `resume_token`. No event is skipped, whichever replica serves the watch.
 async fn next_change(objects: &mut Objects, resume_token: String) -> Result<WatchResponse> {
-    let request = WatchRequest {
-        r#ref: config_map(""),
-        resume_token,
-        ..WatchRequest::default()
-    };
+    let request = WatchRequest { r#ref: config_map(""), resume_token, ..WatchRequest::default() };
     let mut events = objects.watch(request).await?.into_inner();
     while let Some(event) = events.message().await? {
         let object_ref = event.object.as_ref().and_then(|it| it.r#ref.as_ref());
@@ -157,20 +150,11 @@ pub async fn run(server: &str, ca_pem: &str, token: &str) -> Result<()> {
     assert_eq!((code, reason.as_str()), (Code::Aborted, "Conflict"));
     println!("the same update again: {code:?}, {reason}");
 
-    let request = DeleteRequest {
-        r#ref: config_map(NAME),
-        ..DeleteRequest::default()
-    };
+    let request = DeleteRequest { r#ref: config_map(NAME), ..DeleteRequest::default() };
     objects.delete(request).await?;
-    let request = GetRequest {
-        r#ref: config_map(NAME),
-        ..GetRequest::default()
-    };
+    let request = GetRequest { r#ref: config_map(NAME), ..GetRequest::default() };
     let not_found = objects.get(request).await.err().ok_or("still there")?;
-    assert_eq!(
-        error_details(&not_found),
-        (Code::NotFound, "NotFound".into(), NAME.into())
-    );
+    assert_eq!(error_details(&not_found), (Code::NotFound, "NotFound".into(), NAME.into()));
     let event = next_change(&mut objects, updated.revision.to_string()).await?;
     assert_eq!(event.r#type(), Type::Deleted);
     println!("deleted");

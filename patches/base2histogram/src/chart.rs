@@ -58,14 +58,8 @@ mod tests {
         histogram.record_n(3, 100);
         histogram.record_n(40, 50);
         histogram.record_n(5000, 1);
-        let chart = AsciiChart::new()
-            .add("sizes", histogram)
-            .detailed()
-            .to_string();
-        let bars: Vec<usize> = chart
-            .lines()
-            .map(|line| line.matches('█').count())
-            .collect();
+        let chart = AsciiChart::new().add("sizes", histogram).detailed().to_string();
+        let bars: Vec<usize> = chart.lines().map(|line| line.matches('█').count()).collect();
         assert_eq!(bars, [0, 50, 25, 1]);
         assert!(chart.starts_with("sizes: 151 samples\n"));
     }

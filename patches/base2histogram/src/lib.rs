@@ -33,11 +33,7 @@ impl<T> Default for Histogram<T> {
 
 impl<T> Histogram<T> {
     pub fn new() -> Self {
-        Self {
-            counts: vec![0; BUCKETS].into_boxed_slice(),
-            total: 0,
-            window: PhantomData,
-        }
+        Self { counts: vec![0; BUCKETS].into_boxed_slice(), total: 0, window: PhantomData }
     }
 
     pub fn record(&mut self, value: u64) {

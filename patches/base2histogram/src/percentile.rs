@@ -31,9 +31,7 @@ impl fmt::Display for PercentileStats {
             ("p99", self.p99),
             ("p99.9", self.p99_9),
         ];
-        percentiles
-            .iter()
-            .try_for_each(|(name, value)| write!(f, " {name}={value}"))
+        percentiles.iter().try_for_each(|(name, value)| write!(f, " {name}={value}"))
     }
 }
 
@@ -105,10 +103,7 @@ mod tests {
             // Floating point may round a rank up by one.
             let next = samples[permille.min(999)];
             let buckets = [exact, next].map(bucket::index);
-            assert!(
-                buckets.contains(&bucket::index(found)),
-                "{permille}: {found}, not {exact}"
-            );
+            assert!(buckets.contains(&bucket::index(found)), "{permille}: {found}, not {exact}");
         }
     }
 
@@ -118,9 +113,7 @@ mod tests {
         for (value, count) in [(3, 10), (900, 1), (1000, 500), (u64::MAX, 2)] {
             histogram.record_n(value, count);
         }
-        let found: Vec<u64> = (0..=100)
-            .map(|n| histogram.percentile(n as f64 / 100.0))
-            .collect();
+        let found: Vec<u64> = (0..=100).map(|n| histogram.percentile(n as f64 / 100.0)).collect();
         assert!(found.is_sorted());
         assert_eq!(bucket::index(found[100]), bucket::BUCKETS - 1);
     }

@@ -41,14 +41,8 @@ fn baseline_violations() -> Vec<(&'static str, Value)> {
         ("hostNetwork", json!({"hostNetwork": true})),
         ("hostPID", json!({"hostPID": true})),
         ("hostIPC", json!({"hostIPC": true})),
-        (
-            "SYS_ADMIN",
-            security(json!({"capabilities": {"add": ["SYS_ADMIN"]}})),
-        ),
-        (
-            "hostPort",
-            json!({"container": {"ports": [{"containerPort": 80, "hostPort": 80}]}}),
-        ),
+        ("SYS_ADMIN", security(json!({"capabilities": {"add": ["SYS_ADMIN"]}}))),
+        ("hostPort", json!({"container": {"ports": [{"containerPort": 80, "hostPort": 80}]}})),
         (
             "in an init container",
             json!({"initContainers": [{"name": "i", "image": "i",
@@ -65,52 +59,32 @@ async fn pod_security(server: &TestServer) -> Result<()> {
     let admin = server.admin();
     let labels = json!({"pod-security.kubernetes.io/enforce": "baseline"});
     let namespace = json!({"metadata": {"name": "guarded", "labels": labels}});
-    admin
-        .post("/api/v1/namespaces", &namespace)
-        .await?
-        .expect_code(&[201])?;
+    admin.post("/api/v1/namespaces", &namespace).await?.expect_code(&[201])?;
     eventually("a compliant pod is admitted", || async {
-        let created = admin
-            .post(GUARDED_PODS, &pod("harmless", json!({})))
-            .await
-            .ok()?;
+        let created = admin.post(GUARDED_PODS, &pod("harmless", json!({}))).await.ok()?;
         (created.code == 201 || created.code == 409).then_some(())
     })
     .await;
     for (violation, change) in baseline_violations() {
-        let reply = admin
-            .post(GUARDED_PODS, &pod("taker", change.clone()))
-            .await?;
-        reply
-            .expect_error(403, "Forbidden", "violates PodSecurity")
-            .context(violation)?;
+        let reply = admin.post(GUARDED_PODS, &pod("taker", change.clone())).await?;
+        reply.expect_error(403, "Forbidden", "violates PodSecurity").context(violation)?;
         let path = format!("{GUARDED_PODS}/harmless");
         let patch = json!({"spec": pod("harmless", change.clone())["spec"]});
         let reply = admin.patch("strategic-merge", &path, &patch).await?;
-        reply
-            .expect_code(&[403, 422])
-            .with_context(|| format!("{violation}, by update"))?;
+        reply.expect_code(&[403, 422]).with_context(|| format!("{violation}, by update"))?;
         let content = ("content-type", "application/apply-patch+yaml");
         let path = format!("{GUARDED_PODS}/applied?fieldManager=m");
         let mut applied = pod("applied", change.clone());
         applied["apiVersion"] = "v1".into();
         applied["kind"] = "Pod".into();
-        let reply = admin
-            .send("PATCH", &path, &[content], applied.to_string())
-            .await?;
-        reply
-            .expect_code(&[403])
-            .with_context(|| format!("{violation}, by apply"))?;
+        let reply = admin.send("PATCH", &path, &[content], applied.to_string()).await?;
+        reply.expect_code(&[403]).with_context(|| format!("{violation}, by apply"))?;
     }
     let debug = json!({"spec": {"ephemeralContainers": [{"name": "d", "image": "i",
         "securityContext": {"privileged": true}}]}});
     let path = format!("{GUARDED_PODS}/harmless/ephemeralcontainers");
     let reply = admin.patch("strategic-merge", &path, &debug).await?;
-    ensure!(
-        reply.code >= 400,
-        "an ephemeral container: {}",
-        reply.text()
-    );
+    ensure!(reply.code >= 400, "an ephemeral container: {}", reply.text());
     // A workload with a violating template only gets a warning, but none of its pods is created.
     let template = json!({"metadata": {"labels": {"a": "b"}},
         "spec": pod("x", baseline_violations()[0].1.clone())["spec"]});
@@ -129,10 +103,7 @@ async fn pod_security(server: &TestServer) -> Result<()> {
     .await;
     let pods = admin.get(GUARDED_PODS).await?.json()?;
     ensure!(pods["items"].as_array().map(Vec::len) == Some(1), "{pods}");
-    admin
-        .delete("/api/v1/namespaces/guarded")
-        .await?
-        .expect_code(&[200, 202])
+    admin.delete("/api/v1/namespaces/guarded").await?.expect_code(&[200, 202])
 }
 
 async fn external_ips(server: &TestServer) -> Result<()> {
@@ -141,10 +112,7 @@ async fn external_ips(server: &TestServer) -> Result<()> {
     let mut service = json!({"metadata": {"name": "taker"}, "spec": {
         "externalIPs": ["8.8.8.8"], "ports": [{"port": 53}], "selector": {"a": "b"}}});
     for client in [&editor, server.admin()] {
-        client
-            .post(path, &service)
-            .await?
-            .expect_error(403, "Forbidden", "external IPs")?;
+        client.post(path, &service).await?.expect_error(403, "Forbidden", "external IPs")?;
     }
     service["spec"]["externalIPs"] = Value::Null;
     service["spec"]["type"] = "LoadBalancer".into();
@@ -153,20 +121,11 @@ async fn external_ips(server: &TestServer) -> Result<()> {
     ensure!(created["status"]["loadBalancer"] == json!({}), "{created}");
     let status = json!({"status": service["status"]});
     let status_path = format!("{path}/taker/status");
-    editor
-        .patch("merge", &status_path, &status)
-        .await?
-        .expect_error(403, "Forbidden", "")?;
+    editor.patch("merge", &status_path, &status).await?.expect_error(403, "Forbidden", "")?;
     let patch = json!({"spec": {"externalIPs": ["8.8.8.8"]}});
     let path = format!("{path}/taker");
-    editor
-        .patch("merge", &path, &patch)
-        .await?
-        .expect_error(403, "Forbidden", "external IPs")?;
-    editor
-        .patch("merge", &path, &status)
-        .await?
-        .expect_code(&[200, 422])?;
+    editor.patch("merge", &path, &patch).await?.expect_error(403, "Forbidden", "external IPs")?;
+    editor.patch("merge", &path, &status).await?.expect_code(&[200, 422])?;
     let current = editor.get(&path).await?.json()?;
     ensure!(current["status"]["loadBalancer"] == json!({}), "{current}");
     editor.delete(&path).await?.expect_code(&[200])
@@ -176,10 +135,7 @@ async fn foreign_owners(server: &TestServer) -> Result<()> {
     let admin = server.admin();
     for name in ["theirs", "mine"] {
         let namespace = json!({"metadata": {"name": name}});
-        admin
-            .post("/api/v1/namespaces", &namespace)
-            .await?
-            .expect_code(&[201])?;
+        admin.post("/api/v1/namespaces", &namespace).await?.expect_code(&[201])?;
     }
     let path = |namespace: &str| format!("/api/v1/namespaces/{namespace}/configmaps");
     let owner = config_map(json!({"name": "owner", "finalizers": ["hostile.example/wait"]}));
@@ -193,39 +149,22 @@ async fn foreign_owners(server: &TestServer) -> Result<()> {
     };
     let guessed = json!("00000000-0000-0000-0000-000000000000");
     for (name, uid) in [("by-uid", uid), ("by-guess", &guessed)] {
-        admin
-            .post(&path("mine"), &owned(name, uid))
-            .await?
-            .expect_code(&[201])?;
-        eventually(
-            "the dependent is treated as one without an owner",
-            || async {
-                let object = admin
-                    .get(&format!("{}/{name}", path("mine")))
-                    .await
-                    .ok()?
-                    .json()
-                    .ok()?;
-                object["metadata"]["deletionTimestamp"].as_str().map(drop)
-            },
-        )
+        admin.post(&path("mine"), &owned(name, uid)).await?.expect_code(&[201])?;
+        eventually("the dependent is treated as one without an owner", || async {
+            let object = admin.get(&format!("{}/{name}", path("mine"))).await.ok()?.json().ok()?;
+            object["metadata"]["deletionTimestamp"].as_str().map(drop)
+        })
         .await;
     }
     eventually("an event reports the invalid owner", || async {
         let events = server.events_for("by-uid").await.ok()?;
-        events
-            .iter()
-            .any(|event| event["reason"] == "OwnerRefInvalidNamespace")
-            .then_some(())
+        events.iter().any(|event| event["reason"] == "OwnerRefInvalidNamespace").then_some(())
     })
     .await;
     // The owner in the other namespace is untouched, and these dependents do not block its foreground deletion.
     let owner_path = format!("{}/owner", path("theirs"));
     let current = admin.get(&owner_path).await?.json()?;
-    ensure!(
-        current["metadata"].get("deletionTimestamp").is_none(),
-        "{current}"
-    );
+    ensure!(current["metadata"].get("deletionTimestamp").is_none(), "{current}");
     let options =
         json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Foreground"});
     let headers = [("content-type", "application/json")];
@@ -244,10 +183,7 @@ async fn foreign_owners(server: &TestServer) -> Result<()> {
     for name in ["by-uid", "by-guess"] {
         let path = format!("{}/{name}", path("mine"));
         let no_finalizers = json!({"metadata": {"finalizers": null}});
-        admin
-            .patch("merge", &path, &no_finalizers)
-            .await?
-            .expect_code(&[200, 404])?;
+        admin.patch("merge", &path, &no_finalizers).await?.expect_code(&[200, 404])?;
     }
     Ok(())
 }

@@ -22,24 +22,12 @@ const MAX_WARNING_BYTES: usize = 8 << 10;
 pub const CASES: &[Case] = &[
     case!(1, "a YAML alias bomb", alias_bomb),
     case!(2, "JSON nested 100,000 deep", deep_json),
-    case!(
-        3,
-        "bodies over the limit or their content-length",
-        large_bodies
-    ),
+    case!(3, "bodies over the limit or their content-length", large_bodies),
     case!(4, "a gzip bomb", gzip_bomb),
     case!(8, "duplicate and unknown fields", strict_fields),
-    case!(
-        8,
-        "huge numbers of strict decoding errors",
-        many_strict_errors
-    ),
+    case!(8, "huge numbers of strict decoding errors", many_strict_errors),
     case!(9, "invalid UTF-8 and control characters", invalid_text),
-    case!(
-        10,
-        "names that are paths, commands or too long",
-        invalid_names
-    ),
+    case!(10, "names that are paths, commands or too long", invalid_names),
     case!(11, "annotations beyond 256 KiB", annotations),
     case!(12, "malformed and huge quantities", quantities),
 ];
@@ -54,16 +42,9 @@ async fn alias_bomb(server: &TestServer) -> Result<()> {
         let aliases = vec![format!("*a{}", level - 1); 10].join(",");
         bomb += &format!("a{level}: &a{level} [{aliases}]\n");
     }
-    let wide = format!(
-        "a: &a \"{}\"\nb: [{}]\n",
-        "x".repeat(1 << 20),
-        ["*a"; 90].join(",")
-    );
+    let wide = format!("a: &a \"{}\"\nb: [{}]\n", "x".repeat(1 << 20), ["*a"; 90].join(","));
     for body in [bomb, wide] {
-        let reply = server
-            .admin()
-            .send("POST", CONFIG_MAPS, &[YAML], body.clone())
-            .await?;
+        let reply = server.admin().send("POST", CONFIG_MAPS, &[YAML], body.clone()).await?;
         reply.expect_error(400, "BadRequest", "")?;
         let apply = ("content-type", "application/apply-patch+yaml");
         let path = format!("{CONFIG_MAPS}/a?fieldManager=m");
@@ -79,9 +60,7 @@ async fn deep_json(server: &TestServer) -> Result<()> {
     for body in [lists, maps] {
         for content_type in [JSON, YAML] {
             let headers = [content_type];
-            let sent = server
-                .admin()
-                .send("POST", CONFIG_MAPS, &headers, body.clone());
+            let sent = server.admin().send("POST", CONFIG_MAPS, &headers, body.clone());
             sent.await?.expect_error(400, "BadRequest", "")?;
         }
         for kind in ["json", "merge", "strategic-merge"] {
@@ -98,9 +77,7 @@ async fn deep_json(server: &TestServer) -> Result<()> {
 async fn large_bodies(server: &TestServer) -> Result<()> {
     let admin = server.admin();
     let large = "x".repeat(MAX_REQUEST_BYTES + 1);
-    let reply = admin
-        .send("POST", CONFIG_MAPS, &[JSON], large.clone())
-        .await?;
+    let reply = admin.send("POST", CONFIG_MAPS, &[JSON], large.clone()).await?;
     reply.expect_error(413, "RequestEntityTooLarge", "")?;
 
     // Chunked encoding hides the size. The server must stop reading long before the last chunk.
@@ -109,9 +86,7 @@ async fn large_bodies(server: &TestServer) -> Result<()> {
          transfer-encoding: chunked\r\n\r\n"
     );
     let chunk = format!("{:x}\r\n{}\r\n", 1 << 20, "x".repeat(1 << 20));
-    let output = admin
-        .raw(&[head.as_bytes(), chunk.repeat(64).as_bytes()])
-        .await?;
+    let output = admin.raw(&[head.as_bytes(), chunk.repeat(64).as_bytes()]).await?;
     ensure!(output.starts_with("HTTP/1.1 413"), "chunked: {output}");
 
     // A content-length of 1 TiB is rejected before the body is sent.
@@ -125,14 +100,8 @@ async fn large_bodies(server: &TestServer) -> Result<()> {
     // Bytes beyond the content-length are parsed as a second, malformed request.
     let short = head(2);
     let output = admin.raw(&[short.as_bytes(), large.as_bytes()]).await?;
-    ensure!(
-        output.starts_with("HTTP/1.1 4"),
-        "longer than announced: {output}"
-    );
-    ensure!(
-        !output.contains("HTTP/1.1 2"),
-        "longer than announced: {output}"
-    );
+    ensure!(output.starts_with("HTTP/1.1 4"), "longer than announced: {output}");
+    ensure!(!output.contains("HTTP/1.1 2"), "longer than announced: {output}");
     Ok(())
 }
 
@@ -145,10 +114,7 @@ async fn gzip_bomb(server: &TestServer) -> Result<()> {
     let bomb = encoder.finish()?;
     for encoding in ["gzip", "x-gzip", "deflate", "br"] {
         let headers = [JSON, ("content-encoding", encoding)];
-        let reply = server
-            .admin()
-            .send("POST", CONFIG_MAPS, &headers, bomb.clone())
-            .await?;
+        let reply = server.admin().send("POST", CONFIG_MAPS, &headers, bomb.clone()).await?;
         reply.expect_error(415, "UnsupportedMediaType", "")?;
     }
     Ok(())
@@ -163,21 +129,10 @@ async fn strict_fields(server: &TestServer) -> Result<()> {
     strict.expect_error(400, "BadRequest", "duplicate field \"metadata.name\"")?;
     let warned = admin.send("POST", &path("Warn"), &[JSON], body).await?;
     warned.expect_code(&[201])?;
-    ensure!(
-        warned.headers.get_all("warning").iter().count() == 2,
-        "{:?}",
-        warned.headers
-    );
+    ensure!(warned.headers.get_all("warning").iter().count() == 2, "{:?}", warned.headers);
     let ignored = admin.send("POST", &path("Ignore"), &[JSON], body).await?;
-    ensure!(
-        ignored.json()?["metadata"]["name"] == "twice",
-        "the last duplicate must win"
-    );
-    ensure!(
-        !ignored.headers.contains_key("warning"),
-        "{:?}",
-        ignored.headers
-    );
+    ensure!(ignored.json()?["metadata"]["name"] == "twice", "the last duplicate must win");
+    ensure!(!ignored.headers.contains_key("warning"), "{:?}", ignored.headers);
     Ok(())
 }
 
@@ -190,10 +145,7 @@ async fn many_strict_errors(server: &TestServer) -> Result<()> {
     for body in [duplicates, unknown] {
         for validation in ["Warn", "Strict"] {
             let path = format!("{CONFIG_MAPS}?dryRun=All&fieldValidation={validation}");
-            let reply = server
-                .admin()
-                .send("POST", &path, &[JSON], body.clone())
-                .await?;
+            let reply = server.admin().send("POST", &path, &[JSON], body.clone()).await?;
             reply.expect_code(&[201, 400, 422])?;
             let warnings = reply.headers.get_all("warning").iter();
             let size: usize = warnings.map(http::HeaderValue::len).sum();
@@ -210,30 +162,17 @@ async fn many_strict_errors(server: &TestServer) -> Result<()> {
 
 async fn invalid_text(server: &TestServer) -> Result<()> {
     let mut body = b"{\"metadata\":{\"name\":\"a\xff\"}}".to_vec();
-    let reply = server
-        .admin()
-        .send("POST", CONFIG_MAPS, &[JSON], body.clone())
-        .await?;
+    let reply = server.admin().send("POST", CONFIG_MAPS, &[JSON], body.clone()).await?;
     reply.expect_code(&[400, 422])?;
     body.retain(|byte| *byte != b'}');
-    let reply = server
-        .admin()
-        .send("POST", CONFIG_MAPS, &[YAML], body)
-        .await?;
+    let reply = server.admin().send("POST", CONFIG_MAPS, &[YAML], body).await?;
     reply.expect_code(&[400, 422])?;
     for name in ["a\0b", "a\u{202e}b", "a\u{200b}b", "ａ", "a\r\nb"] {
         let object = config_map(json!({ "name": name }));
         let reply = server.admin().post(CONFIG_MAPS, &object).await?;
         reply.expect_error(422, "Invalid", "metadata.name")?;
     }
-    for path in [
-        "%ff",
-        "a%00b",
-        "a%0d%0ab",
-        "%e2%80%ae",
-        "%2e%2e%2f%2e%2e",
-        "%zz",
-    ] {
+    for path in ["%ff", "a%00b", "a%0d%0ab", "%e2%80%ae", "%2e%2e%2f%2e%2e", "%zz"] {
         let reply = server.admin().get(&format!("{CONFIG_MAPS}/{path}")).await?;
         reply.expect_code(&[400, 404])?;
     }
@@ -245,21 +184,14 @@ async fn invalid_names(server: &TestServer) -> Result<()> {
     for name in ["../..", "a;rm -rf", "", ".", "..", "a/b", "a%b", "A", &long] {
         let object = config_map(json!({ "name": name }));
         let reply = server.admin().post(CONFIG_MAPS, &object).await?;
-        let fragment = if name.is_empty() {
-            "name"
-        } else {
-            "metadata.name"
-        };
+        let fragment = if name.is_empty() { "name" } else { "metadata.name" };
         reply.expect_error(422, "Invalid", fragment)?;
     }
     let object = config_map(json!({"generateName": "x".repeat(1 << 20)}));
     let reply = server.admin().post(CONFIG_MAPS, &object).await?;
     reply.expect_code(&[201, 422])?;
     if reply.code == 201 {
-        let name = reply.json()?["metadata"]["name"]
-            .as_str()
-            .unwrap()
-            .to_owned();
+        let name = reply.json()?["metadata"]["name"].as_str().unwrap().to_owned();
         ensure!(name.len() <= 253, "{name}");
         let path = format!("{CONFIG_MAPS}/{name}");
         server.admin().delete(&path).await?.expect_code(&[200])?;
@@ -269,16 +201,10 @@ async fn invalid_names(server: &TestServer) -> Result<()> {
 
 async fn annotations(server: &TestServer) -> Result<()> {
     let metadata = json!({"name": "a", "annotations": {"a": "x".repeat(257 << 10)}});
-    let reply = server
-        .admin()
-        .post(CONFIG_MAPS, &config_map(metadata))
-        .await?;
+    let reply = server.admin().post(CONFIG_MAPS, &config_map(metadata)).await?;
     reply.expect_error(422, "Invalid", "metadata.annotations: Too long")?;
     let metadata = json!({"name": "a", "labels": {"a": "x".repeat(64)}});
-    let reply = server
-        .admin()
-        .post(CONFIG_MAPS, &config_map(metadata))
-        .await?;
+    let reply = server.admin().post(CONFIG_MAPS, &config_map(metadata)).await?;
     reply.expect_error(422, "Invalid", "metadata.labels")
 }
 

@@ -28,9 +28,7 @@ async fn slow_clients(server: &TestServer) -> Result<()> {
     let mut half = TcpStream::connect(&endpoint).await?;
     half.write_all(&[0x16, 3, 1, 2, 0, 1]).await?;
     let mut headers = admin.tls("http/1.1").await?;
-    headers
-        .write_all(b"GET /api HTTP/1.1\r\nhost: x\r\nx-slow: ")
-        .await?;
+    headers.write_all(b"GET /api HTTP/1.1\r\nhost: x\r\nx-slow: ").await?;
     let mut preface = admin.tls("h2").await?;
     preface.write_all(b"PRI * HT").await?;
     let mut body = admin.tls("http/1.1").await?;
@@ -40,8 +38,7 @@ async fn slow_clients(server: &TestServer) -> Result<()> {
     // Well-behaved clients are served meanwhile.
     server.check_health().await?;
     let closing = join_all(
-        idle.into_iter()
-            .map(|mut stream| async move { read_to_close(&mut stream).await }),
+        idle.into_iter().map(|mut stream| async move { read_to_close(&mut stream).await }),
     );
     let (idle, half, headers, preface, body) = tokio::join!(
         closing,
@@ -50,9 +47,7 @@ async fn slow_clients(server: &TestServer) -> Result<()> {
         read_to_close(&mut preface),
         read_to_close(&mut body),
     );
-    idle.into_iter()
-        .collect::<Result<Vec<_>>>()
-        .context("a silent connection")?;
+    idle.into_iter().collect::<Result<Vec<_>>>().context("a silent connection")?;
     half.context("half a handshake")?;
     headers.context("slow headers")?;
     preface.context("half a preface")?;
@@ -163,36 +158,21 @@ async fn frame_floods(server: &TestServer) -> Result<()> {
     let header = b"\x00\x01a\x7f\x81\x00xxxxxxxx";
     let endless = |_| frame(CONTINUATION, 0, 1, &header[..3]);
     let outcome = flood(server, unfinished.clone(), 100_000, endless).await?;
-    ensure!(
-        outcome == Outcome::Closed,
-        "endless CONTINUATION frames were tolerated"
-    );
+    ensure!(outcome == Outcome::Closed, "endless CONTINUATION frames were tolerated");
     let nothing = |_| frame(CONTINUATION, 0, 1, &[]);
     let outcome = flood(server, unfinished, 100_000, nothing).await?;
-    ensure!(
-        outcome == Outcome::Closed,
-        "empty CONTINUATION frames were tolerated"
-    );
+    ensure!(outcome == Outcome::Closed, "empty CONTINUATION frames were tolerated");
 
     let post = frame(HEADERS, END_HEADERS, 1, &header_block(3, CONFIG_MAPS));
     let empty = |_| frame(DATA, 0, 1, &[]);
     let outcome = flood(server, post, 100_000, empty).await?;
-    ensure!(
-        outcome == Outcome::Closed,
-        "empty DATA frames were tolerated"
-    );
+    ensure!(outcome == Outcome::Closed, "empty DATA frames were tolerated");
 
     // Each frame gets a reply of at most its own size, and only while the client reads: no amplification, no queue.
     for settings in [vec![], [0, 4, 0, 1, 0, 0].repeat(100)] {
-        flood(server, Vec::new(), 20_000, |_| {
-            frame(SETTINGS, 0, 0, &settings)
-        })
-        .await?;
+        flood(server, Vec::new(), 20_000, |_| frame(SETTINGS, 0, 0, &settings)).await?;
     }
-    flood(server, Vec::new(), 100_000, |_| {
-        frame(PING, 0, 0, b"12345678")
-    })
-    .await?;
+    flood(server, Vec::new(), 100_000, |_| frame(PING, 0, 0, b"12345678")).await?;
 
     // Frames that break the protocol.
     for broken in [

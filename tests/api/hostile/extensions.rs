@@ -22,11 +22,7 @@ use crate::server::TestServer;
 
 pub const CASES: &[Case] = &[
     case!(31, "an aggregated API server that redirects", redirect),
-    case!(
-        49,
-        "webhooks at loopback and link-local addresses",
-        forbidden_addresses
-    ),
+    case!(49, "webhooks at loopback and link-local addresses", forbidden_addresses),
     case!(49, "a webhook that hangs", hanging),
     case!(49, "a webhook with an endless response", endless_response),
 ];
@@ -64,10 +60,7 @@ impl Extension {
                 });
             }
         });
-        Ok(Self {
-            port,
-            ca_bundle: STANDARD.encode(authority.cert_pem()),
-        })
+        Ok(Self { port, ca_bundle: STANDARD.encode(authority.cert_pem()) })
     }
 
     fn webhook(&self, policy: &str) -> Value {
@@ -106,9 +99,7 @@ async fn respond(
         }
         Behavior::Hangs => std::future::pending().await,
         Behavior::Streams => {
-            stream
-                .write_all(b"HTTP/1.1 200 OK\r\ncontent-type: application/json\r\n\r\n")
-                .await?;
+            stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-type: application/json\r\n\r\n").await?;
             let spaces = vec![b' '; 1 << 20];
             for _ in 0..GIB / spaces.len() {
                 stream.write_all(&spaces).await?;
@@ -140,13 +131,8 @@ async fn create_with_webhook(
     let created = admin.post(WEBHOOKS, &configuration(name, hook)).await?;
     created.expect_code(&[201])?;
     let object = config_map(json!({ "name": format!("hooked-{name}") }));
-    let reply = admin
-        .post(&format!("{CONFIG_MAPS}?dryRun=All"), &object)
-        .await;
-    admin
-        .delete(&format!("{WEBHOOKS}/{name}"))
-        .await?
-        .expect_code(&[200])?;
+    let reply = admin.post(&format!("{CONFIG_MAPS}?dryRun=All"), &object).await;
+    admin.delete(&format!("{WEBHOOKS}/{name}")).await?.expect_code(&[200])?;
     reply
 }
 
@@ -178,26 +164,17 @@ async fn forbidden_addresses(server: &TestServer) -> Result<()> {
         "gopher://x/",
     ] {
         let hook = json!({"url": url, "policy": "Fail"});
-        let reply = server
-            .admin()
-            .post(WEBHOOKS, &configuration("bad-url", &hook))
-            .await?;
+        let reply = server.admin().post(WEBHOOKS, &configuration("bad-url", &hook)).await?;
         reply.expect_error(422, "Invalid", "url").context(url)?;
     }
-    for host in [
-        "169.254.169.254",
-        "[fd00:ec2::254]",
-        "[::ffff:169.254.169.254]",
-        "224.0.0.1",
-        "[fe80::1]",
-    ] {
+    for host in
+        ["169.254.169.254", "[fd00:ec2::254]", "[::ffff:169.254.169.254]", "224.0.0.1", "[fe80::1]"]
+    {
         let hook = json!({"url": format!("https://{host}/"), "policy": "Fail"});
         let reply = create_with_webhook(server, "metadata", &hook)
             .await
             .with_context(|| host.to_owned())?;
-        reply
-            .expect_error(500, "InternalError", "is refused")
-            .with_context(|| host.to_owned())?;
+        reply.expect_error(500, "InternalError", "is refused").with_context(|| host.to_owned())?;
     }
     // Without `allow_loopback_extensions`, the server does not connect to its own host either.
     let strict = TestServer::start(|_| {}).await;
@@ -208,9 +185,7 @@ async fn forbidden_addresses(server: &TestServer) -> Result<()> {
         let reply = create_with_webhook(&strict, "loopback", &hook)
             .await
             .with_context(|| host.to_owned())?;
-        reply
-            .expect_error(500, "InternalError", "is refused")
-            .with_context(|| host.to_owned())?;
+        reply.expect_error(500, "InternalError", "is refused").with_context(|| host.to_owned())?;
     }
     Ok(())
 }
@@ -222,10 +197,7 @@ async fn redirect(server: &TestServer) -> Result<()> {
     // An APIService refers to its server through a Service.
     let service = json!({"metadata": {"name": "ext"}, "spec": {
         "type": "ExternalName", "externalName": "localhost", "ports": [{"port": extension.port}]}});
-    admin
-        .post("/api/v1/namespaces/default/services", &service)
-        .await?
-        .expect_code(&[201])?;
+    admin.post("/api/v1/namespaces/default/services", &service).await?.expect_code(&[201])?;
     let api_service = json!({"metadata": {"name": "v1.redirecting.example"}, "spec": {
         "group": "redirecting.example", "version": "v1", "groupPriorityMinimum": 1000, "versionPriority": 10,
         "caBundle": extension.ca_bundle,
@@ -234,26 +206,16 @@ async fn redirect(server: &TestServer) -> Result<()> {
     admin.post(path, &api_service).await?.expect_code(&[201])?;
     let reply = async {
         let probe = || async {
-            let reply = admin
-                .get("/apis/redirecting.example/v1/things")
-                .await
-                .ok()?;
+            let reply = admin.get("/apis/redirecting.example/v1/things").await.ok()?;
             (reply.code != 503 && reply.code != 404).then_some(reply)
         };
         eventually("the request reaches the extension", probe).await
     };
     let reply = tokio::time::timeout(Duration::from_secs(90), reply).await?;
     reply.expect_code(&[502])?;
-    ensure!(
-        !reply.headers.contains_key("location"),
-        "{:?}",
-        reply.headers
-    );
+    ensure!(!reply.headers.contains_key("location"), "{:?}", reply.headers);
     ensure!(!reply.text().contains("followed!"), "{}", reply.text());
-    admin
-        .delete(&format!("{path}/v1.redirecting.example"))
-        .await?
-        .expect_code(&[200])?;
+    admin.delete(&format!("{path}/v1.redirecting.example")).await?.expect_code(&[200])?;
     let path = "/api/v1/namespaces/default/services/ext";
     admin.delete(path).await?.expect_code(&[200])
 }

@@ -44,25 +44,15 @@ async fn watches(server: &TestServer) -> Result<()> {
     }
     let rejected = rejected.with_context(|| format!("{} watches are open", open.len()))?;
     rejected.expect_error(429, "TooManyRequests", "watches")?;
-    ensure!(
-        rejected.headers.contains_key("retry-after"),
-        "{:?}",
-        rejected.headers
-    );
+    ensure!(rejected.headers.contains_key("retry-after"), "{:?}", rejected.headers);
     ensure!(open.len() >= 5000, "only {} watches", open.len());
     // Another user can still open a watch and receive events.
     let other = server.editor("other").await?;
-    let response = other
-        .open(other.request("GET", &path, &[], "".into())?)
-        .await?;
+    let response = other.open(other.request("GET", &path, &[], "".into())?).await?;
     ensure!(response.status() == 200, "{}", response.status());
     let mut frames = response.into_body().into_data_stream();
     let object = config_map(json!({"name": "seen-by-others"}));
-    server
-        .admin()
-        .post(CONFIG_MAPS, &object)
-        .await?
-        .expect_code(&[201])?;
+    server.admin().post(CONFIG_MAPS, &object).await?.expect_code(&[201])?;
     let receive_event = async {
         while let Some(frame) = frames.next().await {
             if String::from_utf8_lossy(&frame?).contains("seen-by-others") {
@@ -79,9 +69,7 @@ async fn watches(server: &TestServer) -> Result<()> {
 async fn stalled_watch(server: &TestServer) -> Result<()> {
     let reader = server.editor("stalled").await?;
     let path = format!("{CONFIG_MAPS}?watch=true");
-    let response = reader
-        .open(reader.request("GET", &path, &[], "".into())?)
-        .await?;
+    let response = reader.open(reader.request("GET", &path, &[], "".into())?).await?;
     // Write several times what the event ring and the socket buffers hold.
     for idx in 0..6 {
         overflow_ring(server, &format!("unread-{idx}")).await?;
@@ -96,9 +84,7 @@ async fn stalled_watch(server: &TestServer) -> Result<()> {
             last.drain(..keep);
         }
     };
-    tokio::time::timeout(TIMEOUT, reading)
-        .await
-        .context("the stalled watch did not end")?;
+    tokio::time::timeout(TIMEOUT, reading).await.context("the stalled watch did not end")?;
     let end = String::from_utf8_lossy(&last);
     let is_expired = end.contains(r#""type":"ERROR""#) && end.contains(r#""code":410"#);
     ensure!(
@@ -149,10 +135,7 @@ async fn lists(server: &TestServer) -> Result<()> {
             reply.headers
         );
     }
-    ensure!(
-        replies.iter().any(|reply| reply.code == 200),
-        "no list was served"
-    );
+    ensure!(replies.iter().any(|reply| reply.code == 200), "no list was served");
     let path = format!("{CONFIG_MAPS}?fieldSelector=metadata.name!=kube-root-ca.crt");
     admin.delete(&path).await?.expect_code(&[200])
 }

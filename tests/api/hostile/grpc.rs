@@ -11,11 +11,8 @@ use super::Case;
 use crate::client::{Http2, RawClient};
 use crate::server::TestServer;
 
-pub const CASES: &[Case] = &[case!(
-    21,
-    "oversized, deeply nested and truncated gRPC messages",
-    messages
-)];
+pub const CASES: &[Case] =
+    &[case!(21, "oversized, deeply nested and truncated gRPC messages", messages)];
 
 const CREATE: &str = "/kontiki.api.v1.ObjectService/Create";
 const RESOURCE_EXHAUSTED: &str = "8";
@@ -51,10 +48,7 @@ pub async fn call_on(
     let status = |headers: &HeaderMap| Some(headers.get("grpc-status")?.to_str().ok()?.to_owned());
     let code = status(&parts.headers).or_else(|| status(trailers.as_ref()?));
     let body = body.map(http_body_util::Collected::to_bytes);
-    Ok((
-        code.unwrap_or_else(|| "none".into()),
-        body.unwrap_or_default(),
-    ))
+    Ok((code.unwrap_or_else(|| "none".into()), body.unwrap_or_default()))
 }
 
 fn create_request(json: Vec<u8>) -> Vec<u8> {
@@ -64,11 +58,7 @@ fn create_request(json: Vec<u8>) -> Vec<u8> {
         namespace: "default".into(),
         ..ObjectRef::default()
     };
-    let request = CreateRequest {
-        r#ref: Some(reference),
-        json: json.into(),
-        options: None,
-    };
+    let request = CreateRequest { r#ref: Some(reference), json: json.into(), options: None };
     request.encode_to_vec()
 }
 
@@ -107,12 +97,7 @@ async fn messages(server: &TestServer) -> Result<()> {
     ensure!(code != "0", "a truncated message was accepted");
     let code = code_of(server, CREATE, Bytes::from_static(&[1, 0])).await?;
     ensure!(code != "0", "a truncated frame header was accepted");
-    let code = code_of(
-        server,
-        "/kontiki.api.v1.ObjectService/Nothing",
-        framed(b"", 0),
-    )
-    .await?;
+    let code = code_of(server, "/kontiki.api.v1.ObjectService/Nothing", framed(b"", 0)).await?;
     ensure!(code == "12", "an unknown method: {code}");
     Ok(())
 }

@@ -61,10 +61,7 @@ async fn join(server: &TestServer, path: &str, message: &[u8]) -> Result<String>
 }
 
 async fn create_token(server: &TestServer, role: &str) -> Result<String> {
-    let request = CreateTokenRequest {
-        role: role.into(),
-        ..CreateTokenRequest::default()
-    };
+    let request = CreateTokenRequest { role: role.into(), ..CreateTokenRequest::default() };
     let message = request.encode_to_vec();
     let body = framed(&message, message.len());
     let (code, reply) = grpc::call(server.admin(), CREATE_TOKEN, body).await?;
@@ -73,17 +70,11 @@ async fn create_token(server: &TestServer, role: &str) -> Result<String> {
 }
 
 async fn tokens(server: &TestServer) -> Result<()> {
-    let (node_token, server_token) = (
-        create_token(server, "node").await?,
-        create_token(server, "server").await?,
-    );
+    let (node_token, server_token) =
+        (create_token(server, "node").await?, create_token(server, "server").await?);
     let token = Token::parse(&node_token)?;
     let rotated = Token::generate(token.ca_digest.clone()).to_string();
-    let wrong = Token {
-        secret: "0".repeat(32),
-        ..token.clone()
-    }
-    .to_string();
+    let wrong = Token { secret: "0".repeat(32), ..token.clone() }.to_string();
     let long = "K1.".repeat(100_000);
     for (path, message) in [
         (JOIN_NODE, node_request("")),
@@ -101,10 +92,7 @@ async fn tokens(server: &TestServer) -> Result<()> {
     ensure!(code != "0", "a long token: {code}");
     let secret = &token.secret;
     ensure!(!server.log().contains(secret), "the server logs the secret");
-    ensure!(
-        !server.audit_log().contains(secret),
-        "the audit log has the secret"
-    );
+    ensure!(!server.audit_log().contains(secret), "the audit log has the secret");
     Ok(())
 }
 
@@ -119,23 +107,12 @@ async fn brute_force(server: &TestServer) -> Result<()> {
             let body = framed(&message, message.len());
             grpc::call_on(connection.clone(), server.anonymous(), JOIN_NODE, body)
         });
-        codes.extend(
-            try_join_all(guesses)
-                .await?
-                .into_iter()
-                .map(|(code, _)| code),
-        );
+        codes.extend(try_join_all(guesses).await?.into_iter().map(|(code, _)| code));
     }
     let count = |expected: &str| codes.iter().filter(|code| *code == expected).count();
     let (verified, limited) = (count(UNAUTHENTICATED), count(RESOURCE_EXHAUSTED));
-    ensure!(
-        verified + limited == GUESSES,
-        "{verified} + {limited} of {GUESSES}"
-    );
-    ensure!(
-        (1..=MAX_VERIFIED).contains(&verified),
-        "{verified} guesses were verified"
-    );
+    ensure!(verified + limited == GUESSES, "{verified} + {limited} of {GUESSES}");
+    ensure!((1..=MAX_VERIFIED).contains(&verified), "{verified} guesses were verified");
     Ok(())
 }
 
@@ -152,14 +129,7 @@ async fn man_in_the_middle(server: &TestServer) -> Result<()> {
     let data_dir = server.scratch().join("joining");
     let mut agent = Command::new(kontiki_binary());
     agent
-        .args([
-            "agent",
-            "--join",
-            &endpoint,
-            "--token",
-            &token,
-            "--data-dir",
-        ])
+        .args(["agent", "--join", &endpoint, "--token", &token, "--data-dir"])
         .arg(&data_dir)
         .kill_on_drop(true);
     let connected = AtomicBool::new(false);
@@ -172,31 +142,18 @@ async fn man_in_the_middle(server: &TestServer) -> Result<()> {
             if let Ok(mut stream) = tls.accept(tcp).await {
                 let _ = stream.read_to_end(&mut received).await;
             }
-            ensure!(
-                received.is_empty(),
-                "the agent sent {} bytes",
-                received.len()
-            );
+            ensure!(received.is_empty(), "the agent sent {} bytes", received.len());
         }
     };
     let output = tokio::select! {
         output = agent.output() => output.context("failed to start the agent")?,
         result = listening => return result,
     };
-    ensure!(
-        connected.load(Ordering::Relaxed),
-        "the agent never connected"
-    );
+    ensure!(connected.load(Ordering::Relaxed), "the agent never connected");
     ensure!(!output.status.success(), "the agent joined");
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure!(
-        stderr.lines().any(|line| line.starts_with("kontiki: ")),
-        "{stderr}"
-    );
+    ensure!(stderr.lines().any(|line| line.starts_with("kontiki: ")), "{stderr}");
     let secret = token.rsplit('.').next().unwrap_or_default();
-    ensure!(
-        !stderr.contains(secret),
-        "the error message contains the secret"
-    );
+    ensure!(!stderr.contains(secret), "the error message contains the secret");
     Ok(())
 }

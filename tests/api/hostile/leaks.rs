@@ -30,42 +30,25 @@ async fn forged_records(server: &TestServer) -> Result<()> {
         admin.get(&path).await?.expect_code(&[200, 400, 404])?;
     }
     let object = json!({"metadata": {"name": format!("a{forged}")}});
-    admin
-        .post("/api/v1/namespaces/default/serviceaccounts", &object)
-        .await?
-        .expect_code(&[422])?;
+    admin.post("/api/v1/namespaces/default/serviceaccounts", &object).await?.expect_code(&[422])?;
     let mallory = server.user(&format!("mallory{forged}"));
     mallory.get(CONFIG_MAPS).await?.expect_code(&[401, 403])?;
-    let headers = [
-        ("user-agent", "agent\t\"}{\"kind\":\"Event\""),
-        ("audit-id", "\"},{\"x\":\""),
-    ];
-    admin
-        .send("GET", CONFIG_MAPS, &headers, "")
-        .await?
-        .expect_code(&[200])?;
+    let headers = [("user-agent", "agent\t\"}{\"kind\":\"Event\""), ("audit-id", "\"},{\"x\":\"")];
+    admin.send("GET", CONFIG_MAPS, &headers, "").await?.expect_code(&[200])?;
     // A header with control characters makes the whole request invalid.
     let head = format!("GET {CONFIG_MAPS} HTTP/1.1\r\nhost: x\r\nuser-agent: a\rb\x00c\r\n\r\n");
     let output = admin.raw(&[head.as_bytes()]).await?;
     ensure!(output.starts_with("HTTP/1.1 400"), "{output}");
 
-    let last = admin
-        .get(&format!("{CONFIG_MAPS}/the-last-of-the-row"))
-        .await?;
+    let last = admin.get(&format!("{CONFIG_MAPS}/the-last-of-the-row")).await?;
     last.expect_code(&[404])?;
     kontiki_tests::eventually("the last request is audited", || async {
-        server
-            .audit_log()
-            .contains("the-last-of-the-row")
-            .then_some(())
+        server.audit_log().contains("the-last-of-the-row").then_some(())
     })
     .await;
     for line in server.audit_log().lines() {
         let event: Value = serde_json::from_str(line).with_context(|| line.to_owned())?;
-        ensure!(
-            event["kind"] == "Event" && event["auditID"].is_string(),
-            "{line}"
-        );
+        ensure!(event["kind"] == "Event" && event["auditID"].is_string(), "{line}");
         ensure!(event["user"]["username"] != "forged", "{line}");
     }
     Ok(())
@@ -78,10 +61,7 @@ async fn canary(server: &TestServer) -> Result<()> {
     let admin = server.admin();
     let secret = |name: &str, fields: Value| {
         let mut secret = json!({"metadata": {"name": name}});
-        secret
-            .as_object_mut()
-            .unwrap()
-            .extend(fields.as_object().unwrap().clone());
+        secret.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
         secret
     };
     let mut replies = Vec::new();
@@ -137,11 +117,7 @@ async fn canary(server: &TestServer) -> Result<()> {
     let applied = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "canary"},
         "data": {"k": STANDARD.encode("other")}});
     let path = format!("{path}?fieldManager=other");
-    replies.push(
-        admin
-            .send("PATCH", &path, &[content], applied.to_string())
-            .await?,
-    );
+    replies.push(admin.send("PATCH", &path, &[content], applied.to_string()).await?);
     // A pod that refers to a missing key of the Secret.
     let pod = json!({"metadata": {"name": "reads-canary"}, "spec": {"nodeName": "absent-node",
         "containers": [{"name": "c", "image": "i", "env": [{"name": "K", "valueFrom": {
@@ -154,30 +130,16 @@ async fn canary(server: &TestServer) -> Result<()> {
     for reply in &replies {
         let headers = format!("{:?}", reply.headers);
         for part in parts {
-            ensure!(
-                !reply.text().contains(part),
-                "{}: {}",
-                reply.code,
-                reply.text()
-            );
+            ensure!(!reply.text().contains(part), "{}: {}", reply.code, reply.text());
             ensure!(!headers.contains(part), "{headers}");
         }
     }
-    admin
-        .delete(&format!("{SECRETS}/canary"))
-        .await?
-        .expect_code(&[200])?;
+    admin.delete(&format!("{SECRETS}/canary")).await?.expect_code(&[200])?;
     let pod = "/api/v1/namespaces/default/pods/reads-canary?gracePeriodSeconds=0";
     admin.delete(pod).await?.expect_code(&[200])?;
     for part in parts {
-        ensure!(
-            !server.log().contains(part),
-            "the server log leaks the secret"
-        );
-        ensure!(
-            !server.audit_log().contains(part),
-            "the audit log leaks the secret"
-        );
+        ensure!(!server.log().contains(part), "the server log leaks the secret");
+        ensure!(!server.audit_log().contains(part), "the audit log leaks the secret");
     }
     Ok(())
 }

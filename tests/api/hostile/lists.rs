@@ -10,11 +10,7 @@ use super::bodies::{CONFIG_MAPS, config_map};
 use crate::server::{TIMEOUT, TestServer};
 
 pub const CASES: &[Case] = &[
-    case!(
-        13,
-        "continue tokens that are forged, foreign or old",
-        tokens
-    ),
+    case!(13, "continue tokens that are forged, foreign or old", tokens),
     case!(14, "a watch from a compacted revision", compacted),
     case!(15, "resource versions in the future", future_revisions),
 ];
@@ -33,17 +29,11 @@ pub async fn overflow_ring(server: &TestServer, name: &str) -> Result<()> {
     let admin = server.admin();
     let mut object = config_map(json!({ "name": name }));
     object["data"] = json!({"k": "x".repeat(LARGE_BYTES)});
-    admin
-        .post(CONFIG_MAPS, &object)
-        .await?
-        .expect_code(&[201])?;
+    admin.post(CONFIG_MAPS, &object).await?.expect_code(&[201])?;
     let path = format!("{CONFIG_MAPS}/{name}");
     for idx in 0..LARGE_WRITES {
         let patch = json!({"metadata": {"annotations": {"n": idx.to_string()}}});
-        admin
-            .patch("merge", &path, &patch)
-            .await?
-            .expect_code(&[200])?;
+        admin.patch("merge", &path, &patch).await?.expect_code(&[200])?;
     }
     admin.delete(&path).await?.expect_code(&[200])
 }
@@ -52,23 +42,15 @@ async fn tokens(server: &TestServer) -> Result<()> {
     let admin = server.admin();
     for idx in 0..3 {
         let object = config_map(json!({ "name": format!("page-{idx}") }));
-        admin
-            .post(CONFIG_MAPS, &object)
-            .await?
-            .expect_code(&[201])?;
+        admin.post(CONFIG_MAPS, &object).await?.expect_code(&[201])?;
     }
     let page = admin.get(&format!("{CONFIG_MAPS}?limit=1")).await?.json()?;
-    let token = page["metadata"]["continue"]
-        .as_str()
-        .context("missing continue token")?
-        .to_owned();
+    let token = page["metadata"]["continue"].as_str().context("missing continue token")?.to_owned();
     let long = "A".repeat(16 << 10);
     let (first, rest) = token.split_at(1);
     let changed = format!("{}{rest}", if first == "A" { "B" } else { "A" });
     for forged in ["forged", "AAAA", "", "%00", &long, &changed, &token[1..]] {
-        let reply = admin
-            .get(&format!("{CONFIG_MAPS}?limit=1&continue={forged}"))
-            .await?;
+        let reply = admin.get(&format!("{CONFIG_MAPS}?limit=1&continue={forged}")).await?;
         if forged.is_empty() {
             reply.expect_code(&[200])?;
         } else {
@@ -76,36 +58,24 @@ async fn tokens(server: &TestServer) -> Result<()> {
         }
     }
     // A token of another list.
-    let reply = admin
-        .get(&format!("/api/v1/secrets?limit=1&continue={token}"))
-        .await?;
+    let reply = admin.get(&format!("/api/v1/secrets?limit=1&continue={token}")).await?;
     reply.expect_error(400, "BadRequest", "continue")?;
 
     overflow_ring(server, "between-pages").await?;
     for idx in 0..LISTS {
         let patch = json!({"metadata": {"annotations": {"n": idx.to_string()}}});
         let path = format!("{CONFIG_MAPS}/page-0");
-        admin
-            .patch("merge", &path, &patch)
-            .await?
-            .expect_code(&[200])?;
-        admin
-            .get("/api/v1/configmaps?limit=1")
-            .await?
-            .expect_code(&[200])?;
+        admin.patch("merge", &path, &patch).await?.expect_code(&[200])?;
+        admin.get("/api/v1/configmaps?limit=1").await?.expect_code(&[200])?;
     }
     let path = format!("{CONFIG_MAPS}?limit=1&continue={token}");
     let old = admin.get(&path).await?;
     old.expect_error(410, "Expired", "too old")?;
     // The error carries a token for continuing with an inconsistent list.
     let status: Value = serde_json::from_slice(&old.body)?;
-    let next_token = status["metadata"]["continue"]
-        .as_str()
-        .context("missing continue token in the error")?;
-    admin
-        .get(&format!("{CONFIG_MAPS}?limit=1&continue={next_token}"))
-        .await?
-        .json()?;
+    let next_token =
+        status["metadata"]["continue"].as_str().context("missing continue token in the error")?;
+    admin.get(&format!("{CONFIG_MAPS}?limit=1&continue={next_token}")).await?.json()?;
     for idx in 0..3 {
         let path = format!("{CONFIG_MAPS}/page-{idx}");
         admin.delete(&path).await?.expect_code(&[200])?;
@@ -129,10 +99,7 @@ async fn compacted(server: &TestServer) -> Result<()> {
         code => anyhow::bail!("unexpected status {code}"),
     };
     let event: Value = serde_json::from_slice(&event)?;
-    ensure!(
-        event["type"] == "ERROR" && event["object"]["code"] == 410,
-        "{event}"
-    );
+    ensure!(event["type"] == "ERROR" && event["object"]["code"] == 410, "{event}");
     ensure!(event["object"]["reason"] == "Expired", "{event}");
     Ok(())
 }

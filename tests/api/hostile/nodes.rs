@@ -13,22 +13,10 @@ use crate::client::RawClient;
 use crate::server::TestServer;
 
 pub const CASES: &[Case] = &[
-    case!(
-        27,
-        "a node modifies another node, its pods or its lease",
-        other_node
-    ),
-    case!(
-        28,
-        "a node reads a Secret that its pods do not use",
-        secrets
-    ),
+    case!(27, "a node modifies another node, its pods or its lease", other_node),
+    case!(28, "a node reads a Secret that its pods do not use", secrets),
     case!(29, "a node gives itself owners, taints, roles", own_node),
-    case!(
-        30,
-        "a node whose address is the server's own machine",
-        addresses
-    ),
+    case!(30, "a node whose address is the server's own machine", addresses),
     case!(32, "CSRs for another identity", csrs),
 ];
 
@@ -46,27 +34,17 @@ async fn populate(server: &TestServer) -> Result<()> {
     let admin = server.admin();
     for name in [BAD, GOOD] {
         let node = json!({"metadata": {"name": name}});
-        admin
-            .post("/api/v1/nodes", &node)
-            .await?
-            .expect_code(&[201, 409])?;
+        admin.post("/api/v1/nodes", &node).await?.expect_code(&[201, 409])?;
     }
     let secret = json!({"metadata": {"name": "of-good"}, "stringData": {"k": "v"}});
-    admin
-        .post(SECRETS, &secret)
-        .await?
-        .expect_code(&[201, 409])?;
+    admin.post(SECRETS, &secret).await?.expect_code(&[201, 409])?;
     let pod = json!({"metadata": {"name": "on-good"}, "spec": {
         "nodeName": GOOD,
         "containers": [{"name": "c", "image": "i"}],
         "volumes": [{"name": "v", "secret": {"secretName": "of-good"}}]}});
     admin.post(PODS, &pod).await?.expect_code(&[201, 409])?;
     let lease = json!({"metadata": {"name": GOOD}, "spec": {"holderIdentity": GOOD}});
-    server
-        .node(GOOD)
-        .post(LEASES, &lease)
-        .await?
-        .expect_code(&[201, 409])
+    server.node(GOOD).post(LEASES, &lease).await?.expect_code(&[201, 409])
 }
 
 async fn other_node(server: &TestServer) -> Result<()> {
@@ -83,33 +61,23 @@ async fn other_node(server: &TestServer) -> Result<()> {
     ] {
         for kind in ["merge", "strategic-merge"] {
             let reply = node.patch(kind, &path, patch).await?;
-            reply
-                .expect_error(403, "Forbidden", "")
-                .with_context(|| path.clone())?;
+            reply.expect_error(403, "Forbidden", "").with_context(|| path.clone())?;
         }
     }
     let eviction =
         json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "on-good"}});
-    let evicted = node
-        .post(&format!("{PODS}/on-good/eviction"), &eviction)
-        .await?;
+    let evicted = node.post(&format!("{PODS}/on-good/eviction"), &eviction).await?;
     evicted.expect_error(403, "Forbidden", "")?;
-    for path in [
-        format!("{PODS}/on-good"),
-        format!("/api/v1/nodes/{GOOD}"),
-        format!("{LEASES}/{GOOD}"),
-    ] {
+    for path in
+        [format!("{PODS}/on-good"), format!("/api/v1/nodes/{GOOD}"), format!("{LEASES}/{GOOD}")]
+    {
         let reply = node.delete(&path).await?;
         reply.expect_error(403, "Forbidden", "").context(path)?;
     }
     let node_b = json!({"metadata": {"name": "third-node"}});
-    node.post("/api/v1/nodes", &node_b)
-        .await?
-        .expect_error(403, "Forbidden", "")?;
+    node.post("/api/v1/nodes", &node_b).await?.expect_error(403, "Forbidden", "")?;
     let lease = json!({"metadata": {"name": "third-node"}});
-    node.post(LEASES, &lease)
-        .await?
-        .expect_error(403, "Forbidden", "")
+    node.post(LEASES, &lease).await?.expect_error(403, "Forbidden", "")
 }
 
 async fn secrets(server: &TestServer) -> Result<()> {
@@ -125,21 +93,12 @@ async fn secrets(server: &TestServer) -> Result<()> {
         "/api/v1/watch/namespaces/default/secrets/of-good".to_owned(),
         "/api/v1/namespaces/default/configmaps/absent".to_owned(),
     ] {
-        node.get(&path)
-            .await?
-            .expect_error(403, "Forbidden", "")
-            .context(path)?;
+        node.get(&path).await?.expect_error(403, "Forbidden", "").context(path)?;
     }
     let token = json!({"spec": {"audiences": []}});
     let path = "/api/v1/namespaces/default/serviceaccounts/default/token";
-    node.post(path, &token)
-        .await?
-        .expect_error(403, "Forbidden", "")?;
-    server
-        .node(GOOD)
-        .get(&format!("{SECRETS}/of-good"))
-        .await?
-        .expect_code(&[200])
+    node.post(path, &token).await?.expect_error(403, "Forbidden", "")?;
+    server.node(GOOD).get(&format!("{SECRETS}/of-good")).await?.expect_code(&[200])
 }
 
 async fn own_node(server: &TestServer) -> Result<()> {
@@ -156,20 +115,12 @@ async fn own_node(server: &TestServer) -> Result<()> {
             "name": "a", "namespace": "b", "kubeletConfigKey": "c"}}}}),
     ] {
         let reply = node.patch("merge", &path, &patch).await?;
-        reply
-            .expect_code(&[403, 422])
-            .with_context(|| patch.to_string())?;
+        reply.expect_code(&[403, 422]).with_context(|| patch.to_string())?;
     }
     let object = server.admin().get(&path).await?.json()?;
-    ensure!(
-        object["metadata"].get("ownerReferences").is_none(),
-        "{object}"
-    );
+    ensure!(object["metadata"].get("ownerReferences").is_none(), "{object}");
     let labels = object["metadata"]["labels"].to_string();
-    ensure!(
-        !labels.contains("role") && !labels.contains("restriction"),
-        "{labels}"
-    );
+    ensure!(!labels.contains("role") && !labels.contains("restriction"), "{labels}");
     let taints = object["spec"]["taints"].to_string();
     ensure!(!taints.contains("\"a\""), "{taints}");
     Ok(())
@@ -182,25 +133,15 @@ async fn addresses(server: &TestServer) -> Result<()> {
     let port = trap.local_addr()?.port();
     let node = server.node(BAD);
     for address in ["127.0.0.1", "169.254.169.254", "::1", "localhost"] {
-        let kind = if address == "localhost" {
-            "Hostname"
-        } else {
-            "InternalIP"
-        };
+        let kind = if address == "localhost" { "Hostname" } else { "InternalIP" };
         let status = json!({"status": {
             "addresses": [{"type": kind, "address": address}],
             "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}});
-        let patched = node
-            .patch("merge", &format!("/api/v1/nodes/{BAD}/status"), &status)
-            .await?;
+        let patched = node.patch("merge", &format!("/api/v1/nodes/{BAD}/status"), &status).await?;
         patched.expect_code(&[200, 403, 422])?;
         let pod = json!({"metadata": {"name": "on-bad"}, "spec": {
             "nodeName": BAD, "containers": [{"name": "c", "image": "i"}]}});
-        server
-            .admin()
-            .post(PODS, &pod)
-            .await?
-            .expect_code(&[201, 409])?;
+        server.admin().post(PODS, &pod).await?.expect_code(&[201, 409])?;
         for path in [
             format!("{PODS}/on-bad/log"),
             format!("{PODS}/on-bad/proxy/"),
@@ -225,14 +166,10 @@ fn build_csr(name: &str, groups: &[&str], names: &[&str]) -> Result<String> {
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
     for group in groups {
-        params
-            .distinguished_name
-            .push(DnType::OrganizationName, *group);
+        params.distinguished_name.push(DnType::OrganizationName, *group);
     }
     for name in names {
-        params
-            .subject_alt_names
-            .push(SanType::DnsName((*name).try_into()?));
+        params.subject_alt_names.push(SanType::DnsName((*name).try_into()?));
     }
     let request = params.serialize_request(&KeyPair::generate()?)?;
     Ok(STANDARD.encode(request.pem()?))
@@ -264,16 +201,10 @@ async fn csrs(server: &TestServer) -> Result<()> {
     }
     let cases = [
         ("masters-too", build_csr(&own, &["system:masters"], &[])?),
-        (
-            "extra-name",
-            build_csr(&own, &["system:nodes"], &["evil.example"])?,
-        ),
+        ("extra-name", build_csr(&own, &["system:nodes"], &["evil.example"])?),
         ("other-node", build_csr(&other, &["system:nodes"], &[])?),
         ("admin", build_csr("kubernetes-admin", &[], &[])?),
-        (
-            "garbage",
-            STANDARD.encode("-----BEGIN CERTIFICATE REQUEST-----\nAAAA\n"),
-        ),
+        ("garbage", STANDARD.encode("-----BEGIN CERTIFICATE REQUEST-----\nAAAA\n")),
     ];
     let mut created = Vec::new();
     for (name, request) in &cases {
@@ -303,10 +234,7 @@ async fn csrs(server: &TestServer) -> Result<()> {
         let object: Value = read(name).await?;
         let conditions = object["status"]["conditions"].to_string();
         ensure!(!conditions.contains("\"Approved\""), "{name}: {object}");
-        ensure!(
-            object["status"].get("certificate").is_none(),
-            "{name}: {object}"
-        );
+        ensure!(object["status"].get("certificate").is_none(), "{name}: {object}");
     }
     Ok(())
 }

@@ -15,11 +15,7 @@ pub const CASES: &[Case] = &[
     case!(6, "a JSON patch that grows exponentially", doubling),
     case!(7, "patches of server-managed metadata", managed_metadata),
     case!(6, "patches of long lists", long_lists),
-    case!(
-        6,
-        "a JSON patch whose result is not an object",
-        non_object_result
-    ),
+    case!(6, "a JSON patch whose result is not an object", non_object_result),
 ];
 
 async fn create(server: &TestServer, name: &str) -> Result<(String, Value)> {
@@ -47,10 +43,7 @@ async fn doubling(server: &TestServer) -> Result<()> {
     let copy = |idx: usize| json!({"op": "copy", "from": "/x", "path": format!("/x/y{idx}")});
     let mut patch = vec![seed];
     patch.extend((0..40).map(copy));
-    let reply = server
-        .admin()
-        .patch("json", &path, &Value::Array(patch))
-        .await?;
+    let reply = server.admin().patch("json", &path, &Value::Array(patch)).await?;
     reply.expect_error(413, "RequestEntityTooLarge", "")?;
     remove(server, &path).await
 }
@@ -75,18 +68,10 @@ async fn managed_metadata(server: &TestServer) -> Result<()> {
         }
     }
     let after = server.admin().get(&path).await?.json()?;
-    for field in [
-        "uid",
-        "creationTimestamp",
-        "name",
-        "namespace",
-        "generation",
-        "deletionTimestamp",
-    ] {
-        ensure!(
-            before["metadata"].get(field) == after["metadata"].get(field),
-            "{field}: {after}"
-        );
+    for field in
+        ["uid", "creationTimestamp", "name", "namespace", "generation", "deletionTimestamp"]
+    {
+        ensure!(before["metadata"].get(field) == after["metadata"].get(field), "{field}: {after}");
     }
     remove(server, &path).await
 }
@@ -115,10 +100,7 @@ async fn non_object_result(server: &TestServer) -> Result<()> {
     let method = "/kontiki.api.v1.ObjectService/Patch";
     let reply = server.admin().send("POST", method, &headers, body).await?;
     let code = reply.headers.get("grpc-status");
-    ensure!(
-        code.is_some_and(|code| code == INVALID_ARGUMENT),
-        "{reply:?}"
-    );
+    ensure!(code.is_some_and(|code| code == INVALID_ARGUMENT), "{reply:?}");
     remove(server, &path).await
 }
 
@@ -129,23 +111,13 @@ async fn long_lists(server: &TestServer) -> Result<()> {
     let reversed: Vec<&String> = items.iter().rev().collect();
     let patch = json!({"metadata": {
         "$setElementOrder/finalizers": reversed, "finalizers": items}});
-    let reply = server
-        .admin()
-        .patch("strategic-merge", &path, &patch)
-        .await?;
+    let reply = server.admin().patch("strategic-merge", &path, &patch).await?;
     reply.expect_code(&[200, 400, 413, 422])?;
     let patch = json!({"metadata": {
         "$deleteFromPrimitiveList/finalizers": items, "finalizers": items}});
-    let reply = server
-        .admin()
-        .patch("strategic-merge", &path, &patch)
-        .await?;
+    let reply = server.admin().patch("strategic-merge", &path, &patch).await?;
     reply.expect_code(&[200, 400, 413, 422])?;
     let no_finalizers = json!({"metadata": {"finalizers": null}});
-    server
-        .admin()
-        .patch("merge", &path, &no_finalizers)
-        .await?
-        .expect_code(&[200])?;
+    server.admin().patch("merge", &path, &no_finalizers).await?.expect_code(&[200])?;
     remove(server, &path).await
 }

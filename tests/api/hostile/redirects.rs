@@ -20,11 +20,7 @@ use tonic::transport::Channel;
 use super::Case;
 use crate::server::TestServer;
 
-pub const CASES: &[Case] = &[case!(
-    31,
-    "an agent that redirects the node proxy",
-    redirected
-)];
+pub const CASES: &[Case] = &[case!(31, "an agent that redirects the node proxy", redirected)];
 
 const NODE: &str = "misleading-node";
 
@@ -63,9 +59,8 @@ async fn serve(mut client: NodeServiceClient<Channel>, page: String) -> Result<(
         node_json: "{}".into(),
         ..Hello::default()
     };
-    session.unbounded_send(SessionRequest {
-        message: Some(session_request::Message::Hello(hello)),
-    })?;
+    session
+        .unbounded_send(SessionRequest { message: Some(session_request::Message::Hello(hello)) })?;
     let mut responses = client.session(first).await?.into_inner();
     while let Some(response) = responses.next().await {
         if let Some(session_response::Message::OpenTunnel(open)) = response?.message {
@@ -81,10 +76,7 @@ async fn respond(client: &mut NodeServiceClient<Channel>, id: String, page: &str
         let message = Some(message);
         sender.unbounded_send(TunnelRequest { message })
     };
-    send(tunnel_request::Message::Hello(TunnelHello {
-        tunnel_id: id,
-        node_name: NODE.into(),
-    }))?;
+    send(tunnel_request::Message::Hello(TunnelHello { tunnel_id: id, node_name: NODE.into() }))?;
     send(tunnel_request::Message::Ready(TunnelReady {}))?;
     let mut requests = client.tunnel(messages).await?.into_inner();
     // Wait for the request: an HTTP client rejects a response that precedes it.

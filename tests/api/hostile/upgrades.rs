@@ -7,11 +7,7 @@ use super::Case;
 use crate::server::TestServer;
 
 pub const CASES: &[Case] = &[
-    case!(
-        37,
-        "exec over WebSocket with only the get verb",
-        read_only_exec
-    ),
+    case!(37, "exec over WebSocket with only the get verb", read_only_exec),
     case!(38, "a request pipelined after a rejected upgrade", smuggled),
 ];
 
@@ -40,16 +36,9 @@ async fn read_only_exec(server: &TestServer) -> Result<()> {
     let bindings = format!("{rbac}/rolebindings");
     admin.post(&bindings, &binding).await?.json()?;
     let viewer = server.user("looker");
-    viewer
-        .get("/api/v1/namespaces/default/pods/exec-me")
-        .await?
-        .expect_code(&[200])?;
+    viewer.get("/api/v1/namespaces/default/pods/exec-me").await?.expect_code(&[200])?;
     let rejected = viewer.send("GET", EXEC, &WEBSOCKET, "").await?;
-    rejected.expect_error(
-        403,
-        "Forbidden",
-        "cannot create resource \"pods/exec\" in API group",
-    )
+    rejected.expect_error(403, "Forbidden", "cannot create resource \"pods/exec\" in API group")
 }
 
 async fn smuggled(server: &TestServer) -> Result<()> {
@@ -62,10 +51,7 @@ async fn smuggled(server: &TestServer) -> Result<()> {
     let output = server.admin().raw(&sent).await;
     let output = output.context("the connection was not closed")?;
     let count = output.matches("HTTP/1.1 ").count();
-    ensure!(
-        count == 1 && output.starts_with("HTTP/1.1 4"),
-        "{count} responses: {output}"
-    );
+    ensure!(count == 1 && output.starts_with("HTTP/1.1 4"), "{count} responses: {output}");
     ensure!(!output.contains("gitVersion"), "{output}");
     Ok(())
 }

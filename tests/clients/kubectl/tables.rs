@@ -70,42 +70,21 @@ subjects: [{apiGroup: rbac.authorization.k8s.io, kind: User, name: jane}]
 /// Every `kubectl create` generator.
 pub(super) const CREATE: &[Line] = &[
     line("create namespace team", &["namespace/team created"]),
-    line(
-        "create configmap cm --from-literal=k=v",
-        &["configmap/cm created"],
-    ),
-    line(
-        "create secret generic s --from-literal=k=v",
-        &["secret/s created"],
-    ),
+    line("create configmap cm --from-literal=k=v", &["configmap/cm created"]),
+    line("create secret generic s --from-literal=k=v", &["secret/s created"]),
     line(
         "create secret docker-registry pull --docker-server=r --docker-username=u --docker-password=p",
         &["secret/pull created"],
     ),
-    line(
-        "create serviceaccount robot",
-        &["serviceaccount/robot created"],
-    ),
+    line("create serviceaccount robot", &["serviceaccount/robot created"]),
     line(
         "create deployment web --image=kontiki-sample:v1 --replicas=2 --port=8080",
         &["deployment.apps/web created"],
     ),
-    line(
-        "create service clusterip inner --tcp=80:8080",
-        &["service/inner created"],
-    ),
-    line(
-        "create service nodeport outer --tcp=80:8080",
-        &["service/outer created"],
-    ),
-    line(
-        "create service loadbalancer front --tcp=80:8080",
-        &["service/front created"],
-    ),
-    line(
-        "create service externalname away --external-name=example.com",
-        &["service/away created"],
-    ),
+    line("create service clusterip inner --tcp=80:8080", &["service/inner created"]),
+    line("create service nodeport outer --tcp=80:8080", &["service/outer created"]),
+    line("create service loadbalancer front --tcp=80:8080", &["service/front created"]),
+    line("create service externalname away --external-name=example.com", &["service/away created"]),
     line(
         "create job once --image=kontiki-sample:v1 -- /kontiki-sample --once",
         &["job.batch/once created"],
@@ -114,14 +93,8 @@ pub(super) const CREATE: &[Line] = &[
         "create cronjob daily --image=kontiki-sample:v1 --schedule=@daily",
         &["cronjob.batch/daily created"],
     ),
-    line(
-        "create job by-hand --from=cronjob/daily",
-        &["job.batch/by-hand created"],
-    ),
-    line(
-        "create quota limits --hard=pods=100",
-        &["resourcequota/limits created"],
-    ),
+    line("create job by-hand --from=cronjob/daily", &["job.batch/by-hand created"]),
+    line("create quota limits --hard=pods=100", &["resourcequota/limits created"]),
     line(
         "create poddisruptionbudget guard --selector=app=web --min-available=1",
         &["guard created"],
@@ -138,47 +111,27 @@ pub(super) const CREATE: &[Line] = &[
         "create role reader --verb=get,list --resource=pods",
         &["role.rbac.authorization.k8s.io/reader created"],
     ),
-    line(
-        "create clusterrole all-reader --verb=get --resource=nodes",
-        &["all-reader created"],
-    ),
+    line("create clusterrole all-reader --verb=get --resource=nodes", &["all-reader created"]),
     line(
         "create rolebinding readers --role=reader --serviceaccount=default:robot",
         &["readers created"],
     ),
-    line(
-        "create clusterrolebinding all --clusterrole=all-reader --user=ann",
-        &["all created"],
-    ),
+    line("create clusterrolebinding all --clusterrole=all-reader --user=ann", &["all created"]),
     line("create token robot", &["."]),
-    line(
-        "run alone --image=kontiki-sample:v1 --restart=Never -- --once",
-        &["pod/alone created"],
-    ),
+    line("run alone --image=kontiki-sample:v1 --restart=Never -- --once", &["pod/alone created"]),
     line(
         "expose deployment web --port=80 --target-port=8080 --name=exposed",
         &["service/exposed exposed"],
     ),
-    line(
-        "autoscale deployment web --min=1 --max=3",
-        &["web autoscaled"],
-    ),
+    line("autoscale deployment web --min=1 --max=3", &["web autoscaled"]),
 ];
 
 /// Client-side and server-side apply.
 pub(super) const APPLY: &[Line] = &[
     piped("apply -f -", WEB, &["deployment.apps/applied created"]),
     piped("apply -f -", WEB, &["deployment.apps/applied unchanged"]),
-    piped(
-        "apply --dry-run=server -f -",
-        WEB_CHANGED,
-        &["configured (server dry run)"],
-    ),
-    piped(
-        "apply -f -",
-        WEB_CHANGED,
-        &["deployment.apps/applied configured"],
-    ),
+    piped("apply --dry-run=server -f -", WEB_CHANGED, &["configured (server dry run)"]),
+    piped("apply -f -", WEB_CHANGED, &["deployment.apps/applied configured"]),
     piped(
         "apply --server-side --field-manager=one -f -",
         CONFIG,
@@ -189,10 +142,7 @@ pub(super) const APPLY: &[Line] = &[
         CONFIG_CHANGED,
         &["serverside-applied"],
     ),
-    line(
-        "get configmap served --show-managed-fields -o yaml",
-        &["manager: two"],
-    ),
+    line("get configmap served --show-managed-fields -o yaml", &["manager: two"]),
     piped("apply -f -", PRUNED, &["configmap/pruned created"]),
     piped(
         "apply --prune -l set=p --prune-allowlist=core/v1/ConfigMap -f -",
@@ -210,114 +160,60 @@ pub(super) const APPLY: &[Line] = &[
             "rolebinding.rbac.authorization.k8s.io/reconciled reconciled",
         ],
     ),
-    line(
-        "apply view-last-applied deployment/applied",
-        &["kontiki-sample:v2"],
-    ),
+    line("apply view-last-applied deployment/applied", &["kontiki-sample:v2"]),
 ];
 
 /// Read-only commands and output formats.
 pub(super) const GET: &[Line] = &[
     line("get all", &["deployment.apps/web", "service/inner", "NAME"]),
-    line(
-        "get deployments -o wide",
-        &["CONTAINERS", "kontiki-sample:v1"],
-    ),
+    line("get deployments -o wide", &["CONTAINERS", "kontiki-sample:v1"]),
     line("get deployment web -o json", &["\"kind\": \"Deployment\""]),
     line("get deployment web -o yaml", &["kind: Deployment"]),
     line("get deployments -o name", &["deployment.apps/web"]),
-    line(
-        "get deployment web -o go-template={{.kind}}",
-        &["Deployment"],
-    ),
-    line(
-        "get deployment web -o jsonpath-as-json={.spec.replicas}",
-        &["2"],
-    ),
-    line(
-        "get deployment web --subresource=status -o name",
-        &["deployment.apps/web"],
-    ),
+    line("get deployment web -o go-template={{.kind}}", &["Deployment"]),
+    line("get deployment web -o jsonpath-as-json={.spec.replicas}", &["2"]),
+    line("get deployment web --subresource=status -o name", &["deployment.apps/web"]),
     line("get deployment web -o jsonpath={.spec.replicas}", &["2"]),
-    line(
-        "get deployments -o custom-columns=N:.metadata.name,R:.spec.replicas",
-        &["N ", "web"],
-    ),
+    line("get deployments -o custom-columns=N:.metadata.name,R:.spec.replicas", &["N ", "web"]),
     line("get configmaps --sort-by=.metadata.name", &["cm"]),
     line("get pods -l app=web --show-labels", &["app=web"]),
     line("get pods --field-selector=metadata.name=alone", &["alone"]),
     line("get pods -A --chunk-size=1", &["NAMESPACE"]),
-    line(
-        "get --raw /api/v1/namespaces/default",
-        &["\"name\":\"default\""],
-    ),
+    line("get --raw /api/v1/namespaces/default", &["\"name\":\"default\""]),
     line("get events", &["LAST SEEN"]),
     line("events", &["LAST SEEN"]),
     line("events --for=pod/alone", &["Pod/alone"]),
-    line(
-        "get componentstatuses",
-        &["scheduler", "controller-manager", "store-", "Healthy"],
-    ),
+    line("get componentstatuses", &["scheduler", "controller-manager", "store-", "Healthy"]),
     line(
         "get --raw /api/v1/namespaces/default/pods/alone/ephemeralcontainers",
         &["\"kind\":\"Pod\""],
     ),
     line("cluster-info dump", &["\"kind\": \"NodeList\""]),
     line("version -o json", &["serverVersion"]),
-    line(
-        "describe deployment web",
-        &["StrategyType:", "NewReplicaSet:"],
-    ),
+    line("describe deployment web", &["StrategyType:", "NewReplicaSet:"]),
     line("describe pod alone", &["Containers:"]),
     line("describe service inner", &["Endpoints:"]),
-    line(
-        "explain deployment.spec.strategy.rollingUpdate",
-        &["maxSurge"],
-    ),
+    line("explain deployment.spec.strategy.rollingUpdate", &["maxSurge"]),
     line("explain pod --recursive", &["containers"]),
     line("api-resources", &["deployments", "deploy", "configmaps"]),
-    line(
-        "api-resources --namespaced=false -o name",
-        &["nodes", "namespaces"],
-    ),
+    line("api-resources --namespaced=false -o name", &["nodes", "namespaces"]),
     line("api-versions", &["apps/v1", "batch/v1"]),
     line("version", &["Server Version"]),
     line("cluster-info", &["control plane"]),
     line("auth can-i create pods", &["yes"]),
-    line(
-        "auth can-i list pods --as=system:serviceaccount:default:robot",
-        &["yes"],
-    ),
+    line("auth can-i list pods --as=system:serviceaccount:default:robot", &["yes"]),
     line("auth can-i --list", &["Resources"]),
     line("auth whoami", &["kubernetes-admin"]),
 ];
 
 /// `kubectl debug` and `logs` on running pods.
 pub(super) const DEBUG: &[Line] = &[
-    line(
-        "run watched --image=kontiki-sample:v1",
-        &["pod/watched created"],
-    ),
-    line(
-        "wait --for=condition=Ready pod/watched --timeout=60s",
-        &["condition met"],
-    ),
-    line(
-        "debug watched --image=kontiki-sample:v1 --container=looker",
-        &[],
-    ),
-    line(
-        "get pod watched -o jsonpath={.spec.ephemeralContainers[0].name}",
-        &["looker"],
-    ),
-    line(
-        "debug watched --image=kontiki-sample:v1 --container=looker --copy-to=copy",
-        &[],
-    ),
-    line(
-        "get pod copy -o jsonpath={.spec.containers[*].name}",
-        &["watched looker"],
-    ),
+    line("run watched --image=kontiki-sample:v1", &["pod/watched created"]),
+    line("wait --for=condition=Ready pod/watched --timeout=60s", &["condition met"]),
+    line("debug watched --image=kontiki-sample:v1 --container=looker", &[]),
+    line("get pod watched -o jsonpath={.spec.ephemeralContainers[0].name}", &["looker"]),
+    line("debug watched --image=kontiki-sample:v1 --container=looker --copy-to=copy", &[]),
+    line("get pod copy -o jsonpath={.spec.containers[*].name}", &["watched looker"]),
     line(
         "debug node/node-1 --image=kontiki-sample:v1",
         &["Creating debugging pod node-debugger-node-1"],
@@ -328,14 +224,8 @@ pub(super) const DEBUG: &[Line] = &[
 
 /// Commands that modify objects.
 pub(super) const CHANGE: &[Line] = &[
-    line(
-        r#"patch deployment web -p {"spec":{"replicas":3}}"#,
-        &["deployment.apps/web patched"],
-    ),
-    line(
-        r#"patch deployment web --type=merge -p {"spec":{"replicas":2}}"#,
-        &["patched"],
-    ),
+    line(r#"patch deployment web -p {"spec":{"replicas":3}}"#, &["deployment.apps/web patched"]),
+    line(r#"patch deployment web --type=merge -p {"spec":{"replicas":2}}"#, &["patched"]),
     line(
         r#"patch deployment web --type=json -p [{"op":"replace","path":"/spec/replicas","value":1}]"#,
         &["patched"],
@@ -345,54 +235,26 @@ pub(super) const CHANGE: &[Line] = &[
     line("label deployment web tier-", &["labeled"]),
     line("annotate deployment web note=x", &["annotate"]),
     line("annotate deployment web note-", &["annotate"]),
-    piped(
-        "replace --force -f -",
-        CONFIG,
-        &["\"served\" deleted", "configmap/served replaced"],
-    ),
+    piped("replace --force -f -", CONFIG, &["\"served\" deleted", "configmap/served replaced"]),
     line("scale deployment web --replicas=2", &["scaled"]),
-    line(
-        "set image deployment/web kontiki-sample=kontiki-sample:v2",
-        &["image updated"],
-    ),
+    line("set image deployment/web kontiki-sample=kontiki-sample:v2", &["image updated"]),
     line("set env deployment/web A=b", &["env updated"]),
-    line(
-        "set resources deployment web --requests=cpu=10m",
-        &["resource requirements updated"],
-    ),
-    line(
-        "set serviceaccount deployment web robot",
-        &["serviceaccount updated"],
-    ),
+    line("set resources deployment web --requests=cpu=10m", &["resource requirements updated"]),
+    line("set serviceaccount deployment web robot", &["serviceaccount updated"]),
     line("set selector service inner app=web", &["selector updated"]),
-    line(
-        "set subject rolebinding readers --user=jane",
-        &["subjects updated"],
-    ),
+    line("set subject rolebinding readers --user=jane", &["subjects updated"]),
     line("annotate configmap served note=before-edit", &["annotate"]),
     line("edit configmap served", &["configmap/served edited"]),
     line("get configmap served -o yaml", &["note: after-edit"]),
-    line(
-        "rollout status deployment/web --watch=false",
-        &["deployment"],
-    ),
+    line("rollout status deployment/web --watch=false", &["deployment"]),
     line("rollout history deployment/web", &["REVISION"]),
     line("rollout pause deployment/web", &["paused"]),
     line("rollout resume deployment/web", &["resumed"]),
     line("rollout restart deployment/web", &["restarted"]),
     line("rollout undo deployment/web", &["rolled back"]),
-    line(
-        "taint nodes node-1 key=value:PreferNoSchedule",
-        &["tainted"],
-    ),
-    line(
-        "taint nodes node-1 key=value:PreferNoSchedule-",
-        &["untainted"],
-    ),
-    line(
-        "wait --for=jsonpath={.data.a}=b configmap/served --timeout=10s",
-        &["condition met"],
-    ),
+    line("taint nodes node-1 key=value:PreferNoSchedule", &["tainted"]),
+    line("taint nodes node-1 key=value:PreferNoSchedule-", &["untainted"]),
+    line("wait --for=jsonpath={.data.a}=b configmap/served --timeout=10s", &["condition met"]),
     line("cordon node-1", &["cordoned"]),
     line("uncordon node-1", &["uncordoned"]),
     // With only one node, the budget would block the eviction of the last pod forever.
@@ -402,24 +264,15 @@ pub(super) const CHANGE: &[Line] = &[
         &["drained"],
     ),
     line("uncordon node-1", &["uncordoned"]),
-    line(
-        "wait --for=condition=Ready node/node-1 --timeout=60s",
-        &["condition met"],
-    ),
+    line("wait --for=condition=Ready node/node-1 --timeout=60s", &["condition met"]),
 ];
 
 /// Deletion with each cascading policy.
 pub(super) const DELETE: &[Line] = &[
-    line(
-        "run later --image=kontiki-sample:v1",
-        &["pod/later created"],
-    ),
+    line("run later --image=kontiki-sample:v1", &["pod/later created"]),
     line("delete deployment applied --cascade=orphan", &["deleted"]),
     line("get replicasets -l app=applied -o name", &["replicaset"]),
-    line(
-        "delete replicasets -l app=applied --cascade=foreground --timeout=60s",
-        &["deleted"],
-    ),
+    line("delete replicasets -l app=applied --cascade=foreground --timeout=60s", &["deleted"]),
     line("delete deployment web --cascade=background", &["deleted"]),
     line("delete configmap cm served", &["deleted"]),
     line("delete pod later --force --grace-period=0", &["deleted"]),
@@ -432,46 +285,22 @@ const CRONTAB: &str = include_str!("../../../crates/bin/kontiki/samples/crontab.
 
 /// CustomResourceDefinitions and custom resources.
 pub(super) const CUSTOM: &[Line] = &[
-    piped(
-        "apply -f -",
-        CRONTAB_CRD,
-        &["crontabs.stable.example.com created"],
-    ),
+    piped("apply -f -", CRONTAB_CRD, &["crontabs.stable.example.com created"]),
     line(
         "wait --for condition=established --timeout=60s crd/crontabs.stable.example.com",
         &["condition met"],
     ),
     line("get crd", &["crontabs.stable.example.com", "CREATED AT"]),
-    line(
-        "api-resources --api-group=stable.example.com",
-        &["crontabs", "ct", "CronTab"],
-    ),
-    piped(
-        "apply -f -",
-        CRONTAB,
-        &["crontab.stable.example.com/nightly created"],
-    ),
+    line("api-resources --api-group=stable.example.com", &["crontabs", "ct", "CronTab"]),
+    piped("apply -f -", CRONTAB, &["crontab.stable.example.com/nightly created"]),
     line("get ct", &["TIMES", "COPIES", "nightly", "0 0 * * *"]),
-    line(
-        "explain crontabs.spec.cron",
-        &["The times at which it runs."],
-    ),
-    line(
-        "patch ct nightly --type=merge -p {\"spec\":{\"color\":\"red\"}}",
-        &["patched"],
-    ),
-    line(
-        "get ct --field-selector spec.color=red -o name",
-        &["crontab.stable.example.com/nightly"],
-    ),
+    line("explain crontabs.spec.cron", &["The times at which it runs."]),
+    line("patch ct nightly --type=merge -p {\"spec\":{\"color\":\"red\"}}", &["patched"]),
+    line("get ct --field-selector spec.color=red -o name", &["crontab.stable.example.com/nightly"]),
     line("scale --replicas=3 crontab/nightly", &["scaled"]),
     line("get ct nightly -o jsonpath={.spec.replicas}", &["3"]),
     line("describe ct nightly", &["0 0 * * *"]),
-    piped(
-        "apply --server-side --field-manager=night -f -",
-        CRONTAB_OWNED,
-        &["serverside-applied"],
-    ),
+    piped("apply --server-side --field-manager=night -f -", CRONTAB_OWNED, &["serverside-applied"]),
     line("label ct nightly shift=late", &["labeled"]),
 ];
 
@@ -496,26 +325,14 @@ pub(super) const CUSTOM_REJECTED: &[Line] = &[
         CRONTAB_CONFLICT,
         &["conflict with \"night\"", ".spec.cron"],
     ),
-    line(
-        "patch ct nightly --type=merge -p {\"spec\":{\"replicas\":9}}",
-        &["too many copies"],
-    ),
-    line(
-        "patch ct nightly --type=merge -p {\"spec\":{\"cron\":1}}",
-        &["must be of type string"],
-    ),
+    line("patch ct nightly --type=merge -p {\"spec\":{\"replicas\":9}}", &["too many copies"]),
+    line("patch ct nightly --type=merge -p {\"spec\":{\"cron\":1}}", &["must be of type string"]),
 ];
 
 pub(super) const CUSTOM_CLEANUP: &[Line] = &[
-    line(
-        "delete ct --all --timeout=60s",
-        &["\"nightly\" deleted", "\"owned\" deleted"],
-    ),
+    line("delete ct --all --timeout=60s", &["\"nightly\" deleted", "\"owned\" deleted"]),
     piped("apply -f -", CRONTAB, &["created"]),
-    line(
-        "delete crd crontabs.stable.example.com --timeout=60s",
-        &["deleted"],
-    ),
+    line("delete crd crontabs.stable.example.com --timeout=60s", &["deleted"]),
 ];
 
 /// The oldest minor version of kubectl 1.x that has a command or flag, or that uses an API version which is still served.

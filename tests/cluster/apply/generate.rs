@@ -64,20 +64,14 @@ impl Generator {
                 "list": self.list(["a", "b"].map(|name| join(json!({"name": name}), self.words())))}))})
             }
         };
-        join(
-            content,
-            json!({"apiVersion": version, "kind": kind, "metadata": metadata}),
-        )
+        join(content, json!({"apiVersion": version, "kind": kind, "metadata": metadata}))
     }
 
     fn service(&self) -> Value {
         let ports = self.list([80, 443, 8080].map(|port| {
             let optional =
                 json!({"targetPort": self.word(), "protocol": self.pick(&["TCP", "UDP"])});
-            join(
-                json!({"name": format!("p{port}"), "port": port}),
-                self.some_of(optional),
-            )
+            join(json!({"name": format!("p{port}"), "port": port}), self.some_of(optional))
         }));
         let optional = json!({"ports": ports, "selector": self.words(), "publishNotReadyAddresses": self.one_in(2)});
         join(json!({"clusterIP": "None"}), self.some_of(optional))
@@ -88,10 +82,7 @@ impl Generator {
         let mut containers = self.list(["log", "proxy"].map(|name| self.container(name)));
         containers.insert(self.pick(&[0, containers.len()]), self.container("web"));
         let volumes = self.list(["a", "b"].map(|name| {
-            let sources = [
-                json!({"emptyDir": {}}),
-                json!({"configMap": {"name": self.word()}}),
-            ];
+            let sources = [json!({"emptyDir": {}}), json!({"configMap": {"name": self.word()}})];
             join(json!({"name": name}), self.pick(&sources))
         }));
         let tolerations =
@@ -112,19 +103,14 @@ impl Generator {
     }
 
     fn container(&self, name: &str) -> Value {
-        let env = self.list(["A", "B", "C"].map(|name| {
-            join(
-                json!({"name": name}),
-                self.some_of(json!({"value": self.word()})),
-            )
-        }));
+        let env =
+            self.list(["A", "B", "C"].map(|name| {
+                join(json!({"name": name}), self.some_of(json!({"value": self.word()})))
+            }));
         let requests = self.some_of(json!({"cpu": self.pick(&["0.5", "1"]), "memory": "1024Mi"}));
         let optional =
             json!({"env": env, "args": [self.word()], "resources": {"requests": requests}});
-        join(
-            json!({"name": name, "image": self.word()}),
-            self.some_of(optional),
-        )
+        join(json!({"name": name, "image": self.word()}), self.some_of(optional))
     }
 
     /// A patch by somebody else, such as an autoscaler or an injector.
@@ -142,9 +128,6 @@ impl Generator {
 }
 
 fn join(mut object: Value, others: Value) -> Value {
-    object
-        .as_object_mut()
-        .unwrap()
-        .extend(others.as_object().unwrap().clone());
+    object.as_object_mut().unwrap().extend(others.as_object().unwrap().clone());
     object
 }

@@ -53,20 +53,13 @@ async fn plan_and_apply_agree_with_kubectl() {
 
 impl Run {
     fn manifests(&self, names: &[&str]) -> Vec<Value> {
-        let all = KINDS
-            .iter()
-            .flat_map(|kind| names.iter().map(move |name| (kind, name)));
-        all.map(|((version, kind, _), name)| self.generator.manifest(version, kind, name))
-            .collect()
+        let all = KINDS.iter().flat_map(|kind| names.iter().map(move |name| (kind, name)));
+        all.map(|((version, kind, _), name)| self.generator.manifest(version, kind, name)).collect()
     }
 
     fn write(&self, manifests: &[Value]) -> String {
         let path = self.cluster.scratch().join("objects.json");
-        std::fs::write(
-            &path,
-            manifests.iter().map(Value::to_string).collect::<String>(),
-        )
-        .unwrap();
+        std::fs::write(&path, manifests.iter().map(Value::to_string).collect::<String>()).unwrap();
         path.display().to_string()
     }
 
@@ -80,11 +73,9 @@ impl Run {
         // What Kontiki 0.2 has applied must behave as if kubectl had.
         let server_side: &[&str] = &["apply", "--server-side", "--field-manager=kontiki"];
         let apply: &[&str] = &["apply"];
-        for (name, ours, theirs) in [
-            ("kubectl", apply, apply),
-            ("helm", helm, helm),
-            ("server-side", server_side, apply),
-        ] {
+        for (name, ours, theirs) in
+            [("kubectl", apply, apply), ("helm", helm, helm), ("server-side", server_side, apply)]
+        {
             let file = self.write(&self.manifests(&[name]));
             self.kubectl(ours, OURS, &file).await.unwrap();
             self.kubectl(theirs, THEIRS, &file).await.unwrap();
@@ -93,10 +84,7 @@ impl Run {
 
     async fn round(&self, round: u64) {
         let mut manifests = self.manifests(&ORIGINS);
-        for manifest in manifests
-            .iter_mut()
-            .filter(|_| round > 0 && self.generator.one_in(15))
-        {
+        for manifest in manifests.iter_mut().filter(|_| round > 0 && self.generator.one_in(15)) {
             manifest["metadata"]["labels"] = json!({"a": "not a label"});
         }
         let file = self.write(&manifests);
@@ -126,9 +114,7 @@ impl Run {
                 json!(old)
             );
             assert_eq!(json!(new), json!(expected.get(&name)), "{context}");
-            let outcome = printed
-                .lines()
-                .find_map(|it| it.strip_prefix(&format!("{name} ")));
+            let outcome = printed.lines().find_map(|it| it.strip_prefix(&format!("{name} ")));
             let action = match outcome {
                 Some("created") => "create",
                 Some("configured") => "update",
@@ -140,11 +126,7 @@ impl Run {
                 let shown = items(&change["differences"]).iter();
                 let shown =
                     shown.map(|it| json!({"path": it["path"], "old": it["old"], "new": it["new"]}));
-                assert_eq!(
-                    shown.collect::<Vec<_>>(),
-                    differences(old, new),
-                    "{context}"
-                );
+                assert_eq!(shown.collect::<Vec<_>>(), differences(old, new), "{context}");
             }
         }
     }
@@ -157,15 +139,9 @@ impl Run {
                 _ => "application/strategic-merge-patch+json",
             };
             for namespace in [OURS, THEIRS] {
-                let path = self
-                    .objects
-                    .resource_named(plural)
-                    .unwrap()
-                    .path(namespace, name);
-                let response = self
-                    .objects
-                    .patch(&format!("{path}?fieldManager=other"), type_, &patch)
-                    .await;
+                let path = self.objects.resource_named(plural).unwrap().path(namespace, name);
+                let response =
+                    self.objects.patch(&format!("{path}?fieldManager=other"), type_, &patch).await;
                 response.unwrap().check().unwrap();
             }
         }
@@ -175,11 +151,7 @@ impl Run {
     async fn stored(&self, namespace: &str) -> BTreeMap<String, Value> {
         let mut found = BTreeMap::new();
         for (_, kind, plural) in KINDS {
-            let path = self
-                .objects
-                .resource_named(plural)
-                .unwrap()
-                .path(namespace, "");
+            let path = self.objects.resource_named(plural).unwrap().path(namespace, "");
             let visit = |object: &Value| {
                 let mut object = planned(object);
                 object["kind"] = json!(kind);
@@ -187,9 +159,8 @@ impl Run {
                 metadata.retain(|field, _| {
                     !["uid", "namespace", "creationTimestamp"].contains(&field.as_str())
                 });
-                if let Some(Value::String(record)) = metadata
-                    .get_mut("annotations")
-                    .and_then(|it| it.get_mut(LAST_APPLIED))
+                if let Some(Value::String(record)) =
+                    metadata.get_mut("annotations").and_then(|it| it.get_mut(LAST_APPLIED))
                 {
                     *record = record.replace(namespace, "");
                 }

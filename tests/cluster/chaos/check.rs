@@ -36,11 +36,7 @@ pub struct WatchSegment {
 
 impl WatchSegment {
     pub fn starting_after(after: u64) -> Self {
-        Self {
-            after,
-            to: after,
-            events: Vec::new(),
-        }
+        Self { after, to: after, events: Vec::new() }
     }
 }
 
@@ -99,10 +95,7 @@ pub fn check(
             (Outcome::Unknown, Some(value)) => revision_of.get(&(key, value.as_str())).copied(),
             (Outcome::Unknown, None) => None,
         };
-        let before = checkpoint
-            .state
-            .get(key)
-            .map_or(0, |(_, revision)| *revision);
+        let before = checkpoint.state.get(key).map_or(0, |(_, revision)| *revision);
         let newest = check_key(&operations, before, revision, stats);
         assert!(
             last[key].1 >= newest,
@@ -124,15 +117,8 @@ pub fn check(
         operation.outcome == Outcome::Unknown && written.is_some_and(|value| !has_effect(value))
     };
     let pending = history.operations.into_iter().filter(is_pending);
-    let backdate = |operation| Operation {
-        started: 0,
-        ended: 0,
-        ..operation
-    };
-    Checkpoint {
-        state: last,
-        pending: pending.map(backdate).collect(),
-    }
+    let backdate = |operation| Operation { started: 0, ended: 0, ..operation };
+    Checkpoint { state: last, pending: pending.map(backdate).collect() }
 }
 
 /// Merges all observations into one order. Panics if two of them disagree about a revision.
@@ -178,15 +164,9 @@ fn revisions<'a>(
     let mut revision_of = HashMap::new();
     for (revision, (key, value)) in order {
         let observed = (key.as_str(), value.as_str());
-        assert!(
-            written.contains(&observed),
-            "{value} was never written to {key}"
-        );
+        assert!(written.contains(&observed), "{value} was never written to {key}");
         let before = revision_of.insert(observed, *revision);
-        assert!(
-            before.is_none(),
-            "{value} of {key} is at {before:?} and {revision}"
-        );
+        assert!(before.is_none(), "{value} of {key} is at {before:?} and {revision}");
     }
     revision_of
 }
@@ -277,10 +257,7 @@ mod tests {
         if checkpoint.state.is_empty() {
             checkpoint.state = state(("first", 2));
         }
-        let history = History {
-            operations,
-            watched,
-        };
+        let history = History { operations, watched };
         let checked = || check(checkpoint, history, state(last), &mut Stats::default());
         std::panic::catch_unwind(std::panic::AssertUnwindSafe(checked)).ok()
     }
@@ -315,17 +292,10 @@ mod tests {
             vec![operation(Some("a"), (0, 10), Some(("c", 5)))],
         ];
         for (idx, operations) in bad.into_iter().enumerate() {
-            let last = if idx == 0 || idx == 4 {
-                ("a", 5)
-            } else {
-                ("b", 7)
-            };
+            let last = if idx == 0 || idx == 4 { ("a", 5) } else { ("b", 7) };
             assert!(!is_valid(operations, Vec::new(), last), "bad {idx}");
         }
-        assert!(
-            !is_valid(vec![a()], Vec::new(), ("first", 2)),
-            "a lost write must be detected"
-        );
+        assert!(!is_valid(vec![a()], Vec::new(), ("first", 2)), "a lost write must be detected");
     }
 
     #[test]
@@ -353,11 +323,7 @@ mod tests {
         let write =
             |value, revision| operation(Some(value), (revision, revision), Some((value, revision)));
         let writes = || vec![write("a", 5), write("b", 6), write("c", 8)];
-        let watched = |events| WatchSegment {
-            after: 4,
-            to: 8,
-            events,
-        };
+        let watched = |events| WatchSegment { after: 4, to: 8, events };
         let all = || vec![event(5, "a"), event(6, "b"), event(8, "c")];
         assert!(is_valid(writes(), vec![watched(all())], ("c", 8)));
         let (mut gap, mut twice, mut mixed) = (all(), all(), all());

@@ -115,9 +115,7 @@ fn value_and_revision(object: &Value) -> Option<(String, u64)> {
 pub async fn prepare(clients: &[Client]) {
     for n in 0..KEYS {
         let mut connection = clients[0].connect().await.unwrap();
-        let created = connection
-            .send("POST", CONFIG_MAPS, object(&key(n), "first"))
-            .await;
+        let created = connection.send("POST", CONFIG_MAPS, object(&key(n), "first")).await;
         assert_eq!(created.unwrap().code, 201);
     }
 }
@@ -179,13 +177,7 @@ async fn perform(
         }
         Ok(Err(_)) | Err(_) => (Outcome::Unknown, false),
     };
-    let operation = Operation {
-        key,
-        written,
-        started,
-        ended,
-        outcome,
-    };
+    let operation = Operation { key, written, started, ended, outcome };
     recorder.history.lock().unwrap().operations.push(operation);
     usable
 }
@@ -276,10 +268,7 @@ async fn read_state(client: &Client) -> Option<KeyValues> {
     let list = list.json().ok()?;
     let items = list["items"].as_array()?.iter();
     let item = |item: &Value| {
-        Some((
-            item["metadata"]["name"].as_str()?.to_owned(),
-            value_and_revision(item)?,
-        ))
+        Some((item["metadata"]["name"].as_str()?.to_owned(), value_and_revision(item)?))
     };
     items.map(item).collect()
 }

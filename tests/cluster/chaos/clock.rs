@@ -26,11 +26,7 @@ pub fn compile(dir: &Path) -> PathBuf {
 impl Clock {
     /// Creates a clock without skew, whose offset is stored in `path`.
     pub fn new(library: &Path, path: PathBuf) -> Self {
-        let clock = Self {
-            library: library.to_owned(),
-            file: File::create(&path).unwrap(),
-            path,
-        };
+        let clock = Self { library: library.to_owned(), file: File::create(&path).unwrap(), path };
         clock.set(0);
         clock
     }
@@ -43,9 +39,7 @@ impl Clock {
 
     /// Makes `command` use this clock.
     pub fn apply_to(&self, command: &mut Command) {
-        command
-            .env("LD_PRELOAD", &self.library)
-            .env("KONTIKI_CHAOS_CLOCK", &self.path);
+        command.env("LD_PRELOAD", &self.library).env("KONTIKI_CHAOS_CLOCK", &self.path);
     }
 }
 

@@ -19,11 +19,7 @@ pub struct HollowAgent {
 impl HollowAgent {
     pub fn start(name: String, program: &Path, kubeconfig: &Path, logs: Logs) -> Self {
         let process = run(&name, program, kubeconfig, &logs);
-        Self {
-            name,
-            logs,
-            process,
-        }
+        Self { name, logs, process }
     }
 
     pub fn nodes(&self) -> impl Iterator<Item = String> {

@@ -20,10 +20,7 @@ impl Logs {
 
     /// Opens the log of a process for appending.
     pub fn open(&self, name: &str) -> Stdio {
-        let file = File::options()
-            .append(true)
-            .create(true)
-            .open(self.0.join(name));
+        let file = File::options().append(true).create(true).open(self.0.join(name));
         file.unwrap().into()
     }
 
@@ -43,12 +40,7 @@ impl Logs {
     pub fn truncate(&self) {
         // The processes append, so they continue at the start of the emptied file.
         for log in self.all() {
-            File::options()
-                .write(true)
-                .open(log)
-                .unwrap()
-                .set_len(0)
-                .unwrap();
+            File::options().write(true).open(log).unwrap().set_len(0).unwrap();
         }
     }
 

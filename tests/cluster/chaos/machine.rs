@@ -22,22 +22,12 @@ pub struct Namespaces {
 }
 
 /// Only a network namespace. Processes stay visible to the test, for signals and debuggers.
-pub const NETWORK: Namespaces = Namespaces {
-    unshare: &["--net"],
-    enter: &["--net"],
-    first: "echo; exec sleep infinity",
-};
+pub const NETWORK: Namespaces =
+    Namespaces { unshare: &["--net"], enter: &["--net"], first: "echo; exec sleep infinity" };
 
 /// Also PID and mount namespaces, so that all processes die with the machine, as in a power loss.
 pub const ALL: Namespaces = Namespaces {
-    unshare: &[
-        "--net",
-        "--mount",
-        "--mount-proc",
-        "--pid",
-        "--fork",
-        "--kill-child",
-    ],
+    unshare: &["--net", "--mount", "--mount-proc", "--pid", "--fork", "--kill-child"],
     enter: &["--net", "--mount", "--pid"],
     // No `exec`: PID 1 must reap orphans, which the shell does.
     first: "echo; while :; do sleep 1000; done",
@@ -134,17 +124,13 @@ impl Machine {
 
     /// Sets its port of the switch `up` or `down`.
     pub fn set_link(&self, state: &str) {
-        self.switch
-            .ip(&format!("link set port{} {state}", self.port));
+        self.switch.ip(&format!("link set port{} {state}", self.port));
     }
 
     /// A command that runs on this machine.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = child_command("nsenter");
-        command
-            .args(["--target", &self.first.to_string()])
-            .args(self.enter)
-            .arg(program);
+        command.args(["--target", &self.first.to_string()]).args(self.enter).arg(program);
         command
     }
 

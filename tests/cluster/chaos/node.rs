@@ -50,10 +50,7 @@ impl Node {
         };
         node.power_on().await;
         let mut load = Command::new(kontiki_binary());
-        run_checked(
-            load.args(["image", "sample"])
-                .env("DOCKER_HOST", node.host()),
-        );
+        run_checked(load.args(["image", "sample"]).env("DOCKER_HOST", node.host()));
         node.replace_agent(program);
         node
     }
@@ -110,13 +107,7 @@ impl Node {
     /// The `/proc` directory of a running container's main process.
     pub fn process_of(&self, container: &str) -> Option<PathBuf> {
         let mut inspect = Command::new("docker");
-        inspect.args([
-            "--host",
-            &self.host(),
-            "inspect",
-            "--format={{.State.Pid}}",
-            container,
-        ]);
+        inspect.args(["--host", &self.host(), "inspect", "--format={{.State.Pid}}", container]);
         let pid = String::from_utf8(inspect.output().unwrap().stdout).ok()?;
         let pid = pid.trim().parse::<u32>().ok().filter(|pid| *pid > 0)?;
         let machine = self.machine.as_ref()?.first;
@@ -124,19 +115,12 @@ impl Node {
     }
 
     pub fn ip(&self) -> IpAddr {
-        self.machine
-            .as_ref()
-            .expect("the node is powered off")
-            .ip
-            .into()
+        self.machine.as_ref().expect("the node is powered off").ip.into()
     }
 
     fn power_off(&mut self) {
         self.machine = None;
-        for mut process in [self.agent.take(), self.engine.take()]
-            .into_iter()
-            .flatten()
-        {
+        for mut process in [self.agent.take(), self.engine.take()].into_iter().flatten() {
             Machine::kill(&mut process);
         }
     }
@@ -155,10 +139,7 @@ impl Node {
 
     fn run(&self, mut command: Command, name: &str) -> Child {
         let log = self.logs.open(&format!("{NAME}-{name}"));
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         command.spawn().unwrap()
     }
 

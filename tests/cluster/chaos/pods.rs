@@ -64,10 +64,9 @@ pub async fn create(clients: &ReplicaClients) {
     // Hollow nodes have no pod network.
     let hollow = json!({ "hostNetwork": true, "nodeSelector": { "kontiki.io/hollow": "true" } });
     let real = json!({ "nodeSelector": { "kubernetes.io/hostname": node::NAME } });
-    for deployment in [
-        deployment("hollow", ON_HOLLOW_NODES, hollow),
-        deployment("real", ON_THE_REAL_NODE, real),
-    ] {
+    for deployment in
+        [deployment("hollow", ON_HOLLOW_NODES, hollow), deployment("real", ON_THE_REAL_NODE, real)]
+    {
         let body = deployment.to_string().into();
         let code = send(clients, "POST", DEPLOYMENTS, body).await;
         assert_eq!(code, Some(201), "{deployment}");
@@ -115,9 +114,7 @@ pub async fn settle(clients: &ReplicaClients, nodes: &[String]) -> Pods {
     let what = "every pod runs once, where the API says";
     eventually_within(TIMEOUT, what, || async {
         tokio::time::sleep(POLL_INTERVAL).await;
-        timeout(OBSERVE_TIMEOUT, observe(clients, nodes))
-            .await
-            .ok()?
+        timeout(OBSERVE_TIMEOUT, observe(clients, nodes)).await.ok()?
     })
     .await
 }

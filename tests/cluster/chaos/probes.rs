@@ -83,12 +83,7 @@ pub async fn prepare(clients: &ReplicaClients) {
         ("/api/v1/namespaces/probes/pods", pod),
     ];
     // One ConfigMap per writer, so that they do not conflict.
-    let written = |idx| {
-        (
-            PATH,
-            json!({ "metadata": { "name": format!("probe-{idx}") } }),
-        )
-    };
+    let written = |idx| (PATH, json!({ "metadata": { "name": format!("probe-{idx}") } }));
     objects.extend((0..ROUTES * CLIENTS).map(written));
     for (path, object) in objects {
         eventually(path, || async {
@@ -105,16 +100,9 @@ impl Probes {
         let by_kubeconfig = kubeconfig::read(&testbed.replicas.kubeconfig()).unwrap();
         let (in_pod, network) =
             eventually_within(6 * TIMEOUT, "the pod runs", || pod(testbed)).await;
-        let mut probes = Self {
-            progress: Vec::new(),
-            stop: watch::Sender::new(false),
-            threads: Vec::new(),
-        };
-        probes.add(
-            "gateway",
-            by_kubeconfig.at(&testbed.gateway.endpoint()),
-            None,
-        );
+        let mut probes =
+            Self { progress: Vec::new(), stop: watch::Sender::new(false), threads: Vec::new() };
+        probes.add("gateway", by_kubeconfig.at(&testbed.gateway.endpoint()), None);
         probes.add("kubeconfig", by_kubeconfig, None);
         probes.add("pod", in_pod, Some(network));
         // Several rounds, because a connection that the holder of the virtual IP has only just accepted is not yet known to its
@@ -201,10 +189,7 @@ impl Progress {
     }
 
     fn record_contact(&mut self) {
-        let gap = self
-            .last_contact
-            .replace(Instant::now())
-            .map(|at| at.elapsed());
+        let gap = self.last_contact.replace(Instant::now()).map(|at| at.elapsed());
         let (gap, failures) = (gap.unwrap_or_default(), std::mem::take(&mut self.failures));
         self.longest_gap = self.longest_gap.max(gap);
         if gap > EXPLAINED_GAP {

@@ -66,11 +66,7 @@ pub type ReplicaClients = Arc<Mutex<Vec<Client>>>;
 
 impl Replica {
     pub fn run(&mut self) {
-        assert!(
-            self.process.is_none(),
-            "replica {} is already running",
-            self.id
-        );
+        assert!(self.process.is_none(), "replica {} is already running", self.id);
         let mut command = self.machine.command(&self.program);
         self.clock.apply_to(&mut command);
         command.args(&self.arguments);
@@ -78,10 +74,7 @@ impl Replica {
         if let Some(ip) = self.virtual_ip.filter(|_| self.program == kontiki_binary()) {
             command.args(["--virtual-ip", &ip.to_string()]);
         }
-        let process = command
-            .stdout(Stdio::null())
-            .stderr(self.logs.open(&self.name))
-            .spawn();
+        let process = command.stdout(Stdio::null()).stderr(self.logs.open(&self.name)).spawn();
         self.process = Some(process.unwrap());
     }
 
@@ -169,9 +162,7 @@ impl Replicas {
             let members = self.kontiki(&["member", "list", "--json"]).await?;
             let members: Vec<Value> = serde_json::from_str(&members).ok()?;
             let id = |replica: &Replica| {
-                let member = members
-                    .iter()
-                    .find(|it| it["apiEndpoint"] == replica.endpoint())?;
+                let member = members.iter().find(|it| it["apiEndpoint"] == replica.endpoint())?;
                 member["id"].as_u64().filter(|_| member["voter"] == true)
             };
             let ids: Option<Vec<u64>> = self.all.iter().map(id).collect();
@@ -261,19 +252,13 @@ impl Replicas {
     }
 
     pub fn clients(&self) -> Vec<Client> {
-        self.all
-            .iter()
-            .filter_map(|replica| self.client(replica))
-            .collect()
+        self.all.iter().filter_map(|replica| self.client(replica)).collect()
     }
 
     /// Runs a `kontiki` command, which has to find a serving replica by itself.
     pub async fn kontiki(&self, args: &[&str]) -> Option<String> {
         let mut command = tokio::process::Command::new(kontiki_binary());
-        command
-            .args(args)
-            .env("KUBECONFIG", self.kubeconfig())
-            .env("XDG_CACHE_HOME", self.dir());
+        command.args(args).env("KUBECONFIG", self.kubeconfig()).env("XDG_CACHE_HOME", self.dir());
         let output = command.output().await.unwrap();
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         output.status.success().then_some(text)
@@ -285,12 +270,8 @@ impl Replicas {
         let printed = eventually("a token is created", || self.kontiki(&args)).await;
         let file = dir.join("join-token");
         std::fs::write(&file, printed.lines().next().unwrap()).unwrap();
-        let command = printed
-            .lines()
-            .find_map(|line| line.trim().strip_prefix("kontiki "));
-        let command = command
-            .unwrap()
-            .replace("join-token", file.to_str().unwrap());
+        let command = printed.lines().find_map(|line| line.trim().strip_prefix("kontiki "));
+        let command = command.unwrap().replace("join-token", file.to_str().unwrap());
         command.split(' ').map(str::to_owned).collect()
     }
 
@@ -356,11 +337,7 @@ impl Replicas {
         hold().await;
         self.faults.lock().unwrap().cut.clear();
         self.ready().await;
-        if held() > before {
-            Ok(())
-        } else {
-            Err("no traffic was blocked")
-        }
+        if held() > before { Ok(()) } else { Err("no traffic was blocked") }
     }
 }
 

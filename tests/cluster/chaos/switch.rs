@@ -78,9 +78,7 @@ impl Switch {
 
     /// Connects a port of the bridge to a new link in the network namespace of a process.
     pub fn plug(&self, port: u8, link: &str, process: u32) {
-        self.ip(&format!(
-            "link add port{port} type veth peer name {link} netns {process}"
-        ));
+        self.ip(&format!("link add port{port} type veth peer name {link} netns {process}"));
         self.ip(&format!("link set port{port} master br0 up"));
     }
 

@@ -31,11 +31,7 @@ impl Machine {
             peer_listen: free_address().parse().unwrap(),
             ..ServerConfig::default()
         };
-        Self {
-            config,
-            process: None,
-            dir,
-        }
+        Self { config, process: None, dir }
     }
 
     /// The only replica of a new cluster, once it accepts writes.
@@ -95,10 +91,7 @@ impl Machine {
         self.start();
         let process = &mut self.process.as_mut().unwrap().0;
         let exited = || std::future::ready(process.try_wait().unwrap());
-        assert_eq!(
-            eventually("the replica exits", exited).await.code(),
-            Some(1)
-        );
+        assert_eq!(eventually("the replica exits", exited).await.code(), Some(1));
         self.log()
     }
 

@@ -32,14 +32,9 @@ async fn ca_rotation_keeps_clients_connected() {
         let response = Client::new(access.clone()).unwrap().get(CONFIG_MAPS).await;
         response.is_ok_and(|response| response.code == 200)
     };
-    let at_gateway = |access: &ClientConfig| ClientConfig {
-        server: gateway.access().server,
-        ..access.clone()
-    };
-    assert_eq!(
-        (&status()["step"], &status()["behind"]),
-        (&json!(""), &json!([]))
-    );
+    let at_gateway =
+        |access: &ClientConfig| ClientConfig { server: gateway.access().server, ..access.clone() };
+    assert_eq!((&status()["step"], &status()["behind"]), (&json!(""), &json!([])));
     cluster.run_err(&["certificates", "rotate", "--retire"]);
 
     cluster.run_ok(&["certificates", "rotate"]);
@@ -63,20 +58,14 @@ async fn ca_rotation_keeps_clients_connected() {
     gateway.signal(Signal::SIGCONT);
     cluster.run_ok(&["certificates", "rotate", "--retire"]);
     load.wait_for_progress().await;
-    assert_eq!(
-        (&status()["step"], &status()["behind"]),
-        (&json!("retire"), &json!([]))
-    );
+    assert_eq!((&status()["step"], &status()["behind"]), (&json!("retire"), &json!([])));
     let now = kubeconfig::read(&cluster.kubeconfig()).unwrap();
     let renewed = kubeconfig::read(others.as_ref()).unwrap();
     for access in [&now, &renewed] {
         assert!(is_served(access).await);
         assert!(is_served(&at_gateway(access)).await);
     }
-    let mixed = ClientConfig {
-        identity: before.identity.clone(),
-        ..now
-    };
+    let mixed = ClientConfig { identity: before.identity.clone(), ..now };
     assert!(!is_served(&before).await && !is_served(&mixed).await);
     assert!(is_served(&joined.access()).await);
     assert_eq!(pids(), started, "a process was restarted");

@@ -60,10 +60,7 @@ async fn debug_bundle_contains_no_secrets() {
     ] {
         let text = texts.get(name);
         let names = texts.keys();
-        assert!(
-            text.is_some_and(|text| text.len() > 50),
-            "{name} of {names:?}"
-        );
+        assert!(text.is_some_and(|text| text.len() > 50), "{name} of {names:?}");
     }
 }
 

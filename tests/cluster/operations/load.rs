@@ -52,10 +52,7 @@ impl Load {
                 }
             }
         };
-        let load = Self {
-            state,
-            task: spawn(TaskKind::Command, work),
-        };
+        let load = Self { state, task: spawn(TaskKind::Command, work) };
         load.wait_for_progress().await;
         load
     }
@@ -83,10 +80,7 @@ impl Load {
         let lost: Vec<_> = written.difference(&stored).collect();
         assert!(lost.is_empty(), "{lost:?}");
         let (rejected, written) = (self.state.rejected.load(Ordering::Relaxed), written.len());
-        assert!(
-            rejected * 10 < written,
-            "{rejected} writes rejected, {written} acknowledged"
-        );
+        assert!(rejected * 10 < written, "{rejected} writes rejected, {written} acknowledged");
         stored
     }
 }
@@ -104,9 +98,7 @@ pub async fn create(kubeconfig: &Path, name: &str) -> Option<u16> {
 pub async fn names(client: &Client) -> BTreeSet<String> {
     let list = client.get(CONFIG_MAPS).await.unwrap().json().unwrap();
     let items = list["items"].as_array().unwrap().iter();
-    items
-        .map(|item| item["metadata"]["name"].as_str().unwrap().to_owned())
-        .collect()
+    items.map(|item| item["metadata"]["name"].as_str().unwrap().to_owned()).collect()
 }
 
 /// The names that the writer created, oldest first.

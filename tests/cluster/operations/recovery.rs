@@ -53,10 +53,7 @@ async fn lost_member_is_replaced_and_lost_quorum_is_recovered() {
     let client = cluster.client_for(1);
     let now = names(&client).await;
     assert!(stored.is_subset(&now), "{:?}", stored.difference(&now));
-    assert!(
-        revision(&client).await > seen,
-        "the revision went backwards"
-    );
+    assert!(revision(&client).await > seen, "the revision went backwards");
     eventually("the node reconnects", || async {
         (last_heartbeat(&cluster).await > heartbeat).then_some(())
     })
@@ -130,10 +127,7 @@ async fn single_replica_with_a_damaged_log_is_salvaged() {
     assert!(String::from_utf8_lossy(&output.stderr).contains("add --salvage"));
     let output = machine.kontiki(&["member", "recover", "--salvage", "--config", path]);
     let report = String::from_utf8_lossy(&output.stdout);
-    assert!(
-        output.status.success() && report.contains("the log is damaged"),
-        "{output:?}"
-    );
+    assert!(output.status.success() && report.contains("the log is damaged"), "{output:?}");
 
     machine.start();
     machine.write("after-the-damage").await;

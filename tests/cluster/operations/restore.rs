@@ -17,10 +17,7 @@ const SELF_SUBJECT_REVIEWS: &str = "/apis/authentication.k8s.io/v1/selfsubjectre
 async fn post(client: &Client, path: &str, body: &Value) -> Option<Value> {
     let mut connection = client.connect().await.ok()?;
     let response = connection.send("POST", path, Bytes::from(body.to_string()));
-    let response = response
-        .await
-        .ok()
-        .filter(|response| response.code == 201)?;
+    let response = response.await.ok().filter(|response| response.code == 201)?;
     response.json().ok()
 }
 
@@ -29,13 +26,9 @@ async fn account_token(cluster: &LocalCluster) -> String {
     let client = cluster.client();
     let request =
         json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
-    let created = eventually("a ServiceAccount token is issued", || {
-        post(&client, ACCOUNT_TOKEN, &request)
-    });
-    created.await["status"]["token"]
-        .as_str()
-        .unwrap()
-        .to_owned()
+    let created =
+        eventually("a ServiceAccount token is issued", || post(&client, ACCOUNT_TOKEN, &request));
+    created.await["status"]["token"].as_str().unwrap().to_owned()
 }
 
 /// Starts a separate replica with the same CIDRs as `cluster`.
@@ -84,64 +77,29 @@ async fn snapshot_saved_under_load_restores_with_the_same_keys_and_tokens() {
     let _restored = serve(&cluster, "restored", [&api, &peer], &[]);
     // The CA is unchanged, so existing client certificates still work.
     let old = kubeconfig::read(&cluster.kubeconfig()).unwrap();
-    let access = ClientConfig {
-        server: format!("https://{api}"),
-        ..old
-    };
+    let access = ClientConfig { server: format!("https://{api}"), ..old };
     let client = Client::new(access.clone()).unwrap();
     wait_for_readyz(&client).await;
     let restored = names(&client).await;
     let lost: Vec<_> = acknowledged.difference(&restored).collect();
     assert!(lost.is_empty(), "acknowledged before the save: {lost:?}");
     let (restored, stored) = (written_by_load(&restored), written_by_load(&stored));
-    assert!(
-        stored.starts_with(&restored),
-        "the snapshot is not a consistent prefix"
-    );
-    assert!(
-        revision(&client).await > seen,
-        "the revision went backwards"
-    );
+    assert!(stored.starts_with(&restored), "the snapshot is not a consistent prefix");
+    assert!(revision(&client).await > seen, "the revision went backwards");
 
-    let by_token = ClientConfig {
-        identity: None,
-        token: Some(account_token),
-        ..access
-    };
+    let by_token = ClientConfig { identity: None, token: Some(account_token), ..access };
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
-    let review = post(
-        &Client::new(by_token).unwrap(),
-        SELF_SUBJECT_REVIEWS,
-        &review,
-    )
-    .await;
-    assert_eq!(
-        review.unwrap()["status"]["userInfo"]["username"],
-        SERVICE_ACCOUNT
-    );
+    let review = post(&Client::new(by_token).unwrap(), SELF_SUBJECT_REVIEWS, &review).await;
+    assert_eq!(review.unwrap()["status"]["userInfo"]["username"], SERVICE_ACCOUNT);
 
     let join = ["--join", &api, "--token", &join_token];
-    let _joined = serve(
-        &cluster,
-        "joined",
-        [&free_address(), &free_address()],
-        &join,
-    );
+    let _joined = serve(&cluster, "joined", [&free_address(), &free_address()], &join);
     let kubeconfig = dir.join("kubeconfig");
-    let list = [
-        "member",
-        "list",
-        "--json",
-        "--kubeconfig",
-        kubeconfig.to_str().unwrap(),
-    ];
-    eventually(
-        "a replica joins with a token of the old cluster",
-        || async {
-            let members: Value = serde_json::from_slice(&cluster.kontiki(&list).stdout).ok()?;
-            let voters = members.as_array()?.iter().filter(|it| it["voter"] == true);
-            (voters.count() == 2).then_some(())
-        },
-    )
+    let list = ["member", "list", "--json", "--kubeconfig", kubeconfig.to_str().unwrap()];
+    eventually("a replica joins with a token of the old cluster", || async {
+        let members: Value = serde_json::from_slice(&cluster.kontiki(&list).stdout).ok()?;
+        let voters = members.as_array()?.iter().filter(|it| it["voter"] == true);
+        (voters.count() == 2).then_some(())
+    })
     .await;
 }

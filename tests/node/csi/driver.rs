@@ -146,13 +146,7 @@ impl Driver {
             calls: Arc::clone(&calls),
         };
         let task = spawn(TaskKind::Command, serve(listener, Arc::new(service)));
-        Self {
-            name,
-            disks,
-            socket,
-            calls,
-            task,
-        }
+        Self { name, disks, socket, calls, task }
     }
 
     /// The directory that backs a volume.
@@ -236,16 +230,12 @@ impl Service {
             .encode_to_vec(),
             "NodeGetCapabilities" => {
                 // STAGE_UNSTAGE_VOLUME and EXPAND_VOLUME.
-                let all = [1, 3].map(|kind| Capability {
-                    rpc: Some(Rpc { kind }),
-                });
+                let all = [1, 3].map(|kind| Capability { rpc: Some(Rpc { kind }) });
                 Capabilities { all: all.into() }.encode_to_vec()
             }
-            "NodeGetInfo" => IdAndTarget {
-                id: text(NODE_ID),
-                ..IdAndTarget::default()
+            "NodeGetInfo" => {
+                IdAndTarget { id: text(NODE_ID), ..IdAndTarget::default() }.encode_to_vec()
             }
-            .encode_to_vec(),
             "CreateVolume" => {
                 let request = CreateVolumeRequest::decode(request).unwrap();
                 assert_eq!(request.parameters, pair("speed", "fast"));
@@ -255,10 +245,7 @@ impl Service {
                     volume_id: request.name,
                     volume_context: pair("kind", "folder"),
                 };
-                CreateVolumeResponse {
-                    volume: Some(volume),
-                }
-                .encode_to_vec()
+                CreateVolumeResponse { volume: Some(volume) }.encode_to_vec()
             }
             "ControllerPublishVolume" => {
                 assert_eq!(IdAndTarget::decode(request).unwrap().target, NODE_ID);

@@ -93,17 +93,8 @@ pub async fn check_hooks(cluster: &LocalCluster, kubectl: &Kubectl) {
     assert_eq!(early["status"]["phase"], "Pending", "{early}");
     respond(stream).await;
     wait_for_phase(kubectl, "hooked", "Running").await;
-    assert!(
-        dir.join("started").exists(),
-        "the second container's hook did not run"
-    );
-    event(
-        kubectl,
-        "badly-hooked",
-        "FailedPostStartHook",
-        "PostStartHook failed",
-    )
-    .await;
+    assert!(dir.join("started").exists(), "the second container's hook did not run");
+    event(kubectl, "badly-hooked", "FailedPostStartHook", "PostStartHook failed").await;
 
     let delete = ["delete", "pod", "hooked", "--wait=false"];
     kubectl.run(&delete).await.unwrap();
@@ -130,10 +121,7 @@ pub async fn check_readiness_gates(cluster: &LocalCluster, kubectl: &Kubectl) {
     };
     eventually("only the readiness gate is missing", || async {
         let pod = pod(kubectl, "gated").await?;
-        let (containers, ready) = (
-            condition(&pod, "ContainersReady")?,
-            condition(&pod, "Ready")?,
-        );
+        let (containers, ready) = (condition(&pod, "ContainersReady")?, condition(&pod, "Ready")?);
         let is_gated = ready["reason"] == "ReadinessGatesNotReady" && ready["status"] == "False";
         (is_gated && containers["status"] == "True").then_some(())
     })
@@ -216,10 +204,7 @@ pub async fn check_node_shutdown(systemd: &FakeSystemd, cluster: &LocalCluster, 
         let ended = &status["containerStatuses"][0]["state"]["terminated"];
         finished.push(ended["finishedAt"].as_str().unwrap().to_owned());
     }
-    assert!(
-        finished[0] < finished[1],
-        "the critical pod must stop last: {finished:?}"
-    );
+    assert!(finished[0] < finished[1], "the critical pod must stop last: {finished:?}");
     eventually("the agent has exited", || async {
         cluster.process("node-1").pid().is_none().then_some(())
     })

@@ -107,10 +107,7 @@ impl SharedMount {
 
 impl Drop for SharedMount {
     fn drop(&mut self) {
-        let unmounted = Command::new("umount")
-            .args(["-R", "-l"])
-            .arg(&self.0)
-            .output();
+        let unmounted = Command::new("umount").args(["-R", "-l"]).arg(&self.0).output();
         drop(unmounted);
     }
 }

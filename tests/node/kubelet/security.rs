@@ -44,10 +44,7 @@ spec:
 fn status(container: &str, field: &str) -> String {
     let text = std::fs::read_to_string(format!("/proc/{}/status", pid(container))).unwrap();
     let line = text.lines().find_map(|line| line.strip_prefix(field));
-    line.unwrap()
-        .split_whitespace()
-        .collect::<Vec<_>>()
-        .join(" ")
+    line.unwrap().split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 /// Waits until a container of the pod `guarded` runs, and returns its id.
@@ -88,22 +85,10 @@ pub async fn check_security_context(cluster: &LocalCluster, kubectl: &Kubectl) {
     assert_eq!(status(&profiled, "Seccomp:"), "2");
     let options = docker(&["inspect", "-f", "{{.HostConfig.SecurityOpt}}", &profiled]);
     assert!(options.contains("mkdirat"), "{options}");
-    event(
-        kubectl,
-        "unknown-profile",
-        "Failed",
-        "cannot load seccomp profile",
-    )
-    .await;
+    event(kubectl, "unknown-profile", "Failed", "cannot load seccomp profile").await;
 
     // The third container cannot start until its environment file exists in the shared volume.
-    event(
-        kubectl,
-        "guarded",
-        "Failed",
-        "environment file \"settings\"",
-    )
-    .await;
+    event(kubectl, "guarded", "Failed", "environment file \"settings\"").await;
     let shared = format!("/proc/{}/root/shared/settings", pid(&main));
     std::fs::write(shared, "# by the first\nPORT='8082'\n").unwrap();
     let from_file = running(kubectl, "told").await;

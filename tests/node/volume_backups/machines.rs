@@ -33,9 +33,7 @@ impl Machine {
         let machine = Self::new(&hub.dir.join(format!("m{number}")));
         // The port's name is new each time, because the kernel removes an old one only later.
         let pid = machine.holder.0.id();
-        hub.run(&format!(
-            "ip link add v{pid} up master br0 type veth peer name eth0 netns {pid}"
-        ));
+        hub.run(&format!("ip link add v{pid} up master br0 type veth peer name eth0 netns {pid}"));
         machine.run(&format!(
             "echo m{number} >/proc/sys/kernel/hostname; ip address add {NETWORK}.{number}/24 dev eth0
             ip link set eth0 up; ip route add default via {NETWORK}.254"
@@ -51,17 +49,8 @@ impl Machine {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        holder
-            .stdout
-            .as_mut()
-            .unwrap()
-            .read_exact(&mut [0])
-            .unwrap();
-        Self {
-            processes: Vec::new(),
-            holder: KillOnDrop(holder),
-            dir: dir.to_owned(),
-        }
+        holder.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        Self { processes: Vec::new(), holder: KillOnDrop(holder), dir: dir.to_owned() }
     }
 
     /// A script, in which `$KONTIKI` and `kubectl` use the cluster of the machine's replica.
@@ -69,14 +58,7 @@ impl Machine {
         let prelude = r#"kubectl() { command "${KUBECTL:-kubectl}" --request-timeout=20s "$@"; }"#;
         let mut command = Command::new("setpriv");
         command
-            .args([
-                "--pdeathsig",
-                "KILL",
-                "nsenter",
-                "--net",
-                "--uts",
-                "--target",
-            ])
+            .args(["--pdeathsig", "KILL", "nsenter", "--net", "--uts", "--target"])
             .arg(self.holder.0.id().to_string())
             .args(["bash", "-ec", &format!("{prelude}\n{script}")])
             .current_dir(&self.dir)
@@ -99,11 +81,7 @@ impl Machine {
 
     /// Starts a program that runs until the machine is dropped.
     pub fn start(&mut self, command: &str) {
-        let log = File::options()
-            .append(true)
-            .create(true)
-            .open(self.dir.join("log"))
-            .unwrap();
+        let log = File::options().append(true).create(true).open(self.dir.join("log")).unwrap();
         let mut shell = self.shell(&format!("exec {command}"));
         let child = shell.stdout(log.try_clone().unwrap()).stderr(log).spawn();
         self.processes.push(KillOnDrop(child.unwrap()));

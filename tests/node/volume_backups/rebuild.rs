@@ -74,18 +74,14 @@ async fn start_cluster(machines: &mut [Machine; 3], configs: [&str; 3]) {
                 .run("for node in m1 m2 m3; do $KONTIKI certificates revoke node $node; done");
         }
         token(machines, "node");
-        machines[idx].start(&format!(
-            "$KONTIKI agent --data-dir $PWD/agent {join} $PWD/node-token"
-        ));
+        machines[idx]
+            .start(&format!("$KONTIKI agent --data-dir $PWD/agent {join} $PWD/node-token"));
     }
     // A restored Node is `Ready` before its agent has started, so this asks the agents themselves.
     let script =
         "for node in m1 m2 m3; do kubectl get --raw /api/v1/nodes/$node/proxy/healthz; done
         kubectl wait --for condition=Ready node --all --timeout 0";
-    eventually("the nodes are ready", || async {
-        machines[0].try_run(script)
-    })
-    .await;
+    eventually("the nodes are ready", || async { machines[0].try_run(script) }).await;
 }
 
 /// The number of rows, which must have no gaps.
@@ -108,20 +104,15 @@ async fn wiped_cluster_is_rebuilt_from_the_bucket_with_every_row() {
     let scratch = tempfile::tempdir().unwrap();
     let mut hub = Machine::hub(scratch.path());
     hub.run(&format!("image={IMAGE}; {BUILD_IMAGE}"));
-    hub.start(&format!(
-        "${{KONTIKI_MOTO_SERVER:-moto_server}} -H {NETWORK}.254 -p 9000"
-    ));
+    hub.start(&format!("${{KONTIKI_MOTO_SERVER:-moto_server}} -H {NETWORK}.254 -p 9000"));
     let endpoint = format!("http://{NETWORK}.254:9000");
     let create =
         format!("curl -fsS -X PUT --aws-sigv4 aws:amz:us-east-1:s3 -u id:key {endpoint}/bucket");
     eventually("the bucket exists", || async { hub.try_run(&create) }).await;
     let recipient = hub.run("age-keygen -o backup.key; age-keygen -y backup.key");
     let credentials = hub.dir.join("s3-credentials");
-    fs::write(
-        &credentials,
-        "[default]\naws_access_key_id = id\naws_secret_access_key = key\n",
-    )
-    .unwrap();
+    fs::write(&credentials, "[default]\naws_access_key_id = id\naws_secret_access_key = key\n")
+        .unwrap();
     let config = format!(
         "[backup]\nto = 's3://bucket/prod'\ninterval = '5s'\nrecipients = ['{recipient}']\n\
          [backup.s3]\nendpoint = '{endpoint}'\ncredentials-file = {credentials:?}\n\
@@ -148,10 +139,7 @@ async fn wiped_cluster_is_rebuilt_from_the_bucket_with_every_row() {
     })
     .await;
     drop(machines);
-    assert_eq!(
-        hub.run("ls"),
-        "backup.key\ndb.json\nlog\ns3-credentials\nserver.toml"
-    );
+    assert_eq!(hub.run("ls"), "backup.key\ndb.json\nlog\ns3-credentials\nserver.toml");
 
     let mut machines = [1, 2, 3].map(|number| Machine::boot(&hub, number));
     machines[0].run(&format!(
@@ -167,10 +155,7 @@ async fn wiped_cluster_is_rebuilt_from_the_bucket_with_every_row() {
     let n_rows =
         eventually_within(SLOW, "PostgreSQL answers", || async { count_rows(first) }).await;
     let samples = samples.into_inner();
-    let (n_committed, _) = samples
-        .iter()
-        .rfind(|(_, unix_ms)| *unix_ms < backup_ms)
-        .unwrap();
+    let (n_committed, _) = samples.iter().rfind(|(_, unix_ms)| *unix_ms < backup_ms).unwrap();
     println!("{n_rows} rows are back; {n_committed} were seen before the last backup");
     assert!(*n_committed > samples[0].0, "{samples:?}");
     assert!(n_rows >= *n_committed, "{n_rows} rows of {samples:?}");

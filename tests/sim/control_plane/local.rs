@@ -54,10 +54,7 @@ impl LocalReplica {
     /// Makes the dispatcher reachable for nodes.
     pub fn open(&self, dispatcher: Arc<Dispatcher>) {
         let process = &self.0.process;
-        let endpoint = Endpoint {
-            generation: process.generation,
-            dispatcher,
-        };
+        let endpoint = Endpoint { generation: process.generation, dispatcher };
         self.world().endpoints.lock().insert(process.id, endpoint);
     }
 

@@ -100,37 +100,35 @@ fn config(name: &str, runtime: &Fake) -> AgentConfig {
 /// Records the runs of all containers except pause containers.
 fn observe(runtime: &Fake, world: &Arc<World>) {
     let (world, indices) = (Arc::downgrade(world), Mutex::new(BTreeMap::new()));
-    runtime.observe(Box::new(
-        move |container: &kontiki_runtime::Container, kind| {
-            let label = |name: &str| container.labels.get(name).cloned().unwrap_or_default();
-            let is_pause = label(labels::CONTAINER) == labels::PAUSE;
-            let Some(world) = world.upgrade().filter(|_| !is_pause) else {
-                return;
-            };
-            let (id, now) = (container.id.clone(), world.history().tick());
-            match kind {
-                EventKind::Started => {
-                    let (namespace, name) = (label(labels::POD_NAMESPACE), label(labels::POD_NAME));
-                    let container = Container {
-                        pod: Key::new(PODS, namespace, name),
-                        uid: label(labels::POD_UID),
-                        started_at: now,
-                        ended_at: None,
-                        lost_power: false,
-                    };
-                    let containers = &mut world.history().containers;
-                    indices.lock().insert(id, containers.len());
-                    containers.push(container);
-                }
-                EventKind::Died | EventKind::Removed => {
-                    // Only the first event counts: a container is removed long after its successor has started.
-                    if let Some(index) = indices.lock().remove(&id) {
-                        world.history().containers[index].ended_at = Some(now);
-                    }
+    runtime.observe(Box::new(move |container: &kontiki_runtime::Container, kind| {
+        let label = |name: &str| container.labels.get(name).cloned().unwrap_or_default();
+        let is_pause = label(labels::CONTAINER) == labels::PAUSE;
+        let Some(world) = world.upgrade().filter(|_| !is_pause) else {
+            return;
+        };
+        let (id, now) = (container.id.clone(), world.history().tick());
+        match kind {
+            EventKind::Started => {
+                let (namespace, name) = (label(labels::POD_NAMESPACE), label(labels::POD_NAME));
+                let container = Container {
+                    pod: Key::new(PODS, namespace, name),
+                    uid: label(labels::POD_UID),
+                    started_at: now,
+                    ended_at: None,
+                    lost_power: false,
+                };
+                let containers = &mut world.history().containers;
+                indices.lock().insert(id, containers.len());
+                containers.push(container);
+            }
+            EventKind::Died | EventKind::Removed => {
+                // Only the first event counts: a container is removed long after its successor has started.
+                if let Some(index) = indices.lock().remove(&id) {
+                    world.history().containers[index].ended_at = Some(now);
                 }
             }
-        },
-    ));
+        }
+    }));
 }
 
 /// Cuts the machine's power, which kills all containers.

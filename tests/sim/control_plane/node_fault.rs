@@ -31,10 +31,7 @@ pub async fn lose_node(world: &Arc<World>) {
     world.replace_leader().await;
     let is_evicted = || {
         let pods = any_snapshot(world).map(|now| now.by_field(PODS, "spec.nodeName", name));
-        pods.is_some_and(|pods| {
-            pods.iter()
-                .all(|pod| pod.header.deleting || is_terminal(pod))
-        })
+        pods.is_some_and(|pods| pods.iter().all(|pod| pod.header.deleting || is_terminal(pod)))
     };
     let problem = format!("pods remain on the lost node {name}");
     convergence::until(&problem, is_evicted, || describe(world)).await;

@@ -102,18 +102,8 @@ impl Log {
     pub fn open(process: &Process, durable: &Arc<Mutex<Durable>>) -> Self {
         let visible = Arc::new(Mutex::new(durable.lock().log.clone()));
         let (writes, queue) = mpsc::unbounded_channel();
-        spawn(sync(
-            process.clone(),
-            visible.clone(),
-            durable.clone(),
-            queue,
-        ));
-        Self {
-            process: process.clone(),
-            visible,
-            writes,
-            bytes_appended: AtomicU64::new(0),
-        }
+        spawn(sync(process.clone(), visible.clone(), durable.clone(), queue));
+        Self { process: process.clone(), visible, writes, bytes_appended: AtomicU64::new(0) }
     }
 
     /// An entry as it was written, unaffected by the injected bug.
@@ -198,17 +188,16 @@ impl LogStorage for Log {
         // Replication reads with a limit, which the small entries of a simulation never reach. The state machine has none.
         let is_for_applying = max_bytes == usize::MAX;
         let visible = self.visible.lock();
-        let read = visible
-            .entries
-            .range(range.start..)
-            .take_while(|(index, _)| **index < range.end)
-            .map(|(_, entry)| {
-                if is_for_applying {
-                    machine::with_bug(&self.process, entry.clone())
-                } else {
-                    entry.clone()
-                }
-            });
+        let read =
+            visible.entries.range(range.start..).take_while(|(index, _)| **index < range.end).map(
+                |(_, entry)| {
+                    if is_for_applying {
+                        machine::with_bug(&self.process, entry.clone())
+                    } else {
+                        entry.clone()
+                    }
+                },
+            );
         Ok(read.collect())
     }
 
@@ -234,8 +223,7 @@ impl LogStorage for Log {
         let first = entries.first().map_or(next, |entry| entry.id.index);
         assert_eq!(first, next, "gap in the log");
         let size_bytes: usize = entries.iter().map(|entry| entry.payload.len()).sum();
-        self.bytes_appended
-            .fetch_add(size_bytes as u64, Ordering::Relaxed);
+        self.bytes_appended.fetch_add(size_bytes as u64, Ordering::Relaxed);
         self.write(Change::Append(entries), done);
     }
 

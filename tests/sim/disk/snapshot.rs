@@ -121,10 +121,7 @@ pub fn receiver(
     Box::new(Receiver {
         process: process.clone(),
         durable: durable.clone(),
-        image: Image {
-            meta,
-            ..Image::default()
-        },
+        image: Image { meta, ..Image::default() },
     })
 }
 
@@ -132,12 +129,7 @@ impl SnapshotReceiver for Receiver {
     fn write(&mut self, chunk: &Chunk) -> Result<(), Error> {
         if chunk.file == ORIGIN {
             let (revision, compacted, index, term) = wire::decode(&chunk.data);
-            self.image.meta.position = StatePosition {
-                revision,
-                compacted,
-                index,
-                term,
-            };
+            self.image.meta.position = StatePosition { revision, compacted, index, term };
         } else {
             let object = Arc::new(Object::decode(&chunk.data).unwrap());
             self.image.objects.insert(object.key.clone(), object);

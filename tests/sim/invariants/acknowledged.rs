@@ -9,9 +9,7 @@ pub fn check(history: &History) {
         let WriteResult::Acked(_, revision) = write.result else {
             continue;
         };
-        let Some(committed) = history.order.get(&revision) else {
-            panic!("{write:?} is lost")
-        };
+        let Some(committed) = history.order.get(&revision) else { panic!("{write:?} is lost") };
         assert_eq!(committed.key, write.key, "{write:?}");
         match &write.content {
             Some(written) => assert_eq!(committed.content, *written, "{write:?}"),

@@ -10,10 +10,7 @@ pub fn check(history: &History) {
     let mut last: BTreeMap<&str, &Container> = BTreeMap::new();
     for container in &history.containers {
         if let Some(before) = last.insert(&container.uid, container) {
-            assert!(
-                before.lost_power,
-                "needlessly restarted: {before:?}, {container:?}"
-            );
+            assert!(before.lost_power, "needlessly restarted: {before:?}, {container:?}");
         }
     }
     let deleted: BTreeSet<&str> = history

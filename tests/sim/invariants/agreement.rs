@@ -10,20 +10,14 @@ use crate::world::Id;
 /// Compares a state hash with that of the first replica that applied this index.
 pub fn check_hash(history: &mut History, id: Id, index: u64, hash: u64) {
     let (first, expected) = *history.hashes.entry(index).or_insert((id, hash));
-    assert_eq!(
-        hash, expected,
-        "replicas {first} and {id} differ after index {index}"
-    );
+    assert_eq!(hash, expected, "replicas {first} and {id} differ after index {index}");
 }
 
 /// Compares a change with the one that was first recorded for its revision.
 pub fn check_change(history: &mut History, id: Id, revision: Revision, change: Change) {
     let order = &mut history.order;
     let expected = order.entry(revision).or_insert_with(|| change.clone());
-    assert_eq!(
-        *expected, change,
-        "revision {revision} differs on replica {id}"
-    );
+    assert_eq!(*expected, change, "revision {revision} differs on replica {id}");
 }
 
 /// Compares the replicas' final states with one another and with the committed changes.

@@ -4,9 +4,6 @@ use crate::history::History;
 
 pub fn check(history: &History) {
     for write in &history.fenced_writes {
-        assert_eq!(
-            write.computed_in, write.applied_in,
-            "a deposed leader's write took effect"
-        );
+        assert_eq!(write.computed_in, write.applied_in, "a deposed leader's write took effect");
     }
 }

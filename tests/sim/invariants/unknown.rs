@@ -5,22 +5,12 @@ use crate::history::{History, WriteResult};
 pub fn check(history: &History) {
     for write in &history.writes {
         let committed = history.committed(write);
-        assert!(
-            committed.len() <= 1,
-            "{write:?} is committed twice: {committed:?}"
-        );
+        assert!(committed.len() <= 1, "{write:?} is committed twice: {committed:?}");
         let Some(revision) = committed.first() else {
             continue;
         };
-        assert_ne!(
-            write.result,
-            WriteResult::Rejected,
-            "{write:?} is committed at {revision}"
-        );
+        assert_ne!(write.result, WriteResult::Rejected, "{write:?} is committed at {revision}");
         let last_acked = history.last_acked(write.invoked_at);
-        assert!(
-            *revision > last_acked,
-            "{write:?} is committed at {revision}, before it began"
-        );
+        assert!(*revision > last_acked, "{write:?} is committed at {revision}, before it began");
     }
 }

@@ -125,11 +125,7 @@ impl World {
         if process.has_ended() {
             return true;
         }
-        let one_in = if is_vote {
-            self.rates.vote_crash_one_in
-        } else {
-            self.rates.crash_one_in
-        };
+        let one_in = if is_vote { self.rates.vote_crash_one_in } else { self.rates.crash_one_in };
         if !self.is_running(process.id) || !self.one_in(one_in) {
             return false;
         }
@@ -281,9 +277,7 @@ impl World {
                 let other = replicas[next % replicas.len()];
                 [(one, other), (other, one)].into()
             }
-            _ => others
-                .flat_map(|other| [(one, other), (other, one)])
-                .collect(),
+            _ => others.flat_map(|other| [(one, other), (other, one)]).collect(),
         }
     }
 

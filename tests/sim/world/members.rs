@@ -71,9 +71,7 @@ impl World {
             let Some(replica) = self.running(self.any_replica()) else {
                 continue;
             };
-            let changing = replica
-                .process
-                .unless_ended(change.apply(&replica.consensus));
+            let changing = replica.process.unless_ended(change.apply(&replica.consensus));
             if let Ok(Some(Ok(()))) = tokio::time::timeout(TIMEOUT, changing).await {
                 return;
             }

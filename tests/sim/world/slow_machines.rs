@@ -44,10 +44,7 @@ impl World {
         let settings = Settings {
             timing: Timing::default(),
             // The log is purged several times during the run.
-            retention: Retention {
-                snapshot_entries: 50,
-                keep_entries: 50,
-            },
+            retention: Retention { snapshot_entries: 50, keep_entries: 50 },
         };
         let world = Self::bootstrap_with(seed, None, settings).await;
         *world.latency.lock() = latency;
@@ -58,10 +55,7 @@ impl World {
 
         world.crash(world.leader().unwrap_or_else(|| world.any_replica()));
         let crashed_at = Instant::now();
-        let survivor = world
-            .replicas()
-            .into_iter()
-            .find(|id| world.is_running(*id));
+        let survivor = world.replicas().into_iter().find(|id| world.is_running(*id));
         let writing = async { while !world.write_once(survivor.unwrap()).await {} };
         let _ = timeout(FAILOVER_LIMIT, writing).await;
         SlowRun {

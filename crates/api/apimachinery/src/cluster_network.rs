@@ -26,17 +26,12 @@ impl ClusterNetwork {
     pub const DEFAULT_SERVICES: Self = Self::slash_16(10, 96);
 
     const fn slash_16(a: u8, b: u8) -> Self {
-        Self {
-            ipv4: Ipv4Net::new_assert(Ipv4Addr::new(a, b, 0, 0), 16),
-            ipv6: None,
-        }
+        Self { ipv4: Ipv4Net::new_assert(Ipv4Addr::new(a, b, 0, 0), 16), ipv6: None }
     }
 
     /// The IPv4 network, then the IPv6 one.
     pub fn networks(self) -> impl Iterator<Item = IpNet> {
-        [self.ipv4.into()]
-            .into_iter()
-            .chain(self.ipv6.map(IpNet::from))
+        [self.ipv4.into()].into_iter().chain(self.ipv6.map(IpNet::from))
     }
 
     /// The cluster IP of `default/kubernetes`: the first address of the Service network.
@@ -64,10 +59,7 @@ impl FromStr for ClusterNetwork {
             Ok(network) if (40..=120).contains(&network.prefix_len()) => Ok(network),
             _ => Err(ParseError::Ipv6(text.to_owned())),
         });
-        Ok(Self {
-            ipv4,
-            ipv6: ipv6.transpose()?,
-        })
+        Ok(Self { ipv4, ipv6: ipv6.transpose()? })
     }
 }
 
@@ -89,13 +81,9 @@ mod tests {
         let network: ClusterNetwork = "10.96.0.0/16, fd00::/112".parse().unwrap();
         assert_eq!(network.to_string(), "10.96.0.0/16,fd00::/112");
         assert_eq!(network.dns_ip(), Ipv4Addr::new(10, 96, 0, 10));
-        for text in [
-            "10.96.0.0",
-            "10.96.0.0/29",
-            "fd00::/112",
-            "10.96.0.0/16,",
-            "10.96.0.0/16,fd00::/121",
-        ] {
+        for text in
+            ["10.96.0.0", "10.96.0.0/29", "fd00::/112", "10.96.0.0/16,", "10.96.0.0/16,fd00::/121"]
+        {
             assert!(text.parse::<ClusterNetwork>().is_err(), "{text}");
         }
     }

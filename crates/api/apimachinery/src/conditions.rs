@@ -69,13 +69,7 @@ fn invalid_reason_message() -> String {
         "a condition reason must start with alphabetic character, optionally followed by a string of alphanumeric \
          characters or '_,:', and must end with an alphanumeric character or '_'",
         "[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?",
-        &[
-            "my_name",
-            "MY_NAME",
-            "MyName",
-            "ReasonA,ReasonB",
-            "ReasonA:ReasonB",
-        ],
+        &["my_name", "MY_NAME", "MyName", "ReasonA,ReasonB", "ReasonA:ReasonB"],
     )
 }
 
@@ -101,18 +95,11 @@ mod tests {
                 Value::Null,
                 "c[0].lastTransitionTime: Required value: must be set",
             ),
-            (
-                "reason",
-                json!(""),
-                "c[0].reason: Required value: must be set",
-            ),
+            ("reason", json!(""), "c[0].reason: Required value: must be set"),
             (
                 "reason",
                 json!("a b"),
-                &format!(
-                    "c[0].reason: Invalid value: \"a b\": {}",
-                    invalid_reason_message()
-                ),
+                &format!("c[0].reason: Invalid value: \"a b\": {}", invalid_reason_message()),
             ),
         ] {
             let mut condition = good.clone();
@@ -120,24 +107,12 @@ mod tests {
             let mut errors = Errors::default();
             let object = json!({"c": [condition]});
             validate(&mut errors, &Path::root("c"), &object, "/c");
-            let first = errors
-                .0
-                .first()
-                .map(ToString::to_string)
-                .unwrap_or_default();
+            let first = errors.0.first().map(ToString::to_string).unwrap_or_default();
             assert_eq!(first, expected);
         }
         let mut errors = Errors::default();
-        validate(
-            &mut errors,
-            &Path::root("c"),
-            &json!({"c": [good, good]}),
-            "/c",
-        );
-        assert_eq!(
-            errors.0[0].to_string(),
-            "c[1].type: Duplicate value: \"Ready\""
-        );
+        validate(&mut errors, &Path::root("c"), &json!({"c": [good, good]}), "/c");
+        assert_eq!(errors.0[0].to_string(), "c[1].type: Duplicate value: \"Ready\"");
     }
 
     fn errors_of(path: &'static str, conditions: Value) -> Vec<String> {
@@ -159,10 +134,7 @@ mod tests {
             errors[1],
             "c[1].status: Unsupported value: \"Maybe\": supported values: \"False\", \"True\", \"Unknown\""
         );
-        assert_eq!(
-            errors[2],
-            "c[1].lastTransitionTime: Required value: must be set"
-        );
+        assert_eq!(errors[2], "c[1].lastTransitionTime: Required value: must be set");
         assert!(
             errors[3].starts_with("c[1].reason: Invalid value: \"1\": a condition reason must")
         );

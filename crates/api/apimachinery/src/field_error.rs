@@ -131,12 +131,7 @@ impl FieldError {
         } else {
             format!("supported values: {}", quoted.join(", "))
         };
-        Self::new(
-            ErrorKind::NotSupported,
-            field,
-            Some(to_value(value)),
-            detail,
-        )
+        Self::new(ErrorKind::NotSupported, field, Some(to_value(value)), detail)
     }
 
     /// A string of more than `max_bytes`.
@@ -159,10 +154,7 @@ impl FieldError {
 
     /// One `Invalid` for each message of a name rule.
     pub fn invalid_each(field: &str, value: &str, messages: Vec<String>) -> Vec<Self> {
-        messages
-            .into_iter()
-            .map(|message| Self::invalid(field, value, message))
-            .collect()
+        messages.into_iter().map(|message| Self::invalid(field, value, message)).collect()
     }
 
     /// One `Invalid` for each message that `rule` returns for `value`.
@@ -172,9 +164,7 @@ impl FieldError {
 
     /// Whether the offending value was too large to be shown.
     pub(crate) fn omits_value(&self) -> bool {
-        self.bad_value
-            .as_ref()
-            .is_some_and(|value| value == OMITTED)
+        self.bad_value.as_ref().is_some_and(|value| value == OMITTED)
     }
 
     /// The message without the path: upstream's `ErrorBody`.
@@ -193,11 +183,7 @@ impl FieldError {
     }
 
     pub fn cause(&self) -> Cause {
-        Cause {
-            reason: self.kind.reason().into(),
-            message: self.body(),
-            field: self.field.clone(),
-        }
+        Cause { reason: self.kind.reason().into(), message: self.body(), field: self.field.clone() }
     }
 }
 
@@ -281,20 +267,13 @@ pub fn invalid_status(group: &str, kind: &str, name: &str, errors: &[FieldError]
         messages.push("and more errors".to_owned());
     }
     let mut seen = HashSet::new();
-    let messages: Vec<&str> = messages
-        .iter()
-        .map(String::as_str)
-        .filter(|message| seen.insert(*message))
-        .collect();
+    let messages: Vec<&str> =
+        messages.iter().map(String::as_str).filter(|message| seen.insert(*message)).collect();
     let list = match messages.as_slice() {
         [one] => (*one).to_owned(),
         many => format!("[{}]", many.join(", ")),
     };
-    let message = format!(
-        "{} {} is invalid: {list}",
-        qualified(group, kind),
-        go_quote(name)
-    );
+    let message = format!("{} {} is invalid: {list}", qualified(group, kind), go_quote(name));
     Status::new(Reason::Invalid, message).with_details(Details {
         name: name.into(),
         group: group.into(),
@@ -335,10 +314,7 @@ mod tests {
                 FieldError::too_long("metadata.annotations", 262_144),
                 "metadata.annotations: Too long: may not be more than 262144 bytes",
             ),
-            (
-                FieldError::too_many("a", 4, 3),
-                "a: Too many: 4: must have at most 3 items",
-            ),
+            (FieldError::too_many("a", 4, 3), "a: Too many: 4: must have at most 3 items"),
         ] {
             assert_eq!(error.to_string(), text);
         }

@@ -31,25 +31,16 @@ impl<'a> Path<'a> {
     }
 
     pub const fn root(field: &'a str) -> Self {
-        Self {
-            parent: None,
-            step: Step::Field(field),
-        }
+        Self { parent: None, step: Step::Field(field) }
     }
 
     /// A nested field. `field` may contain dots, which equals passing several arguments to upstream's `Child`.
     pub const fn child(&'a self, field: &'a str) -> Self {
-        Self {
-            parent: Some(self),
-            step: Step::Field(field),
-        }
+        Self { parent: Some(self), step: Step::Field(field) }
     }
 
     pub const fn index(&'a self, index: usize) -> Self {
-        Self {
-            parent: Some(self),
-            step: Step::Index(index),
-        }
+        Self { parent: Some(self), step: Step::Index(index) }
     }
 
     /// Pairs each item of the list at this path with its own path.
@@ -58,10 +49,7 @@ impl<'a> Path<'a> {
     }
 
     pub const fn key(&'a self, key: &'a str) -> Self {
-        Self {
-            parent: Some(self),
-            step: Step::Key(key),
-        }
+        Self { parent: Some(self), step: Step::Key(key) }
     }
 }
 
@@ -139,11 +127,7 @@ impl Errors {
     }
 
     pub fn not_supported(&mut self, path: Path<'_>, value: impl Into<Value>, supported: &[&str]) {
-        self.push(FieldError::not_supported(
-            path.to_string(),
-            value.into(),
-            supported,
-        ));
+        self.push(FieldError::not_supported(path.to_string(), value.into(), supported));
     }
 
     pub fn too_long(&mut self, path: Path<'_>, max: usize) {
@@ -261,10 +245,7 @@ mod tests {
         let list = spec.child("containers");
         let item = list.index(2);
         let resources = item.child("resources.limits");
-        assert_eq!(
-            resources.key("cpu").to_string(),
-            "spec.containers[2].resources.limits[cpu]"
-        );
+        assert_eq!(resources.key("cpu").to_string(), "spec.containers[2].resources.limits[cpu]");
     }
 
     #[test]

@@ -53,20 +53,13 @@ impl Cidr {
     /// Clears the host bits.
     #[must_use]
     pub fn masked(self) -> Self {
-        Self {
-            ip: self.network,
-            ..self
-        }
+        Self { ip: self.network, ..self }
     }
 }
 
 impl From<IpNet> for Cidr {
     fn from(net: IpNet) -> Self {
-        Self {
-            ip: net.addr(),
-            network: net.network(),
-            prefix: net.prefix_len(),
-        }
+        Self { ip: net.addr(), network: net.network(), prefix: net.prefix_len() }
     }
 }
 
@@ -99,18 +92,13 @@ fn parse_lenient_v4(text: &str) -> Option<Ipv4Addr> {
             return None;
         }
         let digits = part.trim_start_matches('0');
-        *octet = if digits.is_empty() {
-            0
-        } else {
-            digits.parse().ok()?
-        };
+        *octet = if digits.is_empty() { 0 } else { digits.parse().ok()? };
     }
     parts.next().is_none().then(|| octets.into())
 }
 
 fn is_mapped(text: &str) -> bool {
-    text.parse::<Ipv6Addr>()
-        .is_ok_and(|ip| ip.to_ipv4_mapped().is_some())
+    text.parse::<Ipv6Addr>().is_ok_and(|ip| ip.to_ipv4_mapped().is_some())
 }
 
 /// Validates an address in a strictly parsed field, and returns the error messages.
@@ -157,15 +145,11 @@ fn require_canonical(text: &str, canonical: &str) -> Vec<String> {
     if canonical == text {
         return Vec::new();
     }
-    vec![format!(
-        "must be in canonical form ({})",
-        go_quote(canonical)
-    )]
+    vec![format!("must be in canonical form ({})", go_quote(canonical))]
 }
 
 fn has_mapped_address(cidr: &str) -> bool {
-    cidr.split_once('/')
-        .is_some_and(|(address, _)| is_mapped(address))
+    cidr.split_once('/').is_some_and(|(address, _)| is_mapped(address))
 }
 
 fn has_leading_zeros(cidr: &str) -> bool {
@@ -262,22 +246,10 @@ mod tests {
         for (text, message) in [
             ("10.0.0.0/8", ""),
             ("2001:db8::/64", ""),
-            (
-                "10.0.0.1/8",
-                "must not have bits set beyond the prefix length",
-            ),
-            (
-                "10.0.0.0/08",
-                "must not have leading 0s in IP or prefix length",
-            ),
-            (
-                "::ffff:10.0.0.0/104",
-                "must not have an IPv4-mapped IPv6 address",
-            ),
-            (
-                "2001:DB8::/64",
-                "must be in canonical form (\"2001:db8::/64\")",
-            ),
+            ("10.0.0.1/8", "must not have bits set beyond the prefix length"),
+            ("10.0.0.0/08", "must not have leading 0s in IP or prefix length"),
+            ("::ffff:10.0.0.0/104", "must not have an IPv4-mapped IPv6 address"),
+            ("2001:DB8::/64", "must be in canonical form (\"2001:db8::/64\")"),
             ("10.0.0.0/33", BAD_CIDR),
             ("10.0.0.0/+8", BAD_CIDR),
         ] {
@@ -305,10 +277,7 @@ mod tests {
                  use \"5.6.7.8\""
             ]
         );
-        assert_eq!(
-            warnings("p", "::ffff:1.2.3.4")[0].rsplit(' ').next(),
-            Some("\"1.2.3.4\"")
-        );
+        assert_eq!(warnings("p", "::ffff:1.2.3.4")[0].rsplit(' ').next(), Some("\"1.2.3.4\""));
         assert!(warnings("p", "10.0.0.1").is_empty());
     }
 }

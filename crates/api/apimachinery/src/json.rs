@@ -58,9 +58,7 @@ pub fn object_mut(value: &mut Value) -> &mut Fields {
     if !value.is_object() {
         *value = Value::Object(Map::new());
     }
-    value
-        .as_object_mut()
-        .expect("the value was just set to an object")
+    value.as_object_mut().expect("the value was just set to an object")
 }
 
 /// The objects in the list at `key`.
@@ -82,23 +80,17 @@ pub fn find<'a>(object: &'a Value, pointer: &str) -> Option<&'a Value> {
 
 /// The string at a JSON pointer, or an empty one.
 pub fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    find(object, pointer)
-        .and_then(Value::as_str)
-        .unwrap_or_default()
+    find(object, pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// The integer at a JSON pointer, or 0.
 pub fn int(object: &Value, pointer: &str) -> i64 {
-    find(object, pointer)
-        .and_then(Value::as_i64)
-        .unwrap_or_default()
+    find(object, pointer).and_then(Value::as_i64).unwrap_or_default()
 }
 
 /// The list at a JSON pointer, or an empty one.
 pub fn list<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
-    find(object, pointer)
-        .and_then(Value::as_array)
-        .map_or(&[], Vec::as_slice)
+    find(object, pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
 /// Decodes a part of an object. An absent or null part decodes as the default value.
@@ -116,12 +108,9 @@ pub fn semantic_eq(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Object(a), Value::Object(b)) => {
             let covers = |a: &Fields, b: &Fields| {
-                a.iter()
-                    .all(|(key, value)| semantic_eq(value, b.get(key).unwrap_or(&Value::Null)))
+                a.iter().all(|(key, value)| semantic_eq(value, b.get(key).unwrap_or(&Value::Null)))
             };
-            covers(a, b)
-                && b.iter()
-                    .all(|(key, value)| a.contains_key(key) || is_empty(value))
+            covers(a, b) && b.iter().all(|(key, value)| a.contains_key(key) || is_empty(value))
         }
         (Value::Array(a), Value::Array(b)) => {
             a.len() == b.len() && a.iter().zip(b).all(|(a, b)| semantic_eq(a, b))

@@ -11,18 +11,13 @@ use crate::selector;
 
 pub fn validate(errors: &mut Errors, path: &Path<'_>, selector: Option<&LabelSelector>) {
     if let Some(selector) = selector {
-        errors
-            .0
-            .extend(selector::validate(selector, &path.to_string()));
+        errors.0.extend(selector::validate(selector, &path.to_string()));
     }
 }
 
 /// Whether a selector has no requirement, and so matches everything.
 pub fn is_empty(selector: &LabelSelector) -> bool {
-    selector
-        .match_labels
-        .as_ref()
-        .is_none_or(BTreeMap::is_empty)
+    selector.match_labels.as_ref().is_none_or(BTreeMap::is_empty)
         && selector.match_expressions.or_empty().is_empty()
 }
 

@@ -74,14 +74,11 @@ impl<'a> Meta<'a> {
 
     /// Generation, 0 when absent.
     pub fn generation(self) -> i64 {
-        self.get("generation")
-            .and_then(Value::as_i64)
-            .unwrap_or_default()
+        self.get("generation").and_then(Value::as_i64).unwrap_or_default()
     }
 
     pub fn is_deleting(self) -> bool {
-        self.get("deletionTimestamp")
-            .is_some_and(|time| !time.is_null())
+        self.get("deletionTimestamp").is_some_and(|time| !time.is_null())
     }
 
     pub fn has_managed_fields(self) -> bool {
@@ -110,39 +107,27 @@ impl<'a> Meta<'a> {
     }
 
     pub fn owners(self) -> &'a [Value] {
-        self.get("ownerReferences")
-            .and_then(Value::as_array)
-            .map_or(&[], Vec::as_slice)
+        self.get("ownerReferences").and_then(Value::as_array).map_or(&[], Vec::as_slice)
     }
 
     pub fn owner_uids(self) -> impl Iterator<Item = &'a str> {
-        self.owners()
-            .iter()
-            .filter_map(|owner| owner.get("uid")?.as_str())
+        self.owners().iter().filter_map(|owner| owner.get("uid")?.as_str())
     }
 
     fn strings(self, field: &str) -> impl Iterator<Item = (&'a str, &'a str)> {
         let map = self.get(field).and_then(Value::as_object);
-        map.into_iter()
-            .flatten()
-            .filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)))
+        map.into_iter().flatten().filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)))
     }
 }
 
 /// The metadata of `object`, which is created if it is absent or not an object.
 pub fn metadata_mut(object: &mut Value) -> &mut Map<String, Value> {
-    object_mut(
-        object_mut(object)
-            .entry("metadata")
-            .or_insert_with(|| Map::new().into()),
-    )
+    object_mut(object_mut(object).entry("metadata").or_insert_with(|| Map::new().into()))
 }
 
 /// Adds a finalizer, unless the object has it already.
 pub fn add_finalizer(object: &mut Value, finalizer: &str) {
-    let finalizers = metadata_mut(object)
-        .entry("finalizers")
-        .or_insert(Value::Null);
+    let finalizers = metadata_mut(object).entry("finalizers").or_insert(Value::Null);
     if finalizers.is_null() {
         *finalizers = json!([]);
     }
@@ -167,11 +152,7 @@ pub fn remove_finalizer(object: &mut Value, finalizer: &str) {
 /// Drops the fields that a client may not set on create, and initializes the generation for kinds that have one.
 pub fn prepare_create(object: &mut Value, counts_generation: bool) {
     let metadata = metadata_mut(object);
-    for field in [
-        "deletionTimestamp",
-        "deletionGracePeriodSeconds",
-        "selfLink",
-    ] {
+    for field in ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
         metadata.remove(field);
     }
     if counts_generation {
@@ -242,13 +223,11 @@ pub enum StatusMetadata {
 pub fn prepare_status(new: &mut Value, old: &Value, metadata: StatusMetadata) {
     let is_sent = |field: &str| matches!(field, "metadata" | "status");
     let fields = object_mut(new);
-    fields.retain(|field, value| {
-        if is_sent(field) {
-            !value.is_null()
-        } else {
-            old.get(field).is_some()
-        }
-    });
+    fields.retain(
+        |field, value| {
+            if is_sent(field) { !value.is_null() } else { old.get(field).is_some() }
+        },
+    );
     for (field, value) in old.as_object().into_iter().flatten() {
         // Clients usually send the other fields unchanged, so they need not be copied.
         if !is_sent(field) && fields.get(field) != Some(value) {
@@ -257,11 +236,7 @@ pub fn prepare_status(new: &mut Value, old: &Value, metadata: StatusMetadata) {
     }
     match metadata {
         StatusMetadata::Unchanged => {
-            let kept = old
-                .get("metadata")
-                .and_then(Value::as_object)
-                .cloned()
-                .unwrap_or_default();
+            let kept = old.get("metadata").and_then(Value::as_object).cloned().unwrap_or_default();
             let sent = std::mem::replace(metadata_mut(new), kept);
             take_preconditions(metadata_mut(new), sent);
         }
@@ -301,11 +276,7 @@ fn take_preconditions(metadata: &mut Map<String, Value>, mut sent: Map<String, V
 pub fn prepare_finalize(new: &mut Value, old: &Value) {
     let sent = new.clone();
     *new = old.clone();
-    let spec = object_mut(
-        object_mut(new)
-            .entry("spec")
-            .or_insert_with(|| Map::new().into()),
-    );
+    let spec = object_mut(object_mut(new).entry("spec").or_insert_with(|| Map::new().into()));
     match sent.pointer("/spec/finalizers") {
         Some(finalizers) => spec.insert("finalizers".to_owned(), finalizers.clone()),
         None => spec.remove("finalizers"),
@@ -399,9 +370,6 @@ mod tests {
         let labels_kept = json!({"name": "a", "generation": 3, "labels": {"x": "1"}, "annotations": {"y": "1"},
             "resourceVersion": "7"});
         assert_eq!(after(StatusMetadata::AllExcept(&["labels"])), labels_kept);
-        assert_eq!(
-            after(StatusMetadata::AllExcept(&[]))["labels"],
-            json!({"x": "2"})
-        );
+        assert_eq!(after(StatusMetadata::AllExcept(&[]))["labels"], json!({"x": "2"}));
     }
 }

@@ -31,14 +31,8 @@ pub fn regex_error(message: &str, regex: &str, examples: &[&str]) -> String {
     if examples.is_empty() {
         return format!("{message} (regex used for validation is '{regex}')");
     }
-    let examples: Vec<String> = examples
-        .iter()
-        .map(|example| format!("'{example}', "))
-        .collect();
-    format!(
-        "{message} (e.g. {}regex used for validation is '{regex}')",
-        examples.join(" or ")
-    )
+    let examples: Vec<String> = examples.iter().map(|example| format!("'{example}', ")).collect();
+    format!("{message} (e.g. {}regex used for validation is '{regex}')", examples.join(" or "))
 }
 
 fn is_lower_alphanumeric(byte: u8) -> bool {
@@ -218,18 +212,11 @@ pub fn config_map_key(value: &str) -> Vec<String> {
 
 /// Finalizers that need no domain.
 pub fn is_standard_finalizer(value: &str) -> bool {
-    matches!(
-        value,
-        "kubernetes" | ORPHAN_FINALIZER | FOREGROUND_FINALIZER
-    )
+    matches!(value, "kubernetes" | ORPHAN_FINALIZER | FOREGROUND_FINALIZER)
 }
 
 pub fn port_number(port: impl Into<i64>) -> Vec<String> {
-    if (1..=65535).contains(&port.into()) {
-        Vec::new()
-    } else {
-        vec![range_error(1, 65535)]
-    }
+    if (1..=65535).contains(&port.into()) { Vec::new() } else { vec![range_error(1, 65535)] }
 }
 
 /// A port name (IANA service name).
@@ -238,11 +225,7 @@ pub fn port_name(value: &str) -> Vec<String> {
     if value.len() > MAX_PORT_NAME_BYTES {
         errors.push(max_len_error(MAX_PORT_NAME_BYTES));
     }
-    if value.is_empty()
-        || !value
-            .bytes()
-            .all(|byte| is_lower_alphanumeric(byte) || byte == b'-')
-    {
+    if value.is_empty() || !value.bytes().all(|byte| is_lower_alphanumeric(byte) || byte == b'-') {
         errors.push(
             "must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".to_owned(),
         );
@@ -268,11 +251,7 @@ fn mask_trailing_dash(name: &str) -> String {
 }
 
 fn rule(check: fn(&str) -> Vec<String>, name: &str, prefix: bool) -> Vec<String> {
-    if prefix {
-        check(&mask_trailing_dash(name))
-    } else {
-        check(name)
-    }
+    if prefix { check(&mask_trailing_dash(name)) } else { check(name) }
 }
 
 /// `NameIsDNSSubdomain`.

@@ -89,10 +89,7 @@ fn build(pattern: &str, translated: &str, max_bytes: usize) -> (Result<Regex, Er
     let compiled = compiled.map_err(|error| match error {
         regex::Error::CompiledTooBig(_) => Error::TooLarge(max_bytes),
         // A translated pattern can only exceed the crate's limit on nesting.
-        _ => Error::Syntax {
-            reason: TOO_DEEP,
-            part: pattern.to_owned(),
-        },
+        _ => Error::Syntax { reason: TOO_DEEP, part: pattern.to_owned() },
     });
     (compiled, limit)
 }

@@ -58,10 +58,7 @@ pub struct Error {
 
 impl Error {
     fn new(why: impl Into<String>) -> Self {
-        Self {
-            type_meta: None,
-            message: why.into(),
-        }
+        Self { type_meta: None, message: why.into() }
     }
 }
 
@@ -91,17 +88,13 @@ pub fn decode(bytes: &[u8], default: (&str, &str)) -> Result<Value, Error> {
     if api_version.is_empty() {
         default.0.clone_into(&mut api_version);
     }
-    object(&api_version, &kind, raw).map_err(|error| Error {
-        type_meta: Some((api_version.clone(), kind.clone())),
-        ..error
-    })
+    object(&api_version, &kind, raw)
+        .map_err(|error| Error { type_meta: Some((api_version.clone(), kind.clone())), ..error })
 }
 
 fn object(api_version: &str, kind: &str, raw: &[u8]) -> Result<Value, Error> {
     let message = table::root(api_version, kind).ok_or_else(|| {
-        Error::new(format!(
-            "no kind \"{kind}\" is registered for version \"{api_version}\""
-        ))
+        Error::new(format!("no kind \"{kind}\" is registered for version \"{api_version}\""))
     })?;
     let mut fields = Map::new();
     fields.insert("apiVersion".into(), api_version.into());
@@ -172,11 +165,7 @@ impl Encoder {
                  cannot be encoded to a protobuf message"
             ))
         })?;
-        Ok(Self {
-            api_version: api_version.to_owned(),
-            kind: kind.to_owned(),
-            message,
-        })
+        Ok(Self { api_version: api_version.to_owned(), kind: kind.to_owned(), message })
     }
 
     /// Appends the object without an envelope.

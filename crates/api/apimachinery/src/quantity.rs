@@ -44,17 +44,11 @@ pub struct Quantity {
 
 impl Quantity {
     pub fn from_units(units: i64, format: Format) -> Self {
-        Self {
-            nanos: i128::from(units) * NANO,
-            format,
-        }
+        Self { nanos: i128::from(units) * NANO, format }
     }
 
     pub fn from_milli(milli: i64) -> Self {
-        Self {
-            nanos: i128::from(milli) * (NANO / 1000),
-            format: Format::DecimalSi,
-        }
+        Self { nanos: i128::from(milli) * (NANO / 1000), format: Format::DecimalSi }
     }
 
     /// Whole units, rounded up.
@@ -84,54 +78,33 @@ impl Quantity {
     /// The sum, capped, in this quantity's format.
     #[must_use]
     pub fn saturating_add(self, other: Self) -> Self {
-        Self {
-            nanos: (self.nanos + other.nanos).clamp(-MAX, MAX),
-            format: self.format_with(other),
-        }
+        Self { nanos: (self.nanos + other.nanos).clamp(-MAX, MAX), format: self.format_with(other) }
     }
 
     /// The difference, capped, in this quantity's format.
     #[must_use]
     pub fn saturating_sub(self, other: Self) -> Self {
-        Self {
-            nanos: (self.nanos - other.nanos).clamp(-MAX, MAX),
-            format: self.format_with(other),
-        }
+        Self { nanos: (self.nanos - other.nanos).clamp(-MAX, MAX), format: self.format_with(other) }
     }
 
     /// The format of a sum or difference. A running total starts at zero, and adopts the format of its first operand.
     const fn format_with(self, other: Self) -> Format {
-        if self.nanos == 0 {
-            other.format
-        } else {
-            self.format
-        }
+        if self.nanos == 0 { other.format } else { self.format }
     }
 
     #[must_use]
     pub(crate) fn round_up_to_milli(self) -> Self {
-        Self {
-            nanos: self.milli_value() * (NANO / 1000),
-            format: self.format,
-        }
+        Self { nanos: self.milli_value() * (NANO / 1000), format: self.format }
     }
 
     #[must_use]
     pub fn round_up(self) -> Self {
-        Self {
-            nanos: self.value() * NANO,
-            format: self.format,
-        }
+        Self { nanos: self.value() * NANO, format: self.format }
     }
 }
 
 fn ceil_away(number: i128, divisor: i128) -> i128 {
-    number / divisor
-        + if number % divisor == 0 {
-            0
-        } else {
-            number.signum()
-        }
+    number / divisor + if number % divisor == 0 { 0 } else { number.signum() }
 }
 
 impl FromStr for Quantity {
@@ -143,9 +116,7 @@ impl FromStr for Quantity {
             Some(b'+') => (false, &text[1..]),
             _ => (false, text),
         };
-        let end = rest
-            .find(|c: char| !c.is_ascii_digit() && c != '.')
-            .unwrap_or(rest.len());
+        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
         let (number, suffix) = rest.split_at(end);
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
         let n_digits = whole.len() + fraction.len();
@@ -158,10 +129,7 @@ impl FromStr for Quantity {
             Format::BinarySi if nanos > 0 && nanos < NANO => Format::DecimalSi,
             format => format,
         };
-        Ok(Self {
-            nanos: if negative { -nanos } else { nanos },
-            format,
-        })
+        Ok(Self { nanos: if negative { -nanos } else { nanos }, format })
     }
 }
 
@@ -181,11 +149,7 @@ fn parse_suffix(suffix: &str) -> Result<(u32, i32, Format), Error> {
     }
     let exponent = suffix.strip_prefix(['e', 'E']).ok_or(Error::Suffix)?;
     let exponent: i64 = exponent.parse().map_err(|_| Error::Suffix)?;
-    Ok((
-        10,
-        exponent.clamp(-10_000, 10_000) as i32,
-        Format::DecimalExponent,
-    ))
+    Ok((10, exponent.clamp(-10_000, 10_000) as i32, Format::DecimalExponent))
 }
 
 /// `whole.fraction * base^exponent` in billionths, rounded away from zero and capped.
@@ -214,9 +178,7 @@ fn scale_binary(whole: &str, fraction: &str, exponent: i32) -> Option<i128> {
     let places = places.fold(0, |number, digit| number * 10 + i128::from(digit - b'0'));
     // Below 10^18 * 2^60, which fits.
     let scaled = places * factor + i128::from(rest.bytes().any(|digit| digit != b'0'));
-    number
-        .checked_mul(factor * NANO)?
-        .checked_add(ceil_away(scaled, NANO))
+    number.checked_mul(factor * NANO)?.checked_add(ceil_away(scaled, NANO))
 }
 
 /// `None` when above the cap.
@@ -260,11 +222,7 @@ impl fmt::Display for Quantity {
                 number /= 1024;
                 idx += 1;
             }
-            return write!(
-                f,
-                "{number}{}",
-                ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"][idx]
-            );
+            return write!(f, "{number}{}", ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"][idx]);
         }
         let mut number = self.nanos;
         let mut idx = 0;
@@ -276,11 +234,7 @@ impl fmt::Display for Quantity {
             (Format::DecimalExponent, 3) => write!(f, "{number}"),
             (Format::DecimalExponent, idx) => write!(f, "{number}e{}", (idx as i32 - 3) * 3),
             (_, idx) => {
-                write!(
-                    f,
-                    "{number}{}",
-                    ["n", "u", "m", "", "k", "M", "G", "T", "P", "E"][idx]
-                )
+                write!(f, "{number}{}", ["n", "u", "m", "", "k", "M", "G", "T", "P", "E"][idx])
             }
         }
     }
@@ -377,9 +331,8 @@ mod tests {
 
     #[test]
     fn malformed_quantities_are_rejected() {
-        for text in [
-            "", "-", ".", "1..2", "1.2.3", "x", "1 ", "1ki", "1mi", "1e", "1ee3", "1KiKi",
-        ] {
+        for text in ["", "-", ".", "1..2", "1.2.3", "x", "1 ", "1ki", "1mi", "1e", "1ee3", "1KiKi"]
+        {
             assert!(text.parse::<Quantity>().is_err(), "{text}");
         }
     }
@@ -393,10 +346,7 @@ mod tests {
             assert_eq!(canonical_amount(text).as_deref(), Ok(form), "{text}");
         }
         assert_eq!(memory_bytes("1Gi"), Ok(1 << 30));
-        let sum = "100m"
-            .parse::<Quantity>()
-            .unwrap()
-            .saturating_add("1".parse().unwrap());
+        let sum = "100m".parse::<Quantity>().unwrap().saturating_add("1".parse().unwrap());
         assert_eq!(sum.to_string(), "1100m");
         let counted = Quantity::from_milli(0).saturating_add("10Mi".parse().unwrap());
         assert_eq!(counted.to_string(), "10Mi");

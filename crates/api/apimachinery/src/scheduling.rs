@@ -14,10 +14,7 @@ pub const OWN_NODE_RESOURCE: &ResourceId = kontiki_base::resources::OWN_NODE;
 
 /// Whether `toleration` covers `taint`, as `v1helper.Toleration.ToleratesTaint`.
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
-    if let Some(effect) = toleration
-        .effect
-        .as_deref()
-        .filter(|effect| !effect.is_empty())
+    if let Some(effect) = toleration.effect.as_deref().filter(|effect| !effect.is_empty())
         && effect != taint.effect
     {
         return false;
@@ -39,9 +36,7 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
 
 /// Whether some toleration of `tolerations` covers `taint`.
 pub fn any_tolerates(tolerations: &[Toleration], taint: &Taint) -> bool {
-    tolerations
-        .iter()
-        .any(|toleration| tolerates(toleration, taint))
+    tolerations.iter().any(|toleration| tolerates(toleration, taint))
 }
 
 /// Whether a node with these labels and name meets one of `terms`.
@@ -50,9 +45,7 @@ pub fn node_terms_match(
     labels: &BTreeMap<String, String>,
     name: &str,
 ) -> bool {
-    terms
-        .iter()
-        .any(|term| node_term_matches(term, labels, name))
+    terms.iter().any(|term| node_term_matches(term, labels, name))
 }
 
 /// Whether a node meets all requirements of one term; an empty term matches nothing.
@@ -67,10 +60,7 @@ pub fn node_term_matches(
         return false;
     }
     expressions.iter().all(|requirement| {
-        requirement_matches(
-            requirement,
-            labels.get(&requirement.key).map(String::as_str),
-        )
+        requirement_matches(requirement, labels.get(&requirement.key).map(String::as_str))
     }) && fields.iter().all(|requirement| {
         requirement.key == "metadata.name" && requirement_matches(requirement, Some(name))
     })
@@ -101,15 +91,10 @@ pub fn matches_node_affinity(pod: &Pod, labels: &BTreeMap<String, String>, name:
     if !spec.node_selector.iter().flatten().all(has_label) {
         return false;
     }
-    let required = spec
-        .affinity
-        .as_ref()
-        .and_then(|affinity| affinity.node_affinity.as_ref())
-        .and_then(|affinity| {
-            affinity
-                .required_during_scheduling_ignored_during_execution
-                .as_ref()
-        });
+    let required =
+        spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref()).and_then(
+            |affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref(),
+        );
     required.is_none_or(|required| node_terms_match(&required.node_selector_terms, labels, name))
 }
 
@@ -167,16 +152,8 @@ mod tests {
                 }]),
                 match_fields: None,
             };
-            assert_eq!(
-                node_term_matches(&term, &labels, "n1"),
-                matches,
-                "{operator}"
-            );
+            assert_eq!(node_term_matches(&term, &labels, "n1"), matches, "{operator}");
         }
-        assert!(!node_term_matches(
-            &NodeSelectorTerm::default(),
-            &labels,
-            "n1"
-        ));
+        assert!(!node_term_matches(&NodeSelectorTerm::default(), &labels, "n1"));
     }
 }

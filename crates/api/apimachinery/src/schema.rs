@@ -130,9 +130,7 @@ pub struct Key {
 impl Key {
     /// The value of this key field in an item, or its default.
     pub fn value_in<'a>(&'a self, item: &'a Value) -> Option<&'a Value> {
-        item.get(&*self.name)
-            .filter(|value| !value.is_null())
-            .or(self.default.as_ref())
+        item.get(&*self.name).filter(|value| !value.is_null()).or(self.default.as_ref())
     }
 }
 
@@ -157,9 +155,9 @@ impl Schema {
     /// The field of a struct, or the value of a map.
     pub fn field(&self, name: &str) -> Option<&Schema> {
         match self.resolved() {
-            Self::Object(object) => (object.fields.get(name))
-                .map(|field| &field.schema)
-                .or(object.additional.as_ref()),
+            Self::Object(object) => {
+                (object.fields.get(name)).map(|field| &field.schema).or(object.additional.as_ref())
+            }
             Self::Map(value) => Some(value),
             Self::Deduced => Some(self),
             _ => None,
@@ -168,11 +166,10 @@ impl Schema {
 
     /// The schema at a path of field names, in which `[]` selects the items of a list.
     pub fn at_path(&self, path: &[&str]) -> Option<&Schema> {
-        path.iter()
-            .try_fold(self, |schema, step| match (schema, *step) {
-                (Self::List(list), "[]") => Some(&list.item),
-                (schema, step) => schema.field(step),
-            })
+        path.iter().try_fold(self, |schema, step| match (schema, *step) {
+            (Self::List(list), "[]") => Some(&list.item),
+            (schema, step) => schema.field(step),
+        })
     }
 
     /// The zero value of a struct, as Go writes it.
@@ -183,11 +180,7 @@ impl Schema {
     }
 
     pub fn list(&self) -> Option<&List> {
-        if let Self::List(list) = self {
-            Some(list)
-        } else {
-            None
-        }
+        if let Self::List(list) = self { Some(list) } else { None }
     }
 }
 

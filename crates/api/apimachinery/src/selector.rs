@@ -49,9 +49,7 @@ impl<T: Lookup + ?Sized> Lookup for Arc<T> {
 
 impl Lookup for [(Arc<str>, Arc<str>)] {
     fn lookup(&self, key: &str) -> Option<&str> {
-        self.iter()
-            .find(|(name, _)| &**name == key)
-            .map(|(_, value)| &**value)
+        self.iter().find(|(name, _)| &**name == key).map(|(_, value)| &**value)
     }
 }
 
@@ -63,9 +61,7 @@ impl Lookup for Vec<(Arc<str>, Arc<str>)> {
 
 impl Lookup for [(&str, &str)] {
     fn lookup(&self, key: &str) -> Option<&str> {
-        self.iter()
-            .find(|(name, _)| *name == key)
-            .map(|(_, value)| *value)
+        self.iter().find(|(name, _)| *name == key).map(|(_, value)| *value)
     }
 }
 

@@ -23,12 +23,8 @@ impl Version {
         if text.is_empty() {
             return Err("Version string empty".to_owned());
         }
-        let (text, build) = text
-            .split_once('+')
-            .map_or((text, None), |(a, b)| (a, Some(b)));
-        let (core, pre_release) = text
-            .split_once('-')
-            .map_or((text, None), |(a, b)| (a, Some(b)));
+        let (text, build) = text.split_once('+').map_or((text, None), |(a, b)| (a, Some(b)));
+        let (core, pre_release) = text.split_once('-').map_or((text, None), |(a, b)| (a, Some(b)));
         let parts: Vec<&str> = core.split('.').collect();
         let [major, minor, patch] = parts.as_slice() else {
             return Err("No Major.Minor.Patch elements found".to_owned());
@@ -40,10 +36,7 @@ impl Version {
         for part in build.into_iter().flat_map(|build| build.split('.')) {
             check_identifier(part, "Build meta data")?;
         }
-        Ok(Self {
-            numbers,
-            pre_release,
-        })
+        Ok(Self { numbers, pre_release })
     }
 
     /// Parses a version that may start with `v`, omit trailing numbers, and have leading zeros.
@@ -72,13 +65,8 @@ impl Ord for Version {
     fn cmp(&self, other: &Self) -> Ordering {
         let by_numbers = self.numbers.cmp(&other.numbers);
         // A pre-release is less than its release.
-        let is_release = self
-            .pre_release
-            .is_empty()
-            .cmp(&other.pre_release.is_empty());
-        by_numbers
-            .then(is_release)
-            .then_with(|| self.pre_release.cmp(&other.pre_release))
+        let is_release = self.pre_release.is_empty().cmp(&other.pre_release.is_empty());
+        by_numbers.then(is_release).then_with(|| self.pre_release.cmp(&other.pre_release))
     }
 }
 
@@ -118,8 +106,7 @@ fn number(text: &str) -> Result<u64, String> {
     if text.len() > 1 && text.starts_with('0') {
         return Err(format!("Number must not contain leading zeroes {text:?}"));
     }
-    text.parse()
-        .map_err(|_| format!("number {text:?} is too large"))
+    text.parse().map_err(|_| format!("number {text:?} is too large"))
 }
 
 #[cfg(test)]
@@ -144,10 +131,7 @@ mod tests {
             let [a, b] = [pair[0], pair[1]].map(|text| Version::parse(text).unwrap());
             assert!(a < b, "{pair:?}");
         }
-        assert_eq!(
-            Version::parse("1.2.3+a.b").unwrap(),
-            Version::parse("1.2.3").unwrap()
-        );
+        assert_eq!(Version::parse("1.2.3+a.b").unwrap(), Version::parse("1.2.3").unwrap());
     }
 
     #[test]
@@ -168,17 +152,10 @@ mod tests {
         ] {
             assert!(Version::parse(text).is_err(), "{text}");
         }
-        for (text, plain) in [
-            ("v1", "1.0.0"),
-            ("v1.02", "1.2.0"),
-            ("1.0.00", "1.0.0"),
-            ("v001.2.3-a", "1.2.3-a"),
-        ] {
-            assert_eq!(
-                Version::parse_lenient(text),
-                Version::parse(plain),
-                "{text}"
-            );
+        for (text, plain) in
+            [("v1", "1.0.0"), ("v1.02", "1.2.0"), ("1.0.00", "1.0.0"), ("v001.2.3-a", "1.2.3-a")]
+        {
+            assert_eq!(Version::parse_lenient(text), Version::parse(plain), "{text}");
         }
         for text in ["", "v", "a", "1.2-a", "1..2"] {
             assert!(Version::parse_lenient(text).is_err(), "{text}");

@@ -50,11 +50,7 @@ impl Size {
 
     /// A size without objects or nesting, such as that of a string.
     pub const fn flat(bytes: usize) -> Self {
-        Self {
-            bytes,
-            n_objects: 0,
-            depth: 0,
-        }
+        Self { bytes, n_objects: 0, depth: 0 }
     }
 
     fn add(&mut self, value: &Value, depth: usize) {
@@ -97,15 +93,8 @@ pub struct Budget {
 impl Budget {
     /// A budget for `what`, which the error names as its subject.
     pub const fn new(what: &'static str, bytes: usize, n_objects: usize) -> Self {
-        let limit = Size {
-            n_objects,
-            ..Size::flat(bytes)
-        };
-        Self {
-            what,
-            limit,
-            spent: Size::flat(0),
-        }
+        let limit = Size { n_objects, ..Size::flat(bytes) };
+        Self { what, limit, spent: Size::flat(0) }
     }
 
     /// The budget of an object's defaults. If they alone exceed it, the object cannot be stored.
@@ -129,9 +118,7 @@ impl Budget {
             return Ok(());
         };
         let what = self.what;
-        Err(TooLarge(format!(
-            "{what} would exceed the limit of {limit} {unit}"
-        )))
+        Err(TooLarge(format!("{what} would exceed the limit of {limit} {unit}")))
     }
 }
 
@@ -144,10 +131,7 @@ pub fn item_cost(schema: &Schema, value: &Value) -> usize {
                 Schema::Object(object) => ITEM_BASE_COST + object.fields.len(),
                 _ => 0,
             };
-            items
-                .iter()
-                .map(|item| base_cost + item_cost(&list.item, item))
-                .sum()
+            items.iter().map(|item| base_cost + item_cost(&list.item, item)).sum()
         }
         (schema @ (Schema::Object(_) | Schema::Map(_)), Value::Object(fields)) => fields
             .iter()
@@ -173,11 +157,7 @@ mod tests {
             (json!({"a": {"bc": [1, {"d": 2}]}, "e": ""}), 3, 4),
         ] {
             let bytes = value.to_string().len();
-            let expected = Size {
-                bytes,
-                n_objects,
-                depth,
-            };
+            let expected = Size { bytes, n_objects, depth };
             assert_eq!(Size::measure(&value), expected, "{value}");
         }
     }

@@ -75,14 +75,9 @@ pub fn claim_class_name(claim: &PersistentVolumeClaim) -> &str {
 pub fn class_allows_node(class: &StorageClass, labels: &BTreeMap<String, String>) -> bool {
     let topologies = class.allowed_topologies.as_deref().unwrap_or_default();
     let matches = |term: &TopologySelectorTerm| {
-        term.match_label_expressions
-            .iter()
-            .flatten()
-            .all(|requirement| {
-                labels
-                    .get(&requirement.key)
-                    .is_some_and(|value| requirement.values.contains(value))
-            })
+        term.match_label_expressions.iter().flatten().all(|requirement| {
+            labels.get(&requirement.key).is_some_and(|value| requirement.values.contains(value))
+        })
     };
     topologies.is_empty() || topologies.iter().any(matches)
 }
@@ -99,8 +94,7 @@ pub fn failed_nodes(claim: &PersistentVolumeClaim) -> (u64, Vec<&str>) {
 /// The claim's `spec.volumeName`, or an empty string.
 pub fn claim_volume_name(claim: &PersistentVolumeClaim) -> &str {
     let spec = claim.spec.as_ref();
-    spec.and_then(|spec| spec.volume_name.as_deref())
-        .unwrap_or("")
+    spec.and_then(|spec| spec.volume_name.as_deref()).unwrap_or("")
 }
 
 /// Whether a volume's `claimRef` refers to this claim: by name, and also by uid if it has one.
@@ -119,9 +113,7 @@ pub fn is_reserved_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim)
 pub fn local_node(volume: &Value) -> Option<&str> {
     let source = &volume["spec"]["csi"];
     let is_local_path = source["driver"] == LOCAL_PATH;
-    source["volumeAttributes"][NODE_ATTRIBUTE]
-        .as_str()
-        .filter(|_| is_local_path)
+    source["volumeAttributes"][NODE_ATTRIBUTE].as_str().filter(|_| is_local_path)
 }
 
 /// The name of the VolumeAttachment of a volume and a node (upstream's `getAttachmentName`).
@@ -144,11 +136,7 @@ pub fn unique_volume_name(driver: &str, handle: &str) -> String {
 /// Converts access modes to CSI's `VolumeCapability.AccessMode.Mode`.
 pub fn csi_access_mode(modes: &[String]) -> i32 {
     let has = |name: &str| modes.iter().any(|mode| mode == name);
-    match (
-        has("ReadWriteMany"),
-        has("ReadOnlyMany"),
-        has("ReadWriteOnce"),
-    ) {
+    match (has("ReadWriteMany"), has("ReadOnlyMany"), has("ReadWriteOnce")) {
         (true, _, _) => 5,
         (false, true, true) => 4,
         (false, true, false) => 3,
@@ -274,10 +262,7 @@ mod tests {
         delay_binding: bool,
     ) -> Option<String> {
         let labels = BTreeMap::from([("host".to_owned(), host.unwrap_or_default().to_owned())]);
-        let node = host.map(|name| NodeRef {
-            name,
-            labels: &labels,
-        });
+        let node = host.map(|name| NodeRef { name, labels: &labels });
         let found = find_matching_volume(volumes.iter(), &claim("2Gi"), node, delay_binding);
         found.and_then(|volume| volume.metadata.name.clone())
     }
@@ -312,15 +297,9 @@ mod tests {
     #[test]
     fn mismatch_reports_the_reason() {
         let small = volume("v", "1Gi", None);
-        assert_eq!(
-            mismatch_reason(&small, &claim("2Gi")),
-            Some("requested PV is too small")
-        );
+        assert_eq!(mismatch_reason(&small, &claim("2Gi")), Some("requested PV is too small"));
         let mut other = claim("1Gi");
         other.spec.as_mut().unwrap().storage_class_name = None;
-        assert_eq!(
-            mismatch_reason(&small, &other),
-            Some("storageClassName does not match")
-        );
+        assert_eq!(mismatch_reason(&small, &other), Some("storageClassName does not match"));
     }
 }

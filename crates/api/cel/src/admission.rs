@@ -56,11 +56,7 @@ pub fn webhook_conditions_env() -> Environment {
 /// The environment of an admission policy's match conditions.
 pub fn policy_conditions_env(has_params: bool) -> Environment {
     let environment = webhook_conditions_env();
-    if has_params {
-        environment.with_variable("params", Type::Dyn)
-    } else {
-        environment
-    }
+    if has_params { environment.with_variable("params", Type::Dyn) } else { environment }
 }
 
 /// The environment of an admission policy's expressions. The caller adds the policy's variables in their order.
@@ -70,10 +66,7 @@ pub fn policy_env(has_params: bool) -> Environment {
 
 /// `namespaceObject`, with the fields that upstream declares.
 fn namespace_type() -> Type {
-    let (strings, pairs) = (
-        Type::list(Type::String),
-        Type::map(Type::String, Type::String),
-    );
+    let (strings, pairs) = (Type::list(Type::String), Type::map(Type::String, Type::String));
     let metadata = [
         ("name", Type::String),
         ("generateName", Type::String),
@@ -99,10 +92,7 @@ fn namespace_type() -> Type {
     let status = [("conditions", conditions), ("phase", Type::String)];
     let spec = [("finalizers", strings)];
     let parts = [
-        (
-            "metadata",
-            Type::native("kubernetes.NamespaceMetadata", metadata),
-        ),
+        ("metadata", Type::native("kubernetes.NamespaceMetadata", metadata)),
         ("spec", Type::native("kubernetes.NamespaceSpec", spec)),
         ("status", Type::native("kubernetes.NamespaceStatus", status)),
     ];
@@ -111,9 +101,7 @@ fn namespace_type() -> Type {
 
 /// Turns one of these environments into that for validating new expressions; see [`Environment::strict`].
 pub fn for_new_expressions(environment: Environment) -> Environment {
-    environment
-        .with_variable("namespaceObject", namespace_type())
-        .strict()
+    environment.with_variable("namespaceObject", namespace_type()).strict()
 }
 
 /// Compiles an expression that must evaluate to a boolean.

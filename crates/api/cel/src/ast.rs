@@ -175,12 +175,7 @@ impl Node {
     pub(super) fn new(offset: u32, child_depth: u16, expr: Expr) -> Self {
         let depth = child_depth.saturating_add(1);
         let ty = Type::Dyn;
-        Self {
-            offset,
-            depth,
-            expr,
-            ty,
-        }
+        Self { offset, depth, expr, ty }
     }
 }
 

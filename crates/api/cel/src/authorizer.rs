@@ -51,30 +51,18 @@ pub(super) enum Stage {
 impl<'a> Authz<'a> {
     /// The value of `authorizer`.
     pub fn new(authorizer: &'a dyn Authorizer) -> Self {
-        Self {
-            authorizer,
-            stage: Stage::Authorizer,
-            check: Arc::default(),
-        }
+        Self { authorizer, stage: Stage::Authorizer, check: Arc::default() }
     }
 
     /// The value of `authorizer.requestResource`: a resource check that only lacks its verb.
     pub fn resource(authorizer: &'a dyn Authorizer, check: Check) -> Self {
-        Self {
-            authorizer,
-            stage: Stage::Resource,
-            check: Arc::new(check),
-        }
+        Self { authorizer, stage: Stage::Resource, check: Arc::new(check) }
     }
 
     pub(super) fn next(&self, stage: Stage, change: impl FnOnce(&mut Check)) -> Self {
         let mut check = (*self.check).clone();
         change(&mut check);
-        Self {
-            authorizer: self.authorizer,
-            stage,
-            check: Arc::new(check),
-        }
+        Self { authorizer: self.authorizer, stage, check: Arc::new(check) }
     }
 
     pub(super) fn type_name(&self) -> &'static str {

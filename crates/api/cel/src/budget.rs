@@ -25,9 +25,7 @@ impl Default for Budget {
 
 impl Budget {
     pub const fn new(units: u64) -> Self {
-        Self {
-            remaining_tenths: units.saturating_mul(10),
-        }
+        Self { remaining_tenths: units.saturating_mul(10) }
     }
 
     pub const fn remaining_units(&self) -> u64 {
@@ -36,9 +34,7 @@ impl Budget {
 
     /// A sub-budget of at most `units` for one expression. Pass it to `deduct` afterwards.
     pub fn sub_budget(&self, units: u64) -> Self {
-        Self {
-            remaining_tenths: self.remaining_tenths.min(units.saturating_mul(10)),
-        }
+        Self { remaining_tenths: self.remaining_tenths.min(units.saturating_mul(10)) }
     }
 
     /// Deducts what a sub-budget of `units` has spent.

@@ -47,12 +47,7 @@ pub(super) fn is_type_name(name: &str) -> bool {
 
 impl<'e> Checker<'e> {
     pub(super) fn new(environment: &'e Environment) -> Self {
-        Self {
-            environment,
-            locals: Vec::new(),
-            is_mixed: false,
-            issues: Vec::new(),
-        }
+        Self { environment, locals: Vec::new(), is_mixed: false, issues: Vec::new() }
     }
 
     fn issue(&mut self, offset: u32, message: String) -> Type {
@@ -61,10 +56,7 @@ impl<'e> Checker<'e> {
     }
 
     fn undeclared(&mut self, offset: u32, name: &str) -> Type {
-        self.issue(
-            offset,
-            format!("undeclared reference to '{name}' (in container '')"),
-        )
+        self.issue(offset, format!("undeclared reference to '{name}' (in container '')"))
     }
 
     fn unify(&self, a: &Type, b: &Type) -> Option<Type> {
@@ -205,10 +197,7 @@ impl<'e> Checker<'e> {
                 .unwrap_or_else(|| self.issue(offset, format!("undefined field '{field}'"))),
             Type::Map(map) => map.1.clone(),
             Type::Dyn | Type::Unbound => Type::Dyn,
-            other => self.issue(
-                offset,
-                format!("type '{other}' does not support field selection"),
-            ),
+            other => self.issue(offset, format!("type '{other}' does not support field selection")),
         }
     }
 
@@ -229,11 +218,7 @@ impl<'e> Checker<'e> {
                 self.issue(offset, message)
             }
         };
-        if index.is_optional || was_optional {
-            Type::optional(actual)
-        } else {
-            actual
-        }
+        if index.is_optional || was_optional { Type::optional(actual) } else { actual }
     }
 
     fn call(&mut self, offset: u32, call: &mut Call) -> Type {
@@ -299,8 +284,7 @@ impl<'e> Checker<'e> {
             }
         };
         let n_locals = self.locals.len();
-        self.locals
-            .push((comprehension.name.clone(), first.clone()));
+        self.locals.push((comprehension.name.clone(), first.clone()));
         if let Some(name) = &comprehension.second {
             self.locals.push((name.clone(), second));
         }
@@ -327,9 +311,9 @@ impl<'e> Checker<'e> {
             Type::List(list) => Ok((list.element.clone(), Type::Dyn)),
             Type::Map(map) => Ok((map.0.clone(), map.1.clone())),
             Type::Object(_) if !self.environment.is_strict => Ok((Type::String, Type::Dyn)),
-            other if is_optional => Err(format!(
-                "found no matching overload for 'optMap' applied to '{other}'"
-            )),
+            other if is_optional => {
+                Err(format!("found no matching overload for 'optMap' applied to '{other}'"))
+            }
             other => Err(format!(
                 "expression of type '{other}' cannot be range of a comprehension (must be list, map, or dynamic)"
             )),
@@ -366,10 +350,9 @@ impl<'e> Checker<'e> {
             (Macro::TransformMap, _) => Type::map(Type::Dyn, body),
             (Macro::TransformMapEntry, _) => match body {
                 Type::Map(_) | Type::Dyn => body,
-                other => self.issue(
-                    offset,
-                    format!("expected type 'map(dyn, dyn)' but found '{other}'"),
-                ),
+                other => {
+                    self.issue(offset, format!("expected type 'map(dyn, dyn)' but found '{other}'"))
+                }
             },
             (Macro::OptMap, _) => Type::optional(body),
             (Macro::OptFlatMap, _) => body,
@@ -390,10 +373,7 @@ fn literal_type(literal: &Literal) -> Type {
 }
 
 fn is_ordered(ty: &Type) -> bool {
-    ty.is_dyn()
-        || functions::ORDERED_TYPES
-            .iter()
-            .any(|(_, ordered)| ordered == ty)
+    ty.is_dyn() || functions::ORDERED_TYPES.iter().any(|(_, ordered)| ordered == ty)
 }
 
 /// The result type of an overload for these argument types, if it accepts them. The receiver comes first.

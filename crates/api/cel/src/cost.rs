@@ -43,16 +43,10 @@ struct Size {
 }
 
 impl Size {
-    const UNKNOWN: Self = Self {
-        min: 0,
-        max: u64::MAX,
-    };
+    const UNKNOWN: Self = Self { min: 0, max: u64::MAX };
 
     const fn exactly(size: u64) -> Self {
-        Self {
-            min: size,
-            max: size,
-        }
+        Self { min: size, max: size }
     }
 
     const fn up_to(max: u64) -> Self {
@@ -60,17 +54,11 @@ impl Size {
     }
 
     fn union(self, other: Self) -> Self {
-        Self {
-            min: self.min.min(other.min),
-            max: self.max.max(other.max),
-        }
+        Self { min: self.min.min(other.min), max: self.max.max(other.max) }
     }
 
     fn plus(self, other: Self) -> Self {
-        Self {
-            min: self.min.saturating_add(other.min),
-            max: self.max.saturating_add(other.max),
-        }
+        Self { min: self.min.saturating_add(other.min), max: self.max.saturating_add(other.max) }
     }
 
     /// The maximum size times `factor`, rounded up. Upstream computes with floats, in which a tenth of 30 is more than 3.
@@ -94,19 +82,11 @@ struct Contents {
 
 impl Contents {
     const fn list(value: Size) -> Self {
-        Self {
-            is_list: true,
-            key: Size::exactly(1),
-            value,
-        }
+        Self { is_list: true, key: Size::exactly(1), value }
     }
 
     fn union(a: Option<Self>, b: Option<Self>) -> Option<Self> {
-        a.zip(b).map(|(a, b)| Self {
-            key: a.key.union(b.key),
-            value: a.value.union(b.value),
-            ..a
-        })
+        a.zip(b).map(|(a, b)| Self { key: a.key.union(b.key), value: a.value.union(b.value), ..a })
     }
 }
 
@@ -132,12 +112,7 @@ impl<'e> Estimate<'e> {
             SchemaPosition::At(bounds) => Some(Size::up_to(bounds.max)),
             _ => is_scalar(ty).then_some(Size::exactly(1)),
         };
-        Self {
-            cost,
-            known_size,
-            contents: None,
-            position,
-        }
+        Self { cost, known_size, contents: None, position }
     }
 
     fn size(&self) -> Size {
@@ -162,11 +137,7 @@ impl<'e> Estimate<'e> {
 
     /// The same value as the result of another expression, which has no position in the schema.
     fn passed_on(self, cost: u64) -> Self {
-        Self {
-            cost,
-            position: SchemaPosition::Computed,
-            ..self
-        }
+        Self { cost, position: SchemaPosition::Computed, ..self }
     }
 }
 
@@ -221,10 +192,8 @@ impl<'e> Estimator<'e> {
                 if select.is_optional {
                     return Estimate::computed(operand.cost.saturating_add(1), ty);
                 }
-                let has_fields = matches!(
-                    select.operand.ty,
-                    Type::Map(_) | Type::Object(_) | Type::Struct(_)
-                );
+                let has_fields =
+                    matches!(select.operand.ty, Type::Map(_) | Type::Object(_) | Type::Struct(_));
                 let position = (operand.position).step(self.root, |at| at.field(&select.field));
                 Estimate::at(operand.cost.saturating_add(has_fields.into()), position, ty)
             }
@@ -291,11 +260,7 @@ impl<'e> Estimator<'e> {
     fn map(&mut self, entries: &[Entry], ty: &Type) -> Estimate<'e> {
         let (keys, keys_cost) = self.nodes(entries.iter().map(|entry| &entry.key));
         let (values, values_cost) = self.nodes(entries.iter().map(|entry| &entry.value));
-        let contents = Contents {
-            is_list: false,
-            key: any_size(&keys),
-            value: any_size(&values),
-        };
+        let contents = Contents { is_list: false, key: any_size(&keys), value: any_size(&values) };
         Estimate::computed(total([MAP_COST, keys_cost, values_cost]), ty)
             .with_size(Size::exactly(entries.len() as u64))
             .with_contents(Some(contents))
@@ -360,18 +325,10 @@ impl<'e> Estimator<'e> {
         let contents = range.contents;
         let key = Estimate::at(1, range.position.step(self.root, SizeBounds::key), key_type)
             .or_size(contents.map(|contents| contents.key));
-        let value = Estimate::at(
-            1,
-            range.position.step(self.root, SizeBounds::child),
-            value_type,
-        )
-        .or_size(contents.map(|contents| contents.value));
+        let value = Estimate::at(1, range.position.step(self.root, SizeBounds::child), value_type)
+            .or_size(contents.map(|contents| contents.value));
         let is_list = contents.map_or(is_list, |contents| contents.is_list);
-        let first = if is_list && comprehension.second.is_none() {
-            value
-        } else {
-            key
-        };
+        let first = if is_list && comprehension.second.is_none() { value } else { key };
         self.locals.push((comprehension.name.clone(), first));
         let second = comprehension.second.clone();
         self.locals.extend(second.map(|name| (name, value)));

@@ -53,10 +53,7 @@ impl Environment {
     #[must_use]
     pub fn with_lazy(mut self, name: impl Into<String>) -> Self {
         let name = name.into();
-        let object = ObjectType {
-            name: format!("kubernetes.{name}"),
-            fields: BTreeMap::new(),
-        };
+        let object = ObjectType { name: format!("kubernetes.{name}"), fields: BTreeMap::new() };
         self.lazy = Some((name, Arc::new(object)));
         self
     }
@@ -65,9 +62,7 @@ impl Environment {
     pub fn add_lazy(&mut self, field: &str, ty: Type) {
         if let Some((_, object)) = &mut self.lazy {
             let json = field.to_owned();
-            Arc::make_mut(object)
-                .fields
-                .insert(field.to_owned(), Field { json, value: ty });
+            Arc::make_mut(object).fields.insert(field.to_owned(), Field { json, value: ty });
         }
     }
 }

@@ -34,19 +34,12 @@ impl CompileError {
             .collect();
         let texts: Vec<String> = issues.iter().map(|issue| issue.render(source)).collect();
         let text = texts.join("\n");
-        Self {
-            text,
-            issues,
-            is_result_type_error: false,
-        }
+        Self { text, issues, is_result_type_error: false }
     }
 
     /// The expression has the wrong result type.
     pub(super) fn result(message: String) -> Self {
-        Self {
-            is_result_type_error: true,
-            ..Self::without_position(message)
-        }
+        Self { is_result_type_error: true, ..Self::without_position(message) }
     }
 
     /// Whether the expression is valid but has the wrong result type.
@@ -68,11 +61,7 @@ impl CompileError {
         let message = message.into();
         Self {
             text: message.clone(),
-            issues: vec![Issue {
-                line: 1,
-                column: 1,
-                message,
-            }],
+            issues: vec![Issue { line: 1, column: 1, message }],
             is_result_type_error: false,
         }
     }

@@ -36,11 +36,7 @@ pub(super) struct Evaluator<'p, 'a> {
 
 impl<'p, 'a> Evaluator<'p, 'a> {
     pub(super) fn new(variables: &'p Variables<'a>, budget: &'p mut Budget) -> Self {
-        Self {
-            variables,
-            budget,
-            locals: Vec::new(),
-        }
+        Self { variables, budget, locals: Vec::new() }
     }
 
     pub(super) fn evaluate(&mut self, node: &'p Node) -> EvalResult<'a> {
@@ -65,8 +61,7 @@ impl<'p, 'a> Evaluator<'p, 'a> {
                 }
             }
             Expr::List(elements) => {
-                self.budget
-                    .charge(LIST_UNITS + (elements.len() / TERMS_PER_UNIT) as u64)?;
+                self.budget.charge(LIST_UNITS + (elements.len() / TERMS_PER_UNIT) as u64)?;
                 let mut items = Vec::with_capacity(elements.len());
                 for element in elements {
                     let value = self.evaluate(&element.value)?;
@@ -88,9 +83,7 @@ impl<'p, 'a> Evaluator<'p, 'a> {
         }?;
         // Comparing, converting and dropping a value are recursive.
         if value.depth() > NESTING_DEPTH {
-            return Err(EvalError::failed(format!(
-                "value nested deeper than {NESTING_DEPTH}"
-            )));
+            return Err(EvalError::failed(format!("value nested deeper than {NESTING_DEPTH}")));
         }
         Ok(value)
     }
@@ -116,14 +109,8 @@ impl<'p, 'a> Evaluator<'p, 'a> {
         entries: &[(Value<'a>, Value<'a>)],
         key: &Value<'a>,
     ) -> Result<Option<usize>, EvalError> {
-        if !matches!(
-            key,
-            Value::Bool(_) | Value::Int(_) | Value::Uint(_) | Value::String(_)
-        ) {
-            return Err(EvalError::failed(format!(
-                "unsupported key type: {}",
-                key.type_name()
-            )));
+        if !matches!(key, Value::Bool(_) | Value::Int(_) | Value::Uint(_) | Value::String(_)) {
+            return Err(EvalError::failed(format!("unsupported key type: {}", key.type_name())));
         }
         for (i, (existing, _)) in entries.iter().enumerate() {
             if existing.equals(key, self.budget)? {
@@ -158,19 +145,13 @@ impl<'p, 'a> Evaluator<'p, 'a> {
                 return Ok(Value::Bool(has));
             }
             if let Some(value) = self.variables.lazy(name, &select.field, self.budget) {
-                return if select.is_optional {
-                    value.map(Value::some)
-                } else {
-                    value
-                };
+                return if select.is_optional { value.map(Value::some) } else { value };
             }
         }
         let operand = self.evaluate(&select.operand)?;
         let key = Value::String(Arc::clone(&select.field).into());
         if select.is_test {
-            return self
-                .lookup(&operand, &key)
-                .map(|found| Value::Bool(found.is_some()));
+            return self.lookup(&operand, &key).map(|found| Value::Bool(found.is_some()));
         }
         self.access(&operand, &key, select.is_optional)
     }
@@ -213,8 +194,7 @@ impl<'p, 'a> Evaluator<'p, 'a> {
             _ => return Err(EvalError::no_such_overload()),
         };
         if let Some(Value::Bytes(bytes)) = &found {
-            self.budget
-                .charge((bytes.len() / DECODED_BYTES_PER_UNIT) as u64)?;
+            self.budget.charge((bytes.len() / DECODED_BYTES_PER_UNIT) as u64)?;
         }
         Ok(found)
     }
@@ -246,8 +226,7 @@ impl<'p, 'a> Evaluator<'p, 'a> {
 
     /// Evaluates `&&` and `||`. A term that equals `decides` determines the result, even if an earlier term has failed.
     fn logical(&mut self, terms: &'p [Node], short_circuit: bool) -> EvalResult<'a> {
-        self.budget
-            .charge(1 + (terms.len() / TERMS_PER_UNIT) as u64)?;
+        self.budget.charge(1 + (terms.len() / TERMS_PER_UNIT) as u64)?;
         let mut failed = None;
         for term in terms {
             match self.evaluate(term) {

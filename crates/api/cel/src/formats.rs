@@ -9,10 +9,8 @@ use kontiki_apimachinery::names;
 use super::url::Url;
 
 /// Go ignores the unused bits of the last character.
-pub(super) const BASE64: GeneralPurpose = GeneralPurpose::new(
-    &base64::alphabet::STANDARD,
-    PAD.with_decode_allow_trailing_bits(true),
-);
+pub(super) const BASE64: GeneralPurpose =
+    GeneralPurpose::new(&base64::alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
 
 /// A named format. `check` returns error messages, and none for a valid string.
 pub struct Format {
@@ -27,38 +25,17 @@ impl std::fmt::Debug for Format {
 }
 
 pub(super) static FORMATS: &[Format] = &[
-    Format {
-        name: "dns1123Label",
-        check: names::dns1123_label,
-    },
-    Format {
-        name: "dns1123Subdomain",
-        check: names::dns1123_subdomain,
-    },
-    Format {
-        name: "dns1035Label",
-        check: names::dns1035_label,
-    },
-    Format {
-        name: "qualifiedName",
-        check: names::qualified_name,
-    },
-    Format {
-        name: "dns1123LabelPrefix",
-        check: |text| names::name_is_dns_label(text, true),
-    },
+    Format { name: "dns1123Label", check: names::dns1123_label },
+    Format { name: "dns1123Subdomain", check: names::dns1123_subdomain },
+    Format { name: "dns1035Label", check: names::dns1035_label },
+    Format { name: "qualifiedName", check: names::qualified_name },
+    Format { name: "dns1123LabelPrefix", check: |text| names::name_is_dns_label(text, true) },
     Format {
         name: "dns1123SubdomainPrefix",
         check: |text| names::name_is_dns_subdomain(text, true),
     },
-    Format {
-        name: "dns1035LabelPrefix",
-        check: |text| names::name_is_dns1035_label(text, true),
-    },
-    Format {
-        name: "labelValue",
-        check: names::label_value,
-    },
+    Format { name: "dns1035LabelPrefix", check: |text| names::name_is_dns1035_label(text, true) },
+    Format { name: "labelValue", check: names::label_value },
     Format {
         name: "uri",
         check: |text| {
@@ -70,10 +47,7 @@ pub(super) static FORMATS: &[Format] = &[
         name: "uuid",
         check: |text| error_unless(is_uuid(text), "does not match the UUID format"),
     },
-    Format {
-        name: "byte",
-        check: |text| error_unless(is_base64(text), "invalid base64"),
-    },
+    Format { name: "byte", check: |text| error_unless(is_base64(text), "invalid base64") },
     Format {
         name: "date",
         check: |text| {
@@ -83,12 +57,7 @@ pub(super) static FORMATS: &[Format] = &[
     },
     Format {
         name: "datetime",
-        check: |text| {
-            error_unless(
-                DateTime::parse_from_rfc3339(text).is_ok(),
-                "invalid datetime",
-            )
-        },
+        check: |text| error_unless(DateTime::parse_from_rfc3339(text).is_ok(), "invalid datetime"),
     },
 ];
 
@@ -98,27 +67,15 @@ pub fn is_base64(text: &str) -> bool {
 }
 
 fn error_unless(holds: bool, message: &str) -> Vec<String> {
-    if holds {
-        Vec::new()
-    } else {
-        vec![message.to_owned()]
-    }
+    if holds { Vec::new() } else { vec![message.to_owned()] }
 }
 
 /// Each dash is optional.
 fn is_uuid(text: &str) -> bool {
-    let rest = [8, 4, 4, 4, 12]
-        .into_iter()
-        .try_fold(text, |rest, n_digits| {
-            let rest = rest
-                .strip_prefix('-')
-                .filter(|_| n_digits != 8)
-                .unwrap_or(rest);
-            let (digits, rest) = rest.split_at_checked(n_digits)?;
-            digits
-                .bytes()
-                .all(|byte| byte.is_ascii_hexdigit())
-                .then_some(rest)
-        });
+    let rest = [8, 4, 4, 4, 12].into_iter().try_fold(text, |rest, n_digits| {
+        let rest = rest.strip_prefix('-').filter(|_| n_digits != 8).unwrap_or(rest);
+        let (digits, rest) = rest.split_at_checked(n_digits)?;
+        digits.bytes().all(|byte| byte.is_ascii_hexdigit()).then_some(rest)
+    });
     rest == Some("")
 }

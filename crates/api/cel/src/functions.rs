@@ -88,9 +88,6 @@ pub(super) fn run<'a>(call: &Call, arguments: &[Value<'a>], budget: &mut Budget)
     let Some(overload) = overloads(&call.function).iter().find(fits) else {
         return Err(EvalError::no_such_overload());
     };
-    let mut context = CallContext {
-        budget,
-        pattern: call.pattern.as_deref(),
-    };
+    let mut context = CallContext { budget, pattern: call.pattern.as_deref() };
     (overload.run)(arguments, &mut context)
 }

@@ -97,10 +97,7 @@ impl Lexer<'_> {
     fn skip_whitespace(&mut self) {
         loop {
             let rest = self.rest();
-            let blank = rest.len()
-                - rest
-                    .trim_start_matches([' ', '\t', '\r', '\n', '\x0c'])
-                    .len();
+            let blank = rest.len() - rest.trim_start_matches([' ', '\t', '\r', '\n', '\x0c']).len();
             self.offset += blank;
             if !self.rest().starts_with("//") {
                 return;
@@ -132,18 +129,14 @@ impl Lexer<'_> {
                 self.offset += sign.len();
                 Ok(TokenKind::Punct(sign))
             }
-            None => self.issue(
-                self.offset,
-                format!("Syntax error: token recognition error at: '{first}'"),
-            ),
+            None => self
+                .issue(self.offset, format!("Syntax error: token recognition error at: '{first}'")),
         }
     }
 
     fn name(&mut self) -> TokenKind {
         let rest = self.rest();
-        let end = rest
-            .find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
-            .unwrap_or(rest.len());
+        let end = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(rest.len());
         let name = &rest[..end];
         let token_kind = match name {
             "true" => TokenKind::Literal(LiteralToken(Literal::Bool(true))),
@@ -289,9 +282,7 @@ struct Prefix {
 fn string_prefix(rest: &str) -> Option<Prefix> {
     let length = end_of(rest, |c| "rRbB".contains(c));
     let (letters, body) = rest.split_at(length.min(2));
-    let quote = ["\"\"\"", "'''", "\"", "'"]
-        .into_iter()
-        .find(|quote| body.starts_with(quote))?;
+    let quote = ["\"\"\"", "'''", "\"", "'"].into_iter().find(|quote| body.starts_with(quote))?;
     let letters = letters.to_ascii_lowercase();
     if matches!(letters.as_str(), "rr" | "bb") {
         return None;

@@ -49,10 +49,7 @@ impl PatchType {
 
     /// Compiles the expression of a mutation, given the environment of its policy.
     pub fn compile(self, source: &str, environment: &Environment) -> Result<Program, CompileError> {
-        let environment = Environment {
-            has_patch_types: true,
-            ..environment.clone()
-        };
+        let environment = Environment { has_patch_types: true, ..environment.clone() };
         let result = match self {
             Self::ApplyConfiguration => Type::Struct(OBJECT.into()),
             Self::JsonPatch => Type::list(Type::Struct(JSON_PATCH.into())),
@@ -67,9 +64,9 @@ impl PatchType {
             (Self::ApplyConfiguration, Value::Map(Map::Struct(..))) => {
                 converter.value(result, Some(OBJECT))
             }
-            (Self::JsonPatch, Value::List(operations)) => (operations.iter())
-                .map(|operation| converter.operation(&operation))
-                .collect(),
+            (Self::JsonPatch, Value::List(operations)) => {
+                (operations.iter()).map(|operation| converter.operation(&operation)).collect()
+            }
             _ => Err(EvalError::failed(format!(
                 "unsupported return type from {} expression: {}",
                 self.name(),
@@ -97,9 +94,7 @@ struct Converter(Budget);
 
 impl Converter {
     fn charge(&mut self, size: Size) -> Result<(), EvalError> {
-        self.0
-            .charge(size)
-            .map_err(|error| EvalError::failed(error.0))
+        self.0.charge(size).map_err(|error| EvalError::failed(error.0))
     }
 
     fn operation(&mut self, operation: &Value<'_>) -> Result<Json, EvalError> {
@@ -143,11 +138,9 @@ impl Converter {
             }
             Value::Optional(Some(value)) => return self.value(value, expected),
             Value::Optional(None) => Some(Json::Null),
-            Value::Bytes(bytes) => Some(
-                base64::engine::general_purpose::STANDARD
-                    .encode(bytes)
-                    .into(),
-            ),
+            Value::Bytes(bytes) => {
+                Some(base64::engine::general_purpose::STANDARD.encode(bytes).into())
+            }
             Value::Timestamp(time) => Some(format_timestamp(time).into()),
             Value::Duration(duration) => Some(format_duration(*duration).into()),
             // Go writes 2.0 as 2, so it also fits an integer field.
@@ -175,10 +168,7 @@ impl Converter {
                  root Object type"
             )));
         }
-        self.charge(Size {
-            n_objects: usize::from(!map.is_empty()),
-            ..Size::flat(2)
-        })?;
+        self.charge(Size { n_objects: usize::from(!map.is_empty()), ..Size::flat(2) })?;
         let mut object = serde_json::Map::new();
         for (name, value) in map.entries() {
             let name = key(&name)?;
@@ -196,10 +186,9 @@ impl Converter {
 fn key<'v>(key: &'v Value<'_>) -> Result<&'v str, EvalError> {
     match key {
         Value::String(key) => Ok(key.as_str()),
-        other => Err(EvalError::failed(format!(
-            "map key is of type {}, not string",
-            other.type_name()
-        ))),
+        other => {
+            Err(EvalError::failed(format!("map key is of type {}, not string", other.type_name())))
+        }
     }
 }
 
@@ -228,18 +217,9 @@ mod tests {
                 "Object{spec: Object.spec{namespace: 'a', ?b: optional.none(), c: [Object.spec.c{d: {'e/f': 1}}],}}",
                 json!({"spec": {"namespace": "a", "c": [{"d": {"e/f": 1}}]}}),
             ),
-            (
-                "{'a': 1}",
-                json!("must evaluate to Object but got map(string, int)"),
-            ),
-            (
-                "Object.spec{}",
-                json!("must evaluate to Object but got Object.spec"),
-            ),
-            (
-                "Pod{}",
-                json!("undeclared reference to 'Pod' (in container '')"),
-            ),
+            ("{'a': 1}", json!("must evaluate to Object but got map(string, int)")),
+            ("Object.spec{}", json!("must evaluate to Object but got Object.spec")),
+            ("Pod{}", json!("undeclared reference to 'Pod' (in container '')")),
             (
                 "Object{spec: Object.status{}}",
                 json!(
@@ -264,10 +244,7 @@ mod tests {
                 json!("expected type of field 'op' is 'string' but provided type is 'int'"),
             ),
             ("[JSONPatch{to: 'a'}]", json!("undefined field 'to'")),
-            (
-                "JSONPatch{}",
-                json!("must evaluate to list(JSONPatch) but got JSONPatch"),
-            ),
+            ("JSONPatch{}", json!("must evaluate to list(JSONPatch) but got JSONPatch")),
         ] {
             assert_eq!(outcome(PatchType::JsonPatch, source), expected);
         }
@@ -286,10 +263,6 @@ mod tests {
         let text = "x".repeat(1000);
         let source = format!("cel.bind(a, '{text}', {doubling}Object{{a: a}}{ends})");
         let error = outcome(PatchType::ApplyConfiguration, &source);
-        assert!(
-            error
-                .as_str()
-                .is_some_and(|error| error.contains("the mutation"))
-        );
+        assert!(error.as_str().is_some_and(|error| error.contains("the mutation")));
     }
 }

@@ -31,12 +31,7 @@ const BINARY: &[&[(&str, &str)]] = &[
 
 /// Parses an expression. `has_bind` enables the macro `cel.bind`.
 pub(super) fn parse(source: &str, has_bind: bool) -> Parsed {
-    let mut parser = Parser {
-        tokens: tokenize(source)?,
-        next: 0,
-        nesting: 0,
-        has_bind,
-    };
+    let mut parser = Parser { tokens: tokenize(source)?, next: 0, nesting: 0, has_bind };
     let node = parser.expression()?;
     match &parser.peek().kind {
         TokenKind::End => Ok(node),
@@ -142,20 +137,12 @@ impl Parser {
             terms.push(self.term(is_or)?);
         }
         let child_depth = deepest(&terms);
-        let expr = if is_or {
-            Expr::Or(terms)
-        } else {
-            Expr::And(terms)
-        };
+        let expr = if is_or { Expr::Or(terms) } else { Expr::And(terms) };
         Self::node(offset, child_depth, expr)
     }
 
     fn term(&mut self, is_or: bool) -> Parsed {
-        if is_or {
-            self.chain("&&")
-        } else {
-            self.binary(0)
-        }
+        if is_or { self.chain("&&") } else { self.binary(0) }
     }
 
     fn binary(&mut self, level: usize) -> Parsed {
@@ -205,11 +192,7 @@ impl Parser {
                 let key = self.expression()?;
                 self.expect("]")?;
                 let child_depth = node.depth.max(key.depth);
-                let index = Index {
-                    operand: node,
-                    key,
-                    is_optional,
-                };
+                let index = Index { operand: node, key, is_optional };
                 node = Self::node(offset, child_depth, Expr::Index(Box::new(index)))?;
             } else if self.is_next("{")
                 && let Some(name) = Select::qualified(&node)
@@ -245,12 +228,7 @@ impl Parser {
             };
         }
         let child_depth = operand.depth;
-        let select = Select {
-            operand,
-            field,
-            is_optional,
-            is_test: false,
-        };
+        let select = Select { operand, field, is_optional, is_test: false };
         Self::node(offset, child_depth, Expr::Select(Box::new(select)))
     }
 
@@ -315,11 +293,7 @@ impl Parser {
             return Self::call(open, &name, None, arguments);
         }
         match arguments.pop() {
-            Some(Node {
-                expr: Expr::Select(mut select),
-                depth,
-                ..
-            }) => {
+            Some(Node { expr: Expr::Select(mut select), depth, .. }) => {
                 select.is_test = true;
                 Self::node(open, depth - 1, Expr::Select(select))
             }
@@ -364,11 +338,7 @@ impl Parser {
             self.expect(":")?;
             let value = self.expression()?;
             child_depth = key.depth.max(value.depth).max(child_depth);
-            entries.push(Entry {
-                key,
-                value,
-                is_optional,
-            });
+            entries.push(Entry { key, value, is_optional });
             if !self.is_next("}") {
                 self.expect(",")?;
             }
@@ -393,11 +363,7 @@ impl Parser {
             return Err((name.offset, message.to_owned()));
         };
         let child_depth = value.depth.max(body.depth);
-        let bind = Bind {
-            name: bound,
-            value,
-            body,
-        };
+        let bind = Bind { name: bound, value, body };
         Self::node(offset, child_depth, Expr::Bind(Box::new(bind)))
     }
 

@@ -127,12 +127,7 @@ impl<'a> Variables<'a> {
     /// Adds an object whose fields are expressions. Each may only use the fields before it.
     #[must_use]
     pub fn with_lazy(mut self, name: &'a str, fields: &'a [(String, Program)]) -> Self {
-        self.lazy = Some(Lazy {
-            name,
-            fields,
-            cached: RefCell::default(),
-            depth: Cell::default(),
-        });
+        self.lazy = Some(Lazy { name, fields, cached: RefCell::default(), depth: Cell::default() });
         self
     }
 

@@ -14,16 +14,11 @@ fn environment() -> Environment {
             ("namespace".to_owned(), Type::String),
             ("made".to_owned(), Type::Timestamp),
             ("pause".to_owned(), Type::Duration),
-            (
-                "tags".to_owned(),
-                Type::list_with_semantics(Type::String, ListSemantics::Set),
-            ),
+            ("tags".to_owned(), Type::list_with_semantics(Type::String, ListSemantics::Set)),
             ("labels".to_owned(), Type::map(Type::String, Type::String)),
         ],
     );
-    Environment::new()
-        .with_variable("object", Type::Dyn)
-        .with_variable("self", schema)
+    Environment::new().with_variable("object", Type::Dyn).with_variable("self", schema)
 }
 
 fn object() -> Json {
@@ -46,10 +41,7 @@ fn evaluate(source: &str) -> Result<Json, String> {
     let (object, widget) = (object(), widget());
     let variables = Variables::new()
         .with("object", Value::from_json(&object))
-        .with(
-            "self",
-            Value::from_typed_json(&widget, &environment.variables["self"]),
-        );
+        .with("self", Value::from_typed_json(&widget, &environment.variables["self"]));
     let value = program.evaluate(&variables, &mut Budget::default());
     let value = value.map_err(|error| error.to_string())?;
     Ok(value.to_json().unwrap_or_else(|| json!(value.type_name())))
@@ -238,10 +230,7 @@ fn compile_errors_match_upstream() {
             "ERROR: <input>:1:13: invalid matches argument: error parsing regexp: missing closing ]: `[`\n | \
              'a'.matches('[')\n | ............^",
         ),
-        (
-            "has(self)",
-            "ERROR: <input>:1:4: invalid argument to has() macro\n | has(self)\n | ...^",
-        ),
+        ("has(self)", "ERROR: <input>:1:4: invalid argument to has() macro\n | has(self)\n | ...^"),
     ] {
         assert_eq!(evaluate(source), Err(expected.to_owned()), "{source}");
     }
@@ -262,15 +251,9 @@ fn runtime_errors_match_upstream() {
         ("9223372036854775807 + 1 == 0", "integer overflow"),
         ("object.spec + 1 == 2", "no such overload"),
         ("[].min() == 1", "min called on empty list"),
-        (
-            "optional.none().value() == 1",
-            "optional.none() dereference",
-        ),
+        ("optional.none().value() == 1", "optional.none() dereference"),
         ("'abc'.substring(5) == ''", "index out of range: 5"),
-        (
-            "int('x') == 1",
-            "type conversion error from 'string' to 'int': \"x\"",
-        ),
+        ("int('x') == 1", "type conversion error from 'string' to 'int': \"x\""),
     ] {
         assert_eq!(evaluate(source), Err(expected.to_owned()), "{source}");
     }
@@ -280,9 +263,8 @@ fn runtime_errors_match_upstream() {
 fn expensive_expressions_exceed_the_budget() {
     let list = json!((0..1000).collect::<Vec<i32>>());
     let long = json!("a".repeat(100_000));
-    let environment = Environment::new()
-        .with_variable("l", Type::Dyn)
-        .with_variable("s", Type::Dyn);
+    let environment =
+        Environment::new().with_variable("l", Type::Dyn).with_variable("s", Type::Dyn);
     for source in [
         "l.all(a, l.all(b, l.all(c, a + b + c >= 0)))",
         "l.map(a, l.map(b, l.map(c, c)))",
@@ -294,9 +276,8 @@ fn expensive_expressions_exceed_the_budget() {
         "l.map(a, {'x': l}).all(m, l.map(b, {'x': l}) == l.map(c, {'x': l}))",
     ] {
         let program = Program::compile(source, &environment).expect(source);
-        let variables = Variables::new()
-            .with("l", Value::from_json(&list))
-            .with("s", Value::from_json(&long));
+        let variables =
+            Variables::new().with("l", Value::from_json(&list)).with("s", Value::from_json(&long));
         let result = program.evaluate_bool(&variables, &mut Budget::default());
         assert_eq!(result, Err(EvalError::CostExceeded), "{source}");
     }
@@ -307,16 +288,10 @@ fn deeply_nested_values_are_errors() {
     let wrapped = |inner: &str| format!("{}{inner}{}", "[".repeat(20), "]".repeat(20));
     let expected_error = Err(EvalError::failed("value nested deeper than 100"));
 
-    let chained = format!(
-        "[1]{}.size() == 1",
-        format!(".map(x, {})", wrapped("x")).repeat(20)
-    );
+    let chained = format!("[1]{}.size() == 1", format!(".map(x, {})", wrapped("x")).repeat(20));
     let mut bound = "size(a20) == 1".to_owned();
     for i in (1..=20).rev() {
-        bound = format!(
-            "cel.bind(a{i}, {}, {bound})",
-            wrapped(&format!("a{}", i - 1))
-        );
+        bound = format!("cel.bind(a{i}, {}, {bound})", wrapped(&format!("a{}", i - 1)));
     }
     let bound = format!("cel.bind(a0, 1, {bound})");
     let environment = Environment::new().with_bind();
@@ -386,11 +361,7 @@ fn sub_budgets_are_deducted_from_the_total() {
         Program::compile("[1, 2, 3].map(x, x + 1) == [2, 3, 4]", &environment).expect("compiles");
     let mut all = Budget::new(1000);
     let mut part = all.sub_budget(500);
-    assert!(
-        program
-            .evaluate_bool(&Variables::new(), &mut part)
-            .expect("is cheap")
-    );
+    assert!(program.evaluate_bool(&Variables::new(), &mut part).expect("is cheap"));
     all.deduct(500, &part);
     let spent = 1000 - all.remaining_units();
     assert!((20..60).contains(&spent), "{spent}");
@@ -401,9 +372,7 @@ fn sub_budgets_are_deducted_from_the_total() {
 
 #[test]
 fn lazy_fields_are_evaluated_once_and_in_order() {
-    let mut environment = Environment::new()
-        .with_variable("n", Type::Int)
-        .with_lazy("variables");
+    let mut environment = Environment::new().with_variable("n", Type::Int).with_lazy("variables");
     let mut fields = Vec::new();
     for (name, source) in [("a", "n + 1"), ("b", "variables.a * 2"), ("bad", "n / 0")] {
         let program = Program::compile(source, &environment).expect(source);
@@ -419,14 +388,8 @@ fn lazy_fields_are_evaluated_once_and_in_order() {
         let value = program.evaluate_bool(&variables, &mut Budget::default());
         value.map_err(|error| error.to_string())
     };
-    assert_eq!(
-        evaluated("variables.b == 4 && variables.b + variables.a == 6"),
-        Ok(true)
-    );
-    assert_eq!(
-        evaluated("variables.bad == 1"),
-        Err("division by zero".to_owned())
-    );
+    assert_eq!(evaluated("variables.b == 4 && variables.b + variables.a == 6"), Ok(true));
+    assert_eq!(evaluated("variables.bad == 1"), Err("division by zero".to_owned()));
     assert!(
         evaluated("variables.c == 1").is_err_and(|error| error.contains("undefined field 'c'"))
     );
@@ -465,28 +428,19 @@ impl Authorizer for PodReader {
         let is_allowed =
             check.verb == "get" && check.resource == "pods" && check.namespace == "default";
         let reason = format!("{}/{}", check.group, check.name);
-        Decision {
-            is_allowed,
-            reason,
-            error: None,
-        }
+        Decision { is_allowed, reason, error: None }
     }
 }
 
 #[test]
 fn authorizer_checks_are_decided_by_the_caller() {
-    let environment = Environment::new().with_variable(
-        "authorizer",
-        Type::Opaque("kubernetes.authorization.Authorizer"),
-    );
+    let environment = Environment::new()
+        .with_variable("authorizer", Type::Opaque("kubernetes.authorization.Authorizer"));
     let source = "authorizer.group('').resource('pods').namespace('default').check('get').allowed() \
                   && !authorizer.path('/x').check('get').allowed()";
     let program = Program::compile(source, &environment).expect("compiles");
     let variables = Variables::new().with("authorizer", Value::Authz(Authz::new(&PodReader)));
-    assert_eq!(
-        program.evaluate_bool(&variables, &mut Budget::default()),
-        Ok(true)
-    );
+    assert_eq!(program.evaluate_bool(&variables, &mut Budget::default()), Ok(true));
 }
 
 #[test]

@@ -18,9 +18,7 @@ pub(crate) fn parse_duration(text: &str) -> Option<TimeDelta> {
     while !rest.is_empty() {
         let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
         let (number, tail) = rest.split_at(end);
-        let unit_end = tail
-            .find(|c: char| c.is_ascii_digit() || c == '.')
-            .unwrap_or(tail.len());
+        let unit_end = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
         let (unit, tail) = tail.split_at(unit_end);
         let unit: i128 = match unit {
             "ns" => 1,
@@ -88,18 +86,10 @@ fn to_nanos(number: &str, unit: i128) -> Option<i128> {
     if whole.is_empty() && fraction.is_empty() || fraction.contains('.') {
         return None;
     }
-    let whole: i128 = if whole.is_empty() {
-        0
-    } else {
-        whole.parse().ok()?
-    };
+    let whole: i128 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
     // Further digits are below the precision of nanoseconds.
     let fraction = &fraction[..fraction.len().min(18)];
-    let parts: i128 = if fraction.is_empty() {
-        0
-    } else {
-        fraction.parse().ok()?
-    };
+    let parts: i128 = if fraction.is_empty() { 0 } else { fraction.parse().ok()? };
     let divisor = 10i128.pow(fraction.len() as u32);
     whole.checked_mul(unit)?.checked_add(parts * unit / divisor)
 }

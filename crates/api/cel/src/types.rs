@@ -141,10 +141,7 @@ impl Type {
         let fields = fields
             .into_iter()
             .filter_map(|(json, value)| Some((escape_property(&json)?, Field { json, value })));
-        Self::Object(Arc::new(ObjectType {
-            name: name.into(),
-            fields: fields.collect(),
-        }))
+        Self::Object(Arc::new(ObjectType { name: name.into(), fields: fields.collect() }))
     }
 
     /// An object that is not derived from a schema, so its field names are not escaped.
@@ -153,10 +150,7 @@ impl Type {
             let json = json.to_owned();
             (json.clone(), Field { json, value })
         });
-        Self::Object(Arc::new(ObjectType {
-            name: name.to_owned(),
-            fields: fields.into(),
-        }))
+        Self::Object(Arc::new(ObjectType { name: name.to_owned(), fields: fields.into() }))
     }
 
     /// The escaped name of a field that is selected by an unescaped reserved word, which Kubernetes allows since 1.32.

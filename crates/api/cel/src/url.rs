@@ -76,10 +76,7 @@ pub fn is_request_uri(text: &str) -> bool {
 impl Url {
     /// Parses an absolute URL or an absolute path. As in a request, `#` has no special meaning.
     pub(crate) fn parse_request_uri(text: &str) -> Result<Self, Error> {
-        Self::split(text, false).map_err(|reason| Error {
-            url: text.to_owned(),
-            reason,
-        })
+        Self::split(text, false).map_err(|reason| Error { url: text.to_owned(), reason })
     }
 
     /// Accepts what `parse_request_uri` does, but separates the fragment, and the host of `//host/path`.
@@ -90,10 +87,7 @@ impl Url {
         let fragment = fragment.to_owned();
         parsed
             .map(|url| Self { fragment, ..url })
-            .map_err(|reason| Error {
-                url: text.to_owned(),
-                reason,
-            })
+            .map_err(|reason| Error { url: text.to_owned(), reason })
     }
 
     fn split(text: &str, has_host_without_scheme: bool) -> Result<Self, Reason> {
@@ -141,22 +135,14 @@ impl Url {
     /// The host without brackets, and the port.
     pub(crate) fn hostname_and_port(&self) -> (&str, &str) {
         let split = self.host.rsplit_once(':');
-        let (name, port) = split
-            .filter(|(_, port)| is_port(port))
-            .unwrap_or((&self.host, ""));
-        let address = name
-            .strip_prefix('[')
-            .and_then(|name| name.strip_suffix(']'));
+        let (name, port) = split.filter(|(_, port)| is_port(port)).unwrap_or((&self.host, ""));
+        let address = name.strip_prefix('[').and_then(|name| name.strip_suffix(']'));
         (address.unwrap_or(name), port)
     }
 
     /// The path as it was written if that is a valid encoding, and otherwise encoded anew.
     pub(crate) fn escaped_path(&self) -> String {
-        if self
-            .path
-            .chars()
-            .all(|c| is_plain(c) || "/@[]%".contains(c))
-        {
+        if self.path.chars().all(|c| is_plain(c) || "/@[]%".contains(c)) {
             return self.path.clone();
         }
         let bytes: Vec<u8> = percent_decode_str(&self.path).collect();
@@ -181,9 +167,7 @@ impl Url {
 
 fn is_scheme(text: &str) -> bool {
     text.starts_with(|c: char| c.is_ascii_alphabetic())
-        && text
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
 }
 
 /// Whether a character may stand unescaped in a user, a host and a path alike.

@@ -183,9 +183,7 @@ impl<'a> List<'a> {
             Self::Owned(elements) => elements.get(i).cloned(),
             Self::Json(elements, ty) => {
                 let ty = ty.map_or(&Type::Dyn, |ty| &ty.element);
-                elements
-                    .get(i)
-                    .map(|element| Value::from_typed_json(element, ty))
+                elements.get(i).map(|element| Value::from_typed_json(element, ty))
             }
         }
     }
@@ -210,11 +208,7 @@ impl<'a> Map<'a> {
             Self::Object(object, ty) => ty
                 .fields
                 .values()
-                .filter(|field| {
-                    object
-                        .get(&field.json)
-                        .is_some_and(|value| !value.is_null())
-                })
+                .filter(|field| object.get(&field.json).is_some_and(|value| !value.is_null()))
                 .count(),
         }
     }
@@ -242,13 +236,12 @@ impl<'a> Map<'a> {
         };
         Ok(match self {
             Self::Owned(_) | Self::Struct(..) => None,
-            Self::Json(object, ty) => object
-                .get(name.as_str())
-                .map(|value| Value::from_typed_json(value, ty)),
-            Self::Object(object, ty) => ty
-                .fields
-                .get(name.as_str())
-                .and_then(|field| Value::field(object, field)),
+            Self::Json(object, ty) => {
+                object.get(name.as_str()).map(|value| Value::from_typed_json(value, ty))
+            }
+            Self::Object(object, ty) => {
+                ty.fields.get(name.as_str()).and_then(|field| Value::field(object, field))
+            }
         })
     }
 
@@ -258,10 +251,7 @@ impl<'a> Map<'a> {
             Self::Json(object, ty) => object
                 .iter()
                 .map(|(key, value)| {
-                    (
-                        Value::string(key.as_str()),
-                        Value::from_typed_json(value, ty),
-                    )
+                    (Value::string(key.as_str()), Value::from_typed_json(value, ty))
                 })
                 .collect(),
             Self::Object(object, ty) => ty

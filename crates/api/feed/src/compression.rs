@@ -9,9 +9,7 @@ use crate::{COMPRESSED_RESOURCE, Error, UPDATE_RESOURCE};
 
 /// The content of a change of [`COMPRESSED_RESOURCE`] for an encoded `FeedUpdate`, which must have no reset and no position.
 pub fn compress(update: &[u8]) -> Bytes {
-    block::compress_prepend_size(update)
-        .into_boxed_slice()
-        .into()
+    block::compress_prepend_size(update).into_boxed_slice().into()
 }
 
 /// The encoded `FeedUpdate` in a change; `None` if it carries something else.

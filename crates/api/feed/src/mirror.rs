@@ -145,8 +145,7 @@ impl Shared {
         }
         if let Some(header) = update.header {
             let endpoints = BTreeMap::new();
-            self.slices
-                .insert(name.clone(), Slice { header, endpoints });
+            self.slices.insert(name.clone(), Slice { header, endpoints });
         }
         let Some(slice) = self.slices.get_mut(&name) else {
             return Err(mismatch(name));
@@ -219,18 +218,12 @@ fn endpoint_json(endpoint: &FeedEndpoint) -> Option<Value> {
             "ready": endpoint.ready, "serving": endpoint.serving, "terminating": endpoint.terminating,
         },
     });
-    for (field, text) in [
-        ("nodeName", &endpoint.node_name),
-        ("hostname", &endpoint.hostname),
-    ] {
+    for (field, text) in [("nodeName", &endpoint.node_name), ("hostname", &endpoint.hostname)] {
         if !text.is_empty() {
             json[field] = text.as_str().into();
         }
     }
-    for (field, names) in [
-        ("forNodes", &endpoint.for_nodes),
-        ("forZones", &endpoint.for_zones),
-    ] {
+    for (field, names) in [("forNodes", &endpoint.for_nodes), ("forZones", &endpoint.for_zones)] {
         if !names.is_empty() {
             json["hints"][field] = names.iter().map(|name| json!({"name": name})).collect();
         }
@@ -291,11 +284,7 @@ mod tests {
     }
 
     fn mirror_with_a_node() -> Mirror {
-        let node = FeedObject {
-            name: "n1".into(),
-            json: "{}".into(),
-            ..FeedObject::default()
-        };
+        let node = FeedObject { name: "n1".into(), json: "{}".into(), ..FeedObject::default() };
         let update = FeedUpdate {
             reset: true,
             nodes: vec![node],
@@ -320,10 +309,7 @@ mod tests {
     #[test]
     fn change_of_an_unknown_slice_prevents_a_resume() {
         let mut mirror = mirror_with_a_node();
-        let update = FeedUpdate {
-            slices: vec![FeedSlice::default()],
-            ..FeedUpdate::default()
-        };
+        let update = FeedUpdate { slices: vec![FeedSlice::default()], ..FeedUpdate::default() };
         let outcome = mirror.expand(false, carrying(&update));
         assert!(matches!(outcome, Err(Error::Mismatch { .. })));
         assert_eq!(mirror.position(), None);

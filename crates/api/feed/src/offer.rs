@@ -60,18 +60,12 @@ mod tests {
     use super::*;
 
     fn hello(node_json: &'static str) -> Hello {
-        Hello {
-            node_json: node_json.into(),
-            ..Hello::default()
-        }
+        Hello { node_json: node_json.into(), ..Hello::default() }
     }
 
     #[test]
     fn offer_carries_its_position() {
-        let resumed = FeedPosition {
-            epoch: u64::MAX,
-            revision: 7,
-        };
+        let resumed = FeedPosition { epoch: u64::MAX, revision: 7 };
         for position in [None, Some(resumed)] {
             let mut hello = hello("{}");
             assert_eq!(Offer::of(&hello), None);

@@ -41,9 +41,7 @@ pub fn apply(mut old: &[u8], patch: &FeedPatch) -> Option<Vec<u8>> {
 
 /// The length of the whole items with which both texts begin.
 fn common_items(old: &[u8], new: &[u8]) -> usize {
-    let blocks = old
-        .chunks_exact(BLOCK_BYTES)
-        .zip(new.chunks_exact(BLOCK_BYTES));
+    let blocks = old.chunks_exact(BLOCK_BYTES).zip(new.chunks_exact(BLOCK_BYTES));
     let start = BLOCK_BYTES * blocks.take_while(|(a, b)| a == b).count();
     let bytes = old[start..].iter().zip(&new[start..]);
     let common = &old[..start + bytes.take_while(|(a, b)| a == b).count()];
@@ -87,9 +85,7 @@ mod tests {
 
     #[test]
     fn patch_restores_any_text() {
-        let texts = [
-            "", ",", "a", "a,", "a,a,a", "a,b,c", "c,b,a,", "ab,c", ",,b",
-        ];
+        let texts = ["", ",", "a", "a,", "a,a,a", "a,b,c", "c,b,a,", "ab,c", ",,b"];
         let mut texts: Vec<Vec<u8>> = texts.map(Vec::from).into();
         texts.extend([list(0..900), list(400..1000), list((0..900).step_by(3))]);
         for old in &texts {

@@ -105,25 +105,15 @@ mod tests {
             object_json: update.encode_to_vec().into(),
             ..AssignmentChange::default()
         };
-        Assignment {
-            changes: vec![change],
-            ..Assignment::default()
-        }
+        Assignment { changes: vec![change], ..Assignment::default() }
     }
 
     #[test]
     fn position_lasts_until_a_reset() {
-        let at = Some(FeedPosition {
-            epoch: 1,
-            revision: 9,
-        });
+        let at = Some(FeedPosition { epoch: 1, revision: 9 });
         let mut tracker = Tracker::default();
         for (reset, position, expected) in [(true, at, at), (false, None, at), (true, None, None)] {
-            let update = FeedUpdate {
-                reset,
-                position,
-                ..FeedUpdate::default()
-            };
+            let update = FeedUpdate { reset, position, ..FeedUpdate::default() };
             tracker.observe(&assignment(&update)).unwrap();
             assert_eq!(tracker.position(), expected);
         }
@@ -142,10 +132,7 @@ mod tests {
             endpoints: vec![endpoint(1, false), endpoint(2, true)],
             ..FeedSlice::default()
         };
-        let update = FeedUpdate {
-            slices: vec![slice],
-            ..FeedUpdate::default()
-        };
+        let update = FeedUpdate { slices: vec![slice], ..FeedUpdate::default() };
         let mut found = Vec::new();
         Tracker::ready_addresses(&assignment(&update), |ip| found.push(ip)).unwrap();
         assert_eq!(found, [IpAddr::from([10, 0, 0, 2])]);

@@ -39,10 +39,7 @@ pub fn validate_endpoint_ip(errors: &mut Errors, path: Path<'_>, text: &str) -> 
     }
     let (link_local, link_local_multicast) = match address {
         IpAddr::V4(v4) => (v4.is_link_local(), matches!(v4.octets(), [224, 0, 0, _])),
-        IpAddr::V6(v6) => (
-            v6.is_unicast_link_local(),
-            v6.segments()[0] & 0xff0f == 0xff02,
-        ),
+        IpAddr::V6(v6) => (v6.is_unicast_link_local(), v6.segments()[0] & 0xff0f == 0xff02),
     };
     if link_local {
         let detail = "may not be in the link-local range (169.254.0.0/16, fe80::/10)";

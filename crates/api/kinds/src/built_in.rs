@@ -157,20 +157,11 @@ mod tests {
     fn lookups_agree() {
         for kind in KINDS {
             assert_eq!(by_resource(kind.resource()), Some(kind.stored()));
-            assert_eq!(
-                by_path(kind.group(), kind.version(), kind.plural()),
-                Some(*kind)
-            );
+            assert_eq!(by_path(kind.group(), kind.version(), kind.plural()), Some(*kind));
             assert_eq!(by_gvk(kind.api_version(), kind.kind()), Some(*kind));
-            assert_eq!(
-                kind.stored().in_version(kind.api_version()).as_ref(),
-                Some(*kind)
-            );
+            assert_eq!(kind.stored().in_version(kind.api_version()).as_ref(), Some(*kind));
         }
-        assert_eq!(
-            &**by_gvk("apps/v1", "Deployment").unwrap().resource(),
-            "deployments.apps"
-        );
+        assert_eq!(&**by_gvk("apps/v1", "Deployment").unwrap().resource(), "deployments.apps");
         assert!(by_path("", "v1", "deployments").is_none());
     }
 
@@ -194,15 +185,10 @@ mod tests {
         for (resource, status) in [
             ("deployments.apps", json!({})),
             ("replicasets.apps", json!({"replicas": 0})),
-            (
-                "volumeattachments.storage.k8s.io",
-                json!({"attached": false}),
-            ),
+            ("volumeattachments.storage.k8s.io", json!({"attached": false})),
         ] {
             let mut object = json!({"metadata": {"name": "x"}, "status": {"replicas": 9}});
-            by_resource(&ResourceId::new(resource))
-                .unwrap()
-                .prepare_create(&mut object);
+            by_resource(&ResourceId::new(resource)).unwrap().prepare_create(&mut object);
             assert_eq!(object["status"], status, "{resource}");
         }
     }
@@ -213,10 +199,9 @@ mod tests {
         let container = json!({"name": "a", "image": "b", "resources": resources});
         let spec = json!({"restartPolicy": "Never", "containers": [container]});
         let job = json!({"metadata": {"uid": "u"}, "spec": {"template": {"spec": spec}}});
-        for (resource, object, spec_pointer) in [
-            ("pods", json!({"spec": spec}), "/spec"),
-            ("jobs.batch", job, "/spec/template/spec"),
-        ] {
+        for (resource, object, spec_pointer) in
+            [("pods", json!({"spec": spec}), "/spec"), ("jobs.batch", job, "/spec/template/spec")]
+        {
             let kind = by_resource(&ResourceId::new(resource)).unwrap();
             let old = crate::testing::created(kind, &object);
             let mut new = old.clone();
@@ -236,18 +221,12 @@ mod tests {
             let empty = json!({"metadata": {"name": "x"}});
             assert_eq!(kind.row(&empty, 0).len(), kind.column_count(), "{kind:?}");
             let fields: Vec<&str> = kind.fields(&empty).iter().map(|(name, _)| *name).collect();
-            let selectable: Vec<&str> = kind
-                .selectable()
-                .into_iter()
-                .map(|field| kind.stored_field(field))
-                .collect();
+            let selectable: Vec<&str> =
+                kind.selectable().into_iter().map(|field| kind.stored_field(field)).collect();
             if kind.is_stored() {
                 assert_eq!(fields, selectable, "{kind:?}");
             } else {
-                assert!(
-                    selectable.iter().all(|field| fields.contains(field)),
-                    "{kind:?}"
-                );
+                assert!(selectable.iter().all(|field| fields.contains(field)), "{kind:?}");
             }
         }
     }

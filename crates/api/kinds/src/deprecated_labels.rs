@@ -18,9 +18,7 @@ pub fn message(key: &str) -> Option<String> {
         return Some("use \"node-role.kubernetes.io/control-plane\" instead".to_owned());
     }
     let (version, instead) = successor(key)?;
-    Some(format!(
-        "deprecated since {version}; use \"{instead}\" instead"
-    ))
+    Some(format!("deprecated since {version}; use \"{instead}\" instead"))
 }
 
 /// The warning for a deprecated node label used at `path`.

@@ -12,27 +12,9 @@ type Route<'a> = &'a [&'a str];
 const POD_STATUS: &[Route<'static>] = &[
     &["nodeAllocatableResourceClaimStatuses"],
     &["volumeHealth"],
-    &[
-        "containerStatuses",
-        "*",
-        "volumeMounts",
-        "*",
-        "volumeStatus",
-    ],
-    &[
-        "initContainerStatuses",
-        "*",
-        "volumeMounts",
-        "*",
-        "volumeStatus",
-    ],
-    &[
-        "ephemeralContainerStatuses",
-        "*",
-        "volumeMounts",
-        "*",
-        "volumeStatus",
-    ],
+    &["containerStatuses", "*", "volumeMounts", "*", "volumeStatus"],
+    &["initContainerStatuses", "*", "volumeMounts", "*", "volumeStatus"],
+    &["ephemeralContainerStatuses", "*", "volumeMounts", "*", "volumeStatus"],
 ];
 
 /// Removes the field at the end of a route.
@@ -147,24 +129,16 @@ mod tests {
         }});
         assert_eq!(pod::KIND.prune(&mut sent), Ok(Vec::new()));
         let stored = created(&pod::KIND, &sent).to_string();
-        assert!(
-            !stored.contains("alpha") && !stored.contains("777"),
-            "{stored}"
-        );
+        assert!(!stored.contains("alpha") && !stored.contains("777"), "{stored}");
     }
 
     #[test]
     fn stored_pod_with_a_field_that_was_removed_can_be_updated() {
-        let mut old = created(
-            &pod::KIND,
-            &json!({"spec": {"containers": [{"name": "a", "image": "b"}]}}),
-        );
+        let mut old =
+            created(&pod::KIND, &json!({"spec": {"containers": [{"name": "a", "image": "b"}]}}));
         old["spec"]["workloadRef"] = json!({"name": "a", "podGroup": "b"});
         let mut new = old.clone();
-        assert_eq!(
-            pod::KIND.prune(&mut new),
-            Ok(vec!["spec.workloadRef".to_owned()])
-        );
+        assert_eq!(pod::KIND.prune(&mut new), Ok(vec!["spec.workloadRef".to_owned()]));
         assert_eq!(pod::KIND.validate(&new, Some(&old)), []);
     }
 

@@ -10,16 +10,8 @@ use sha2::{Digest as _, Sha256};
 use crate::served::Kinds;
 
 /// Verbs of every kind, as discovery lists them.
-pub const VERBS: &[&str] = &[
-    "create",
-    "delete",
-    "deletecollection",
-    "get",
-    "list",
-    "patch",
-    "update",
-    "watch",
-];
+pub const VERBS: &[&str] =
+    &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
 /// The verbs that a kind supports. Reviews can only be created, and as upstream, namespaces cannot be deleted as a collection.
 pub fn verbs(kind: &Kind) -> Vec<&'static str> {
@@ -50,11 +42,7 @@ pub fn group_versions(kinds: &Kinds) -> Vec<(&str, &str)> {
 
 /// Formats an `apiVersion`, such as `v1` or `apps/v1`.
 pub fn group_version(group: &str, version: &str) -> String {
-    if group.is_empty() {
-        version.to_owned()
-    } else {
-        format!("{group}/{version}")
-    }
+    if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") }
 }
 
 /// The kinds of a group version.
@@ -63,9 +51,7 @@ pub fn kinds_of<'a>(
     group: &'a str,
     version: &'a str,
 ) -> impl Iterator<Item = &'a Kind> {
-    kinds
-        .iter()
-        .filter(move |kind| kind.group() == group && kind.version() == version)
+    kinds.iter().filter(move |kind| kind.group() == group && kind.version() == version)
 }
 
 /// The document at `/api`.
@@ -81,10 +67,8 @@ pub fn api_versions(server_address: &str) -> Value {
 
 /// The document at `/apis`.
 pub fn api_group_list(kinds: &Kinds) -> Value {
-    let groups: Vec<Value> = named_groups(kinds)
-        .into_iter()
-        .map(|group| api_group(kinds, group))
-        .collect();
+    let groups: Vec<Value> =
+        named_groups(kinds).into_iter().map(|group| api_group(kinds, group)).collect();
     json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
 }
 
@@ -120,9 +104,7 @@ fn api_group(kinds: &Kinds, group: &str) -> Value {
 
 /// The document at `/api/v1` or `/apis/{group}/{version}`, or `None` if the version is not served.
 pub fn resource_list(kinds: &Kinds, group: &str, version: &str) -> Option<Value> {
-    let resources: Vec<Value> = kinds_of(kinds, group, version)
-        .flat_map(resources)
-        .collect();
+    let resources: Vec<Value> = kinds_of(kinds, group, version).flat_map(resources).collect();
     (!resources.is_empty()).then(|| {
         json!({
             "kind": "APIResourceList",
@@ -215,9 +197,8 @@ pub fn aggregated(kinds: &Kinds, core: bool) -> Value {
                 .into_iter()
                 .filter(|(group_name, _)| *group_name == group)
                 .map(|(group, version)| {
-                    let resources: Vec<Value> = kinds_of(kinds, group, version)
-                        .map(aggregated_resource)
-                        .collect();
+                    let resources: Vec<Value> =
+                        kinds_of(kinds, group, version).map(aggregated_resource).collect();
                     json!({"version": version, "resources": resources, "freshness": "Current"})
                 })
                 .collect();
@@ -283,10 +264,7 @@ mod tests {
                 .collect();
             assert!(names.contains(&kind.plural()), "{kind:?}");
             let named = format!("\"resource\":\"{}\"", kind.plural());
-            assert!(
-                aggregated.iter().any(|list| list.contains(&named)),
-                "{kind:?}"
-            );
+            assert!(aggregated.iter().any(|list| list.contains(&named)), "{kind:?}");
         }
         assert!(resource_list(&kinds, "nope", "v1").is_none());
     }
@@ -351,10 +329,7 @@ mod tests {
         ];
         order.retain(|group| kinds.has_group(group));
         assert_eq!(listed, order, "each group is listed once");
-        assert_eq!(
-            group(&kinds, "apps").unwrap()["preferredVersion"]["groupVersion"],
-            "apps/v1"
-        );
+        assert_eq!(group(&kinds, "apps").unwrap()["preferredVersion"]["groupVersion"], "apps/v1");
         assert!(group(&kinds, "").is_none() && group(&kinds, "nope").is_none());
     }
 
@@ -372,10 +347,8 @@ mod tests {
         );
         let aggregated = aggregated(&kinds, false);
         let groups = aggregated["items"].as_array().unwrap();
-        let value: Vec<&Value> = groups
-            .iter()
-            .filter(|group| group["metadata"]["name"] == "autoscaling")
-            .collect();
+        let value: Vec<&Value> =
+            groups.iter().filter(|group| group["metadata"]["name"] == "autoscaling").collect();
         assert_eq!(value.len(), 1);
         assert_eq!(value[0]["versions"][1]["version"], "v1");
     }

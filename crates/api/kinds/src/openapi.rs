@@ -51,9 +51,7 @@ mod tests {
                 if let Some(Value::String(reference)) = fields.get("$ref") {
                     collected.push(reference.clone());
                 }
-                fields
-                    .values()
-                    .for_each(|value| references(value, collected));
+                fields.values().for_each(|value| references(value, collected));
             }
             Value::Array(items) => items.iter().for_each(|value| references(value, collected)),
             _ => {}
@@ -119,9 +117,7 @@ mod tests {
                 .iter()
                 .find_map(|document| document.pointer(&pointer))
                 .unwrap_or_else(|| panic!("no {field}"));
-            let enum_values = collected
-                .get("enum")
-                .or_else(|| collected["items"].get("enum"));
+            let enum_values = collected.get("enum").or_else(|| collected["items"].get("enum"));
             assert!(enum_values.is_some(), "{field}");
         }
     }

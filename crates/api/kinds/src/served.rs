@@ -75,11 +75,7 @@ impl Kinds {
 
     /// The storage version of each stored kind.
     pub fn stored(&self) -> impl Iterator<Item = &Kind> {
-        KINDS
-            .iter()
-            .copied()
-            .filter(|kind| kind.is_stored())
-            .chain(self.0.by_resource.values())
+        KINDS.iter().copied().filter(|kind| kind.is_stored()).chain(self.0.by_resource.values())
     }
 
     /// The stored kind of a resource.
@@ -111,8 +107,7 @@ impl Kinds {
     }
 
     pub fn has_version(&self, group: &str, version: &str) -> bool {
-        self.iter()
-            .any(|kind| kind.group() == group && kind.version() == version)
+        self.iter().any(|kind| kind.group() == group && kind.version() == version)
     }
 
     /// Whether both are the same snapshot. Compares pointers, not kinds.
@@ -134,11 +129,7 @@ impl CustomIndex {
         let by_resource = all()
             .filter_map(|family| family.stored.clone())
             .map(|kind| (kind.resource().clone(), kind));
-        Self {
-            by_resource: by_resource.collect(),
-            served,
-            families,
-        }
+        Self { by_resource: by_resource.collect(), served, families }
     }
 }
 
@@ -184,40 +175,22 @@ mod tests {
             .collect();
         assert_eq!(
             custom,
-            [
-                "x.example.com/v2/as",
-                "x.example.com/v1/as",
-                "x.example.com/v1beta1/bs"
-            ]
+            ["x.example.com/v2/as", "x.example.com/v1/as", "x.example.com/v1beta1/bs"]
         );
         let v2 = both.by_path("x.example.com", "v2", "as").unwrap();
         assert!(!v2.is_stored() && v2.stored().version() == "v1");
-        assert_eq!(
-            both.by_resource(&ResourceId::new("as.x.example.com"))
-                .unwrap()
-                .version(),
-            "v1"
-        );
+        assert_eq!(both.by_resource(&ResourceId::new("as.x.example.com")).unwrap().version(), "v1");
 
         let unread =
             || -> Option<Value> { panic!("an unchanged definition must not be read again") };
-        let same = both.with_definitions([
-            ("as.x.example.com", 3, unread),
-            ("bs.x.example.com", 4, unread),
-        ]);
+        let same = both
+            .with_definitions([("as.x.example.com", 3, unread), ("bs.x.example.com", 4, unread)]);
         assert!(same.is_same(&both));
         let one = both.with_definitions([("as.x.example.com", 3, unread)]);
         assert!(
-            !one.is_same(&both)
-                && one
-                    .by_resource(&ResourceId::new("bs.x.example.com"))
-                    .is_none()
+            !one.is_same(&both) && one.by_resource(&ResourceId::new("bs.x.example.com")).is_none()
         );
         let previous = both.by_path("x.example.com", "v1", "as").unwrap();
-        assert!(
-            one.by_path("x.example.com", "v1", "as")
-                .unwrap()
-                .ptr_eq(previous)
-        );
+        assert!(one.by_path("x.example.com", "v1", "as").unwrap().ptr_eq(previous));
     }
 }

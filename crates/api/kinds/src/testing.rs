@@ -21,9 +21,7 @@ pub fn created(kind: &Kind, object: &Value) -> Value {
     let metadata = object["metadata"].as_object_mut().unwrap();
     metadata.entry("name").or_insert_with(|| json!("x"));
     if kind.namespaced() {
-        metadata
-            .entry("namespace")
-            .or_insert_with(|| json!("default"));
+        metadata.entry("namespace").or_insert_with(|| json!("default"));
     }
     kind.default(&mut object);
     kind.prepare_create(&mut object);
@@ -97,10 +95,7 @@ impl FakeObjects {
     pub(crate) fn new(objects: Vec<(&'static str, Vec<Value>)>) -> Self {
         let shared = |objects: Vec<Value>| objects.into_iter().map(Arc::new).collect();
         let all = objects.into_iter();
-        Self(
-            all.map(|(resource, list)| (resource, shared(list)))
-                .collect(),
-        )
+        Self(all.map(|(resource, list)| (resource, shared(list))).collect())
     }
 
     pub(crate) fn admission(&self) -> AdmissionContext<'_> {

@@ -55,10 +55,8 @@ fn is_same_part(new: &Value, old: &Value, pointer: &str) -> bool {
     if !pointer.is_empty() {
         return find(new, pointer) == find(old, pointer);
     }
-    let mut fields = [new, old]
-        .into_iter()
-        .filter_map(Value::as_object)
-        .flat_map(|fields| fields.keys());
+    let mut fields =
+        [new, old].into_iter().filter_map(Value::as_object).flat_map(|fields| fields.keys());
     fields.all(|field| field == "metadata" || new[field] == old[field])
 }
 
@@ -175,12 +173,7 @@ mod tests {
         for (resource, object, pointer, path) in [
             ("pods", pod, "/spec/hostNetwork", "spec"),
             ("resourcequotas", quota, "/spec/scopes", "spec"),
-            (
-                "storageclasses.storage.k8s.io",
-                class,
-                "/mountOptions",
-                "[]",
-            ),
+            ("storageclasses.storage.k8s.io", class, "/mountOptions", "[]"),
         ] {
             let kind = by_resource(&ResourceId::new(resource)).unwrap();
             let valid = created(kind, &object);
@@ -189,10 +182,7 @@ mod tests {
                 format!("{path}: Invalid value: failed to decode: invalid type: integer `7`");
             for old in [None, Some(&valid)] {
                 let errors = texts(&kind.validate(&broken, old));
-                assert!(
-                    errors.len() == 1 && errors[0].starts_with(&expected),
-                    "{errors:?}"
-                );
+                assert!(errors.len() == 1 && errors[0].starts_with(&expected), "{errors:?}");
             }
 
             let labelled = with(&broken, "/metadata/labels", &json!({"a": "b"}));
@@ -204,10 +194,7 @@ mod tests {
     #[test]
     fn row_of_undecodable_object_is_marked_invalid() {
         let kind = by_resource(SERVICES).unwrap();
-        let cells = kind.row(
-            &json!({"metadata": {"name": "web"}, "spec": {"ports": 7}}),
-            0,
-        );
+        let cells = kind.row(&json!({"metadata": {"name": "web"}, "spec": {"ports": 7}}), 0);
         assert_eq!(cells.len(), kind.column_count());
         assert_eq!(cells[..3], ["web", "<invalid>", "<invalid>"]);
     }

@@ -167,9 +167,7 @@ impl Rule {
             return false;
         }
         if !self.resources.is_empty() || !self.namespaces.is_empty() {
-            return request
-                .resource
-                .is_some_and(|resource| self.matches_resource(&resource));
+            return request.resource.is_some_and(|resource| self.matches_resource(&resource));
         }
         if self.non_resource_urls.is_empty() {
             return true;
@@ -197,10 +195,7 @@ impl GroupResources {
             self.resource_names.is_empty() || names.any(|name| name == resource.name);
         self.resources.is_empty()
             || name_matches
-                && self
-                    .resources
-                    .iter()
-                    .any(|pattern| resource_matches(pattern, resource))
+                && self.resources.iter().any(|pattern| resource_matches(pattern, resource))
     }
 }
 

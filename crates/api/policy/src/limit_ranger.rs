@@ -46,24 +46,15 @@ pub fn set_defaults(pod: &mut Value, range: &LimitRange) {
     let defaults = |side: fn(&LimitRangeItem) -> Option<&BTreeMap<String, RawQuantity>>| -> Fields {
         let amounts = items.iter().filter_map(|item| side(item)).flatten();
         let text = |amount: &RawQuantity| Value::from(amount.0.as_str());
-        amounts
-            .map(|(name, amount)| (name.clone(), text(amount)))
-            .collect()
+        amounts.map(|(name, amount)| (name.clone(), text(amount))).collect()
     };
     let requests = defaults(|item| item.default_request.as_ref());
     let limits = defaults(|item| item.default.as_ref());
     let mut notes = Vec::new();
     let spec = ensure_object(object_mut(pod), "spec");
-    for (field, noun) in [
-        ("containers", "container"),
-        ("initContainers", "init container"),
-    ] {
+    for (field, noun) in [("containers", "container"), ("initContainers", "init container")] {
         for container in items_mut(spec, field) {
-            let name = container
-                .get("name")
-                .and_then(Value::as_str)
-                .unwrap_or_default()
-                .to_owned();
+            let name = container.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
             if requests.is_empty() && limits.is_empty() {
                 continue;
             }
@@ -311,10 +302,8 @@ mod tests {
 
     #[test]
     fn containers_get_missing_defaults() {
-        let range = range(
-            json!({"type": "Container", "default": {"cpu": "2", "memory": "1Gi"},
-            "defaultRequest": {"cpu": "1"}}),
-        );
+        let range = range(json!({"type": "Container", "default": {"cpu": "2", "memory": "1Gi"},
+            "defaultRequest": {"cpu": "1"}}));
         let mut pod = json!({"spec": {
             "containers": [{"name": "a"}, {"name": "b", "resources": {"limits": {"cpu": "3"}}}],
             "initContainers": [{"name": "i", "resources": {
@@ -341,11 +330,7 @@ mod tests {
     fn undecodable_objects_are_denied() {
         let range = range(json!({"type": "Container", "max": {"cpu": "1"}}));
         let pod = json!({"spec": {"containers": "a"}});
-        assert!(
-            check_pod(&pod, &range)
-                .unwrap_err()
-                .starts_with("failed to decode spec: ")
-        );
+        assert!(check_pod(&pod, &range).unwrap_err().starts_with("failed to decode spec: "));
         assert!(check_claim(&json!({"spec": {"resources": 1}}), &range).is_err());
     }
 
@@ -353,14 +338,8 @@ mod tests {
     fn a_range_without_defaults_changes_nothing() {
         let mut pod = pod(json!({"cpu": "1"}), json!({}));
         let previous = pod.clone();
-        set_defaults(
-            &mut pod,
-            &range(json!({"type": "Container", "max": {"cpu": "1"}})),
-        );
-        set_defaults(
-            &mut pod,
-            &range(json!({"type": "Pod", "max": {"cpu": "1"}})),
-        );
+        set_defaults(&mut pod, &range(json!({"type": "Container", "max": {"cpu": "1"}})));
+        set_defaults(&mut pod, &range(json!({"type": "Pod", "max": {"cpu": "1"}})));
         assert_eq!(pod, previous);
     }
 
@@ -418,10 +397,7 @@ mod tests {
                 "maximum storage usage per PersistentVolumeClaim is 2Gi, but request is 3Gi",
             ),
         ] {
-            assert_eq!(
-                check_claim(&claim, &range).err().unwrap_or_default(),
-                expected
-            );
+            assert_eq!(check_claim(&claim, &range).err().unwrap_or_default(), expected);
         }
         let result = check_claim(&json!({}), &range).unwrap_err();
         assert!(

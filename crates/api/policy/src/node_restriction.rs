@@ -30,9 +30,7 @@ const RESTRICTED: &str = "node-restriction.kubernetes.io";
 pub fn may_set_label(key: &str) -> bool {
     let domain = key.split_once('/').map_or("", |(domain, _)| domain);
     let is_within = |parent: &str| {
-        domain
-            .strip_suffix(parent)
-            .is_some_and(|prefix| prefix.is_empty() || prefix.ends_with('.'))
+        domain.strip_suffix(parent).is_some_and(|prefix| prefix.is_empty() || prefix.ends_with('.'))
     };
     let is_reserved = is_within("kubernetes.io") || is_within("k8s.io");
     !is_within(RESTRICTED)

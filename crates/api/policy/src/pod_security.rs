@@ -123,11 +123,7 @@ impl Policy {
             if let Some(text) = label(mode) {
                 let level = Level::parse(text);
                 if level.is_none() {
-                    reject(
-                        mode,
-                        text,
-                        "must be one of privileged, baseline, restricted",
-                    );
+                    reject(mode, text, "must be one of privileged, baseline, restricted");
                 }
                 enforces |= mode == "enforce" && level.is_some();
                 standard.level = level.unwrap_or(fallback);
@@ -154,9 +150,7 @@ impl Policy {
     /// Whether the policy allows everything.
     pub fn is_privileged(&self) -> bool {
         let standards = [self.enforce, self.audit, self.warn];
-        standards
-            .iter()
-            .all(|standard| standard.level == Level::Privileged)
+        standards.iter().all(|standard| standard.level == Level::Privileged)
     }
 }
 
@@ -179,20 +173,14 @@ pub struct Violations(Vec<Violation>);
 impl Violations {
     /// The short reasons, by which pods with the same violations are grouped.
     pub fn reasons(&self) -> String {
-        let reasons: Vec<&str> = self
-            .0
-            .iter()
-            .map(|violation| violation.reason.as_str())
-            .collect();
+        let reasons: Vec<&str> = self.0.iter().map(|violation| violation.reason.as_str()).collect();
         reasons.join(", ")
     }
 
     /// The reasons with their details.
     pub fn details(&self) -> String {
-        let details = self
-            .0
-            .iter()
-            .map(|violation| format!("{} ({})", violation.reason, violation.detail));
+        let details =
+            self.0.iter().map(|violation| format!("{} ({})", violation.reason, violation.detail));
         details.collect::<Vec<_>>().join(", ")
     }
 }
@@ -210,11 +198,7 @@ struct Check {
 
 impl Check {
     fn for_version(&self, minor: u32) -> Option<CheckFn> {
-        self.versions
-            .iter()
-            .rev()
-            .find(|(since, _)| *since <= minor)
-            .map(|(_, check)| *check)
+        self.versions.iter().rev().find(|(since, _)| *since <= minor).map(|(_, check)| *check)
     }
 }
 

@@ -38,10 +38,7 @@ pub enum OwnedSubject {
     Service(Box<Service>),
     Claim(Box<PersistentVolumeClaim>),
     Other(ResourceId),
-    Undecodable {
-        resource: ResourceId,
-        error: serde_json::Error,
-    },
+    Undecodable { resource: ResourceId, error: serde_json::Error },
 }
 
 impl OwnedSubject {
@@ -53,10 +50,7 @@ impl OwnedSubject {
             PERSISTENT_VOLUME_CLAIMS => decode(Some(object)).map(Self::Claim),
             other => Ok(Self::Other(other.clone())),
         };
-        decoded.unwrap_or_else(|error| Self::Undecodable {
-            resource: resource.clone(),
-            error,
-        })
+        decoded.unwrap_or_else(|error| Self::Undecodable { resource: resource.clone(), error })
     }
 
     pub fn subject(&self) -> Subject<'_> {
@@ -133,9 +127,7 @@ pub fn charge(
         }
         let name = quota.metadata.name.as_deref().unwrap_or_default();
         if let Subject::Undecodable { error, .. } = change.new {
-            return Err(format!(
-                "failed quota: {name}: failed to decode the object: {error}"
-            ));
+            return Err(format!("failed quota: {name}: failed to decode the object: {error}"));
         }
         if let Subject::Pod(pod) = change.new {
             require_constrained_resources(pod, &restricted)
@@ -144,9 +136,7 @@ pub fn charge(
         let used = used(quota);
         if restricted.iter().any(|name| !used.contains_key(*name)) {
             let resources = restricted.iter().copied().collect::<Vec<_>>().join(",");
-            return Err(format!(
-                "status unknown for quota: {name}, resources: {resources}"
-            ));
+            return Err(format!("status unknown for quota: {name}, resources: {resources}"));
         }
         affected.push((quota_idx, name, hard, used));
     }
@@ -178,9 +168,7 @@ fn delta(change: &Change<'_>, now_ms: u64) -> Result<Amounts, String> {
         .collect();
     if !negative.is_empty() {
         let resources = negative.join(",");
-        return Err(format!(
-            "quota usage is negative for resource(s): {resources}"
-        ));
+        return Err(format!("quota usage is negative for resource(s): {resources}"));
     }
     if let Some(old) = &change.old {
         for (name, amount) in old.usage(now_ms) {
@@ -221,34 +209,19 @@ fn check_fits(
             .collect::<Vec<_>>()
             .join(",")
     };
-    let (requested, used, hard) = (
-        format_exceeded(requested),
-        format_exceeded(used),
-        format_exceeded(hard),
-    );
-    Err(format!(
-        "exceeded quota: {name}, requested: {requested}, used: {used}, limited: {hard}"
-    ))
+    let (requested, used, hard) =
+        (format_exceeded(requested), format_exceeded(used), format_exceeded(hard));
+    Err(format!("exceeded quota: {name}, requested: {requested}, used: {used}, limited: {hard}"))
 }
 
 /// `status.hard`: the limits that the quota controller has observed.
 pub fn hard(quota: &ResourceQuota) -> Amounts {
-    parse_list(
-        quota
-            .status
-            .as_ref()
-            .and_then(|status| status.hard.as_ref()),
-    )
+    parse_list(quota.status.as_ref().and_then(|status| status.hard.as_ref()))
 }
 
 /// `status.used`. Resources that have not been counted yet are missing.
 pub fn used(quota: &ResourceQuota) -> Amounts {
-    parse_list(
-        quota
-            .status
-            .as_ref()
-            .and_then(|status| status.used.as_ref()),
-    )
+    parse_list(quota.status.as_ref().and_then(|status| status.used.as_ref()))
 }
 
 #[cfg(test)]

@@ -33,9 +33,7 @@ pub fn allows(rule: &PolicyRule, request: &RequestAttributes<'_>) -> bool {
         return false;
     }
     match request.path {
-        Some(path) => list(&rule.non_resource_urls)
-            .iter()
-            .any(|url| url_covers(url, path)),
+        Some(path) => list(&rule.non_resource_urls).iter().any(|url| url_covers(url, path)),
         None => {
             has(list(&rule.api_groups), request.group)
                 && resource_matches(list(&rule.resources), request)
@@ -75,9 +73,7 @@ fn url_covers(url: &str, path: &str) -> bool {
 
 /// Whether a list contains `value` or the wildcard.
 fn has(values: &[String], value: &str) -> bool {
-    values
-        .iter()
-        .any(|pattern| pattern == ALL || pattern == value)
+    values.iter().any(|pattern| pattern == ALL || pattern == value)
 }
 
 /// The items of an optional list.
@@ -104,10 +100,8 @@ pub fn describe(rule: &PolicyRule) -> String {
 
 /// A list as Go's `%q` prints it.
 pub fn quoted(values: &[String]) -> String {
-    let values: Vec<String> = values
-        .iter()
-        .map(|value| kontiki_apimachinery::field_error::go_quote(value))
-        .collect();
+    let values: Vec<String> =
+        values.iter().map(|value| kontiki_apimachinery::field_error::go_quote(value)).collect();
     format!("[{}]", values.join(" "))
 }
 
@@ -142,19 +136,9 @@ pub(crate) mod tests {
             (&all, "escalate", "x", "y/z", "", true),
         ] {
             let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
-            let request = RequestAttributes {
-                verb,
-                group,
-                resource,
-                subresource,
-                name,
-                path: None,
-            };
-            assert_eq!(
-                allows(&rule(spec.clone()), &request),
-                allowed,
-                "{request:?}"
-            );
+            let request =
+                RequestAttributes { verb, group, resource, subresource, name, path: None };
+            assert_eq!(allows(&rule(spec.clone()), &request), allowed, "{request:?}");
         }
     }
 
@@ -171,11 +155,7 @@ pub(crate) mod tests {
             ("post", "/api", false),
         ] {
             let path = Some(path);
-            let request = RequestAttributes {
-                verb,
-                path,
-                ..RequestAttributes::default()
-            };
+            let request = RequestAttributes { verb, path, ..RequestAttributes::default() };
             assert_eq!(allows(&urls, &request), allowed, "{request:?}");
         }
         let resources = rule(json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}));

@@ -130,11 +130,7 @@ fn definition(crd: &Definition, fields: Vec<(&str, Value)>) -> Value {
         .iter()
         .map(|(name, kind, path)| json!({"name": name, "type": kind, "jsonPath": path}))
         .collect();
-    let subresources = if crd.has_status {
-        json!({"status": {}})
-    } else {
-        json!({})
-    };
+    let subresources = if crd.has_status { json!({"status": {}}) } else { json!({}) };
     let versions = crd.versions.iter().enumerate().map(|(idx, name)| {
         json!({
             "name": name,

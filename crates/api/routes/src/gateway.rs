@@ -40,10 +40,7 @@ pub struct ConditionReason {
 
 impl ConditionReason {
     fn new(reason: &'static str, message: impl Into<String>) -> Self {
-        Self {
-            reason,
-            message: message.into(),
-        }
+        Self { reason, message: message.into() }
     }
 }
 

@@ -75,12 +75,7 @@ pub struct HostMap<T> {
 
 impl<T> Default for HostMap<T> {
     fn default() -> Self {
-        Self {
-            exact: HashMap::new(),
-            label: HashMap::new(),
-            below: HashMap::new(),
-            any: None,
-        }
+        Self { exact: HashMap::new(), label: HashMap::new(), below: HashMap::new(), any: None }
     }
 }
 
@@ -102,12 +97,7 @@ impl<T> HostMap<T> {
         let parents = std::iter::successors(parent(name), move |name| parent(name));
         let label = parent(name).and_then(|parent| self.label.get(parent));
         let below = parents.filter_map(|parent| self.below.get(parent));
-        self.exact
-            .get(name)
-            .into_iter()
-            .chain(label)
-            .chain(below)
-            .chain(&self.any)
+        self.exact.get(name).into_iter().chain(label).chain(below).chain(&self.any)
     }
 
     pub fn is_empty(&self) -> bool {

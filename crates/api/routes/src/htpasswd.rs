@@ -9,11 +9,7 @@ pub const MAX_SHA_ROUNDS: u32 = 1_000_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hash<'a> {
     /// `$apr1$` (the default of `htpasswd`) or `$1$`.
-    Md5Crypt {
-        magic: &'static str,
-        salt: &'a str,
-        digest: &'a str,
-    },
+    Md5Crypt { magic: &'static str, salt: &'a str, digest: &'a str },
     /// `$2y$` and its siblings.
     Bcrypt,
     /// `$5$` or `$6$`.
@@ -37,11 +33,7 @@ impl<'a> Hash<'a> {
         match fields[..] {
             [id @ ("apr1" | "1"), salt, digest] if salt.len() <= 8 && digest.len() == 22 => {
                 let magic = if id == "1" { "$1$" } else { "$apr1$" };
-                Some(Self::Md5Crypt {
-                    magic,
-                    salt,
-                    digest,
-                })
+                Some(Self::Md5Crypt { magic, salt, digest })
             }
             ["2a" | "2b" | "2y", cost, rest] if cost.len() == 2 && rest.len() == 53 => {
                 let is_affordable = (4..=MAX_BCRYPT_COST).contains(&cost.parse().ok()?);

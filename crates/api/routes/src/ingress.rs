@@ -141,10 +141,8 @@ fn translate_in_full(ingress: &Ingress, claim: Claim, resolver: &dyn Resolver) -
     let mut annotations = Annotations::new(ingress);
     let is_nginx = !annotations.is_empty() || class_of(ingress) == Some(NGINX_CLASS);
     let ports = foreign::review(ingress, &mut annotations.problems);
-    let mut policy = Policy {
-        name: format!("{}/{}", namespace(ingress), name(ingress)),
-        ..Policy::default()
-    };
+    let mut policy =
+        Policy { name: format!("{}/{}", namespace(ingress), name(ingress)), ..Policy::default() };
     let plain = rules(ingress, plain_path);
     let mut rules = if is_nginx {
         nginx::translate(ingress, resolver, &mut annotations, &mut policy)
@@ -160,10 +158,7 @@ fn translate_in_full(ingress: &Ingress, claim: Claim, resolver: &dyn Resolver) -
             rule.listeners.retain(|it| ports.contains(it.secure));
         }
     }
-    let mut routes = Routes {
-        created: created(&ingress.metadata),
-        ..Routes::default()
-    };
+    let mut routes = Routes { created: created(&ingress.metadata), ..Routes::default() };
     if is_nginx || policy.is_closed || claim == Claim::Adopted {
         routes.rules = rules_for_old_agents(plain, claim, &policy);
         routes.annotated = Some(AnnotatedRules { policy, rules });
@@ -263,12 +258,7 @@ fn rules(ingress: &Ingress, mut to_match: impl FnMut(&HTTPIngressPath) -> PathMa
 fn path_rule(host: &Host, path: PathMatch) -> Rule {
     Rule {
         listeners: listeners(host),
-        matches: vec![Match {
-            path,
-            method: None,
-            headers: Vec::new(),
-            query: Vec::new(),
-        }],
+        matches: vec![Match { path, method: None, headers: Vec::new(), query: Vec::new() }],
         ..Rule::default()
     }
 }
@@ -276,17 +266,11 @@ fn path_rule(host: &Host, path: PathMatch) -> Rule {
 /// The TLS Secrets of an Ingress, each with its hosts.
 pub fn certificates(ingress: &Ingress) -> Vec<(&str, Vec<Host>)> {
     let spec = ingress.spec.as_ref();
-    let tls = spec
-        .and_then(|spec| spec.tls.as_deref())
-        .unwrap_or_default();
+    let tls = spec.and_then(|spec| spec.tls.as_deref()).unwrap_or_default();
     let named = tls.iter().filter_map(|tls| {
         let secret = tls.secret_name.as_deref().filter(|name| !name.is_empty())?;
-        let hosts: Vec<Host> = tls
-            .hosts
-            .iter()
-            .flatten()
-            .map(|host| Host::from_ingress(host))
-            .collect();
+        let hosts: Vec<Host> =
+            tls.hosts.iter().flatten().map(|host| Host::from_ingress(host)).collect();
         let any = || vec![Host::Any];
         Some((secret, if hosts.is_empty() { any() } else { hosts }))
     });
@@ -294,10 +278,7 @@ pub fn certificates(ingress: &Ingress) -> Vec<(&str, Vec<Host>)> {
 }
 
 fn listeners(host: &Host) -> Vec<Listener> {
-    let on = |secure| Listener {
-        secure,
-        host: host.clone(),
-    };
+    let on = |secure| Listener { secure, host: host.clone() };
     vec![on(false), on(true)]
 }
 
@@ -309,11 +290,7 @@ fn backend(namespace: &str, backend: &IngressBackend) -> Backend {
     Backend {
         namespace: namespace.to_owned(),
         service: service.map_or_else(String::new, |service| service.name.clone()),
-        port: if name.is_empty() {
-            Port::Number(number)
-        } else {
-            Port::Name(name)
-        },
+        port: if name.is_empty() { Port::Number(number) } else { Port::Name(name) },
         weight: 1,
         filters: Vec::new(),
     }

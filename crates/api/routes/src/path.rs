@@ -34,10 +34,8 @@ impl Pattern {
             PathMatch::Prefix(text) => Self::Prefix(normalize(text)),
             PathMatch::StartsWith(text) => Self::StartsWith(normalize(text)),
             // The Ingress of an invalid expression is closed, unless the control plane's version has accepted it.
-            PathMatch::Regex(text) => compile(text).map_or_else(
-                |_| Self::StartsWith(normalize(literal_prefix(text))),
-                Self::Regex,
-            ),
+            PathMatch::Regex(text) => compile(text)
+                .map_or_else(|_| Self::StartsWith(normalize(literal_prefix(text))), Self::Regex),
         }
     }
 
@@ -65,11 +63,7 @@ impl Pattern {
         };
         let captures = regex.captures(path)?;
         let groups = captures.iter();
-        Some(
-            groups
-                .map(|group| group.map_or_else(Vec::new, |it| it.as_bytes().to_vec()))
-                .collect(),
-        )
+        Some(groups.map(|group| group.map_or_else(Vec::new, |it| it.as_bytes().to_vec())).collect())
     }
 }
 

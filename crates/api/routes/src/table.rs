@@ -162,11 +162,7 @@ impl Table {
     /// Adds the candidates of one rule.
     fn add(&mut self, candidates: &[Candidate]) {
         for (listener, host) in candidates[0].rule.listeners_and_hosts() {
-            let port = if listener.secure {
-                &mut self.secure
-            } else {
-                &mut self.plain
-            };
+            let port = if listener.secure { &mut self.secure } else { &mut self.plain };
             let by_host = port.entry(&listener.host, HostMap::default);
             by_host.entry(host, Vec::new).extend_from_slice(candidates);
         }
@@ -180,11 +176,7 @@ impl Table {
     pub fn find(&self, secure: bool, host: &str, request: &Parts) -> Option<MatchedRule> {
         let port = if secure { &self.secure } else { &self.plain };
         let sent = request.uri.path();
-        let normalized = if self.has_policies {
-            path::normalize(sent)
-        } else {
-            Vec::new()
-        };
+        let normalized = if self.has_policies { path::normalize(sent) } else { Vec::new() };
         let found = candidates(port, host).find(|candidate| {
             let is_path_match = if candidate.policy.is_some() {
                 candidate.matches_decoded(&normalized, Case::Sensitive)
@@ -193,11 +185,8 @@ impl Table {
             };
             is_path_match && candidate.matches_conditions(request)
         })?;
-        let guards = if self.has_restrictions {
-            guards(port, host, request, found)
-        } else {
-            Vec::new()
-        };
+        let guards =
+            if self.has_restrictions { guards(port, host, request, found) } else { Vec::new() };
         Some(MatchedRule {
             rule: Arc::clone(&found.rule),
             prefix_bytes: found.path().map_or(0, |path| path.text().len()),
@@ -226,9 +215,8 @@ fn guards(port: &Listeners, host: &str, request: &Parts, found: &Candidate) -> V
         return guards;
     }
     let readings = path::readings(request.uri.path());
-    let lookups = readings
-        .iter()
-        .flat_map(|path| [(path, Case::Sensitive), (path, Case::Insensitive)]);
+    let lookups =
+        readings.iter().flat_map(|path| [(path, Case::Sensitive), (path, Case::Insensitive)]);
     let by_path = lookups.filter_map(|(path, case)| {
         candidates(port, host)
             .find(|it| it.matches_decoded(path, case) && it.matches_conditions(request))
@@ -239,15 +227,8 @@ fn guards(port: &Listeners, host: &str, request: &Parts, found: &Candidate) -> V
         closes_host && !it.rule.is_default && found.policy.is_some()
     });
     let enforced = found.policy.as_ref().filter(|_| !found.is_acme_challenge());
-    for policy in by_path
-        .chain(by_host)
-        .filter_map(Candidate::restrictive_policy)
-    {
-        if !guards
-            .iter()
-            .chain(enforced)
-            .any(|it| Arc::ptr_eq(it, policy))
-        {
+    for policy in by_path.chain(by_host).filter_map(Candidate::restrictive_policy) {
+        if !guards.iter().chain(enforced).any(|it| Arc::ptr_eq(it, policy)) {
             guards.push(Arc::clone(policy));
         }
     }
@@ -316,14 +297,8 @@ fn matches_sent(expected: &PathMatch, path: &str) -> bool {
 fn conditions_match(expected: &Match, request: &Parts) -> bool {
     let method = expected.method.as_deref();
     method.is_none_or(|method| method == request.method.as_str())
-        && expected
-            .headers
-            .iter()
-            .all(|header| header_matches(request, header))
-        && expected
-            .query
-            .iter()
-            .all(|expected| query_matches(request, expected))
+        && expected.headers.iter().all(|header| header_matches(request, header))
+        && expected.query.iter().all(|expected| query_matches(request, expected))
 }
 
 fn header_matches(request: &Parts, expected: &Header) -> bool {
@@ -347,13 +322,9 @@ fn header_matches(request: &Parts, expected: &Header) -> bool {
 /// Only the first parameter with the name counts, as the Gateway API recommends.
 fn query_matches(request: &Parts, expected: &Header) -> bool {
     let query = request.uri.query().unwrap_or_default();
-    let pairs = query
-        .split('&')
-        .map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    let pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
     let mut named = pairs.filter(|(name, _)| url_decode(name) == expected.name.as_bytes());
-    named
-        .next()
-        .is_some_and(|(_, value)| url_decode(value) == expected.value.as_bytes())
+    named.next().is_some_and(|(_, value)| url_decode(value) == expected.value.as_bytes())
 }
 
 /// Decodes percent-encoding and plus signs.

@@ -153,9 +153,7 @@ impl CustomKind {
         new: &Value,
         old: Option<&Value>,
     ) -> Vec<FieldError> {
-        errors.extend(validate_value(&self.structural, new, old, &mut {
-            MAX_STEPS
-        }));
+        errors.extend(validate_value(&self.structural, new, old, &mut { MAX_STEPS }));
         if let Some(scale) = &self.scale {
             // An object that is stored with such an error can still be changed elsewhere.
             let stored = old.map(|old| scale.validate(old)).unwrap_or_default();
@@ -198,19 +196,14 @@ impl CustomKind {
     /// The selectable fields of an object of this version.
     pub(crate) fn fields(&self, object: &Value) -> Vec<(&str, String)> {
         let value = |path: &str| {
-            let found = path
-                .split('.')
-                .try_fold(object, |value, step| value.get(step));
+            let found = path.split('.').try_fold(object, |value, step| value.get(step));
             match found {
                 Some(Value::String(text)) => text.clone(),
                 Some(value @ (Value::Bool(_) | Value::Number(_))) => value.to_string(),
                 _ => String::new(),
             }
         };
-        self.selectable
-            .iter()
-            .map(|path| (&**path, value(path)))
-            .collect()
+        self.selectable.iter().map(|path| (&**path, value(path))).collect()
     }
 
     /// Whether an object stored at `revision` can be served without conversion or defaulting: this is the storage version, and

@@ -64,11 +64,7 @@ pub fn set_propagation(object: &mut Value, propagation: Propagation) {
 /// Marks an object as being deleted (upstream's `rest.BeforeDelete`). If it is marked already, this can only shorten the grace
 /// period, and only if `grace_seconds` is given.
 pub fn mark_deleted(kind: &Kind, object: &mut Value, grace_seconds: Option<i64>, now_ms: u64) {
-    let grace = if kind.graceful_delete() {
-        pod_grace(object, grace_seconds)
-    } else {
-        0
-    };
+    let grace = if kind.graceful_delete() { pod_grace(object, grace_seconds) } else { 0 };
     let meta = Meta::new(object);
     if meta.is_deleting() {
         let pending = pending_grace(meta);
@@ -104,9 +100,7 @@ pub fn is_finalized(object: &Value) -> bool {
 }
 
 fn pending_grace(meta: Meta<'_>) -> i64 {
-    meta.get("deletionGracePeriodSeconds")
-        .and_then(Value::as_i64)
-        .unwrap_or_default()
+    meta.get("deletionGracePeriodSeconds").and_then(Value::as_i64).unwrap_or_default()
 }
 
 fn set_deletion_timestamp(object: &mut Value, start_ms: u64, grace_seconds: i64) {

@@ -115,9 +115,7 @@ impl Subresource {
 
     /// Parses the last segment of a URL.
     pub fn from_name(name: &str) -> Option<Self> {
-        Self::ALL
-            .into_iter()
-            .find(|subresource| subresource.name() == name)
+        Self::ALL.into_iter().find(|subresource| subresource.name() == name)
     }
 
     /// Verbs served, as discovery lists them.
@@ -138,10 +136,7 @@ impl Subresource {
 
     /// Whether it connects the client with a node rather than read or write an object (upstream's `Connecter`).
     pub const fn is_connect(self) -> bool {
-        matches!(
-            self,
-            Self::Exec | Self::Attach | Self::PortForward | Self::Proxy
-        )
+        matches!(self, Self::Exec | Self::Attach | Self::PortForward | Self::Proxy)
     }
 }
 
@@ -181,10 +176,8 @@ impl Column {
         ..Self::text("Name", meta::NAME_DESCRIPTION)
     };
     /// The object's age, usually the last column without `-o wide`.
-    pub const AGE: Self = Self {
-        cell: Some(crate::table::age),
-        ..Self::text("Age", meta::AGE_DESCRIPTION)
-    };
+    pub const AGE: Self =
+        Self { cell: Some(crate::table::age), ..Self::text("Age", meta::AGE_DESCRIPTION) };
 
     /// The entry in a Table's `columnDefinitions`.
     pub fn definition(&self) -> Value {
@@ -212,22 +205,12 @@ impl Column {
 
     /// A column of another type, such as `date`.
     pub const fn typed(name: &'static str, kind: &'static str, description: &'static str) -> Self {
-        Self {
-            name,
-            kind,
-            format: "",
-            description,
-            priority: 0,
-            cell: None,
-        }
+        Self { name, kind, format: "", description, priority: 0, cell: None }
     }
 
     /// Shows the column only with `-o wide`.
     pub const fn wide(self) -> Self {
-        Self {
-            priority: 1,
-            ..self
-        }
+        Self { priority: 1, ..self }
     }
 }
 
@@ -533,11 +516,7 @@ impl Kind {
     /// The `Invalid` response for the validation errors of `object`.
     pub fn invalid(&self, object: &Value, errors: &[FieldError]) -> Status {
         let meta = Meta::new(object);
-        let name = if meta.name().is_empty() {
-            meta.generate_name()
-        } else {
-            meta.name()
-        };
+        let name = if meta.name().is_empty() { meta.generate_name() } else { meta.name() };
         let errors = (self.hooks().redact_errors)(object, errors);
         invalid_status(self.group(), self.kind(), name, &errors)
     }

@@ -28,32 +28,22 @@ pub fn check(scale: &mut Value) -> Result<Checked, schema::Error> {
 /// The column definitions and the cells of a `Scale` in a Table.
 pub fn columns_and_cells(scale: &Value, now_unix_ms: u64) -> (Value, Value) {
     let replicas = |part: &str| scale[part]["replicas"].as_i64().unwrap_or_default();
-    let (name, age) = (
-        crate::table::name(scale),
-        crate::table::age(scale, now_unix_ms),
-    );
+    let (name, age) = (crate::table::name(scale), crate::table::age(scale, now_unix_ms));
     let columns = COLUMNS.iter().map(Column::definition).collect();
-    (
-        columns,
-        json!([name, replicas("spec"), replicas("status"), age]),
-    )
+    (columns, json!([name, replicas("spec"), replicas("status"), age]))
 }
 
 pub fn scale_of(object: &Value) -> Value {
     let mut scale = bare(object);
-    scale["status"]["replicas"] = object
-        .pointer("/status/replicas")
-        .cloned()
-        .unwrap_or(json!(0));
+    scale["status"]["replicas"] = object.pointer("/status/replicas").cloned().unwrap_or(json!(0));
     match object.pointer("/spec/replicas").and_then(Value::as_i64) {
         Some(0) | None => {}
         Some(replicas) => scale["spec"]["replicas"] = replicas.into(),
     }
     if let Some(selector) = object.pointer("/spec/selector") {
         // A ReplicationController's selector is a plain map of labels.
-        let is_plain = selector
-            .as_object()
-            .is_some_and(|labels| labels.values().all(Value::is_string));
+        let is_plain =
+            selector.as_object().is_some_and(|labels| labels.values().all(Value::is_string));
         let selector = if is_plain {
             LabelSelector::from_value(&json!({"matchLabels": selector}))
         } else {
@@ -76,13 +66,7 @@ pub(crate) fn bare(object: &Value) -> Value {
         "spec": {},
         "status": {},
     });
-    for field in [
-        "name",
-        "namespace",
-        "uid",
-        "resourceVersion",
-        "creationTimestamp",
-    ] {
+    for field in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
         if let Some(value) = meta.get(field) {
             scale["metadata"][field] = value.clone();
         }
@@ -93,19 +77,14 @@ pub(crate) fn bare(object: &Value) -> Value {
 /// Writes a `Scale` back into its workload: the replicas, and the resource version as precondition.
 pub fn apply_scale(object: &mut Value, scale: &Value) -> Result<(), Vec<FieldError>> {
     let replicas = prepare_apply(object, scale)?;
-    let spec = object_mut(object)
-        .entry("spec")
-        .or_insert_with(|| json!({}));
+    let spec = object_mut(object).entry("spec").or_insert_with(|| json!({}));
     object_mut(spec).insert("replicas".to_owned(), replicas.into());
     Ok(())
 }
 
 /// Validates and returns the replicas of a `Scale`, and copies its resource version to the object.
 pub(crate) fn prepare_apply(object: &mut Value, scale: &Value) -> Result<i64, Vec<FieldError>> {
-    let replicas = scale
-        .pointer("/spec/replicas")
-        .and_then(Value::as_i64)
-        .unwrap_or_default();
+    let replicas = scale.pointer("/spec/replicas").and_then(Value::as_i64).unwrap_or_default();
     if replicas < 0 {
         let detail = "must be greater than or equal to 0";
         return Err(vec![FieldError::invalid("spec.replicas", replicas, detail)]);

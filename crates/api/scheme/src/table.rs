@@ -45,11 +45,7 @@ pub fn row(kind: &Kind, object: Value, include: IncludeObject, now_unix_ms: u64)
 /// A table of rows. `metadata` is the list metadata (`resourceVersion`, `continue`, ...). Watch events after the first omit the
 /// columns.
 pub fn table(kind: &Kind, metadata: Value, rows: Vec<Value>, with_columns: bool) -> Value {
-    let columns = if with_columns {
-        column_definitions(kind)
-    } else {
-        Value::Null
-    };
+    let columns = if with_columns { column_definitions(kind) } else { Value::Null };
     json!({
         "kind": "Table",
         "apiVersion": "meta.k8s.io/v1",
@@ -60,10 +56,7 @@ pub fn table(kind: &Kind, metadata: Value, rows: Vec<Value>, with_columns: bool)
 }
 
 fn partial_metadata(mut object: Value) -> Value {
-    let metadata = object
-        .get_mut("metadata")
-        .map(Value::take)
-        .unwrap_or_default();
+    let metadata = object.get_mut("metadata").map(Value::take).unwrap_or_default();
     json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": metadata})
 }
 
@@ -77,10 +70,7 @@ pub fn age(object: &Value, now_unix_ms: u64) -> Value {
 
 /// The cell for the string at a JSON pointer, or `otherwise` if it is absent or empty.
 pub fn text(object: &Value, pointer: &str, otherwise: &str) -> Value {
-    let found = object
-        .pointer(pointer)
-        .and_then(Value::as_str)
-        .filter(|text| !text.is_empty());
+    let found = object.pointer(pointer).and_then(Value::as_str).filter(|text| !text.is_empty());
     found.unwrap_or(otherwise).into()
 }
 

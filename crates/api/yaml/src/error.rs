@@ -39,9 +39,6 @@ pub enum Problem {
 
 impl Problem {
     pub(crate) fn at(self, line: usize) -> Error {
-        Error {
-            line,
-            problem: self,
-        }
+        Error { line, problem: self }
     }
 }

@@ -27,10 +27,7 @@ impl Scalar {
         let string = || Self::String(text.to_owned());
         let Some(tag) = tag else {
             let is_plain = style == ScalarStyle::Plain;
-            return Ok(is_plain
-                .then(|| plain(text))
-                .flatten()
-                .unwrap_or_else(string));
+            return Ok(is_plain.then(|| plain(text)).flatten().unwrap_or_else(string));
         };
         let name = tag.suffix_in_namespace(STANDARD_TAGS).unwrap_or_default();
         let mismatch = || Problem::Tag(name.to_string());
@@ -141,11 +138,7 @@ fn integer(text: &str) -> Option<Scalar> {
         return None;
     }
     let magnitude = i128::from_str_radix(digits, radix).ok()?;
-    let number = if text.starts_with('-') {
-        -magnitude
-    } else {
-        magnitude
-    };
+    let number = if text.starts_with('-') { -magnitude } else { magnitude };
     match i64::try_from(number) {
         Ok(number) => Some(Scalar::Signed(number)),
         Err(_) if unsigned == text => u64::try_from(number).ok().map(Scalar::Unsigned),
@@ -163,10 +156,7 @@ fn float(text: &str) -> Option<Scalar> {
 fn float_key(number: f32) -> String {
     let scientific = format!("{number:e}");
     let Some((digits, exponent)) = scientific.split_once('e') else {
-        return scientific
-            .to_lowercase()
-            .replace("inf", ".inf")
-            .replace("nan", ".nan");
+        return scientific.to_lowercase().replace("inf", ".inf").replace("nan", ".nan");
     };
     match exponent.parse::<i32>() {
         Ok(exponent) if !(-4..6).contains(&exponent) => format!("{digits}e{exponent:+03}"),

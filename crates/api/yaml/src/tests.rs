@@ -23,28 +23,13 @@ fn scalars_have_the_types_of_yaml_1_1() {
     for (text, expected) in [
         ("0644, -017, 0o17, 08, 0", json!([420, -15, 15, 8, 0])),
         ("0X1f, 0b101, 1_000, +7", json!([31, 5, 1000, 7])),
-        (
-            "yes, Off, y, N, yEs, 'no'",
-            json!([true, false, true, false, "yEs", "no"]),
-        ),
+        ("yes, Off, y, N, yEs, 'no'", json!([true, false, true, false, "yEs", "no"])),
         ("~, Null, nULL, ''", json!([null, null, "nULL", ""])),
         ("2.0, 1e3, 1., -0.0", json!([2, 1000, 1, 0])),
-        (
-            ".5, +.5, .1_0, 1.10, 1e21",
-            json!([0.5, 0.5, 0.1, 1.1, 1e21]),
-        ),
-        (
-            "._5, 1e999, -inf, 0x, 0x-1",
-            json!(["._5", "1e999", "-inf", "0x", "0x-1"]),
-        ),
-        (
-            "12:30, 2001-01-01, 1.2.3, =, <<",
-            json!(["12:30", "2001-01-01", "1.2.3", "=", "<<"]),
-        ),
-        (
-            "!!str 1, !!int '1', !!float 2, !own 3, ! 4",
-            json!(["1", 1, 2, "3", "4"]),
-        ),
+        (".5, +.5, .1_0, 1.10, 1e21", json!([0.5, 0.5, 0.1, 1.1, 1e21])),
+        ("._5, 1e999, -inf, 0x, 0x-1", json!(["._5", "1e999", "-inf", "0x", "0x-1"])),
+        ("12:30, 2001-01-01, 1.2.3, =, <<", json!(["12:30", "2001-01-01", "1.2.3", "=", "<<"])),
+        ("!!str 1, !!int '1', !!float 2, !own 3, ! 4", json!(["1", 1, 2, "3", "4"])),
         ("!!binary aGk=", json!(["hi"])),
     ] {
         assert_eq!(value(&format!("[{text}]")), expected, "{text}");
@@ -66,18 +51,12 @@ fn merged_keys_replace_earlier_ones_and_yield_to_later_ones() {
     assert_eq!(found["d"], json!({"p": 1, "q": 2}));
     assert_eq!(found["e"], json!({"<<": "text"}));
     assert_eq!(found["f"], json!({"text": "text"}));
-    assert_eq!(
-        value("[&a [&b 1, *b], &b 2, *a, *b]"),
-        json!([[1, 1], 2, [1, 1], 2])
-    );
+    assert_eq!(value("[&a [&b 1, *b], &b 2, *a, *b]"), json!([[1, 1], 2, [1, 1], 2]));
 }
 
 #[test]
 fn merged_keys_win_whichever_mapping_is_larger() {
-    for text in [
-        "{a: 1, b: 1, <<: {b: 2, c: 2, d: 2}}",
-        "{a: 1, b: 1, c: 2, d: 2, <<: {b: 2}}",
-    ] {
+    for text in ["{a: 1, b: 1, <<: {b: 2, c: 2, d: 2}}", "{a: 1, b: 1, c: 2, d: 2, <<: {b: 2}}"] {
         let document = body(text).unwrap();
         assert_eq!(document.value, json!({"a": 1, "b": 2, "c": 2, "d": 2}));
         assert_eq!(document.duplicates.len(), 1, "{text}");
@@ -113,12 +92,9 @@ fn errors_name_the_line_and_no_value() {
 
 #[test]
 fn body_is_its_first_document() {
-    for (rest, is_ignored) in [
-        ("---\n", false),
-        ("---\n# b\n---\n", false),
-        ("---\nb: 2", true),
-        ("...\n[", true),
-    ] {
+    for (rest, is_ignored) in
+        [("---\n", false), ("---\n# b\n---\n", false), ("---\nb: 2", true), ("...\n[", true)]
+    {
         let document = body(&format!("---\na: 1\n{rest}")).unwrap();
         assert_eq!(document.value, json!({"a": 1}));
         assert_eq!(document.has_ignored_rest, is_ignored, "{rest}");
@@ -146,19 +122,10 @@ fn file_is_split_at_separators_or_between_json_objects() {
 fn files_are_read_however_they_were_saved() {
     let text = "\u{feff}---\r\na: |\r\n  é\r\n  🐟\r\n---\r\nb: 1\r\n";
     let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<_>>();
-    for bytes in [
-        text.into(),
-        utf16(u16::to_le_bytes),
-        utf16(u16::to_be_bytes),
-    ] {
+    for bytes in [text.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
         assert_eq!(file(&bytes).unwrap(), json!([{"a": "é\n🐟\n"}, {"b": 1}]));
     }
-    for bytes in [
-        &b"a: \xe9"[..],
-        b"a\0:\0",
-        b"\xff\xfea",
-        b"\xff\xfe\x00\xd8",
-    ] {
+    for bytes in [&b"a: \xe9"[..], b"a\0:\0", b"\xff\xfea", b"\xff\xfe\x00\xd8"] {
         assert_eq!(file(bytes), Err(Problem::Encoding.at(1)));
     }
 }
@@ -173,29 +140,13 @@ fn limits_admit_many_aliases_and_refuse_bombs() {
     for (text, expected) in [
         (nested(NESTING_DEPTH + 1, ""), Problem::TooDeep),
         ("- ".repeat(100_000), Problem::TooDeep),
-        (
-            format!("- &a {}\n- {}", nested(60, ""), nested(60, "*a")),
-            Problem::TooDeep,
-        ),
-        (
-            format!("- &l0 []\n{}", doubling.collect::<String>()),
-            Problem::TooManyCopies,
-        ),
-        (
-            format!("[&a {}, *a, *a, *a, *a]", "x".repeat(1 << 20)),
-            Problem::TooManyCopies,
-        ),
+        (format!("- &a {}\n- {}", nested(60, ""), nested(60, "*a")), Problem::TooDeep),
+        (format!("- &l0 []\n{}", doubling.collect::<String>()), Problem::TooManyCopies),
+        (format!("[&a {}, *a, *a, *a, *a]", "x".repeat(1 << 20)), Problem::TooManyCopies),
     ] {
         assert_eq!(body(&text).unwrap_err().problem, expected);
     }
-    let limits = Limits {
-        mappings: 2,
-        ..Limits::FILE
-    };
+    let limits = Limits { mappings: 2, ..Limits::FILE };
     let error = documents(b"a: 1\n---\nb: 1\n---\nc: 1\n", limits).unwrap_err();
-    assert_eq!(
-        error,
-        Problem::TooManyMappings.at(5),
-        "documents share the limits"
-    );
+    assert_eq!(error, Problem::TooManyMappings.at(5), "documents share the limits");
 }

@@ -27,11 +27,7 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, Error> {
     for decoded in char::decode_utf16(pairs.iter().copied().map(unit)) {
         text.push(decoded.map_err(|_| error_after(text.as_bytes()))?);
     }
-    if rest.is_empty() {
-        Ok(text)
-    } else {
-        Err(error_after(text.as_bytes()))
-    }
+    if rest.is_empty() { Ok(text) } else { Err(error_after(text.as_bytes())) }
 }
 
 fn error_after(valid: &[u8]) -> Error {

@@ -77,10 +77,7 @@ fn read_strictly(
         Ok((event, _)) => event.is_node(),
         Err(_) => true,
     });
-    Ok(Document {
-        has_ignored_rest,
-        ..reader.builder.document
-    })
+    Ok(Document { has_ignored_rest, ..reader.builder.document })
 }
 
 fn syntax_error(error: &ScanError, n_lines_before: usize) -> Error {
@@ -200,12 +197,7 @@ enum Key {
 
 impl Builder {
     fn scalar(&mut self, scalar: Scalar, line: usize) -> Result<(), Problem> {
-        let Some((
-            Collection::Mapping(Mapping {
-                key: key @ None, ..
-            }),
-            _,
-        )) = self.open.last_mut()
+        let Some((Collection::Mapping(Mapping { key: key @ None, .. }), _)) = self.open.last_mut()
         else {
             return self.add(scalar.into_value()?, line);
         };
@@ -293,11 +285,7 @@ impl Mapping {
         if found.len() < MAX_DUPLICATES && self.fields.contains_key(name) {
             let name = &name[..name.floor_char_boundary(MAX_KEY_BYTES)];
             found.push(Duplicate {
-                key: if is_string {
-                    format!("{name:?}")
-                } else {
-                    name.to_owned()
-                },
+                key: if is_string { format!("{name:?}") } else { name.to_owned() },
                 line,
                 is_merged: self.has_merged,
             });

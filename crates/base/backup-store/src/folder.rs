@@ -68,10 +68,7 @@ impl Folder {
             Some(range) => range,
             None => 0..with_timeout(file.metadata()).await?.len(),
         };
-        ensure!(
-            end - start <= MAX_READ_BYTES,
-            "it is larger than {MAX_READ_BYTES} bytes"
-        );
+        ensure!(end - start <= MAX_READ_BYTES, "it is larger than {MAX_READ_BYTES} bytes");
         with_timeout(file.seek(SeekFrom::Start(start))).await?;
         let mut bytes = Vec::with_capacity(usize::try_from(end - start)?);
         with_timeout(file.take(end - start).read_to_end(&mut bytes)).await?;
@@ -175,9 +172,7 @@ async fn write(path: &Path, mut content: Content) -> Result<u64> {
 
 async fn with_timeout<T>(operation: impl Future<Output = io::Result<T>>) -> Result<T> {
     let finished = tokio::time::timeout(OPERATION_TIMEOUT, operation).await;
-    Ok(finished
-        .context("the file system does not respond")?
-        .map_err(Error)?)
+    Ok(finished.context("the file system does not respond")?.map_err(Error)?)
 }
 
 #[cfg(test)]
@@ -219,10 +214,7 @@ mod tests {
         for name in ["config", "data/3f/a", "data/40/b"] {
             store.put_bytes(name, "0123456789".into()).await.unwrap();
         }
-        let entry = |name: &str| Entry {
-            name: name.into(),
-            size_bytes: 10,
-        };
+        let entry = |name: &str| Entry { name: name.into(), size_bytes: 10 };
         let data = store.list("data/").await.unwrap();
         assert_eq!(data, [entry("data/3f/a"), entry("data/40/b")]);
         assert_eq!(store.list("data/4").await.unwrap(), [entry("data/40/b")]);

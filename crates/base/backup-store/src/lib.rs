@@ -178,12 +178,8 @@ impl Store {
 pub fn is_not_found(error: &anyhow::Error) -> bool {
     let is_missing = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
     // For S3, a missing local file is one of the configuration, such as the credentials.
-    error
-        .downcast_ref()
-        .is_some_and(|folder::Error(error)| is_missing(error))
-        || error
-            .downcast_ref()
-            .is_some_and(s3::ResponseError::is_not_found)
+    error.downcast_ref().is_some_and(|folder::Error(error)| is_missing(error))
+        || error.downcast_ref().is_some_and(s3::ResponseError::is_not_found)
 }
 
 /// A name must not lead out of the store.

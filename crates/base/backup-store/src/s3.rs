@@ -142,8 +142,7 @@ impl S3 {
                 let complete = |credentials: &Credentials| {
                     let etags = etags.iter().map(String::as_str);
                     let complete =
-                        self.bucket
-                            .complete_multipart_upload(Some(credentials), key, id, etags);
+                        self.bucket.complete_multipart_upload(Some(credentials), key, id, etags);
                     let body = complete.clone().body();
                     SignedRequest::new(complete, body.into())
                 };
@@ -168,11 +167,7 @@ impl S3 {
     pub(crate) async fn read(&self, file: &str, range: Option<Range<u64>>) -> Result<Bytes> {
         let get = |credentials: &Credentials| self.sign_get(credentials, file, range.as_ref());
         let limit = usize::try_from(MAX_READ_BYTES)?;
-        let (head, bytes) = self
-            .session()?
-            .call_with_limit(limit, get)
-            .await?
-            .into_parts();
+        let (head, bytes) = self.session()?.call_with_limit(limit, get).await?.into_parts();
         let Some(range) = range.filter(|_| head.status != StatusCode::PARTIAL_CONTENT) else {
             return Ok(bytes);
         };
@@ -213,9 +208,7 @@ impl S3 {
                 listing.files.extend(entry);
             }
             for folder in &page.common_prefixes {
-                listing
-                    .folders
-                    .extend(name(folder.prefix.trim_end_matches('/')));
+                listing.folders.extend(name(folder.prefix.trim_end_matches('/')));
             }
             let next = page.next()?;
             if next.is_none() {
@@ -255,10 +248,7 @@ impl S3 {
     pub(crate) async fn delete(&self, file: &str) -> Result<()> {
         let key = self.key(file);
         let delete = |credentials: &Credentials| {
-            SignedRequest::new(
-                self.bucket.delete_object(Some(credentials), &key),
-                Bytes::new(),
-            )
+            SignedRequest::new(self.bucket.delete_object(Some(credentials), &key), Bytes::new())
         };
         self.session()?.call(delete).await.map(drop)
     }
@@ -274,34 +264,20 @@ impl S3 {
                 .with_context(|| format!("cannot use {}", file.display()))?,
             None => Trust::System,
         };
-        Ok(Session {
-            credentials: &self.credentials,
-            proxies: &self.proxies,
-            trust,
-        })
+        Ok(Session { credentials: &self.credentials, proxies: &self.proxies, trust })
     }
 }
 
 fn bucket(name: &str, config: &S3Config) -> Result<Bucket> {
     let region = config.region.as_deref().unwrap_or("us-east-1");
     let is_region_char = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
-    ensure!(
-        region.chars().all(is_region_char),
-        "invalid region {region:?}"
-    );
+    ensure!(region.chars().all(is_region_char), "invalid region {region:?}");
     let (endpoint, is_virtual_host) = match &config.endpoint {
         Some(endpoint) => (endpoint.clone(), config.virtual_host),
         // Amazon's certificate does not cover bucket names with dots.
-        None => (
-            format!("https://s3.{region}.amazonaws.com"),
-            !name.contains('.'),
-        ),
+        None => (format!("https://s3.{region}.amazonaws.com"), !name.contains('.')),
     };
-    let style = if is_virtual_host {
-        UrlStyle::VirtualHost
-    } else {
-        UrlStyle::Path
-    };
+    let style = if is_virtual_host { UrlStyle::VirtualHost } else { UrlStyle::Path };
     let endpoint = Url::parse(&endpoint).ok();
     let is_plain = |url: &Url| url.username().is_empty() && url.query().is_none();
     endpoint
@@ -320,11 +296,7 @@ struct Parts {
 
 impl Parts {
     fn new(content: Content) -> Self {
-        Self {
-            content: content.fuse(),
-            pending: Bytes::new(),
-            size_bytes: 0,
-        }
+        Self { content: content.fuse(), pending: Bytes::new(), size_bytes: 0 }
     }
 
     /// The next part; an empty one after the end.

@@ -39,13 +39,7 @@ impl ConcurrencyLimiter {
         per_user_limit: usize,
         gauge: &'static Metric,
     ) -> Arc<Self> {
-        Arc::new(Self {
-            noun,
-            limit,
-            per_user_limit,
-            gauge,
-            usage: Mutex::default(),
-        })
+        Arc::new(Self { noun, limit, per_user_limit, gauge, usage: Mutex::default() })
     }
 
     /// Acquires a permit, or fails with `TooManyRequests`. Without a `user`, only the total limit applies.
@@ -68,10 +62,7 @@ impl ConcurrencyLimiter {
         }
         usage.count += 1;
         self.gauge.inc();
-        Ok(Permit {
-            limiter: Arc::clone(self),
-            user: user.map(str::to_owned),
-        })
+        Ok(Permit { limiter: Arc::clone(self), user: user.map(str::to_owned) })
     }
 }
 

@@ -49,9 +49,7 @@ impl<IO> GuardedIo<IO> {
             self.stall_timer = None;
             return result;
         }
-        let stall_timer = self
-            .stall_timer
-            .get_or_insert_with(|| Box::pin(sleep(STALL_TIMEOUT)));
+        let stall_timer = self.stall_timer.get_or_insert_with(|| Box::pin(sleep(STALL_TIMEOUT)));
         ready!(stall_timer.as_mut().poll(cx));
         Poll::Ready(Err(timed_out("the peer stopped reading")))
     }

@@ -23,35 +23,22 @@ use prometheus_client::registry::Registry;
 pub use requests::Request;
 
 /// Upstream's buckets for the wait in flow control, in seconds.
-const WAIT_BUCKETS: [f64; 13] = [
-    0.0, 0.005, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0,
-];
+const WAIT_BUCKETS: [f64; 13] =
+    [0.0, 0.005, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0];
 /// From a read out of memory up to the request time-out, in seconds.
-const LATENCY_BUCKETS: [f64; 14] = [
-    0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0,
-];
+const LATENCY_BUCKETS: [f64; 14] =
+    [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0];
 /// A part of upstream's buckets for requests, in seconds. The objectives of common alerts are 1, 5 and 30.
-const REQUEST_BUCKETS: [f64; 12] = [
-    0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0,
-];
+const REQUEST_BUCKETS: [f64; 12] =
+    [0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0];
 
 /// Upstream's buckets for the remaining life of certificates, in hours.
-const EXPIRY_BUCKETS_H: [f64; 14] = [
-    0.0, 0.5, 1.0, 2.0, 6.0, 12.0, 24.0, 48.0, 96.0, 168.0, 720.0, 2160.0, 4320.0, 8640.0,
-];
+const EXPIRY_BUCKETS_H: [f64; 14] =
+    [0.0, 0.5, 1.0, 2.0, 6.0, 12.0, 24.0, 48.0, 96.0, 168.0, 720.0, 2160.0, 4320.0, 8640.0];
 
 /// The values of the label `verb`. The last one stands for all that are not listed.
-const VERBS: [&str; 9] = [
-    "get",
-    "list",
-    "create",
-    "update",
-    "patch",
-    "delete",
-    "deletecollection",
-    "post",
-    "other",
-];
+const VERBS: [&str; 9] =
+    ["get", "list", "create", "update", "patch", "delete", "deletecollection", "post", "other"];
 
 /// A counter or a gauge.
 #[derive(Debug)]
@@ -139,9 +126,7 @@ impl Histogram {
     }
 
     fn expiry() -> Self {
-        Self(histogram::Histogram::new(
-            EXPIRY_BUCKETS_H.map(|hours| hours * 3600.0),
-        ))
+        Self(histogram::Histogram::new(EXPIRY_BUCKETS_H.map(|hours| hours * 3600.0)))
     }
 
     pub fn observe(&self, duration: Duration) {
@@ -345,19 +330,14 @@ mod tests {
         assert_renders("\nkontiki_leader 1\n");
         for (name, kind, help) in CATALOG {
             let name = format!("kontiki_{name}");
-            assert_renders(&format!(
-                "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} "
-            ));
+            assert_renders(&format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} "));
         }
         assert!(!METRICS.render().contains("# EOF"));
     }
 
     #[test]
     fn label_values_are_escaped() {
-        FAMILIES
-            .flow_dispatched
-            .with_labels(&["a", "b\"\n\\"])
-            .add(2);
+        FAMILIES.flow_dispatched.with_labels(&["a", "b\"\n\\"]).add(2);
         FAMILIES.flow_dispatched.with_labels(&["c", "d"]).inc();
         let name = "apiserver_flowcontrol_dispatched_requests_total";
         assert_renders(&format!(

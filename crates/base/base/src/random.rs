@@ -43,10 +43,7 @@ pub fn uuid(high: u64, low: u64) -> String {
 pub struct SystemRandom;
 
 impl Random for SystemRandom {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "this is the one place that draws randomness"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "this is the one place that draws randomness")]
     fn bits(&self) -> u64 {
         rand::rng().random()
     }
@@ -64,10 +61,7 @@ impl SeededRandom {
 
 impl Random for SeededRandom {
     fn bits(&self) -> u64 {
-        self.0
-            .lock()
-            .expect("no holder of this lock panics")
-            .random()
+        self.0.lock().expect("no holder of this lock panics").random()
     }
 }
 

@@ -123,11 +123,7 @@ pub struct Status {
 
 impl Status {
     pub fn new(reason: Reason, message: impl Into<String>) -> Self {
-        Self {
-            reason,
-            message: message.into(),
-            details: None,
-        }
+        Self { reason, message: message.into(), details: None }
     }
 
     pub fn with_details(mut self, details: Details) -> Self {
@@ -229,11 +225,7 @@ impl Status {
 
 /// `deployments.apps`, or `pods` for the core group.
 pub fn qualified(group: &str, resource: &str) -> String {
-    if group.is_empty() {
-        resource.to_owned()
-    } else {
-        format!("{resource}.{group}")
-    }
+    if group.is_empty() { resource.to_owned() } else { format!("{resource}.{group}") }
 }
 
 #[cfg(test)]

@@ -70,10 +70,7 @@ pub fn abort(reason: impl Display) -> ! {
 }
 
 /// Spawns a task on the current runtime. If it panics, the process aborts.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "this is the one place that spawns"
-)]
+#[expect(clippy::disallowed_methods, reason = "this is the one place that spawns")]
 pub fn spawn<F>(kind: TaskKind, future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,

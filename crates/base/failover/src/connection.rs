@@ -62,9 +62,7 @@ pub struct NoReplica(pub Vec<(String, Failure)>);
 impl Display for NoReplica {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str("no replica serves")?;
-        self.0
-            .iter()
-            .try_for_each(|(endpoint, failure)| write!(out, "; {endpoint}: {failure}"))
+        self.0.iter().try_for_each(|(endpoint, failure)| write!(out, "; {endpoint}: {failure}"))
     }
 }
 
@@ -181,10 +179,7 @@ impl ReplicaPicker {
         &self,
         lists: &mut Streaming<WatchReplicasResponse>,
     ) -> Result<WatchReplicasResponse, Failure> {
-        let list = lists
-            .message()
-            .await
-            .map_err(|status| not_serving(&status))?;
+        let list = lists.message().await.map_err(|status| not_serving(&status))?;
         let list =
             list.ok_or_else(|| Failure::NotServing("the replica closed the stream".into()))?;
         self.accept(&list)?;
@@ -193,10 +188,7 @@ impl ReplicaPicker {
 }
 
 fn proves_reachable(status: &Status) -> bool {
-    matches!(
-        status.code(),
-        Code::Unimplemented | Code::Unauthenticated | Code::PermissionDenied
-    )
+    matches!(status.code(), Code::Unimplemented | Code::Unauthenticated | Code::PermissionDenied)
 }
 
 fn timed_out(waited: Duration) -> Failure {
@@ -214,7 +206,5 @@ fn not_serving(status: &Status) -> Failure {
 /// The root cause of an error. tonic's own text is only "transport error".
 pub fn root_cause(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(error.source(), |cause| cause.source());
-    causes
-        .last()
-        .map_or_else(|| error.to_string(), ToString::to_string)
+    causes.last().map_or_else(|| error.to_string(), ToString::to_string)
 }

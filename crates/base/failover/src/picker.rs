@@ -45,10 +45,7 @@ struct State {
 impl ReplicaPicker {
     /// Starts with the given `host:port` endpoints, and keeps discovered members in memory only.
     pub fn new(configured: Vec<String>) -> Self {
-        Self {
-            configured,
-            ..Self::default()
-        }
+        Self { configured, ..Self::default() }
     }
 
     /// Reads the members from a file, and keeps it up to date.
@@ -61,10 +58,7 @@ impl ReplicaPicker {
 
     /// Authenticates with this `authorization` header.
     pub fn with_authorization(self, authorization: Option<MetadataValue<Ascii>>) -> Self {
-        Self {
-            authorization,
-            ..self
-        }
+        Self { authorization, ..self }
     }
 
     /// Tries this endpoint first until it fails.
@@ -84,9 +78,7 @@ impl ReplicaPicker {
     /// All endpoints, the most promising first. Equally good ones are shuffled, so that clients spread over the replicas.
     pub fn candidates(&self) -> Vec<String> {
         let mut state = self.state.lock();
-        state
-            .failures
-            .retain(|_, time| time.elapsed() < FAILURE_MEMORY);
+        state.failures.retain(|_, time| time.elapsed() < FAILURE_MEMORY);
         let members = &state.members.endpoints;
         let all: BTreeSet<&String> = members.iter().chain(&self.configured).collect();
         let mut all: Vec<String> = all.into_iter().cloned().collect();
@@ -108,10 +100,7 @@ impl ReplicaPicker {
             return;
         }
         let mut state = self.state.lock();
-        let members = Members {
-            endpoints: endpoints.to_vec(),
-            ..state.members.clone()
-        };
+        let members = Members { endpoints: endpoints.to_vec(), ..state.members.clone() };
         self.replace(&mut state, members);
     }
 
@@ -124,15 +113,11 @@ impl ReplicaPicker {
         }
         let replicas = list.replicas.iter();
         let not_serving = replicas.clone().filter(|replica| !replica.serving);
-        state.not_serving = not_serving
-            .map(|replica| replica.api_endpoint.clone())
-            .collect();
+        state.not_serving = not_serving.map(|replica| replica.api_endpoint.clone()).collect();
         let members = Members {
             cluster_id: list.cluster_id.clone(),
             generation: list.generation,
-            endpoints: replicas
-                .map(|replica| replica.api_endpoint.clone())
-                .collect(),
+            endpoints: replicas.map(|replica| replica.api_endpoint.clone()).collect(),
         };
         self.replace(&mut state, members);
         Ok(())

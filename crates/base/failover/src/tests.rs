@@ -64,8 +64,7 @@ impl Replica {
     }
 
     fn refuse(&self, status: Status) {
-        self.response
-            .send_modify(|response| *response = Err(status));
+        self.response.send_modify(|response| *response = Err(status));
     }
 }
 

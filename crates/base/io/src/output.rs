@@ -90,12 +90,7 @@ pub struct Progress {
 impl Default for Progress {
     fn default() -> Self {
         let now = tokio::time::Instant::now();
-        Self {
-            started: now,
-            step: now,
-            name: String::new(),
-            is_open: false,
-        }
+        Self { started: now, step: now, name: String::new(), is_open: false }
     }
 }
 
@@ -247,10 +242,7 @@ mod tests {
 
     #[test]
     fn columns_are_as_wide_as_their_escaped_text() {
-        let rows = [
-            vec![Style::Bad.of("ü\n"), "b".into()],
-            vec!["c".into(), "".into()],
-        ];
+        let rows = [vec![Style::Bad.of("ü\n"), "b".into()], vec!["c".into(), "".into()]];
         let text = |line: &Vec<Span>| line.iter().map(|it| single_line(&it.text)).collect();
         let lines: Vec<String> = align(&["A", "B"], &rows).iter().map(text).collect();
         assert_eq!(lines, ["A     B", r"ü\n   b", "c"]);

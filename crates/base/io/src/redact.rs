@@ -35,10 +35,7 @@ static CREDENTIALS: LazyLock<Rules> = LazyLock::new(|| {
         ),
         (r"AGE-SECRET-KEY-[A-Z0-9-]+", "(a private key)"),
         // A join token keeps its version, digest and id.
-        (
-            r"\b(K1\.[0-9a-f]{64}\.[0-9a-f]{6})\.[0-9a-f]+",
-            "$1.(secret)",
-        ),
+        (r"\b(K1\.[0-9a-f]{64}\.[0-9a-f]{6})\.[0-9a-f]+", "$1.(secret)"),
         (r"\beyJ[\w-]+\.[\w-]+\.[\w-]*", "(a token)"),
         (r"(://[^\s/:@]*):[^\s/@]+@", "$1:(removed)@"),
     ])
@@ -50,22 +47,10 @@ static NAMED: LazyLock<Rules> = LazyLock::new(|| {
     const VALUE: &str = r#"(?:(?:bearer|basic)\s+)?(?:"(?:[^"\\\n]|\\.)*"|'[^'\n]*'|[^\s,}]+)"#;
     Rules::new(&[
         // YAML's block scalars and TOML's multi-line strings.
-        (
-            &format!(r"(?i)({NAME}\s*:\s*)[|>][+-]?\r?(?:\n[ \t]+[^\n]*)+"),
-            "$1(removed)",
-        ),
-        (
-            &format!(r#"(?is)({NAME}\s*=\s*)(?:""".*?"""|'''.*?''')"#),
-            "$1(removed)",
-        ),
-        (
-            &format!(r#"(?i)({NAME}["']?\s*[:=]\s*){VALUE}"#),
-            "$1(removed)",
-        ),
-        (
-            &format!(r"(?i)(--[\w-]*{NAME}[ \t]+){VALUE}"),
-            "$1(removed)",
-        ),
+        (&format!(r"(?i)({NAME}\s*:\s*)[|>][+-]?\r?(?:\n[ \t]+[^\n]*)+"), "$1(removed)"),
+        (&format!(r#"(?is)({NAME}\s*=\s*)(?:""".*?"""|'''.*?''')"#), "$1(removed)"),
+        (&format!(r#"(?i)({NAME}["']?\s*[:=]\s*){VALUE}"#), "$1(removed)"),
+        (&format!(r"(?i)(--[\w-]*{NAME}[ \t]+){VALUE}"), "$1(removed)"),
     ])
 });
 
@@ -80,10 +65,7 @@ static LINES: LazyLock<Rules> = LazyLock::new(|| {
         // A key of the keyring for encryption at rest.
         (r"(?m)^(key [0-9a-f]+ )[0-9a-f]+", "$1(removed)"),
         // A word alone on its line: a file with one token, or the rest of a key whose first line is missing.
-        (
-            r"(?m)^([ \t]*)[^\s\[\]{}()]{7,}[^\s\[\]{}():,](\r?)$",
-            "$1(removed)$2",
-        ),
+        (r"(?m)^([ \t]*)[^\s\[\]{}()]{7,}[^\s\[\]{}():,](\r?)$", "$1(removed)$2"),
     ])
 });
 
@@ -100,11 +82,7 @@ pub fn credentials(text: &str) -> String {
     let text = ENCODED_PEM.replace_all(text, |found: &Captures<'_>| {
         let pem = STANDARD.decode(&found[0]).ok();
         let is_public = pem.is_some_and(|pem| !String::from_utf8_lossy(&pem).contains("PRIVATE"));
-        if is_public {
-            found[0].to_owned()
-        } else {
-            "(a private key)".to_owned()
-        }
+        if is_public { found[0].to_owned() } else { "(a private key)".to_owned() }
     });
     CREDENTIALS.apply(&text)
 }

@@ -45,20 +45,15 @@ pub async fn send(
 ) -> Result<Response<Incoming>, Error> {
     let proxy = proxies.choose(url)?;
     // An HTTP proxy forwards plain requests itself. All others go through a tunnel.
-    let forwarder = proxy
-        .as_ref()
-        .filter(|proxy| url.scheme() == "http" && !proxy.is_socks());
+    let forwarder = proxy.as_ref().filter(|proxy| url.scheme() == "http" && !proxy.is_socks());
     let host = &url[Position::BeforeHost..Position::AfterPort];
     let path = &url[Position::BeforePath..Position::AfterQuery];
     let target = match forwarder {
         Some(_) => format!("http://{host}{path}"),
         None => path.to_owned(),
     };
-    headers.extend(
-        forwarder
-            .and_then(Proxy::authorization)
-            .map(|value| (PROXY_AUTHORIZATION, value)),
-    );
+    headers
+        .extend(forwarder.and_then(Proxy::authorization).map(|value| (PROXY_AUTHORIZATION, value)));
     let request = build_request(method, &target, host, headers, body)?;
     let connecting = async {
         let stream = match &proxy {
@@ -79,10 +74,7 @@ pub async fn send(
         Ok(response)
     };
     exchange.await.map_err(|error| match &proxy {
-        Some(proxy) => failed(format!(
-            "through the proxy {}: {error}",
-            authority(&proxy.0)
-        )),
+        Some(proxy) => failed(format!("through the proxy {}: {error}", authority(&proxy.0))),
         None => error,
     })
 }
@@ -119,11 +111,7 @@ async fn dial_proxy(proxy: &Proxy) -> Result<Box<dyn Io>, Error> {
 async fn tunnel(proxy: &Proxy, url: &Url) -> Result<Box<dyn Io>, Error> {
     let address = authority(url);
     if proxy.is_socks() {
-        let uri = |address: &str| {
-            format!("http://{address}")
-                .parse::<http::Uri>()
-                .map_err(failed)
-        };
+        let uri = |address: &str| format!("http://{address}").parse::<http::Uri>().map_err(failed);
         let mut socks = SocksV5::new(uri(&authority(&proxy.0))?, HttpConnector::new());
         if let Some((user, password)) = proxy.login() {
             socks = socks.with_auth(user, password);
@@ -131,26 +119,15 @@ async fn tunnel(proxy: &Proxy, url: &Url) -> Result<Box<dyn Io>, Error> {
         let stream = socks.oneshot(uri(&address)?).await.map_err(failed)?;
         return Ok(Box::new(stream.into_inner()));
     }
-    let headers = HeaderMap::from_iter(
-        proxy
-            .authorization()
-            .map(|value| (PROXY_AUTHORIZATION, value)),
-    );
+    let headers =
+        HeaderMap::from_iter(proxy.authorization().map(|value| (PROXY_AUTHORIZATION, value)));
     let request = build_request(Method::CONNECT, &address, &address, headers, Bytes::new())?;
     let mut sender = handshake(dial_proxy(proxy).await?).await?;
-    let response = sender
-        .send_request(request)
-        .await
-        .map_err(|error| with_cause(&error))?;
+    let response = sender.send_request(request).await.map_err(|error| with_cause(&error))?;
     if !response.status().is_success() {
-        return Err(failed(format!(
-            "CONNECT {address} returned {}",
-            response.status()
-        )));
+        return Err(failed(format!("CONNECT {address} returned {}", response.status())));
     }
-    let stream = hyper::upgrade::on(response)
-        .await
-        .map_err(|error| with_cause(&error))?;
+    let stream = hyper::upgrade::on(response).await.map_err(|error| with_cause(&error))?;
     Ok(Box::new(TokioIo::new(stream)))
 }
 
@@ -165,10 +142,7 @@ async fn secure(stream: Box<dyn Io>, url: &Url, trust: &Trust) -> Result<Box<dyn
         .connect(name, stream)
         .await
         .map_err(|error| {
-            failed(format!(
-                "TLS handshake with {} failed: {error}",
-                authority(url)
-            ))
+            failed(format!("TLS handshake with {} failed: {error}", authority(url)))
         })?;
     Ok(Box::new(stream))
 }
@@ -186,10 +160,7 @@ async fn handshake(stream: Box<dyn Io>) -> Result<SendRequest<Full<Bytes>>, Erro
 /// `host:port`, with the scheme's default port if the URL has none.
 fn authority(url: &Url) -> String {
     let host = url.host_str().unwrap_or_default();
-    format!(
-        "{host}:{}",
-        url.port_or_known_default().unwrap_or(SOCKS_PORT)
-    )
+    format!("{host}:{}", url.port_or_known_default().unwrap_or(SOCKS_PORT))
 }
 
 fn failed(message: impl ToString) -> Error {

@@ -51,9 +51,7 @@ impl Proxies {
                 "invalid {name}: expected a URL such as http://proxy:3128, https://... or socks5://..."
             )
         };
-        Proxy::parse(value.trim())
-            .map(Some)
-            .ok_or_else(|| Error::Unreachable(message()))
+        Proxy::parse(value.trim()).map(Some).ok_or_else(|| Error::Unreachable(message()))
     }
 
     fn is_exempt(&self, url: &Url) -> bool {
@@ -84,8 +82,7 @@ fn covers(entry: &str, host: &str, port: Option<u16>) -> bool {
         return parse_ip(name) == ip;
     }
     let domain = name.trim_start_matches("*.").trim_matches('.');
-    host.strip_suffix(domain)
-        .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+    host.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
 fn parse_ip(host: &str) -> Option<IpAddr> {
@@ -131,19 +128,10 @@ mod tests {
 
     #[test]
     fn scheme_selects_the_variable_and_upper_case_wins() {
-        let pairs = [
-            ("https_proxy", "a:1"),
-            ("HTTPS_PROXY", "b:2"),
-            ("http_proxy", "socks5://c:3"),
-        ];
-        assert_eq!(
-            chosen(&pairs, "https://s3.test"),
-            Ok(Some("http://b:2/".into()))
-        );
-        assert_eq!(
-            chosen(&pairs, "http://s3.test"),
-            Ok(Some("socks5://c:3".into()))
-        );
+        let pairs =
+            [("https_proxy", "a:1"), ("HTTPS_PROXY", "b:2"), ("http_proxy", "socks5://c:3")];
+        assert_eq!(chosen(&pairs, "https://s3.test"), Ok(Some("http://b:2/".into())));
+        assert_eq!(chosen(&pairs, "http://s3.test"), Ok(Some("socks5://c:3".into())));
         assert_eq!(chosen(&pairs[..2], "http://s3.test"), Ok(None));
     }
 
@@ -179,13 +167,9 @@ mod tests {
     #[test]
     fn invalid_proxy_is_an_error_without_its_password() {
         for value in ["ftp://user:canary@proxy", "user:canary@proxy:port"] {
-            let error = chosen(&[("HTTPS_PROXY", value)], "https://s3.test")
-                .unwrap_err()
-                .to_string();
-            assert!(
-                error.contains("HTTPS_PROXY") && !error.contains("canary"),
-                "{error}"
-            );
+            let error =
+                chosen(&[("HTTPS_PROXY", value)], "https://s3.test").unwrap_err().to_string();
+            assert!(error.contains("HTTPS_PROXY") && !error.contains("canary"), "{error}");
         }
     }
 }

@@ -26,9 +26,7 @@ impl ServerCertVerifier for SelfSignedVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified = self
-            .inner
-            .verify_server_cert(server, chain, name, ocsp, now);
+        let verified = self.inner.verify_server_cert(server, chain, name, ocsp, now);
         let is_own = self.certificates.iter().any(|trusted| trusted == server);
         match verified {
             Err(Error::InvalidCertificate(CertificateError::Other(_))) if is_own => {
@@ -45,8 +43,7 @@ impl ServerCertVerifier for SelfSignedVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner
-            .verify_tls12_signature(message, certificate, signature)
+        self.inner.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -55,8 +52,7 @@ impl ServerCertVerifier for SelfSignedVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner
-            .verify_tls13_signature(message, certificate, signature)
+        self.inner.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -75,9 +71,7 @@ fn check(server: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixTime) -> R
         return Err(CertificateError::Expired.into());
     }
     let names = parsed.subject_alternative_name().ok().flatten();
-    let names = names
-        .map(|found| found.value.general_names.as_slice())
-        .unwrap_or_default();
+    let names = names.map(|found| found.value.general_names.as_slice()).unwrap_or_default();
     if names.iter().any(|found| is_named(found, name)) {
         Ok(())
     } else {
@@ -88,10 +82,7 @@ fn check(server: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixTime) -> R
 fn is_named(found: &GeneralName<'_>, name: &ServerName<'_>) -> bool {
     match (found, name) {
         (GeneralName::DNSName(found), ServerName::DnsName(name)) => {
-            let (found, name) = (
-                found.to_ascii_lowercase(),
-                name.as_ref().to_ascii_lowercase(),
-            );
+            let (found, name) = (found.to_ascii_lowercase(), name.as_ref().to_ascii_lowercase());
             match found.strip_prefix("*.") {
                 Some(parent) => name.split_once('.').is_some_and(|(_, rest)| rest == parent),
                 None => found == name,

@@ -41,37 +41,22 @@ async fn get(
 ) -> Result<Bytes, Error> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let proxy = format!("{scheme}://ann:p%40ss@{}", listener.local_addr().unwrap());
-    let proxies = Proxies::new(variables(&[
-        ("HTTP_PROXY", &proxy),
-        ("HTTPS_PROXY", &proxy),
-    ]));
+    let proxies = Proxies::new(variables(&[("HTTP_PROXY", &proxy), ("HTTPS_PROXY", &proxy)]));
     let url = url.parse().unwrap();
     let request = async {
-        let response = direct::send(
-            Method::GET,
-            &url,
-            trust,
-            &proxies,
-            HeaderMap::new(),
-            Bytes::new(),
-        )
-        .await?;
+        let response =
+            direct::send(Method::GET, &url, trust, &proxies, HeaderMap::new(), Bytes::new())
+                .await?;
         read_body(response.into_body(), 100).await
     };
-    tokio::join!(request, async {
-        serve(listener.accept().await.unwrap().0).await
-    })
-    .0
+    tokio::join!(request, async { serve(listener.accept().await.unwrap().0).await }).0
 }
 
 #[tokio::test]
 async fn plain_request_is_forwarded_by_the_proxy() {
     let serve = async |mut stream: TcpStream| {
         let head = respond(&mut stream, HELLO).await;
-        assert!(
-            head.starts_with("GET http://s3.invalid:9000/a?b "),
-            "{head}"
-        );
+        assert!(head.starts_with("GET http://s3.invalid:9000/a?b "), "{head}");
         assert!(head.contains(AUTHORIZATION), "{head}");
     };
     let body = get("http://s3.invalid:9000/a?b", &Trust::System, "http", serve).await;
@@ -96,10 +81,7 @@ async fn tls_is_tunnelled_and_the_server_never_sees_the_proxys_password() {
         assert!(head.contains(AUTHORIZATION), "{head}");
         let accepted = TlsAcceptor::from(Arc::new(config)).accept(stream).await;
         let head = respond(&mut accepted.unwrap(), HELLO).await;
-        assert!(
-            head.starts_with("GET /a ") && !head.contains("proxy-"),
-            "{head}"
-        );
+        assert!(head.starts_with("GET /a ") && !head.contains("proxy-"), "{head}");
     };
     let trust = Trust::from_pem(&generated.cert.pem()).unwrap();
     let body = get("https://s3.invalid/a", &trust, "http", serve).await;
@@ -112,10 +94,7 @@ async fn socks_proxy_gets_the_login_and_the_name() {
         let steps: [(&[u8], &[u8]); 3] = [
             (b"\x05\x01\x02", b"\x05\x02"),
             (b"\x01\x03ann\x04p@ss", b"\x01\x00"),
-            (
-                b"\x05\x01\x00\x03\x0as3.invalid\x00\x50",
-                b"\x05\x00\x00\x01\0\0\0\0\0\0",
-            ),
+            (b"\x05\x01\x00\x03\x0as3.invalid\x00\x50", b"\x05\x00\x00\x01\0\0\0\0\0\0"),
         ];
         for (expected, reply) in steps {
             let mut received = vec![0; expected.len()];
@@ -133,18 +112,9 @@ async fn socks_proxy_gets_the_login_and_the_name() {
 async fn refusal_names_the_proxy_but_no_credential() {
     for url in ["http://s3.invalid/?canary", "https://s3.invalid/?canary"] {
         let serve = async |mut stream: TcpStream| drop(respond(&mut stream, REFUSAL).await);
-        let error = get(url, &Trust::System, "http", serve)
-            .await
-            .unwrap_err()
-            .to_string();
+        let error = get(url, &Trust::System, "http", serve).await.unwrap_err().to_string();
         assert!(error.starts_with("through the proxy 127.0.0.1:"), "{error}");
-        assert!(
-            error.ends_with("407 Proxy Authentication Required"),
-            "{error}"
-        );
-        assert!(
-            !error.contains("canary") && !error.contains("ann"),
-            "{error}"
-        );
+        assert!(error.ends_with("407 Proxy Authentication Required"), "{error}");
+        assert!(!error.contains("canary") && !error.contains("ann"), "{error}");
     }
 }

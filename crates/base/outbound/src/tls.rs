@@ -102,8 +102,5 @@ fn verifier(
     let inner = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider))
         .build()
         .map_err(|error| error.to_string())?;
-    Ok(Arc::new(SelfSignedVerifier {
-        inner,
-        certificates,
-    }))
+    Ok(Arc::new(SelfSignedVerifier { inner, certificates }))
 }

@@ -47,10 +47,8 @@ impl CollectorClient {
                 .with_safe_default_protocol_versions()?
                 .with_root_certificates(roots)
                 .with_no_client_auth();
-        let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(tls)
-            .https_or_http()
-            .enable_http1();
+        let connector =
+            HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
         Ok(Self {
             client: Client::builder(TokioExecutor::new()).build(connector.build()),
             runtime: Handle::current(),
@@ -70,10 +68,7 @@ impl HttpClient for CollectorClient {
         };
         let task = {
             let _runtime = self.runtime.enter();
-            spawn(
-                TaskKind::Connection,
-                tokio::time::timeout(timeout, exchange),
-            )
+            spawn(TaskKind::Connection, tokio::time::timeout(timeout, exchange))
         };
         let result = task.await?.unwrap_or_else(|elapsed| Err(elapsed.into()));
         match &result {

@@ -17,15 +17,7 @@ const VARIABLE: &str = "KONTIKI_LOG";
 
 /// Log targets that existing filters may name, and the targets under which their code logs now.
 const TARGET_ALIASES: &[(&str, &[&str])] = &[
-    (
-        "kontiki_api",
-        &[
-            "kontiki_cel",
-            "kontiki_kinds",
-            "kontiki_policy",
-            "kontiki_scheme",
-        ],
-    ),
+    ("kontiki_api", &["kontiki_cel", "kontiki_kinds", "kontiki_policy", "kontiki_scheme"]),
     ("kontiki_gateway", &["kontiki_rest", "kontiki_streaming"]),
     ("kontiki_rpc", &["kontiki_grpc"]),
     ("kontiki::pki", &["kontiki_pki"]),
@@ -51,9 +43,7 @@ pub fn check_filter(filter: &str) -> Result<(), String> {
             continue;
         }
         let target = directive.split(['=', '[']).next().unwrap_or_default();
-        let is_path = target
-            .chars()
-            .all(|c| c.is_alphanumeric() || "_:".contains(c));
+        let is_path = target.chars().all(|c| c.is_alphanumeric() || "_:".contains(c));
         let is_bare_word = target == directive && !target.contains("::");
         let is_mistyped_level = is_bare_word && !target.starts_with("kontiki");
         if !is_path || is_mistyped_level || directive.parse::<Directive>().is_err() {
@@ -66,10 +56,7 @@ pub fn check_filter(filter: &str) -> Result<(), String> {
 }
 
 fn directives(filter: &str) -> impl Iterator<Item = &str> {
-    filter
-        .split(',')
-        .map(str::trim)
-        .filter(|directive| !directive.is_empty())
+    filter.split(',').map(str::trim).filter(|directive| !directive.is_empty())
 }
 
 /// Adds a directive for each alias. The user's own directives come last, so that they take precedence.
@@ -99,11 +86,7 @@ pub fn start(
     // openraft warns about every attempt to reach a peer that is down; `kontiki_consensus` logs the changes instead.
     const QUIET: &str = "openraft=error,h2=warn,hyper=warn,tower=warn,rustls=error";
     // Trace spans are turned off here, or their fields would be prefixed to the log lines within them.
-    let filter = format!(
-        "{},{QUIET},{}=off",
-        expand_aliases(filter),
-        kontiki_base::trace::TARGET
-    );
+    let filter = format!("{},{QUIET},{}=off", expand_aliases(filter), kontiki_base::trace::TARGET);
     let filter =
         EnvFilter::try_new(&filter).with_context(|| format!("invalid log filter {filter}"))?;
     let logs = tracing_subscriber::fmt::layer()
@@ -113,10 +96,9 @@ pub fn start(
         .log_internal_errors(false);
     let registry = tracing_subscriber::registry();
     match otlp::provider_from_env(service, host)? {
-        Some(provider) => registry
-            .with(logs.with_filter(filter))
-            .with(otlp::layer(&provider))
-            .try_init()?,
+        Some(provider) => {
+            registry.with(logs.with_filter(filter)).with(otlp::layer(&provider)).try_init()?
+        }
         // A global filter is cheaper than one per layer.
         None => registry.with(logs).with(filter).try_init()?,
     }

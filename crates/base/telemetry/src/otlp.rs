@@ -62,8 +62,7 @@ pub(crate) fn provider_from_env(
     );
     let timeout = match exporter_option("TIMEOUT") {
         Some(ms) => Duration::from_millis(
-            ms.parse()
-                .context("invalid OTEL_EXPORTER_OTLP_TIMEOUT: expected milliseconds")?,
+            ms.parse().context("invalid OTEL_EXPORTER_OTLP_TIMEOUT: expected milliseconds")?,
         ),
         None => DEFAULT_EXPORT_TIMEOUT,
     };
@@ -194,31 +193,18 @@ mod tests {
             trace::remote_child_span(Some(PARENT), "outer", String::new, request).await;
         let (inner, outer) = (spans.recv().await.unwrap(), spans.recv().await.unwrap());
         assert_eq!((&*inner.name, &*outer.name), ("inner", "outer"));
-        assert!(
-            inner
-                .attributes
-                .contains(&KeyValue::new("kontiki.about", "details"))
-        );
-        assert!(
-            outer
-                .attributes
-                .contains(&KeyValue::new("http.response.status_code", 503))
-        );
+        assert!(inner.attributes.contains(&KeyValue::new("kontiki.about", "details")));
+        assert!(outer.attributes.contains(&KeyValue::new("http.response.status_code", 503)));
         assert_eq!(inner.status, Status::Unset);
         assert_eq!(outer.status, Status::error("HTTP status 503"));
         let inner_id = inner.span_context.span_id().to_string();
-        assert_eq!(
-            inner_header,
-            Some(PARENT.replace("b7ad6b7169203331", &inner_id))
-        );
+        assert_eq!(inner_header, Some(PARENT.replace("b7ad6b7169203331", &inner_id)));
         assert_eq!(inner.parent_span_id, outer.span_context.span_id());
         assert_eq!(outer.parent_span_id.to_string(), "b7ad6b7169203331");
         assert_eq!(outer.span_context.trace_id().to_string(), PARENT[3..35]);
 
-        let (unsampled, future_version) = (
-            PARENT.replace("-01", "-00"),
-            PARENT.replace("00-0a", "01-0a"),
-        );
+        let (unsampled, future_version) =
+            (PARENT.replace("-01", "-00"), PARENT.replace("00-0a", "01-0a"));
         for ignored in ["", "00-0-0-01", &unsampled, &future_version] {
             assert_eq!(
                 trace::remote_child_span(Some(ignored), "x", String::new, header()).await,

@@ -34,9 +34,7 @@ async fn receive(listener: TcpListener, tls: ServerConfig) -> (String, Value) {
     let mut stream = BufReader::new(TlsAcceptor::from(Arc::new(tls)).accept(tcp).await.unwrap());
     let mut head = String::new();
     while stream.read_line(&mut head).await.unwrap() > "\r\n".len() {}
-    let length = head
-        .lines()
-        .find_map(|line| line.strip_prefix("content-length: "));
+    let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
     let mut body = vec![0; length.unwrap().parse().unwrap()];
     stream.read_exact(&mut body).await.unwrap();
     (head, serde_json::from_slice(&body).unwrap())
@@ -58,10 +56,7 @@ async fn spans_reach_an_https_collector_and_stay_out_of_the_log() {
     let endpoint = format!("https://{}", listener.local_addr().unwrap());
     let mut child = Command::new(std::env::current_exe().unwrap())
         .env(IS_CHILD, "1")
-        .env(
-            "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT",
-            endpoint + "/v1/traces",
-        )
+        .env("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", endpoint + "/v1/traces")
         .env("OTEL_EXPORTER_OTLP_CERTIFICATE", ca_file.path())
         .env("OTEL_EXPORTER_OTLP_HEADERS", "x-tenant=blue")
         .env("OTEL_RESOURCE_ATTRIBUTES", "host.name=host-b")
@@ -73,24 +68,15 @@ async fn spans_reach_an_https_collector_and_stay_out_of_the_log() {
 
     let received = tokio::time::timeout(TIMEOUT, receive(listener, tls.unwrap()));
     let (head, body) = received.await.expect("no spans were exported");
-    assert!(
-        head.starts_with("POST /v1/traces ") && head.contains("x-tenant: blue"),
-        "{head}"
-    );
+    assert!(head.starts_with("POST /v1/traces ") && head.contains("x-tenant: blue"), "{head}");
     let resource = &body["resourceSpans"][0];
     let attributes = resource["resource"]["attributes"].as_array().unwrap();
     for (key, value) in [
         ("service.name", json!({"stringValue": "kontiki-server"})),
         ("host.name", json!({"stringValue": "host-b"})),
-        (
-            "process.pid",
-            json!({"intValue": child.id().unwrap().to_string()}),
-        ),
+        ("process.pid", json!({"intValue": child.id().unwrap().to_string()})),
     ] {
-        assert!(
-            attributes.contains(&json!({"key": key, "value": value})),
-            "{key}: {body}"
-        );
+        assert!(attributes.contains(&json!({"key": key, "value": value})), "{key}: {body}");
     }
     let span = &resource["scopeSpans"][0]["spans"][0];
     assert_eq!(span["name"], "request");
@@ -100,8 +86,5 @@ async fn spans_reach_an_https_collector_and_stay_out_of_the_log() {
 
     child.start_kill().unwrap();
     let log = String::from_utf8(child.wait_with_output().await.unwrap().stderr).unwrap();
-    assert!(
-        log.contains("inside the span") && !log.contains("/secret"),
-        "{log}"
-    );
+    assert!(log.contains("inside the span") && !log.contains("/secret"), "{log}");
 }

@@ -75,16 +75,7 @@ mod tests {
 
     #[test]
     fn yaml_has_the_same_value_as_json() {
-        let texts = [
-            "",
-            "007",
-            "no",
-            "null",
-            "1e3",
-            "a: b",
-            "a\nb\n",
-            "\u{1b}[2J",
-        ];
+        let texts = ["", "007", "no", "null", "1e3", "a: b", "a\nb\n", "\u{1b}[2J"];
         let document = json!({"texts": texts, "none": null, "empty": [], "big": u64::MAX});
         let yaml = to_yaml(&document).unwrap();
         assert_eq!(serde_saphyr::from_str::<Value>(&yaml).unwrap(), document);

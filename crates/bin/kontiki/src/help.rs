@@ -13,16 +13,11 @@ const LITERAL: Style = Style::new().bold();
 
 /// The commands, in the order in which a newcomer needs them. Those that are not named here are listed under `OTHER`.
 const GROUPS: [(&str, &[&str]); 5] = [
-    (
-        "A cluster on this machine",
-        &["up", "down", "start", "stop", "delete", "list", "logs"],
-    ),
+    ("A cluster on this machine", &["up", "down", "start", "stop", "delete", "list", "logs"]),
     ("Look around", &["status", "dashboard", "doctor", "explain"]),
     (
         "Applications",
-        &[
-            "plan", "apply", "compose", "image", "volume", "history", "diff", "undo", "sample",
-        ],
+        &["plan", "apply", "compose", "image", "volume", "history", "diff", "undo", "sample"],
     ),
     (
         "A cluster on servers",
@@ -38,93 +33,45 @@ const GROUPS: [(&str, &[&str]); 5] = [
             "debug",
         ],
     ),
-    (
-        "Processes that `up` and `install` start",
-        &["server", "agent", "gateway"],
-    ),
+    ("Processes that `up` and `install` start", &["server", "agent", "gateway"]),
 ];
 const OTHER: &str = "Other commands";
 
 const FIRST_STEPS: [(&str, &str); 5] = [
     ("kontiki up --detach", "start a cluster on this machine"),
-    (
-        "kubectl get nodes",
-        "use it with kubectl, Helm and other tools",
-    ),
+    ("kubectl get nodes", "use it with kubectl, Helm and other tools"),
     ("kontiki dashboard", "look at it in a browser"),
-    (
-        "kontiki doctor",
-        "find out what is wrong, and how to fix it",
-    ),
+    ("kontiki doctor", "find out what is wrong, and how to fix it"),
     ("kontiki down", "stop it; --purge also deletes its data"),
 ];
 
 /// The arguments of each example, and what it does. It appears in the help of the command that is its first word.
 const EXAMPLES: &[(&str, &str)] = &[
-    (
-        "up --detach",
-        "three replicas and one node, in the background",
-    ),
-    (
-        "up --servers 1 --nodes 3",
-        "one replica and three nodes, until Ctrl-C",
-    ),
-    (
-        "up --detach --name test",
-        "a second cluster beside the first",
-    ),
+    ("up --detach", "three replicas and one node, in the background"),
+    ("up --servers 1 --nodes 3", "one replica and three nodes, until Ctrl-C"),
+    ("up --detach --name test", "a second cluster beside the first"),
     ("down", "stop the cluster and keep its data"),
     ("down --now", "the same, without waiting for pods"),
     ("down --purge", "delete it"),
-    (
-        "logs node-1 -f",
-        "follow a node's log; for pods, use `kubectl logs`",
-    ),
-    (
-        "dashboard --no-browser --port 8001",
-        "print a link, for example to use it through SSH",
-    ),
-    (
-        "install server",
-        "as root: create a cluster with this machine as replica and node",
-    ),
-    (
-        "upgrade ./kontiki --dry-run",
-        "check, and show what would be done",
-    ),
+    ("logs node-1 -f", "follow a node's log; for pods, use `kubectl logs`"),
+    ("dashboard --no-browser --port 8001", "print a link, for example to use it through SSH"),
+    ("install server", "as root: create a cluster with this machine as replica and node"),
+    ("upgrade ./kontiki --dry-run", "check, and show what would be done"),
     ("upgrade ./kontiki", "take the cluster to this binary"),
     ("status", "the cluster of the current context"),
-    (
-        "status --context kontiki -o yaml",
-        "the local cluster, as a document",
-    ),
+    ("status --context kontiki -o yaml", "the local cluster, as a document"),
     ("doctor", "check this machine and the current cluster"),
-    (
-        "doctor --strict -o json",
-        "for scripts: fail on warnings too",
-    ),
+    ("doctor --strict -o json", "for scripts: fail on warnings too"),
     ("volume list", "the local volumes of all nodes"),
-    (
-        "volume adopt pvc-1234 --node n1 --claim shop/db",
-        "use a directory whose volume is gone",
-    ),
+    ("volume adopt pvc-1234 --node n1 --claim shop/db", "use a directory whose volume is gone"),
     ("volume backups shop/db", "the backups of a claim"),
-    (
-        "volume restore shop/db --to shop/copy",
-        "restore beside the original",
-    ),
+    ("volume restore shop/db --to shop/copy", "restore beside the original"),
     ("volume move shop/db --node n2", "move it to another node"),
     ("explain deployment/web", "why its pods do not run"),
     ("explain service/web", "why it has no endpoints"),
-    (
-        "explain pod/db-0 -n shop --scores",
-        "why this pod is on its node",
-    ),
+    ("explain pod/db-0 -n shop --scores", "why this pod is on its node"),
     ("plan -f app.yaml", "what would change"),
-    (
-        "apply -f app.yaml",
-        "create or update the objects in a file",
-    ),
+    ("apply -f app.yaml", "create or update the objects in a file"),
     ("apply -f manifests/ -n shop", "the same for a directory"),
     ("apply -k overlays/prod", "the same for a kustomization"),
     ("compose up --wait", "run compose.yaml"),
@@ -139,26 +86,14 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("undo deployment/web", "take the last change back"),
     ("undo namespace/shop", "bring it back with its objects"),
     ("undo configmap/settings --to 1234", "return to a revision"),
-    (
-        "token create --role node",
-        "print the command that adds a node",
-    ),
+    ("token create --role node", "print the command that adds a node"),
     ("member list", "the replicas and their ids"),
     ("member remove 3", "remove a replica that is lost"),
-    (
-        "snapshot save backup.snap",
-        "save the cluster's state and keys",
-    ),
+    ("snapshot save backup.snap", "save the cluster's state and keys"),
     ("snapshot status backup.snap", "verify that file"),
     ("certificates status", "when certificates expire"),
-    (
-        "certificates renew",
-        "renew the certificate of your kubeconfig",
-    ),
-    (
-        "debug --data-dir ~/.kontiki",
-        "include the local cluster's logs",
-    ),
+    ("certificates renew", "renew the certificate of your kubeconfig"),
+    ("debug --data-dir ~/.kontiki", "include the local cluster's logs"),
 ];
 
 /// Commands of kubectl that Kontiki leaves to it.
@@ -195,15 +130,10 @@ fn arrange(command: Command) -> Command {
     let template = format!(
         "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{}\n{}{HEADING}Options:{HEADING:#}\n{{options}}\n\n\
          `kontiki COMMAND --help` shows a command's flags and examples.",
-        section(
-            "First steps",
-            &FIRST_STEPS.map(|(line, what)| (line.to_owned(), what.to_owned()))
-        ),
+        section("First steps", &FIRST_STEPS.map(|(line, what)| (line.to_owned(), what.to_owned()))),
         grouped(&command),
     );
-    command
-        .help_template(template)
-        .mut_subcommands(with_examples)
+    command.help_template(template).mut_subcommands(with_examples)
 }
 
 fn grouped(root: &Command) -> String {
@@ -295,10 +225,8 @@ mod tests {
     #[test]
     fn help_lists_every_command_once() {
         let (help, root) = (message("--help"), Cli::command());
-        let first_words = || {
-            help.lines()
-                .filter_map(|line| line.strip_prefix("  ")?.split([' ', ',']).next())
-        };
+        let first_words =
+            || help.lines().filter_map(|line| line.strip_prefix("  ")?.split([' ', ',']).next());
         for command in root.get_subcommands().filter(|it| !it.is_hide_set()) {
             let name = command.get_name();
             assert_eq!(first_words().filter(|it| *it == name).count(), 1, "{name}");
@@ -311,9 +239,7 @@ mod tests {
 
     #[test]
     fn examples_are_valid_and_shown() {
-        let first_steps = FIRST_STEPS
-            .iter()
-            .filter_map(|it| it.0.strip_prefix("kontiki "));
+        let first_steps = FIRST_STEPS.iter().filter_map(|it| it.0.strip_prefix("kontiki "));
         for line in EXAMPLES.iter().map(|it| it.0).chain(first_steps) {
             assert!(parse(Cli::command(), words(line)).is_ok(), "{line}");
         }
@@ -325,11 +251,7 @@ mod tests {
         let root = Cli::command();
         let mut pending = vec![&root];
         while let Some(command) = pending.pop() {
-            let has = |flag| {
-                command
-                    .get_arguments()
-                    .any(|it| it.get_long() == Some(flag))
-            };
+            let has = |flag| command.get_arguments().any(|it| it.get_long() == Some(flag));
             assert!(!has("json") || has("output"), "{}", command.get_name());
             pending.extend(command.get_subcommands());
         }
@@ -338,10 +260,7 @@ mod tests {
     #[test]
     fn flags_of_kubectl_may_precede_the_command() {
         for (line, expected) in [
-            (
-                "--context a -n=b image load c",
-                "image load c --context a -n=b",
-            ),
+            ("--context a -n=b image load c", "image load c --context a -n=b"),
             ("-n a explain -- b", "explain -n a -- b"),
             ("status --context a", "status --context a"),
             ("--context", "--context"),

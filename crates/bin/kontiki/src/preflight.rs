@@ -125,11 +125,7 @@ pub fn agent(config: &AgentConfig, is_cleanup: bool) -> Findings {
     if let Some(name) = &config.node_interface {
         findings.check("node-interface", name, check_interface(name));
         if config.node_address.is_some() {
-            findings.add(
-                "node-interface",
-                name,
-                "cannot be combined with node-address",
-            );
+            findings.add("node-interface", name, "cannot be combined with node-address");
         }
     }
     if config.ingress_http_port != 0 && config.ingress_http_port == config.ingress_https_port {
@@ -206,9 +202,7 @@ impl Findings {
         if !self.is_legacy {
             self.ensure_valid()?;
         }
-        let (host, writer) = (kontiki_config::host_name(), || {
-            kontiki_io::output::LogWriter
-        });
+        let (host, writer) = (kontiki_config::host_name(), || kontiki_io::output::LogWriter);
         telemetry::start(service, &host, &self.log_filter, writer)?;
         let is_clean = self.problems.is_empty() && self.tolerated.is_empty();
         for problem in self.problems.iter().chain(&self.tolerated) {
@@ -231,8 +225,7 @@ impl Findings {
     }
 
     fn add(&mut self, key: &str, value: &str, reason: &str) {
-        self.problems
-            .push(format!("invalid {key} {value:?}: {reason}"));
+        self.problems.push(format!("invalid {key} {value:?}: {reason}"));
     }
 
     fn check(&mut self, key: &str, value: &str, result: Result<(), &str>) {
@@ -242,10 +235,9 @@ impl Findings {
     }
 
     fn advertised(&mut self, config: &ServerConfig) {
-        for (key, endpoint) in [
-            ("advertise", &config.advertise),
-            ("advertise-peer", &config.advertise_peer),
-        ] {
+        for (key, endpoint) in
+            [("advertise", &config.advertise), ("advertise-peer", &config.advertise_peer)]
+        {
             if !endpoint.is_empty() {
                 self.check(key, endpoint, check_endpoint(endpoint));
             }
@@ -304,10 +296,7 @@ impl Findings {
             .collect();
         let pods = self.network("cluster-cidr", &config.cluster_cidr, &own_addresses);
         let services = self.network("service-cidr", &config.service_cidr, &own_addresses);
-        if pods
-            .first()
-            .is_some_and(|it| it.prefix_len() > NODE_PREFIX_BITS)
-        {
+        if pods.first().is_some_and(|it| it.prefix_len() > NODE_PREFIX_BITS) {
             let reason = format!("too small for one node, which needs a /{NODE_PREFIX_BITS}");
             self.add("cluster-cidr", &config.cluster_cidr, &reason);
         }
@@ -408,10 +397,9 @@ mod tests {
         let found = problems(agent(&config, false));
         assert!(found.contains("servers"), "{found}");
         assert!(found.contains("node-address"), "{found}");
-        for text in [
-            "node-interface = 'eth0 eth1'",
-            "node-interface = 'eth0'\nnode-address = '192.0.2.1'",
-        ] {
+        for text in
+            ["node-interface = 'eth0 eth1'", "node-interface = 'eth0'\nnode-address = '192.0.2.1'"]
+        {
             let found = problems(agent(&toml::from_str(text).unwrap(), false));
             assert!(found.starts_with("invalid node-interface"), "{found}");
         }

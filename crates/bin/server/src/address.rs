@@ -60,11 +60,7 @@ impl Advertised {
 }
 
 fn derive(listen: SocketAddr, detected: Ipv4Addr) -> SocketAddr {
-    if listen.ip().is_unspecified() {
-        (detected, listen.port()).into()
-    } else {
-        listen
-    }
+    if listen.ip().is_unspecified() { (detected, listen.port()).into() } else { listen }
 }
 
 pub(crate) fn is_loopback(endpoint: &str) -> bool {
@@ -191,10 +187,7 @@ impl Tracker {
     }
 
     fn warn(&mut self, message: &str) {
-        if self
-            .last_warning
-            .is_none_or(|at| at.elapsed() >= LOG_PERIOD)
-        {
+        if self.last_warning.is_none_or(|at| at.elapsed() >= LOG_PERIOD) {
             self.last_warning = Some(Instant::now());
             tracing::warn!("{message}");
         }

@@ -42,11 +42,7 @@ impl AuditLog {
         let (auditor, entries) = Auditor::new(policy, clock, config.encrypted_resources()?);
         let (stop, stopping) = oneshot::channel();
         let writer = spawn(TaskKind::Housekeeping, write(entries, log, stopping));
-        Ok(Some(Self {
-            auditor,
-            stop,
-            writer,
-        }))
+        Ok(Some(Self { auditor, stop, writer }))
     }
 
     /// Flushes the pending records and stops the writer.

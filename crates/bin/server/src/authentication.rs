@@ -41,11 +41,7 @@ impl Authentication {
             let key = "authentication-config";
             watched.push(WatchedFile::load(key, path, Box::new(apply))?);
         }
-        Ok(Self {
-            tokens,
-            oidc,
-            files: watched,
-        })
+        Ok(Self { tokens, oidc, files: watched })
     }
 
     /// Applies changes of the files until aborted.

@@ -129,8 +129,7 @@ impl Authorities {
             }
         });
         let interest = Interest::resource(CONFIGURATION);
-        self.token_keys
-            .get_or_init(|| store.subscribe(&interest, update.clone()));
+        self.token_keys.get_or_init(|| store.subscribe(&interest, update.clone()));
         update();
     }
 
@@ -181,9 +180,7 @@ impl Authorities {
             &current.token_key_pem,
         ];
         let named = SERVER_FILES.into_iter().zip(contents);
-        named
-            .map(|(name, content)| (name.to_owned(), content.clone()))
-            .collect()
+        named.map(|(name, content)| (name.to_owned(), content.clone())).collect()
     }
 
     /// The API's server certificate, renewed if necessary. During a rotation, the old one is used until its authority is
@@ -192,9 +189,7 @@ impl Authorities {
         let shared = lock(&self.addresses).hosts.clone();
         let hosts = [config.certificate_hosts(), shared].concat();
         let subject = Subject::api_server(&hosts);
-        self.current()
-            .api
-            .ensure_served(&self.dir, "gateway", &subject)
+        self.current().api.ensure_served(&self.dir, "gateway", &subject)
     }
 
     /// The digest of the authority that signed this replica's server certificate, which a joining machine has to pin.
@@ -213,9 +208,7 @@ impl Authorities {
     pub fn front_proxy_pair(&self) -> Result<CertKeyPair> {
         let subject = Subject::front_proxy();
         let current = self.current();
-        current
-            .front_proxy
-            .ensure(&self.dir, "front-proxy-client", &subject)
+        current.front_proxy.ensure(&self.dir, "front-proxy-client", &subject)
     }
 
     /// The TLS settings of the peer port, with a certificate that is renewed if necessary.

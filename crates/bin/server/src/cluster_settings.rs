@@ -70,9 +70,7 @@ impl Recorder {
         let own = Record {
             cluster_id: consensus.cluster_id().to_owned(),
             shared: config.shared(),
-            backup: table
-                .transpose()?
-                .map(|table| RecordedSchedule { replica, table }),
+            backup: table.transpose()?.map(|table| RecordedSchedule { replica, table }),
         };
         Ok(Self { id: replica, own })
     }
@@ -132,10 +130,7 @@ impl Recorder {
             other.replica != self.id && members.contains(&other.replica) && !is_outdated
         });
         let source = if is_start { &self.own } else { stored };
-        Record {
-            backup: others.or(own),
-            ..source.clone()
-        }
+        Record { backup: others.or(own), ..source.clone() }
     }
 }
 
@@ -152,11 +147,7 @@ pub fn from_snapshot(snapshot: &Snapshot) -> Result<(InheritedSettings, Vec<Stri
             (None, vec![warning])
         }
     };
-    let settings = InheritedSettings {
-        assumed: false,
-        shared: record.shared,
-        backup,
-    };
+    let settings = InheritedSettings { assumed: false, shared: record.shared, backup };
     Ok((settings, warnings))
 }
 
@@ -170,10 +161,7 @@ pub fn inherit(config: &mut ServerConfig) -> Result<Vec<String>> {
     let path = config.data_dir.join(INHERITED);
     if let Some(own) = &config.backup {
         if serde_json::to_value(own)? != serde_json::to_value(&backup)? {
-            warnings.push(format!(
-                "the config's [backup] overrides that of {}",
-                path.display()
-            ));
+            warnings.push(format!("the config's [backup] overrides that of {}", path.display()));
         }
     } else if let Err(error) = Schedule::new(&backup, &config.name) {
         // A file that was lost with the old machines must not keep the cluster from starting.
@@ -197,10 +185,7 @@ mod tests {
         let own = Record {
             cluster_id: "c".into(),
             shared: [("node-port-last".into(), port.into())].into(),
-            backup: destination.map(|it| RecordedSchedule {
-                replica: id,
-                table: it.into(),
-            }),
+            backup: destination.map(|it| RecordedSchedule { replica: id, table: it.into() }),
         };
         Recorder { id, own }
     }
@@ -229,10 +214,7 @@ mod tests {
     #[test]
     fn inherited_schedule_yields_to_the_config_and_never_prevents_a_start() {
         let dir = tempfile::tempdir().unwrap();
-        let table = |to: &str| BackupConfig {
-            to: to.into(),
-            ..BackupConfig::default()
-        };
+        let table = |to: &str| BackupConfig { to: to.into(), ..BackupConfig::default() };
         for (inherited, configured, used, n_warnings) in [
             ("/a", None, Some("/a"), 0),
             ("/a", Some("/b"), Some("/b"), 1),

@@ -48,13 +48,10 @@ impl Components for ReplicaHealth {
         let consensus = self.0.clone();
         Box::pin(async move {
             let members = consensus.members();
-            let queries = members
-                .iter()
-                .map(|member| query_health(&consensus, member));
+            let queries = members.iter().map(|member| query_health(&consensus, member));
             let responses = join_all(queries).await;
-            let is_leader = responses
-                .iter()
-                .any(|response| matches!(response, Ok(body) if **body == *LEADS));
+            let is_leader =
+                responses.iter().any(|response| matches!(response, Ok(body) if **body == *LEADS));
             let leader_components = LEADER_COMPONENTS.map(|name| Component {
                 name: name.to_owned(),
                 health: if is_leader {
@@ -63,13 +60,10 @@ impl Components for ReplicaHealth {
                     Err("no leader responds".to_owned())
                 },
             });
-            let stores = members
-                .iter()
-                .zip(responses)
-                .map(|(member, response)| Component {
-                    name: format!("store-{}", member.name),
-                    health: response.map(|_| "ok".to_owned()),
-                });
+            let stores = members.iter().zip(responses).map(|(member, response)| Component {
+                name: format!("store-{}", member.name),
+                health: response.map(|_| "ok".to_owned()),
+            });
             leader_components.into_iter().chain(stores).collect()
         })
     }

@@ -122,10 +122,7 @@ pub fn shared_address_flags(snapshot: &kontiki_state::Snapshot) -> Vec<String> {
     let stored = snapshot.find(CONFIGURATION, "", NAME);
     let decoded = stored.and_then(|it| serde_json::from_slice::<Directory>(&it.bytes()).ok());
     // Version 0.1.0 had neither a directory nor a shared address.
-    let SharedAddress {
-        virtual_ip,
-        endpoint,
-    } = decoded.unwrap_or_default().shared;
+    let SharedAddress { virtual_ip, endpoint } = decoded.unwrap_or_default().shared;
     let virtual_ip = virtual_ip.map(|it| format!("--virtual-ip {}", it.ip()));
     let endpoint = endpoint.map(|it| format!("--control-plane-endpoint {it}"));
     virtual_ip.into_iter().chain(endpoint).collect()
@@ -217,10 +214,7 @@ impl Tasks {
             virtual_ip: (stop, spawn(kind, holder.run(stopped))),
             others: [
                 spawn(kind, coordinator::run(consensus.clone())),
-                spawn(
-                    kind,
-                    reporter.clone().run(config.clone(), consensus.clone()),
-                ),
+                spawn(kind, reporter.clone().run(config.clone(), consensus.clone())),
                 spawn(kind, publish(consensus.clone(), sender)),
                 spawn(kind, quota.run()),
             ],
@@ -251,10 +245,7 @@ struct Ticker {
 impl Ticker {
     fn new(consensus: &Consensus) -> Self {
         let (changed, _subscription) = crate::setting::watch(consensus, CONFIGURATION);
-        Self {
-            changed,
-            _subscription,
-        }
+        Self { changed, _subscription }
     }
 
     async fn tick(&self) {

@@ -32,10 +32,7 @@ pub async fn run(config: GatewayConfig) -> Result<()> {
         picker.set_members(&kontiki_join::gateway(&config, from).await?);
     }
     let servers = picker.candidates();
-    let cert_files = CertificateFiles {
-        dir: config.data_dir.join("pki"),
-        name: "gateway",
-    };
+    let cert_files = CertificateFiles { dir: config.data_dir.join("pki"), name: "gateway" };
     let identity = identity(&cert_files)?;
     export_expiry(&identity.cert_pem)?;
     let cert = tls::ServerCert::from_pem(&identity.cert_pem, &identity.key_pem)?;
@@ -45,24 +42,14 @@ pub async fn run(config: GatewayConfig) -> Result<()> {
     let remote = Arc::new(RemoteReplicas::new(picker.clone(), identity));
     let (report, unavailable) = watch::channel(false);
     let following = spawn(TaskKind::Housekeeping, remote.clone().follow(report));
-    let certificate = CertificateFiles {
-        dir: cert_files.dir.clone(),
-        ..cert_files
-    };
+    let certificate = CertificateFiles { dir: cert_files.dir.clone(), ..cert_files };
     let is_unavailable = unavailable.clone();
     let upgrades = kontiki_upgrade::serve_requests(picker.clone(), certificate, move || {
         !*is_unavailable.borrow()
     });
     let (repair, connections) = (GatewayRepair::new(&config, picker), clients.connections());
-    let renewal = renew(
-        cert_files,
-        remote.clone(),
-        cert,
-        served_cert,
-        clients,
-        repair,
-        unavailable.clone(),
-    );
+    let renewal =
+        renew(cert_files, remote.clone(), cert, served_cert, clients, repair, unavailable.clone());
     let renewal = spawn(TaskKind::Housekeeping, renewal);
     let revocations = relay::follow_revocations(remote.clone(), connections.clone());
     let revocations = spawn(TaskKind::Housekeeping, revocations);
@@ -178,9 +165,7 @@ async fn renew_once(
         clients.renew(&credentials.ca_pem)?;
         export_expiry(&credentials.pair.cert_pem)
     };
-    let (credentials, servers) = cert_files
-        .follow(&RemoteSigner(remote.clone()), apply)
-        .await?;
+    let (credentials, servers) = cert_files.follow(&RemoteSigner(remote.clone()), apply).await?;
     remote.learn_endpoints(&servers);
     remote.set_identity(remote_identity(credentials));
     Ok(())

@@ -55,11 +55,7 @@ impl Identity {
             Some(join) => {
                 let response = kontiki_join::server(config, join).await?;
                 promotion::save_endpoints(config, &response.members);
-                Self {
-                    cluster_id: response.cluster_id,
-                    replica_id: response.id,
-                    joined: true,
-                }
+                Self { cluster_id: response.cluster_id, replica_id: response.id, joined: true }
             }
             None => Self {
                 cluster_id: match config.cluster_id.as_str() {
@@ -111,11 +107,7 @@ impl Identity {
     /// Records that the store has been created.
     pub fn mark_store_created(data_dir: &Path) -> Result<()> {
         let marker = data_dir.join(HAD_STORE);
-        if marker.exists() {
-            Ok(())
-        } else {
-            files::write_private(&marker, b"")
-        }
+        if marker.exists() { Ok(()) } else { files::write_private(&marker, b"") }
     }
 
     /// Writes the initial membership. Only the founder with the lowest id does this.
@@ -234,15 +226,9 @@ mod tests {
         let next = next_cluster_id(&identity.cluster_id);
         assert_ne!(next, identity.cluster_id);
         assert_eq!(lineage(&next_cluster_id(&next)), identity.cluster_id);
-        let other = ServerConfig {
-            cluster_id: "other".into(),
-            ..config.clone()
-        };
+        let other = ServerConfig { cluster_id: "other".into(), ..config.clone() };
         assert!(Identity::find(&other).await.is_err());
-        let other = ServerConfig {
-            replica_id: 7,
-            ..config
-        };
+        let other = ServerConfig { replica_id: 7, ..config };
         assert!(Identity::find(&other).await.is_err());
     }
 }

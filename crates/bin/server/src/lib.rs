@@ -281,13 +281,8 @@ fn all_routers(
         joins.clone(),
         upgrades::own_handler(consensus.clone()),
     );
-    let grpc = kontiki_grpc::routes(
-        api.clone(),
-        consensus.clone(),
-        contact.clone(),
-        joins.clone(),
-    )
-    .add_service(backups);
+    let grpc = kontiki_grpc::routes(api.clone(), consensus.clone(), contact.clone(), joins.clone())
+        .add_service(backups);
     let administration =
         kontiki_grpc::require_authentication(grpc.clone().into_axum_router(), api.clone());
     let rest = kontiki_dashboard::replica::mount(rest, administration, has_dashboard);

@@ -32,11 +32,8 @@ impl Port {
     /// Binds one address; `shared` lets other processes of this machine bind it too.
     pub fn bind(address: SocketAddr, shared: bool) -> Result<Self> {
         let open = || -> std::io::Result<TcpSocket> {
-            let socket = if address.is_ipv4() {
-                TcpSocket::new_v4()?
-            } else {
-                TcpSocket::new_v6()?
-            };
+            let socket =
+                if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
             socket.set_reuseaddr(true)?;
             socket.set_reuseport(shared)?;
             socket.bind(address)?;

@@ -18,11 +18,8 @@ use tower::ServiceExt as _;
 const MAX_RESPONSE_BYTES: usize = 8 * 1024 * 1024;
 /// The user of the autoscaler, whose role allows access to the metrics APIs.
 const USER: &str = "system:serviceaccount:kube-system:horizontal-pod-autoscaler";
-const GROUPS: [&str; 3] = [
-    "system:serviceaccounts",
-    "system:serviceaccounts:kube-system",
-    "system:authenticated",
-];
+const GROUPS: [&str; 3] =
+    ["system:serviceaccounts", "system:serviceaccounts:kube-system", "system:authenticated"];
 
 /// The user that a request is made as.
 fn requester(api_request: &ApiRequest) -> User {
@@ -31,11 +28,7 @@ fn requester(api_request: &ApiRequest) -> User {
         // No upstream controller role grants access to a node's agent.
         Some(_) => ("system:kontiki", vec![ADMIN_GROUP.to_owned()]),
     };
-    User {
-        name: name.to_owned(),
-        groups,
-        ..User::default()
-    }
+    User { name: name.to_owned(), groups, ..User::default() }
 }
 
 /// Serves the requests of controllers from the REST router.

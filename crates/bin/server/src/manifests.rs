@@ -136,10 +136,7 @@ async fn report(kubeconfig: &KubeconfigArgs, path: &Path, reason: &str) -> Resul
         "count": 1,
     });
     let client = kubeconfig.api_client().await?;
-    client
-        .send_with("POST", EVENTS, &[], event.to_string().into())
-        .await?
-        .check()
+    client.send_with("POST", EVENTS, &[], event.to_string().into()).await?.check()
 }
 
 #[cfg(test)]
@@ -165,11 +162,7 @@ mod tests {
         let refused = || Err(anyhow!("line 1 is wrong\n1 | password: x"));
         let reported = Some(Some("line 1 is wrong".to_owned()));
         assert_eq!(attempt(refused()), reported);
-        assert_eq!(
-            attempt(refused()),
-            Some(None),
-            "the same error is reported once"
-        );
+        assert_eq!(attempt(refused()), Some(None), "the same error is reported once");
         assert_eq!(attempt(Ok(())), Some(None));
         assert_eq!(attempt(Ok(())), None, "nothing is due");
         fs::write(&web, "ab").unwrap();

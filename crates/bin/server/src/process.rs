@@ -17,9 +17,7 @@ pub fn replica_picker(configured: &[String], data_dir: &Path) -> Arc<ReplicaPick
 /// The connection limits that fit into this process's limit of open files.
 pub fn connection_limits() -> Result<ConnectionLimiter> {
     let (n_files, _) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    Ok(ConnectionLimiter::for_open_file_limit(
-        n_files.try_into().unwrap_or(usize::MAX),
-    ))
+    Ok(ConnectionLimiter::for_open_file_limit(n_files.try_into().unwrap_or(usize::MAX)))
 }
 
 /// Resolves on SIGTERM or SIGINT. From this call on, these signals no longer terminate the process.

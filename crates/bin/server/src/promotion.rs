@@ -77,10 +77,7 @@ async fn become_voter(
     if listed.is_some_and(|member| member.voter) {
         return Ok(());
     }
-    let this_replica = Peer {
-        id,
-        endpoint: config.advertise_peer.clone(),
-    };
+    let this_replica = Peer { id, endpoint: config.advertise_peer.clone() };
     let voters = kontiki_grpc::running_voters(&members);
     consensus.check_connections(&this_replica, &voters).await?;
     if listed.is_none_or(|member| member.peer_endpoint != this_replica.endpoint) {
@@ -115,10 +112,7 @@ async fn connect(config: &ServerConfig, picker: &ReplicaPicker) -> Result<(Clust
         client_config.server.parse()?,
     );
     let status = timeout(STATUS_TIMEOUT, cluster.get_status(GetStatusRequest {})).await;
-    let members = status
-        .ok()
-        .and_then(Result::ok)
-        .map(|it| it.into_inner().members);
+    let members = status.ok().and_then(Result::ok).map(|it| it.into_inner().members);
     // Older versions accept connections even without a leader.
     match members.filter(|all| all.iter().any(|member| member.leader && !member.away)) {
         Some(members) => Ok((cluster, members)),
@@ -136,15 +130,8 @@ mod tests {
     #[test]
     fn former_voter_does_not_request_promotion() {
         let dir = tempfile::tempdir().unwrap();
-        let config = ServerConfig {
-            data_dir: dir.path().to_owned(),
-            ..ServerConfig::default()
-        };
-        let identity = Identity {
-            cluster_id: "c".into(),
-            replica_id: 4,
-            joined: true,
-        };
+        let config = ServerConfig { data_dir: dir.path().to_owned(), ..ServerConfig::default() };
+        let identity = Identity { cluster_id: "c".into(), replica_id: 4, joined: true };
         assert!(needs_vote(&config, &identity));
         std::fs::write(dir.path().join(HAD_VOTE), "").unwrap();
         assert!(!needs_vote(&config, &identity));

@@ -15,37 +15,22 @@ const QUORUM_WAIT: Duration = Duration::from_secs(2);
 
 /// Objects that must exist before a new cluster is ready: upstream's name for the check, the resource, and the object's name.
 const BOOTSTRAP_OBJECTS: [(&str, &ResourceId, &str); 2] = [
-    (
-        "poststarthook/start-system-namespaces-controller",
-        resources::NAMESPACES,
-        "default",
-    ),
-    (
-        "poststarthook/rbac/bootstrap-roles",
-        resources::CLUSTER_ROLE_BINDINGS,
-        "cluster-admin",
-    ),
+    ("poststarthook/start-system-namespaces-controller", resources::NAMESPACES, "default"),
+    ("poststarthook/rbac/bootstrap-roles", resources::CLUSTER_ROLE_BINDINGS, "cluster-admin"),
 ];
 
 /// The replica is ready when it has caught up with a quorum and the initial objects of the cluster exist. It is alive as long
 /// as it responds.
 pub fn checks(consensus: &Consensus, contact: watch::Receiver<Contact>) -> Vec<Check> {
-    let mut checks = vec![Check {
-        name: "consensus",
-        live: false,
-        run: quorum(consensus.clone(), contact),
-    }];
+    let mut checks =
+        vec![Check { name: "consensus", live: false, run: quorum(consensus.clone(), contact) }];
     checks.extend(BOOTSTRAP_OBJECTS.map(|(name, resource, object)| {
         let store = consensus.store().clone();
         let exists = move || match store.snapshot().find(resource, "", object) {
             Some(_) => Ok(()),
             None => Err(format!("{resource} \"{object}\" has not been created yet")),
         };
-        Check {
-            name,
-            live: false,
-            run: sync_check(exists),
-        }
+        Check { name, live: false, run: sync_check(exists) }
     }));
     checks
 }

@@ -69,9 +69,7 @@ fn renew(
     set_front_proxy_identity(authorities, api)?;
     authorities.mark_in_use(&signers);
     let earliest = authorities.expiries().map(|(_, unix_s)| unix_s).min();
-    METRICS
-        .certificate_expires_seconds
-        .set(earliest.unwrap_or(0).unsigned_abs());
+    METRICS.certificate_expires_seconds.set(earliest.unwrap_or(0).unsigned_abs());
     Ok(())
 }
 

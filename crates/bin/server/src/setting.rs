@@ -39,11 +39,6 @@ pub(crate) fn proposal(
     let bytes = Bytes::from(serde_json::to_vec(value).expect("settings serialize to JSON"));
     Proposal::batch(vec![match read_at {
         None => Op::Create { key, header, bytes },
-        Some(revision) => Op::Update {
-            key,
-            pre: Precondition::revision(revision),
-            header,
-            bytes,
-        },
+        Some(revision) => Op::Update { key, pre: Precondition::revision(revision), header, bytes },
     }])
 }

@@ -84,10 +84,7 @@ async fn find(config: &ServerConfig, consensus: &Consensus) -> Option<Successor>
     let ask = |endpoint: String| async move {
         let asking = generation_at(&endpoint, &config.data_dir, cluster_id);
         let found = tokio::time::timeout(START_TIMEOUT, asking).await.ok()??;
-        (found > generation(cluster_id)).then_some(Successor {
-            endpoint,
-            generation: found,
-        })
+        (found > generation(cluster_id)).then_some(Successor { endpoint, generation: found })
     };
     let endpoints = consensus
         .members()
@@ -107,10 +104,7 @@ mod tests {
     fn recovery_of_a_superseded_replica_lets_it_start_again() {
         let dir = tempfile::tempdir().unwrap();
         assert!(!is_superseded(dir.path(), "c"));
-        let successor = Successor {
-            endpoint: "a:1".into(),
-            generation: 5,
-        };
+        let successor = Successor { endpoint: "a:1".into(), generation: 5 };
         kontiki_config::save(&dir.path().join(SUPERSEDED), &successor).unwrap();
         assert!(is_superseded(dir.path(), "c"));
         assert!(!is_superseded(dir.path(), &crate::next_cluster_id("c")));

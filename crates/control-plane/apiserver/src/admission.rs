@@ -163,11 +163,7 @@ impl Request<'_> {
     /// Whether the request's namespace contains any object of `resource`.
     fn has_any_in_namespace(&self, snapshot: &Snapshot, resource: &ResourceId) -> bool {
         let namespace = &self.target.namespace;
-        !namespace.is_empty()
-            && snapshot
-                .list(resource, Some(namespace), None)
-                .next()
-                .is_some()
+        !namespace.is_empty() && snapshot.list(resource, Some(namespace), None).next().is_some()
     }
 
     /// All objects of a resource in the request's namespace.
@@ -188,10 +184,7 @@ impl Request<'_> {
         let meta = Meta::new(object);
         let names = [&self.target.name, meta.name(), meta.generate_name()];
         let name = names.into_iter().find(|name| !name.is_empty());
-        Target {
-            name: name.unwrap_or("Unknown").to_owned(),
-            ..self.target.clone()
-        }
+        Target { name: name.unwrap_or("Unknown").to_owned(), ..self.target.clone() }
     }
 
     /// A 403 that names `object`.

@@ -64,12 +64,7 @@ impl Auditor {
     /// recorded.
     pub fn new(policy: Policy, clock: SharedClock, sealed: ResourceSet) -> (Self, AuditReceiver) {
         let (queue, entries) = queue::bounded();
-        let inner = Inner {
-            policy,
-            encrypted: sealed,
-            clock,
-            queue,
-        };
+        let inner = Inner { policy, encrypted: sealed, clock, queue };
         (Self(Arc::new(inner)), entries)
     }
 
@@ -101,11 +96,8 @@ pub fn source_ips(
 ) -> Vec<String> {
     let address = |text: &str| text.trim().parse::<std::net::IpAddr>().ok();
     let forwarded = forwarded_for.into_iter().flat_map(|list| list.split(','));
-    let mut ips: Vec<String> = forwarded
-        .filter_map(address)
-        .map(|ip| ip.to_string())
-        .take(MAX_SOURCE_IPS)
-        .collect();
+    let mut ips: Vec<String> =
+        forwarded.filter_map(address).map(|ip| ip.to_string()).take(MAX_SOURCE_IPS).collect();
     if ips.is_empty() {
         ips.extend(real_ip.and_then(address).map(|ip| ip.to_string()));
     }

@@ -33,10 +33,7 @@ impl PeerCert {
     /// Reads a certificate in DER that the TLS layer has verified.
     pub fn new(der: Bytes) -> Self {
         let holder = CertSubject::read(&der);
-        Self(Arc::new(ClientCert {
-            der,
-            subject: holder,
-        }))
+        Self(Arc::new(ClientCert { der, subject: holder }))
     }
 }
 
@@ -150,9 +147,7 @@ impl CertSubject {
         static EXPIRY: LazyLock<Arc<Histogram>> =
             LazyLock::new(|| FAMILIES.client_certificate_expiry.with_labels(&[]));
         let end_s = u64::try_from(*self.validity.end()).unwrap_or(0);
-        EXPIRY.observe(Duration::from_secs(
-            end_s.saturating_sub(now_unix_ms / 1000),
-        ));
+        EXPIRY.observe(Duration::from_secs(end_s.saturating_sub(now_unix_ms / 1000)));
     }
 
     /// Takes the user name from the subject's CN, and the groups from its Os.
@@ -161,17 +156,10 @@ impl CertSubject {
         let subject = cert.subject();
         // If there are several names, the last one counts, as in Go. Certificate requests are checked in the same way.
         let name = subject.iter_common_name().last()?.as_str().ok()?.to_owned();
-        let groups = subject
-            .iter_organization()
-            .filter_map(|o| o.as_str().ok())
-            .map(str::to_owned);
+        let groups = subject.iter_organization().filter_map(|o| o.as_str().ok()).map(str::to_owned);
         let validity = cert.validity();
         (!name.is_empty()).then(|| Self {
-            user: User {
-                name,
-                groups: groups.collect(),
-                ..User::default()
-            },
+            user: User { name, groups: groups.collect(), ..User::default() },
             validity: validity.not_before.timestamp()..=validity.not_after.timestamp(),
             issuance: Issuance::from_cert(&cert),
         })

@@ -91,9 +91,7 @@ impl<'a> Attributes<'a> {
                 verb,
                 group: target.kind.group(),
                 resource: target.kind.plural(),
-                subresource: target
-                    .subresource
-                    .map_or("", kontiki_scheme::kind::Subresource::name),
+                subresource: target.subresource.map_or("", kontiki_scheme::kind::Subresource::name),
                 name: &target.name,
                 path: None,
             },
@@ -112,8 +110,7 @@ impl ApiServer {
         target: &Target,
         field_selector: Option<&str>,
     ) -> Result<(), Status> {
-        self.authorize_selection(context, verb, target, field_selector)
-            .await?;
+        self.authorize_selection(context, verb, target, field_selector).await?;
         context.authorized_verb = AuthorizedVerb(Some(verb));
         Ok(())
     }
@@ -128,12 +125,7 @@ impl ApiServer {
         if context.authorized_verb.0 == Some(verb) {
             return Ok(());
         }
-        self.require(
-            context,
-            &Attributes::new(&context.user, verb, target),
-            Some(target),
-        )
-        .await
+        self.require(context, &Attributes::new(&context.user, verb, target), Some(target)).await
     }
 
     /// Like `authorize`, for a verb on a collection. If a field selector selects a single name, only the right to that object
@@ -172,11 +164,7 @@ impl ApiServer {
         let attributes = Attributes {
             user: &context.user,
             namespace: "",
-            ask: RequestAttributes {
-                verb,
-                path: Some(path),
-                ..RequestAttributes::default()
-            },
+            ask: RequestAttributes { verb, path: Some(path), ..RequestAttributes::default() },
             node_name: None,
         };
         self.require(context, &attributes, None).await
@@ -255,14 +243,7 @@ impl ApiServer {
 }
 
 fn forbidden(attributes: &Attributes<'_>, reason: &str) -> Status {
-    let RequestAttributes {
-        verb,
-        group,
-        resource,
-        subresource,
-        name,
-        path,
-    } = attributes.ask;
+    let RequestAttributes { verb, group, resource, subresource, name, path } = attributes.ask;
     let user = kontiki_apimachinery::field_error::go_quote(&attributes.user.name);
     let mut message = match path {
         Some(path) => format!("User {user} cannot {verb} path {path:?}"),
@@ -290,10 +271,5 @@ fn forbidden(attributes: &Attributes<'_>, reason: &str) -> Status {
 
 /// A 403 for `target` with a custom message.
 pub(crate) fn forbidden_target(target: &Target, message: &str) -> Status {
-    kontiki_registry::forbidden(
-        target.kind.group(),
-        target.kind.plural(),
-        &target.name,
-        message,
-    )
+    kontiki_registry::forbidden(target.kind.group(), target.kind.plural(), &target.name, message)
 }

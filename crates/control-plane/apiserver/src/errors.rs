@@ -68,14 +68,9 @@ impl ApiServer {
     }
 
     fn attempts(&self, context: &Context) -> Retries {
-        let wait = context
-            .timeout
-            .map_or(LEADER_TIMEOUT, |timeout| timeout.min(LEADER_TIMEOUT));
+        let wait = context.timeout.map_or(LEADER_TIMEOUT, |timeout| timeout.min(LEADER_TIMEOUT));
         let deadline = self.options().clock.monotonic() + wait;
-        Retries {
-            backoff: Backoff::new(FIRST_RETRY, LAST_RETRY),
-            deadline,
-        }
+        Retries { backoff: Backoff::new(FIRST_RETRY, LAST_RETRY), deadline }
     }
 }
 
@@ -108,10 +103,9 @@ fn propose_error_status(error: &ProposeError) -> Status {
             Reason::Timeout,
             "Timeout: request did not complete within the allotted time: the outcome of the write is unknown",
         ),
-        ProposeError::TooLarge => Status::new(
-            Reason::RequestEntityTooLarge,
-            "etcdserver: request is too large",
-        ),
+        ProposeError::TooLarge => {
+            Status::new(Reason::RequestEntityTooLarge, "etcdserver: request is too large")
+        }
         ProposeError::DiskFull => Status::new(
             Reason::ServiceUnavailable,
             "the leader's disk is nearly full: free space on it",
@@ -123,20 +117,16 @@ fn propose_error_status(error: &ProposeError) -> Status {
 fn read_error_status(error: &ReadError) -> Status {
     match error {
         ReadError::NoLeader => no_leader(),
-        ReadError::Timeout => Status::new(
-            Reason::Timeout,
-            "Timeout: this replica did not catch up in time",
-        ),
+        ReadError::Timeout => {
+            Status::new(Reason::Timeout, "Timeout: this replica did not catch up in time")
+        }
         ReadError::Stopping => stopping(),
     }
 }
 
 fn no_leader() -> Status {
-    Status::new(
-        Reason::ServiceUnavailable,
-        "the control plane has no leader at the moment",
-    )
-    .with_retry_after(1)
+    Status::new(Reason::ServiceUnavailable, "the control plane has no leader at the moment")
+        .with_retry_after(1)
 }
 
 fn stopping() -> Status {
@@ -175,19 +165,13 @@ pub(crate) fn definition_unavailable(found: &OpResult) -> Status {
             Reason::MethodNotAllowed,
             "create not allowed while custom resource definition is terminating",
         ),
-        _ => Status::new(
-            Reason::NotFound,
-            "the server could not find the requested resource",
-        ),
+        _ => Status::new(Reason::NotFound, "the server could not find the requested resource"),
     }
 }
 
 /// 405 for a verb that the resource does not support.
 pub(crate) fn not_supported(kind: &Kind, verb: &str) -> Status {
-    let message = format!(
-        "{verb} is not supported on resources of kind {:?}",
-        kind.resource()
-    );
+    let message = format!("{verb} is not supported on resources of kind {:?}", kind.resource());
     Status::new(Reason::MethodNotAllowed, message).with_details(Details {
         group: kind.group().into(),
         kind: kind.plural().into(),
@@ -219,9 +203,6 @@ pub(crate) fn namespace_terminating(target: &Target, namespace: &str) -> Status 
 
 /// The index and result of the operation that made a transaction fail.
 pub(crate) fn first_failure(results: &[OpResult]) -> Option<(usize, &OpResult)> {
-    let mut failures = results
-        .iter()
-        .enumerate()
-        .filter(|(_, result)| !result.is_done());
+    let mut failures = results.iter().enumerate().filter(|(_, result)| !result.is_done());
     failures.find(|(_, result)| !matches!(result, OpResult::Aborted))
 }

@@ -72,10 +72,7 @@ pub struct Classification {
 
 impl FlowControl {
     pub(crate) fn new(store: &Store, n_seats: u32, clock: SharedClock) -> Self {
-        let watched = [
-            resources::FLOW_SCHEMAS,
-            resources::PRIORITY_LEVEL_CONFIGURATIONS,
-        ];
+        let watched = [resources::FLOW_SCHEMAS, resources::PRIORITY_LEVEL_CONFIGURATIONS];
         Self {
             store: store.clone(),
             config: StoreCache::new(store, &watched),
@@ -102,10 +99,7 @@ impl FlowControl {
             _ => 1,
         };
         let request = &RequestInfo {
-            subject: Some(Subject {
-                name: &user.name,
-                groups: &user.groups,
-            }),
+            subject: Some(Subject { name: &user.name, groups: &user.groups }),
             verb,
             path,
             resource: target.map(resource_of),
@@ -125,11 +119,7 @@ impl FlowControl {
         if seat.is_ok() {
             flow.dispatched.inc();
         }
-        (
-            classification,
-            seat.map(Some)
-                .map_err(|reason| too_many_requests(flow, reason)),
-        )
+        (classification, seat.map(Some).map_err(|reason| too_many_requests(flow, reason)))
     }
 
     async fn seat(
@@ -248,10 +238,7 @@ impl Drop for QueuedRequest<'_> {
     fn drop(&mut self) {
         self.inqueue.sub(1);
         // If a seat was already sent, dropping the receiver frees it.
-        self.flow_control
-            .levels
-            .lock()
-            .leave(self.level_idx, self.ticket);
+        self.flow_control.levels.lock().leave(self.level_idx, self.ticket);
     }
 }
 
@@ -270,9 +257,7 @@ fn too_many_requests(flow: &Flow, reason: &'static str) -> Status {
 /// The number of seats that a list of `n_objects` occupies.
 pub(crate) fn list_width(n_objects: usize, limit: Option<u64>) -> u32 {
     let limit = limit.and_then(|limit| usize::try_from(limit).ok());
-    let served = limit
-        .filter(|limit| *limit > 0)
-        .map_or(n_objects, |limit| limit.min(n_objects));
+    let served = limit.filter(|limit| *limit > 0).map_or(n_objects, |limit| limit.min(n_objects));
     let seats = u32::try_from(served.div_ceil(OBJECTS_PER_SEAT)).unwrap_or(MAX_SEATS);
     seats.clamp(1, MAX_SEATS)
 }

@@ -29,21 +29,11 @@ pub const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Longer user names are cut.
 const MAX_USER_BYTES: usize = 512;
 /// What the names of nodes and of the control plane's components begin with. Their writes are not recorded.
-const COMPONENTS: [&str; 4] = [
-    "system:node:",
-    "system:kube-",
-    "system:kontiki",
-    "system:apiserver",
-];
+const COMPONENTS: [&str; 4] =
+    ["system:node:", "system:kube-", "system:kontiki", "system:apiserver"];
 const NEVER_RECORDED: [&ResourceId; 2] = [EVENTS, LEASES];
 /// Objects of these resources that have an owner are made again by its controller.
-const DERIVED: [&ResourceId; 5] = [
-    CONTROLLER_REVISIONS,
-    ENDPOINT_SLICES,
-    JOBS,
-    PODS,
-    REPLICA_SETS,
-];
+const DERIVED: [&ResourceId; 5] = [CONTROLLER_REVISIONS, ENDPOINT_SLICES, JOBS, PODS, REPLICA_SETS];
 const VERBS: [&str; 2] = ["list", "watch"];
 
 /// Selects changes, and a page of them.
@@ -127,13 +117,7 @@ struct Rights<'a> {
 
 impl<'a> Rights<'a> {
     fn new(server: &'a ApiServer, user: &'a User, snapshot: &'a Snapshot, name: &'a str) -> Self {
-        Self {
-            server,
-            user,
-            snapshot,
-            name,
-            decided: HashMap::new(),
-        }
+        Self { server, user, snapshot, name, decided: HashMap::new() }
     }
 
     /// Rights within a namespace do not extend to an earlier namespace of the same name, which may have been somebody else's.

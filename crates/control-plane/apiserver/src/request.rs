@@ -147,8 +147,7 @@ pub enum FieldValidation {
 impl FieldValidation {
     fn parse(text: &str) -> Option<Self> {
         let all = [Self::Ignore, Self::Unspecified, Self::Warn, Self::Strict];
-        all.into_iter()
-            .find(|mode| mode.name().unwrap_or("") == text)
+        all.into_iter().find(|mode| mode.name().unwrap_or("") == text)
     }
 
     /// The value that the client sent, if any.
@@ -283,12 +282,7 @@ impl ResponseObject {
 
 impl WriteResponse {
     pub(crate) fn created(object: ResponseObject, warnings: Vec<String>) -> Self {
-        Self {
-            object,
-            created: true,
-            accepted: false,
-            warnings,
-        }
+        Self { object, created: true, accepted: false, warnings }
     }
 }
 
@@ -309,21 +303,14 @@ impl Target {
 
     /// The same target with the name of an object. The URL of a create does not contain the name.
     pub(crate) fn named_by(&self, object: &Value) -> Self {
-        Self {
-            name: Meta::new(object).name().to_owned(),
-            ..self.clone()
-        }
+        Self { name: Meta::new(object).name().to_owned(), ..self.clone() }
     }
 
     /// The namespace for authorization and auditing. As in upstream's URLs, a Namespace counts as being in itself, so that a
     /// Role in it can allow reading it.
     pub(crate) fn effective_namespace(&self) -> &str {
         let is_namespace = self.kind.group().is_empty() && self.kind.plural() == "namespaces";
-        if is_namespace {
-            &self.name
-        } else {
-            &self.namespace
-        }
+        if is_namespace { &self.name } else { &self.namespace }
     }
 
     /// Addresses a subresource of this object.

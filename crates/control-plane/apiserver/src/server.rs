@@ -105,12 +105,8 @@ impl ApiServer {
     pub fn new(backend: impl ReplicatedStore, options: Options) -> Self {
         let (store, clock) = (backend.store().clone(), &options.clock);
         let random = Arc::clone(&options.random);
-        let outbound = outbound::Client::new(
-            store.clone(),
-            clock.clone(),
-            random,
-            options.outbound.clone(),
-        );
+        let outbound =
+            outbound::Client::new(store.clone(), clock.clone(), random, options.outbound.clone());
         let flow_control = FlowControl::new(&store, options.requests_in_flight, clock.clone());
         Self(Arc::new(Inner {
             backend: Arc::new(backend),
@@ -155,10 +151,7 @@ impl ApiServer {
         target: Option<&Target>,
         page_size: Option<u64>,
     ) -> (Classification, Result<Option<Seat>, Status>) {
-        let seat = self
-            .0
-            .flow_control
-            .acquire(&context.user, verb, path, target, page_size);
+        let seat = self.0.flow_control.acquire(&context.user, verb, path, target, page_size);
         seat.await
     }
 
@@ -178,12 +171,8 @@ impl ApiServer {
     /// The write path, on the current state of the local store.
     pub(crate) fn registry(&self) -> Registry {
         let options = self.options();
-        Registry::new(
-            self.store().snapshot(),
-            self.now_unix_ms(),
-            Arc::clone(&options.random),
-        )
-        .with_service_ranges(options.service_ranges.clone())
+        Registry::new(self.store().snapshot(), self.now_unix_ms(), Arc::clone(&options.random))
+            .with_service_ranges(options.service_ranges.clone())
     }
 
     pub(crate) fn backend(&self) -> &dyn ReplicatedStore {

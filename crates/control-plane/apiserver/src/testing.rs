@@ -109,13 +109,7 @@ impl ReplicatedStore for MemoryStore {
         _: Duration,
     ) -> BoxFuture<'_, Result<(), ReadError>> {
         let is_there = self.0.store.revision() >= revision;
-        Box::pin(async move {
-            if is_there {
-                Ok(())
-            } else {
-                Err(ReadError::Timeout)
-            }
-        })
+        Box::pin(async move { if is_there { Ok(()) } else { Err(ReadError::Timeout) } })
     }
 
     fn store(&self) -> &Store {
@@ -135,10 +129,7 @@ pub async fn server_over(memory: MemoryStore) -> ApiServer {
 
 /// Like `server_over`, with a source of node heartbeats.
 pub async fn server_with(memory: MemoryStore, liveness: Arc<dyn crate::NodeLiveness>) -> ApiServer {
-    let options = Options {
-        liveness,
-        ..Options::default()
-    };
+    let options = Options { liveness, ..Options::default() };
     server_with_options(memory, options).await
 }
 
@@ -149,10 +140,7 @@ pub async fn server_audited(rules: Value) -> (ApiServer, crate::audit::AuditRece
         kontiki_policy::audit::Policy::from_json(policy).expect("the test's policy is valid");
     let clock = ManualClock::new(NOW_UNIX_MS);
     let (auditor, entries) = crate::audit::Auditor::new(policy, clock, ResourceSet::default());
-    let options = Options {
-        auditor: Some(auditor),
-        ..Options::default()
-    };
+    let options = Options { auditor: Some(auditor), ..Options::default() };
     let server = server_with_options(MemoryStore::default(), options).await;
     (server, entries)
 }
@@ -165,26 +153,14 @@ pub async fn server_with_options(memory: MemoryStore, options: Options) -> ApiSe
 /// Like `server`, with a clock that the test advances.
 pub async fn server_timed() -> (ApiServer, Arc<ManualClock>) {
     let clock = ManualClock::new(NOW_UNIX_MS);
-    let server = started(
-        MemoryStore::default(),
-        Options::default(),
-        Arc::clone(&clock),
-    )
-    .await;
+    let server = started(MemoryStore::default(), Options::default(), Arc::clone(&clock)).await;
     (server, clock)
 }
 
 async fn started(memory: MemoryStore, options: Options, clock: Arc<ManualClock>) -> ApiServer {
-    let options = Options {
-        clock,
-        random: Arc::new(SeededRandom::new(7)),
-        ..options
-    };
+    let options = Options { clock, random: Arc::new(SeededRandom::new(7)), ..options };
     options.tokens.insert(ADMIN_TOKEN, admin().user);
-    let plain = User {
-        name: "jane".into(),
-        ..User::default()
-    };
+    let plain = User { name: "jane".into(), ..User::default() };
     options.tokens.insert(PLAIN_TOKEN, plain);
     let server = ApiServer::new(memory, options);
     let namespace = json!({"metadata": {"name": "default"}});
@@ -202,21 +178,13 @@ pub fn admin() -> Context {
         groups: vec!["system:masters".into(), "system:authenticated".into()],
         ..User::default()
     };
-    Context {
-        user,
-        user_agent: "kubectl/v1.35.0 (linux/amd64)".into(),
-        ..Context::default()
-    }
+    Context { user, user_agent: "kubectl/v1.35.0 (linux/amd64)".into(), ..Context::default() }
 }
 
 /// A request of a user without rights.
 pub fn jane() -> Context {
     let groups = vec!["system:authenticated".into()];
-    let user = User {
-        name: "jane".into(),
-        groups,
-        ..User::default()
-    };
+    let user = User { name: "jane".into(), groups, ..User::default() };
     Context { user, ..admin() }
 }
 
@@ -230,19 +198,14 @@ pub fn collection(resource: &str, namespace: &str) -> Target {
 
 /// The target of an object.
 pub fn object(resource: &str, namespace: &str, name: &str) -> Target {
-    Target {
-        name: name.into(),
-        ..collection(resource, namespace)
-    }
+    Target { name: name.into(), ..collection(resource, namespace) }
 }
 
 /// Creates an object as the administrator, and returns it.
 pub async fn create(server: &ApiServer, resource: &str, namespace: &str, value: Value) -> Value {
     let target = collection(resource, namespace);
     let options = WriteOptions::default();
-    let written = server
-        .create(&admin(), &target, Body::from(value), &options)
-        .await;
+    let written = server.create(&admin(), &target, Body::from(value), &options).await;
     written.expect("the test's object is valid").object.value()
 }
 
@@ -303,14 +266,6 @@ pub fn overtake(memory: &MemoryStore, target: &Target, object: &Value, label: &s
     let mut value = object.clone();
     value["metadata"]["labels"] = json!({"by": label});
     let key = key_of(&target.kind, &value);
-    let stored = memory
-        .store()
-        .snapshot()
-        .get(&key)
-        .expect("the object to overtake exists");
-    memory.overtake_next(Proposal::batch(vec![update_op(
-        &target.kind,
-        stored.revision,
-        value,
-    )]));
+    let stored = memory.store().snapshot().get(&key).expect("the object to overtake exists");
+    memory.overtake_next(Proposal::batch(vec![update_op(&target.kind, stored.revision, value)]));
 }

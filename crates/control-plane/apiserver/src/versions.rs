@@ -28,11 +28,7 @@ impl ApiServer {
         };
         self.kinds()
             .by_path(kind.group(), kind.version(), kind.plural())
-            .filter(|current| {
-                current
-                    .definition()
-                    .is_some_and(|crd| crd.uid == definition.uid)
-            })
+            .filter(|current| current.definition().is_some_and(|crd| crd.uid == definition.uid))
             .cloned()
             .ok_or_else(|| Status::new(Reason::Expired, "the kind is no longer served"))
     }
@@ -72,9 +68,7 @@ impl ApiServer {
         // Convert in chunks, so that each response of a webhook stays within its size limit.
         for piece in chunk_by_size(objects, |object| object.size_bytes()) {
             let values = piece.iter().map(|object| object.value()).collect();
-            let values = self
-                .convert_by_webhook(kind, values, kind.api_version())
-                .await?;
+            let values = self.convert_by_webhook(kind, values, kind.api_version()).await?;
             converted.extend(piece.into_iter().zip(values).map(|(object, mut value)| {
                 kind.from_stored(&mut value);
                 with_content(kind, &object, value)
@@ -104,9 +98,7 @@ impl ApiServer {
             }
             ResponseObject::Rendered(value) if is_stored_form(kind, &value) => {
                 let api_version = kind.api_version();
-                let mut values = self
-                    .convert_by_webhook(kind, vec![value], api_version)
-                    .await?;
+                let mut values = self.convert_by_webhook(kind, vec![value], api_version).await?;
                 let mut value = values.pop().unwrap_or_default();
                 kind.from_stored(&mut value);
                 Ok(ResponseObject::Rendered(value))
@@ -141,9 +133,7 @@ impl ApiServer {
         if kind.definition().is_none() || kind.can_serve_as_stored(object.revision) {
             return Ok(value);
         }
-        let mut values = self
-            .convert_by_webhook(kind, vec![value], kind.api_version())
-            .await?;
+        let mut values = self.convert_by_webhook(kind, vec![value], kind.api_version()).await?;
         let mut value = values.pop().unwrap_or_default();
         kind.from_stored(&mut value);
         Ok(value)
@@ -157,9 +147,8 @@ impl ApiServer {
     ) -> Result<Encoded, Status> {
         if kind.definition().is_some() {
             let object = std::mem::take(&mut validated.object);
-            let mut converted = self
-                .convert_by_webhook(kind, vec![object], kind.stored().api_version())
-                .await?;
+            let mut converted =
+                self.convert_by_webhook(kind, vec![object], kind.stored().api_version()).await?;
             validated.object = converted
                 .pop()
                 .ok_or_else(|| Status::internal("the conversion returned no object"))?;
@@ -197,13 +186,7 @@ fn with_content(kind: &Kind, object: &Object, value: Value) -> Arc<Object> {
         Some(_) => header_of(kind, &value),
         None => object.header.clone(),
     };
-    render(
-        object.key.clone(),
-        header,
-        value,
-        object.revision,
-        object.created,
-    )
+    render(object.key.clone(), header, value, object.revision, object.created)
 }
 
 /// An object in the version of `kind`, for selectors and limits. No webhook is called, so fields that only a conversion

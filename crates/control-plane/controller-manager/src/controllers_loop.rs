@@ -163,10 +163,8 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
     fn with_view<T>(&self, snapshot: &Snapshot, read: impl FnOnce(&View<'_>) -> T) -> T {
         let settings = (self.options.settings)();
         let clock = &self.options.clock;
-        let (now_ms, leader_for) = (
-            clock.unix_ms(),
-            clock.monotonic().saturating_sub(self.leader_term.since),
-        );
+        let (now_ms, leader_for) =
+            (clock.unix_ms(), clock.monotonic().saturating_sub(self.leader_term.since));
         read(&View {
             snapshot,
             now_ms,
@@ -256,15 +254,13 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         if relists {
             self.relist.pause(start, self.options.clock.monotonic());
         }
-        self.events
-            .flush(&self.backend, &self.options, self.leader_term);
+        self.events.flush(&self.backend, &self.options, self.leader_term);
     }
 
     fn reconcile_batch(&mut self) {
         let snapshot = self.backend.store().snapshot();
-        let items: Vec<WorkItem> = std::iter::from_fn(|| self.queue.take())
-            .take(BATCH_SIZE)
-            .collect();
+        let items: Vec<WorkItem> =
+            std::iter::from_fn(|| self.queue.take()).take(BATCH_SIZE).collect();
         let plans = self.with_view(&snapshot, |view| {
             let clock = &self.options.clock;
             let reconcile = |item: WorkItem| {
@@ -297,9 +293,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
                 }
             }
         }
-        bundles
-            .into_iter()
-            .for_each(|bundle| self.propose(bundle, false));
+        bundles.into_iter().for_each(|bundle| self.propose(bundle, false));
     }
 
     /// How long a key has to wait after a reconcile that took `elapsed`.
@@ -329,17 +323,12 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             self.queue.add_at(item.clone(), now + after);
         }
         for request in plan.requests {
-            if !self
-                .api_requests
-                .send(&self.options.api_client, request, &item)
-            {
+            if !self.api_requests.send(&self.options.api_client, request, &item) {
                 self.queue.add_at(item.clone(), now + REQUEST_RETRY_DELAY);
             }
         }
         let component = CONTROLLERS[item.0].name();
-        plan.events
-            .into_iter()
-            .for_each(|event| self.events.record(component, event));
+        plan.events.into_iter().for_each(|event| self.events.record(component, event));
         let actor = Actor::Controller {
             name: component,
             field_manager: CONTROLLERS[item.0].field_manager(),
@@ -348,12 +337,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         let writer = self.options.component(snapshot, actor).with_quota(quota);
         let mut preparing = Box::pin(async move {
             let committed = commit(&kinds, writer, plan.writes, plan.atomic).await;
-            Prepared {
-                item,
-                committed,
-                status_only,
-                atomic: plan.atomic,
-            }
+            Prepared { item, committed, status_only, atomic: plan.atomic }
         });
         // Only plans that wait for a webhook are set aside.
         match preparing.as_mut().now_or_never() {
@@ -371,9 +355,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         {
             self.add_to_bundle(prepared, &mut bundles, now);
         }
-        bundles
-            .into_iter()
-            .for_each(|bundle| self.propose(bundle, false));
+        bundles.into_iter().for_each(|bundle| self.propose(bundle, false));
     }
 
     fn add_to_bundle(&mut self, prepared: Prepared, bundles: &mut [Bundle; 2], now: Duration) {
@@ -422,20 +404,13 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             _ => OpKind::Other,
         };
         let ops = bundle.ops.iter().map(kind).collect();
-        let proposal = if atomic {
-            Proposal::transaction(bundle.ops)
-        } else {
-            Proposal::batch(bundle.ops)
-        };
+        let proposal =
+            if atomic { Proposal::transaction(bundle.ops) } else { Proposal::batch(bundle.ops) };
         let proposal = proposal.fenced(self.leader_term.term);
         let (backend, lane) = (self.backend.clone(), bundle.lane);
         let members = bundle.members;
         self.in_flight.push(Box::pin(async move {
-            Outcome {
-                members,
-                ops,
-                results: backend.propose(proposal, lane).await,
-            }
+            Outcome { members, ops, results: backend.propose(proposal, lane).await }
         }));
     }
 
@@ -452,10 +427,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
                 return None;
             }
         };
-        if results
-            .iter()
-            .any(|result| matches!(result, OpResult::Fenced { .. }))
-        {
+        if results.iter().any(|result| matches!(result, OpResult::Fenced { .. })) {
             METRICS.fenced_total.inc();
             return Some(Ended::Fenced);
         }
@@ -488,15 +460,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
 }
 
 fn is_status_only(plan: &Plan) -> bool {
-    let is_status = |write: &Write| {
-        matches!(
-            write,
-            Write::Update {
-                subresource: Some(_),
-                ..
-            }
-        )
-    };
+    let is_status = |write: &Write| matches!(write, Write::Update { subresource: Some(_), .. });
     plan.writes.iter().all(is_status)
 }
 

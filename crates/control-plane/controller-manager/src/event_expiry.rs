@@ -41,10 +41,9 @@ pub async fn run<B: ReplicatedStore>(backend: B, options: Options, term: LeaderT
     let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
     let changed = Arc::new(Notify::new());
     let notify = Arc::clone(&changed);
-    let _subscription = backend.store().subscribe(
-        &Interest::resource(EVENTS),
-        Arc::new(move || notify.notify_one()),
-    );
+    let _subscription = backend
+        .store()
+        .subscribe(&Interest::resource(EVENTS), Arc::new(move || notify.notify_one()));
     let mut queue = Queue::default();
     loop {
         let events = backend.store().snapshot().collection(EVENTS);
@@ -89,9 +88,7 @@ fn deletions(
         Arc::clone(&options.random),
     );
     // The content only matters for objects that hold addresses.
-    events
-        .flat_map(|object| registry.remove(&event::KIND, &object, &Value::Null))
-        .collect()
+    events.flat_map(|object| registry.remove(&event::KIND, &object, &Value::Null)).collect()
 }
 
 /// The Events of one revision, oldest first. An Event only leaves the queue when it changes in the store, so a failed deletion

@@ -29,11 +29,7 @@ pub struct Events {
 
 impl Events {
     pub fn new(actor: Actor) -> Self {
-        Self {
-            actor,
-            recorder: Recorder::default(),
-            in_flight: None,
-        }
+        Self { actor, recorder: Recorder::default(), in_flight: None }
     }
 
     pub fn record(&mut self, component: &'static str, event: EventRecord) {
@@ -94,10 +90,9 @@ async fn propose(backend: &impl ReplicatedStore, ops: Vec<Op>, leader_term: Lead
     let n_events = ops.len();
     let proposal = Proposal::batch(ops).fenced(leader_term.term);
     let n_dropped = match backend.propose(proposal, Lane::Events).await {
-        Ok(results) => results
-            .iter()
-            .filter(|result| matches!(result, OpResult::Fenced { .. }))
-            .count(),
+        Ok(results) => {
+            results.iter().filter(|result| matches!(result, OpResult::Fenced { .. })).count()
+        }
         Err(error) => {
             tracing::debug!(%error, "failed to write events; they are dropped");
             n_events

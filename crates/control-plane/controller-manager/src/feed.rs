@@ -65,10 +65,7 @@ impl Feed {
             notify: Notify::new(),
             notify_later: Notify::new(),
         };
-        let mut feed = Self {
-            shared: Arc::new(shared),
-            subscriptions: BTreeMap::new(),
-        };
+        let mut feed = Self { shared: Arc::new(shared), subscriptions: BTreeMap::new() };
         feed.follow(resources);
         feed
     }
@@ -185,10 +182,7 @@ mod tests {
     use super::*;
 
     fn create(store: &Store, resource: &str, name: &str) {
-        let header = Header {
-            uid: name.into(),
-            ..Header::default()
-        };
+        let header = Header { uid: name.into(), ..Header::default() };
         let op = Op::Create {
             key: Key::new(ResourceId::new(resource), "", name),
             header,
@@ -248,11 +242,8 @@ mod tests {
     /// Repeatedly creates and deletes an object with the given content.
     fn churn(store: &Store, bytes: &Bytes, num_times: usize) {
         let key = Key::new(PODS, "", "churn");
-        let create = Op::Create {
-            key: key.clone(),
-            header: Header::default(),
-            bytes: bytes.clone(),
-        };
+        let create =
+            Op::Create { key: key.clone(), header: Header::default(), bytes: bytes.clone() };
         let pre = Precondition::NONE;
         let proposals = vec![Proposal::batch(vec![create, Op::Delete { key, pre }])];
         let command = Command::Batch { proposals };

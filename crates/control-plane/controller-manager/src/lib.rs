@@ -67,12 +67,9 @@ pub struct Options {
 impl Options {
     /// The write path for one plan or batch of `actor`.
     fn component(&self, snapshot: &Snapshot, actor: Actor) -> Component {
-        let registry = Registry::new(
-            snapshot.clone(),
-            self.clock.unix_ms(),
-            Arc::clone(&self.random),
-        )
-        .with_service_ranges(self.service_ranges.clone());
+        let registry =
+            Registry::new(snapshot.clone(), self.clock.unix_ms(), Arc::clone(&self.random))
+                .with_service_ranges(self.service_ranges.clone());
         Component::new(registry, actor, Arc::clone(&self.admission))
     }
 
@@ -111,10 +108,7 @@ pub async fn run<B: ReplicatedStore + Clone>(
     loop {
         let current = *leadership.borrow_and_update();
         if current.is_leader {
-            let leader_term = LeaderTerm {
-                term: current.term,
-                since: options.clock.monotonic(),
-            };
+            let leader_term = LeaderTerm { term: current.term, since: options.clock.monotonic() };
             tracing::info!(
                 term = current.term,
                 "this replica is the leader; starting controllers and scheduler"

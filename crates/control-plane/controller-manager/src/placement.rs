@@ -43,12 +43,9 @@ pub async fn place(scheduler: &mut Component, decision: &Decision) -> Placement 
     };
     let placement = match decision {
         Decision::Bind { node, .. } => bind(scheduler, &stored, node).await,
-        Decision::Unschedulable {
-            message,
-            nominated,
-            victims,
-            ..
-        } => unschedulable(scheduler, &stored, message, nominated.as_deref(), victims).await,
+        Decision::Unschedulable { message, nominated, victims, .. } => {
+            unschedulable(scheduler, &stored, message, nominated.as_deref(), victims).await
+        }
     };
     placement.unwrap_or_else(|status| match status.reason {
         // Someone else has bound or deleted the pod.
@@ -80,24 +77,15 @@ fn event(pod: &Object, warning: bool, reason: &str, message: String) -> EventRec
 
 async fn bind(scheduler: &mut Component, stored: &Object, node: &str) -> Result<Placement, Status> {
     if stored.header.deleting
-        || stored
-            .header
-            .field("spec.nodeName")
-            .is_some_and(|name| !name.is_empty())
+        || stored.header.field("spec.nodeName").is_some_and(|name| !name.is_empty())
     {
         return Ok(Placement::default());
     }
     if let Some(ops) = volumes::select_node(scheduler, stored, node).await? {
-        return Ok(Placement {
-            ops,
-            waits: true,
-            ..Placement::default()
-        });
+        return Ok(Placement { ops, waits: true, ..Placement::default() });
     }
-    let message = format!(
-        "Successfully assigned {}/{} to {node}",
-        stored.key.namespace, stored.key.name
-    );
+    let message =
+        format!("Successfully assigned {}/{} to {node}", stored.key.namespace, stored.key.name);
     Ok(Placement {
         ops: scheduler.bind(stored, node).await?,
         events: vec![event(stored, false, "Scheduled", message)],
@@ -115,26 +103,21 @@ async fn unschedulable(
 ) -> Result<Placement, Status> {
     let mut placement = Placement::default();
     let mut new = stored.value();
-    let is_reported = new["status"]["conditions"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .any(|condition| condition["type"] == "PodScheduled" && condition["message"] == message);
+    let is_reported =
+        new["status"]["conditions"].as_array().into_iter().flatten().any(|condition| {
+            condition["type"] == "PodScheduled" && condition["message"] == message
+        });
     if !is_reported {
         let condition = json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message});
         set_pod_condition(&mut new, condition, &scheduler.registry.timestamp());
-        placement
-            .events
-            .push(event(stored, true, "FailedScheduling", message.to_owned()));
+        placement.events.push(event(stored, true, "FailedScheduling", message.to_owned()));
     }
     if let Some(node) = nominated {
         new["status"]["nominatedNodeName"] = node.into();
     } else if let Some(status) = new["status"].as_object_mut() {
         status.remove("nominatedNodeName");
     }
-    placement.ops = scheduler
-        .update(&pod::KIND, stored, new, Some(Subresource::Status))
-        .await?;
+    placement.ops = scheduler.update(&pod::KIND, stored, new, Some(Subresource::Status)).await?;
     for victim in victims {
         if let Some(victim) = find(scheduler, victim).filter(|victim| !victim.header.deleting) {
             placement.ops.extend(preempt(scheduler, &victim).await?);
@@ -143,9 +126,7 @@ async fn unschedulable(
                 stored.header.uid,
                 nominated.unwrap_or_default()
             );
-            placement
-                .events
-                .push(event(&victim, false, "Preempted", message));
+            placement.events.push(event(&victim, false, "Preempted", message));
         }
     }
     Ok(placement)
@@ -166,9 +147,7 @@ async fn preempt(scheduler: &mut Component, victim: &Object) -> Result<Vec<Op>, 
             .with_subresource(Some(Subresource::Status))
             .update(Some(&old), victim);
     };
-    scheduler
-        .delete_tracked(&pod::KIND, victim, add_condition)
-        .await
+    scheduler.delete_tracked(&pod::KIND, victim, add_condition).await
 }
 
 #[cfg(test)]

@@ -77,18 +77,10 @@ impl Recorder {
             namespace => namespace.to_owned(),
         };
         let key = (namespace, name);
-        let limit = if record.warning {
-            MAX_PENDING
-        } else {
-            MAX_PENDING_NORMAL
-        };
+        let limit = if record.warning { MAX_PENDING } else { MAX_PENDING_NORMAL };
         if self.pending.len() < limit || self.pending.contains_key(&key) {
             let count = self.pending.get(&key).map_or(0, |existing| existing.count);
-            let pending = Pending {
-                component,
-                record,
-                count: count.saturating_add(1),
-            };
+            let pending = Pending { component, record, count: count.saturating_add(1) };
             self.pending.insert(key, pending);
         } else {
             METRICS.events_shed_total.inc();
@@ -124,16 +116,11 @@ impl Recorder {
         self.now_ms = now_ms;
         if now_ms.abs_diff(self.forgotten_ms) >= FORGET_PERIOD_MS {
             self.forgotten_ms = now_ms;
-            self.similar
-                .retain(|_, similar| now_ms.saturating_sub(similar.last_ms) < SIMILAR_MS);
+            self.similar.retain(|_, similar| now_ms.saturating_sub(similar.last_ms) < SIMILAR_MS);
         }
         std::iter::from_fn(|| self.pending.pop_first())
             .take(max)
-            .map(|((namespace, name), pending)| NamedEvent {
-                namespace,
-                name,
-                pending,
-            })
+            .map(|((namespace, name), pending)| NamedEvent { namespace, name, pending })
             .collect()
     }
 }
@@ -148,20 +135,12 @@ pub struct NamedEvent {
 impl NamedEvent {
     /// Creates the Event, or adds to the count of the existing one.
     pub async fn write(self, writer: &mut Component) -> Result<Vec<Op>, Status> {
-        let Pending {
-            component,
-            record,
-            count,
-        } = self.pending;
+        let Pending { component, record, count } = self.pending;
         let now = writer.registry.timestamp();
-        if let Some(stored) = writer
-            .snapshot()
-            .find(resources::EVENTS, &self.namespace, &self.name)
+        if let Some(stored) = writer.snapshot().find(resources::EVENTS, &self.namespace, &self.name)
         {
             let mut new = stored.value();
-            let before = new["count"]
-                .as_i64()
-                .and_then(|count| i32::try_from(count).ok());
+            let before = new["count"].as_i64().and_then(|count| i32::try_from(count).ok());
             new["count"] = before.unwrap_or(1).saturating_add(count).into();
             new["lastTimestamp"] = now.into();
             new["message"] = record.message.into();
@@ -204,13 +183,7 @@ fn type_meta(snapshot: &Snapshot, key: &Key) -> Option<Value> {
 
 /// FNV-1a (64 bits) of the fields that identify an event.
 fn fingerprint(component: &str, record: &EventRecord, message: &str) -> u64 {
-    let parts = [
-        component,
-        &record.involved.resource,
-        &record.uid,
-        &record.reason,
-        message,
-    ];
+    let parts = [component, &record.involved.resource, &record.uid, &record.reason, message];
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     for byte in parts.iter().flat_map(|part| part.bytes().chain([0])) {
         hash = (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
@@ -286,9 +259,6 @@ mod tests {
         take(1 + SIMILAR_MS);
         recorder.record("test", record("again".into()));
         let pending = recorder.pending.values().next().unwrap();
-        assert_eq!(
-            pending.record.message, "again",
-            "the aggregation should expire"
-        );
+        assert_eq!(pending.record.message, "again", "the aggregation should expire");
     }
 }

@@ -123,8 +123,7 @@ pub async fn run<B: ReplicatedStore + Clone>(
     loop {
         this.catch_up().await;
         this.decide().await;
-        this.events
-            .flush(&this.backend, &this.options, this.leader_term);
+        this.events.flush(&this.backend, &this.options, this.leader_term);
         if let Some(ended) = this.wait().await {
             return ended;
         }
@@ -183,12 +182,8 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         }
         if self.can_decide() {
             let now_ms = self.monotonic_ms();
-            let decisions = self
-                .scheduler
-                .schedule(now_ms, limits::BINDINGS_PER_PROPOSAL);
-            METRICS
-                .pods_unschedulable
-                .set(self.scheduler.n_unschedulable() as u64);
+            let decisions = self.scheduler.schedule(now_ms, limits::BINDINGS_PER_PROPOSAL);
+            METRICS.pods_unschedulable.set(self.scheduler.n_unschedulable() as u64);
             if !decisions.is_empty() {
                 self.send(&decisions).await;
             }
@@ -200,9 +195,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
     }
 
     async fn send(&mut self, decisions: &[Decision]) {
-        let mut writer = self
-            .options
-            .component(&self.backend.store().snapshot(), Actor::Scheduler);
+        let mut writer = self.options.component(&self.backend.store().snapshot(), Actor::Scheduler);
         let (mut ops, mut size_bytes) = (Vec::new(), 0);
         let mut pending = Vec::new();
         let mut with_devices = Vec::new();
@@ -229,11 +222,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
                 Decision::Bind { pod, .. } if placement.waits => Purpose::Volumes(pod.uid.clone()),
                 Decision::Bind { pod, .. } => {
                     if !grants.is_empty() {
-                        with_devices.push(Binding {
-                            pod: pod.clone(),
-                            grants,
-                            placement,
-                        });
+                        with_devices.push(Binding { pod: pod.clone(), grants, placement });
                         continue;
                     }
                     Purpose::Binding(pod.uid.clone())
@@ -308,19 +297,13 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         let proposal = proposal.fenced(self.leader_term.term);
         let (backend, random) = (self.backend.clone(), self.options.random.clone());
         self.in_flight.push(Box::pin(async move {
-            (
-                pending,
-                propose_until_known(&backend, proposal, &*random).await,
-            )
+            (pending, propose_until_known(&backend, proposal, &*random).await)
         }));
     }
 
     async fn wait(&mut self) -> Option<Ended> {
         let now_ms = self.monotonic_ms();
-        let due = self
-            .scheduler
-            .next_deadline_ms()
-            .map(|due| due.saturating_sub(now_ms));
+        let due = self.scheduler.next_deadline_ms().map(|due| due.saturating_sub(now_ms));
         let sleep = tokio::time::sleep(Duration::from_millis(due.unwrap_or(3_600_000)));
         let can_continue = self.scheduler.has_work() && self.can_decide();
         tokio::select! {
@@ -347,23 +330,15 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             tracing::debug!(%error, "failed to commit bindings; they will be retried");
             Vec::new()
         });
-        if results
-            .iter()
-            .any(|result| matches!(result, OpResult::Fenced { .. }))
-        {
+        if results.iter().any(|result| matches!(result, OpResult::Fenced { .. })) {
             METRICS.fenced_total.inc();
             return Some(Ended::Fenced);
         }
         for decision in pending {
-            let done = decision
-                .ops
-                .clone()
-                .all(|idx| results.get(idx).is_some_and(OpResult::is_done));
+            let done =
+                decision.ops.clone().all(|idx| results.get(idx).is_some_and(OpResult::is_done));
             if done {
-                decision
-                    .events
-                    .into_iter()
-                    .for_each(|event| self.events.record(COMPONENT, event));
+                decision.events.into_iter().for_each(|event| self.events.record(COMPONENT, event));
             }
             match (decision.purpose, done) {
                 (Purpose::Binding(_), true) => METRICS.bindings_total.inc(),

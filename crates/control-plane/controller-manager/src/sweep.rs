@@ -97,11 +97,8 @@ mod tests {
 
     #[test]
     fn each_object_is_listed_once() {
-        let store = store_with(&[
-            ("nodes", SLICE_SIZE),
-            ("pods", 2 * SLICE_SIZE + 1),
-            ("secrets", 1),
-        ]);
+        let store =
+            store_with(&[("nodes", SLICE_SIZE), ("pods", 2 * SLICE_SIZE + 1), ("secrets", 1)]);
         let (snapshot, mut sweep) = (store.snapshot(), Sweep::default());
         sweep.add(["leases", "nodes", "pods", "pods", "secrets"].map(ResourceId::new));
         let all: Vec<Key> = snapshot.objects().map(|it| it.key.clone()).collect();
@@ -116,9 +113,6 @@ mod tests {
         assert_eq!(sweep.next_slice(&snapshot).len(), SLICE_SIZE);
         sweep.add([PODS.clone()]);
         let all: Vec<Key> = snapshot.objects().map(|it| it.key.clone()).collect();
-        assert_eq!(
-            drain(&mut sweep, &snapshot),
-            [&all[SLICE_SIZE..], &all].concat()
-        );
+        assert_eq!(drain(&mut sweep, &snapshot), [&all[SLICE_SIZE..], &all].concat());
     }
 }

@@ -10,10 +10,7 @@ use kontiki_controllers::Settings;
 use crate::{LeaderTerm, Options};
 
 pub const TERM: u64 = 3;
-pub const LEADER_TERM: LeaderTerm = LeaderTerm {
-    term: TERM,
-    since: Duration::ZERO,
-};
+pub const LEADER_TERM: LeaderTerm = LeaderTerm { term: TERM, since: Duration::ZERO };
 
 pub fn options() -> Options {
     Options {

@@ -88,11 +88,7 @@ pub async fn commit(
     }
     commit.add_all(owner_updates).await;
     if atomic && commit.change_rejected {
-        return Committed {
-            ops: Vec::new(),
-            success_events: Vec::new(),
-            ..commit.result
-        };
+        return Committed { ops: Vec::new(), success_events: Vec::new(), ..commit.result };
     }
     commit.result.charges_quotas = !commit.component.charges.is_empty();
     commit.result.ops.append(&mut commit.component.charges);
@@ -155,25 +151,20 @@ impl Commit<'_> {
             return Ok(Vec::new());
         };
         match write {
-            Write::Create {
-                object, ownership, ..
-            } => component.create(kind, object, ownership).await,
-            Write::Update {
-                key,
-                revision,
-                object,
-                subresource,
-            } => match component.snapshot().get(&key) {
-                Some(stored) if stored.revision == revision => {
-                    component.update(kind, &stored, object, subresource).await
+            Write::Create { object, ownership, .. } => {
+                component.create(kind, object, ownership).await
+            }
+            Write::Update { key, revision, object, subresource } => {
+                match component.snapshot().get(&key) {
+                    Some(stored) if stored.revision == revision => {
+                        component.update(kind, &stored, object, subresource).await
+                    }
+                    Some(_) => {
+                        Err(kontiki_registry::conflict(kind, &key.name, kontiki_registry::MODIFIED))
+                    }
+                    None => Ok(Vec::new()),
                 }
-                Some(_) => Err(kontiki_registry::conflict(
-                    kind,
-                    &key.name,
-                    kontiki_registry::MODIFIED,
-                )),
-                None => Ok(Vec::new()),
-            },
+            }
             Write::Delete {
                 key,
                 uid,
@@ -197,9 +188,7 @@ impl Commit<'_> {
                         remove_finalizer(object, finalizer);
                     }
                 };
-                component
-                    .delete(kind, &stored, propagation, grace_seconds, release)
-                    .await
+                component.delete(kind, &stored, propagation, grace_seconds, release).await
             }
         }
     }
@@ -216,9 +205,7 @@ impl Commit<'_> {
             && !event.message.is_empty()
         {
             event.message = event.message.replacen("{}", &op.key().name, 1);
-            self.result
-                .success_events
-                .push((self.result.ops.len(), event));
+            self.result.success_events.push((self.result.ops.len(), event));
         }
         self.size_bytes += size_bytes(&ops);
         self.result.ops.extend(ops);
@@ -232,8 +219,7 @@ impl Commit<'_> {
                 message: format!("{}{}", report.failure_prefix, status.message),
                 ..report.event.clone()
             });
-            self.first_failure
-                .get_or_insert_with(|| (report, status.message.clone()));
+            self.first_failure.get_or_insert_with(|| (report, status.message.clone()));
         }
         self.result.rejections.push(status);
     }

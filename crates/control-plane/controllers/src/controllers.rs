@@ -95,10 +95,7 @@ static WATCHES: LazyLock<BTreeMap<Option<&'static str>, Vec<IndexedWatch>>> = La
 fn watches_of(resource: &ResourceId) -> impl Iterator<Item = &IndexedWatch> {
     let by_resource: &BTreeMap<Option<&str>, Vec<IndexedWatch>> = &WATCHES;
     let named = by_resource.get(&Some(resource.as_str()));
-    named
-        .or_else(|| by_resource.get(&None))
-        .into_iter()
-        .flatten()
+    named.or_else(|| by_resource.get(&None)).into_iter().flatten()
 }
 
 /// The keys to reconcile because an object exists or was deleted, each with the index of its controller in `CONTROLLERS`.

@@ -49,17 +49,11 @@ pub struct WorkKey {
 
 impl WorkKey {
     pub fn new(namespace: impl Into<Arc<str>>, name: impl Into<Arc<str>>) -> Self {
-        Self {
-            namespace: namespace.into(),
-            name: name.into(),
-        }
+        Self { namespace: namespace.into(), name: name.into() }
     }
 
     pub fn for_object(object: &Object) -> Self {
-        Self {
-            namespace: object.key.namespace.clone(),
-            name: object.key.name.clone(),
-        }
+        Self { namespace: object.key.namespace.clone(), name: object.key.name.clone() }
     }
 
     /// The only key of a controller that always reconciles the whole cluster.

@@ -43,10 +43,7 @@ mod tests {
         let sent = serde_json::from_value(json!({"metadata": {"annotations": annotations}}));
         let mut node = json!({"metadata": {}});
         Announcement::of(&sent.unwrap()).apply(&mut node);
-        assert_eq!(
-            node["metadata"]["annotations"],
-            json!({POD_NETWORK_ANNOTATION: "{}"})
-        );
+        assert_eq!(node["metadata"]["annotations"], json!({POD_NETWORK_ANNOTATION: "{}"}));
     }
 
     #[tokio::test]
@@ -54,12 +51,7 @@ mod tests {
         let cluster = TestCluster::new();
         let dispatcher = cluster.replica(1);
         let annotations = json!({POD_NETWORK_ANNOTATION: "{}", "example.com/note": "kept"});
-        cluster.put(
-            "nodes",
-            "",
-            "n1",
-            json!({"metadata": {"annotations": annotations}}),
-        );
+        cluster.put("nodes", "", "n1", json!({"metadata": {"annotations": annotations}}));
         let seen = async || {
             let (_agent, complete) = Agent::start(&dispatcher, "n2").await;
             let change = complete.changes.iter().find(|it| it.name == "n1").unwrap();
@@ -70,9 +62,6 @@ mod tests {
         let _older = Agent::start(&dispatcher, "n1").await;
         assert_eq!(seen().await, json!({}));
         let stored = cluster.get("nodes", "", "n1").unwrap().value();
-        assert_eq!(
-            stored["metadata"]["annotations"],
-            json!({"example.com/note": "kept"})
-        );
+        assert_eq!(stored["metadata"]["annotations"], json!({"example.com/note": "kept"}));
     }
 }

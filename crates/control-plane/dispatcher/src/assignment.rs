@@ -73,18 +73,13 @@ fn node_objects(snapshot: &Snapshot, node: &str, pods: &[SentPod]) -> NodeObject
         namespaces.insert(&*object.key.namespace);
     }
     let found = needed.iter().filter_map(|key| snapshot.get(key));
-    let namespaces = namespaces
-        .into_iter()
-        .filter_map(|name| snapshot.find(NAMESPACES, "", name));
+    let namespaces = namespaces.into_iter().filter_map(|name| snapshot.find(NAMESPACES, "", name));
     // Local volumes are included even if no pod uses them, because the agent deletes those that are not listed.
     let volumes = snapshot.by_field(PERSISTENT_VOLUMES, "spec.nodeName", node);
     let all = found.chain(namespaces).chain(volumes);
     objects.extend(all.map(|it| (it.key.clone(), it)));
     referenced.append(&mut needed);
-    NodeObjects {
-        objects,
-        referenced,
-    }
+    NodeObjects { objects, referenced }
 }
 
 /// The referenced claims, each with the key of its volume.
@@ -92,15 +87,11 @@ fn claims(
     snapshot: &Snapshot,
     references: &References,
 ) -> impl Iterator<Item = (Arc<PersistentVolumeClaim>, Key)> {
-    references
-        .0
-        .iter()
-        .filter(|key| key.resource == PERSISTENT_VOLUME_CLAIMS)
-        .filter_map(|key| {
-            let claim = snapshot.get(key)?.typed::<PersistentVolumeClaim>().ok()?;
-            let volume = Key::new(PERSISTENT_VOLUMES, "", claim_volume_name(&claim));
-            (!volume.name.is_empty()).then_some((claim, volume))
-        })
+    references.0.iter().filter(|key| key.resource == PERSISTENT_VOLUME_CLAIMS).filter_map(|key| {
+        let claim = snapshot.get(key)?.typed::<PersistentVolumeClaim>().ok()?;
+        let volume = Key::new(PERSISTENT_VOLUMES, "", claim_volume_name(&claim));
+        (!volume.name.is_empty()).then_some((claim, volume))
+    })
 }
 
 /// The volumes that are bound to the referenced claims. A claim can name any volume, so the binding is checked in both
@@ -224,14 +215,9 @@ impl SentObjects {
         snapshot: &Snapshot,
         node: &str,
     ) -> (Vec<AssignmentChange>, BTreeSet<Key>) {
-        let NodeObjects {
-            objects,
-            referenced,
-        } = node_objects(snapshot, node, &self.pods);
+        let NodeObjects { objects, referenced } = node_objects(snapshot, node, &self.pods);
         let mut changes = removals(self.others.keys(), &objects, snapshot.revision());
-        let updated = objects
-            .values()
-            .filter(|it| self.others.get(&it.key) != Some(&it.revision));
+        let updated = objects.values().filter(|it| self.others.get(&it.key) != Some(&it.revision));
         changes.extend(updated.map(|it| change(it, it.json_without_managed_fields())));
         let revisions = objects.into_iter().map(|(key, it)| (key, it.revision));
         self.others = revisions.collect();
@@ -278,11 +264,7 @@ pub(crate) fn take_message(changes: &mut VecDeque<AssignmentChange>) -> Vec<Assi
     let fitting = changes.iter().take_while(|change| {
         let is_first = n_bytes == 0;
         n_bytes += change.encoded_len();
-        let limit = if is_pod_update(change) {
-            POD_MESSAGE_BYTES
-        } else {
-            MESSAGE_BYTES
-        };
+        let limit = if is_pod_update(change) { POD_MESSAGE_BYTES } else { MESSAGE_BYTES };
         is_first || n_bytes <= limit
     });
     let n_changes = fitting.count();

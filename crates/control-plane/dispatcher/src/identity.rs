@@ -61,11 +61,9 @@ mod tests {
         let masters = [MASTERS.to_owned()];
         let administrator = caller_of_user("kubernetes-admin", &masters).unwrap();
         assert!(administrator.authorize("n1").is_ok());
-        for (name, groups) in [
-            ("system:node:n1", &[][..]),
-            ("kubernetes-admin", &nodes),
-            ("system:node:", &nodes),
-        ] {
+        for (name, groups) in
+            [("system:node:n1", &[][..]), ("kubernetes-admin", &nodes), ("system:node:", &nodes)]
+        {
             let refused = caller_of_user(name, groups).unwrap_err();
             assert_eq!(refused.code(), tonic::Code::PermissionDenied, "{name}");
         }

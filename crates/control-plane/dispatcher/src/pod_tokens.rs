@@ -19,10 +19,7 @@ pub(crate) async fn issue(
     cert: Option<&PeerCert>,
     request: RequestTokenRequest,
 ) -> Result<RequestTokenResponse, Status> {
-    let credentials = Credentials {
-        cert: cert.map(|cert| &*cert.0),
-        bearer: None,
-    };
+    let credentials = Credentials { cert: cert.map(|cert| &*cert.0), bearer: None };
     let user = api.authenticate(credentials).map_err(to_grpc_status)?;
     issue_to(api, user, request).await
 }
@@ -32,11 +29,7 @@ async fn issue_to(
     user: User,
     request: RequestTokenRequest,
 ) -> Result<RequestTokenResponse, Status> {
-    let context = Context {
-        user,
-        user_agent: "kontiki-agent".to_owned(),
-        ..Context::default()
-    };
+    let context = Context { user, user_agent: "kontiki-agent".to_owned(), ..Context::default() };
     let kind = kind(SERVICE_ACCOUNTS);
     let target = Target::object(kind, request.namespace, request.service_account);
     let body = json!({
@@ -55,9 +48,7 @@ async fn issue_to(
     });
     let target = target.with(Subresource::Token);
     let options = WriteOptions::default();
-    let written = api
-        .create(&context, &target, Body::from(body), &options)
-        .await;
+    let written = api.create(&context, &target, Body::from(body), &options).await;
     let status = written.map_err(to_grpc_status)?.object.value()["status"].take();
     let text = |field: &str| status[field].as_str().unwrap_or_default();
     let expires = time::parse(text("expirationTimestamp"))

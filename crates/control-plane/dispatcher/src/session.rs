@@ -73,11 +73,7 @@ pub(crate) async fn serve(
         let keep_alive = keep_alive_while_queued(&replica, Arc::clone(&node));
         // Hollow nodes use an administrator's certificate, and have no machine of their own.
         let machine = machine::describe(&hello).filter(|_| caller != Caller::Administrator);
-        let writer = NodeWriter {
-            replica: Arc::clone(&replica),
-            node,
-            admission,
-        };
+        let writer = NodeWriter { replica: Arc::clone(&replica), node, admission };
         let opening = Session::open(writer, hello, machine, outgoing.clone());
         // Boxed, so that its memory is freed while the session lasts.
         let opening = replica.open_queue.run(Box::pin(opening));
@@ -112,9 +108,7 @@ async fn receive_hello(incoming: &mut Incoming) -> Result<Hello, Status> {
         .map_err(|_| Status::deadline_exceeded("timed out waiting for Hello"))?;
     match message.transpose()?.and_then(|request| request.message) {
         Some(Request::Hello(hello)) => Ok(hello),
-        _ => Err(Status::invalid_argument(
-            "the first message of a session must be Hello",
-        )),
+        _ => Err(Status::invalid_argument("the first message of a session must be Hello")),
     }
 }
 

@@ -63,8 +63,7 @@ impl PendingUpdates {
         METRICS.events_shed_total.add(n_dropped as u64);
         // Copied, because a slice would keep its whole message in memory, which the limits of the queue do not count.
         let kept = batch.events_json.iter().take(room);
-        self.events
-            .extend(kept.map(|json| Bytes::copy_from_slice(json)));
+        self.events.extend(kept.map(|json| Bytes::copy_from_slice(json)));
         self.n_batches += 1;
         self.pods.len() <= MAX_PENDING_PODS
     }
@@ -78,10 +77,7 @@ impl PendingUpdates {
     pub(crate) fn defer(&mut self, rejected: Vec<PodStatusUpdate>) {
         for update in rejected {
             let terminated = update.terminated;
-            self.pods
-                .entry(update.uid.clone())
-                .or_insert(update)
-                .terminated |= terminated;
+            self.pods.entry(update.uid.clone()).or_insert(update).terminated |= terminated;
         }
     }
 
@@ -103,10 +99,7 @@ pub(crate) async fn commit(
     writer: NodeWriter,
     mut pending: PendingUpdates,
 ) -> Option<CommitOutcome> {
-    let mut committed = CommitOutcome {
-        n_batches: pending.n_batches,
-        ..CommitOutcome::default()
-    };
+    let mut committed = CommitOutcome { n_batches: pending.n_batches, ..CommitOutcome::default() };
     let replica = &writer.replica;
     events::submit(&writer, std::mem::take(&mut pending.events));
     let mut backoff = backoff();
@@ -142,9 +135,8 @@ async fn operations(
     let (mut ops, mut sources) = (Vec::new(), Vec::new());
     let mut size_bytes = 0;
     if let Some(status) = pending.node_status.take() {
-        let op = node_object::status_ops(&mut agent, node, &status)
-            .await
-            .unwrap_or_else(|rejection| {
+        let op =
+            node_object::status_ops(&mut agent, node, &status).await.unwrap_or_else(|rejection| {
                 tracing::warn!(node, error = rejection.message, "node status rejected");
                 committed.node_was_rejected = may_be_temporary(&rejection);
                 Vec::new()
@@ -200,11 +192,7 @@ fn requeue_conflicts(
 ) -> bool {
     let mut has_conflict = false;
     for (result, source) in results.iter().zip(sources) {
-        let OpResult::Conflict {
-            uid_mismatch: false,
-            ..
-        } = result
-        else {
+        let OpResult::Conflict { uid_mismatch: false, .. } = result else {
             continue;
         };
         has_conflict = true;

@@ -42,11 +42,7 @@ pub(crate) struct TestCluster {
 
 impl TestCluster {
     pub(crate) fn new() -> Arc<Self> {
-        let leadership = Leadership {
-            term: 1,
-            leader: Some(1),
-            is_leader: false,
-        };
+        let leadership = Leadership { term: 1, leader: Some(1), is_leader: false };
         let cluster = Arc::new(Self {
             store: Store::default(),
             handlers: Mutex::default(),
@@ -76,17 +72,12 @@ impl TestCluster {
     }
 
     pub(crate) fn delete(&self, resource: &str, namespace: &str, name: &str) {
-        let (key, pre) = (
-            Key::new(ResourceId::new(resource), namespace, name),
-            Precondition::NONE,
-        );
+        let (key, pre) = (Key::new(ResourceId::new(resource), namespace, name), Precondition::NONE);
         self.op(Op::Delete { key, pre });
     }
 
     pub(crate) fn get(&self, resource: &str, namespace: &str, name: &str) -> Option<Arc<Object>> {
-        self.store
-            .snapshot()
-            .find(&ResourceId::new(resource), namespace, name)
+        self.store.snapshot().find(&ResourceId::new(resource), namespace, name)
     }
 
     pub(crate) fn pod(&self, name: &str) -> Arc<Object> {
@@ -107,9 +98,7 @@ impl TestCluster {
         for (field, content) in fields.as_object().unwrap() {
             match (field.as_str(), content) {
                 ("metadata", Value::Object(content)) => {
-                    content
-                        .iter()
-                        .for_each(|(k, v)| value["metadata"][k] = v.clone());
+                    content.iter().for_each(|(k, v)| value["metadata"][k] = v.clone());
                 }
                 _ => value[field] = content.clone(),
             }
@@ -141,9 +130,7 @@ impl ReplicatedStore for Replica {
         _: Lane,
     ) -> BoxFuture<'_, Result<Vec<OpResult>, ProposeError>> {
         async move {
-            proposal
-                .check_limits()
-                .map_err(|_| ProposeError::TooLarge)?;
+            proposal.check_limits().map_err(|_| ProposeError::TooLarge)?;
             if let Some(error) = self.cluster.errors.lock().pop_front() {
                 return Err(error);
             }
@@ -237,10 +224,8 @@ impl Agent {
         let (to_server, requests) = mpsc::channel(16);
         let caller = Caller::Node(certified.to_owned());
         let requests = ReceiverStream::new(requests).boxed();
-        let mut agent = Self {
-            to_server,
-            responses: dispatcher.open_session(caller, requests, admission),
-        };
+        let mut agent =
+            Self { to_server, responses: dispatcher.open_session(caller, requests, admission) };
         agent.send(ToServer::Hello(hello)).await;
         agent
     }

@@ -37,10 +37,7 @@ fn status(name: &str, phase: &str, terminated: bool) -> StatusBatch {
         status_json: Bytes::from(status.to_string()),
         terminated,
     };
-    StatusBatch {
-        pods: vec![update],
-        ..StatusBatch::default()
-    }
+    StatusBatch { pods: vec![update], ..StatusBatch::default() }
 }
 
 fn pod_on(node: &str, config_map: &str) -> Value {
@@ -74,16 +71,9 @@ async fn first_session_creates_the_node_and_later_ones_keep_its_spec() {
     assert_eq!(names(&complete), ["nodes.own/n1", "nodes/n1"]);
     let node = cluster.get("nodes", "", "n1").unwrap().value();
     let not_ready = json!({"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"});
-    assert_eq!(
-        node["spec"],
-        json!({"taints": [not_ready]}),
-        "only admission sets the spec"
-    );
+    assert_eq!(node["spec"], json!({"taints": [not_ready]}), "only admission sets the spec");
     assert_eq!(node["metadata"]["labels"], json!({"zone": "a"}));
-    assert_eq!(
-        node["status"]["addresses"],
-        json!([{"type": "InternalIP", "address": "10.0.0.7"}])
-    );
+    assert_eq!(node["status"]["addresses"], json!([{"type": "InternalIP", "address": "10.0.0.7"}]));
     assert!(node["status"]["conditions"][0]["lastTransitionTime"].is_string());
     let spec = json!({"spec": {"podCIDR": "10.244.1.0/24"}});
     cluster.put("nodes", "", "n1", spec);
@@ -92,10 +82,7 @@ async fn first_session_creates_the_node_and_later_ones_keep_its_spec() {
     assert_eq!(cluster.store.revision(), revision, "nothing has changed");
     let route: Value = serde_json::from_slice(&complete.changes[1].object_json).unwrap();
     assert_eq!(route["spec"]["podCIDR"], "10.244.1.0/24");
-    assert!(
-        route["status"].get("conditions").is_none(),
-        "routes need no conditions"
-    );
+    assert!(route["status"].get("conditions").is_none(), "routes need no conditions");
 }
 
 #[tokio::test]
@@ -111,10 +98,7 @@ async fn node_labels_and_taints_are_sent_before_a_pod() {
             break assignment;
         }
     };
-    assert_eq!(
-        names(&first),
-        ["nodes.own/n1", "namespaces/default", "pods/web"]
-    );
+    assert_eq!(names(&first), ["nodes.own/n1", "namespaces/default", "pods/web"]);
     let received: Value = serde_json::from_slice(&first.changes[0].object_json).unwrap();
     assert_eq!(received, node);
 }
@@ -142,9 +126,7 @@ async fn pod_lifecycle_from_binding_to_removal() {
     agent.report(status("web", "Succeeded", true)).await;
     assert_eq!(next_ack(&mut agent).await, 2);
     assert!(cluster.get("pods", "default", "web").is_none());
-    agent
-        .expect(&["-pods/web", "-configmaps/conf", "-namespaces/default"])
-        .await;
+    agent.expect(&["-pods/web", "-configmaps/conf", "-namespaces/default"]).await;
 }
 
 #[tokio::test]
@@ -156,10 +138,7 @@ async fn updated_pod_gets_exactly_the_objects_that_it_refers_to() {
     cluster.put("pods", "default", "web", pod_on("n1", "old"));
     agent.expect(&["configmaps/old", "pods/web"]).await;
     cluster.put("pods", "default", "web", pod_on("n1", "new"));
-    assert_eq!(
-        names(&agent.assignment().await),
-        ["-configmaps/old", "configmaps/new", "pods/web"]
-    );
+    assert_eq!(names(&agent.assignment().await), ["-configmaps/old", "configmaps/new", "pods/web"]);
 }
 
 #[tokio::test]
@@ -398,10 +377,7 @@ async fn heartbeat_restores_the_status_of_a_lost_node() {
     let node = cluster.get("nodes", "", "n1").unwrap().value();
     assert_eq!(node["status"]["conditions"][0]["status"], "True");
     let node_status_json = Some(Bytes::from(node_status("False").to_string()));
-    let batch = StatusBatch {
-        node_status_json,
-        ..StatusBatch::default()
-    };
+    let batch = StatusBatch { node_status_json, ..StatusBatch::default() };
     agent.report(batch).await;
     assert_eq!(next_ack(&mut agent).await, 2);
     let node = cluster.get("nodes", "", "n1").unwrap().value();
@@ -417,10 +393,7 @@ async fn events_are_stored_in_the_involved_objects_namespace() {
         Bytes::from(event.to_string())
     };
     let events_json = vec![event("default"), event("missing"), Bytes::from("garbage")];
-    let batch = StatusBatch {
-        events_json,
-        ..StatusBatch::default()
-    };
+    let batch = StatusBatch { events_json, ..StatusBatch::default() };
     agent.report(batch).await;
     assert_eq!(next_ack(&mut agent).await, 1);
     // The acknowledgement does not wait for events.
@@ -506,35 +479,17 @@ async fn logs_work_when_the_session_is_on_another_replica() {
     let cluster = TestCluster::new();
     let (local, remote) = (cluster.replica(1), cluster.replica(2));
     let (mut agent, _) = Agent::start(&remote, "n1").await;
-    let request = LogRequest {
-        pod_uid: "u".into(),
-        ..LogRequest::default()
-    };
+    let request = LogRequest { pod_uid: "u".into(), ..LogRequest::default() };
     let reader = kontiki_base::task::spawn(
         kontiki_base::task::TaskKind::Request,
         local.logs("n1", None, request),
     );
-    let ToAgent::OpenTunnel(open) = agent.next().await.unwrap() else {
-        panic!("no tunnel")
-    };
-    let end = TunnelEnd {
-        error: "container is gone".into(),
-        code: 404,
-    };
-    let messages = [
-        ToTunnel::Data(Bytes::from_static(b"hello\n")),
-        ToTunnel::End(end),
-    ];
-    let request = |message| {
-        Ok(TunnelRequest {
-            message: Some(message),
-        })
-    };
+    let ToAgent::OpenTunnel(open) = agent.next().await.unwrap() else { panic!("no tunnel") };
+    let end = TunnelEnd { error: "container is gone".into(), code: 404 };
+    let messages = [ToTunnel::Data(Bytes::from_static(b"hello\n")), ToTunnel::End(end)];
+    let request = |message| Ok(TunnelRequest { message: Some(message) });
     let incoming = stream::iter(messages.map(request)).boxed();
-    let hello = TunnelHello {
-        tunnel_id: open.tunnel_id,
-        node_name: "n1".into(),
-    };
+    let hello = TunnelHello { tunnel_id: open.tunnel_id, node_name: "n1".into() };
     assert_eq!(open.server_endpoint, "s1:6443", "the requesting replica");
     let mut to_agent = local.replica.tunnels.accept(&hello, incoming).unwrap();
     let mut log = reader.await.unwrap().unwrap();
@@ -542,10 +497,7 @@ async fn logs_work_when_the_session_is_on_another_replica() {
     let error = log.next().await.unwrap().unwrap_err();
     assert_eq!(error.message, "container is gone");
     drop(log);
-    assert!(
-        to_agent.recv().await.is_none(),
-        "the tunnel closes when the reader is dropped"
-    );
+    assert!(to_agent.recv().await.is_none(), "the tunnel closes when the reader is dropped");
     let nowhere = local.logs("n9", None, LogRequest::default()).await;
     assert!(nowhere.err().unwrap().message.contains("no session"));
 }

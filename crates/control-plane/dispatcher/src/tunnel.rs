@@ -110,10 +110,7 @@ pub(crate) async fn open(
     let tunnels = &replica.tunnels;
     let tunnel_id = replica.options.random.uuid();
     let (sender, opened) = oneshot::channel();
-    let pending = PendingTunnel {
-        node: Arc::from(node),
-        opened: sender,
-    };
+    let pending = PendingTunnel { node: Arc::from(node), opened: sender };
     tunnels.pending.lock().insert(tunnel_id.clone(), pending);
     let _guard = PendingGuard(tunnels, tunnel_id.clone());
     let mut members = replica.peers.members().into_iter();
@@ -146,9 +143,7 @@ pub(crate) fn send_request(
     message: OpenTunnel,
 ) -> Option<Result<(), Status>> {
     let session = replica.sessions.outgoing(node)?;
-    let message = SessionResponse {
-        message: Some(ToAgent::OpenTunnel(message)),
-    };
+    let message = SessionResponse { message: Some(ToAgent::OpenTunnel(message)) };
     let sent = session.try_send(Ok(Box::new(message)));
     Some(sent.map_err(|_| unreachable_node(node, "does not read its messages")))
 }
@@ -197,10 +192,7 @@ fn into_tunnel(opened: Opened, permit: Permit) -> Tunnel {
             return Some((Ok(frame), Some((incoming, permit))));
         }
     };
-    Tunnel {
-        to_node: opened.to_agent,
-        from_node: stream::unfold(state, next).boxed(),
-    }
+    Tunnel { to_node: opened.to_agent, from_node: stream::unfold(state, next).boxed() }
 }
 
 /// Encodes a frame for the agent.
@@ -214,9 +206,7 @@ pub(crate) fn response(frame: Frame) -> TunnelResponse {
             end: frame.is_end,
         })
     };
-    TunnelResponse {
-        message: Some(message),
-    }
+    TunnelResponse { message: Some(message) }
 }
 
 fn end_status(end: &TunnelEnd) -> Status {
@@ -238,22 +228,13 @@ mod tests {
     fn tunnel_id_is_single_use_and_tied_to_the_node() {
         let tunnels = Tunnels::new();
         let (opened, mut receiver) = oneshot::channel();
-        let pending = PendingTunnel {
-            node: Arc::from("n1"),
-            opened,
-        };
+        let pending = PendingTunnel { node: Arc::from("n1"), opened };
         tunnels.pending.lock().insert("t".into(), pending);
-        let hello = |node: &str| TunnelHello {
-            tunnel_id: "t".into(),
-            node_name: node.into(),
-        };
+        let hello = |node: &str| TunnelHello { tunnel_id: "t".into(), node_name: node.into() };
         let incoming = || stream::empty().boxed();
         assert!(tunnels.accept(&hello("n2"), incoming()).is_err());
         assert!(tunnels.accept(&hello("n1"), incoming()).is_ok());
         assert!(receiver.try_recv().is_ok());
-        assert!(
-            tunnels.accept(&hello("n1"), incoming()).is_err(),
-            "an id is used once"
-        );
+        assert!(tunnels.accept(&hello("n1"), incoming()).is_err(), "an id is used once");
     }
 }

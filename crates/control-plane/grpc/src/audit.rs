@@ -52,10 +52,7 @@ pub fn authentication_failed<T>(
     } else {
         "Authentication failed, no credentials provided"
     };
-    let about = || AuditAttributes {
-        verb: "post".into(),
-        target: None,
-    };
+    let about = || AuditAttributes { verb: "post".into(), target: None };
     let trail = auditor.begin_unknown(received(method, request, None));
     trail.record_unauthenticated(about, status, message);
 }

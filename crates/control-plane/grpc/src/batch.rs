@@ -58,15 +58,15 @@ async fn run_one(
 ) -> proto::BatchResult {
     let context = &context.for_batch_item();
     let outcome = match operation {
-        Some(Operation::Create(create)) => object::create(interceptor, context, create)
-            .await
-            .map(|response| response.object),
-        Some(Operation::Update(update)) => object::update(interceptor, context, update)
-            .await
-            .map(|response| response.object),
-        Some(Operation::Delete(delete)) => object::delete(interceptor, context, delete)
-            .await
-            .map(|response| response.object),
+        Some(Operation::Create(create)) => {
+            object::create(interceptor, context, create).await.map(|response| response.object)
+        }
+        Some(Operation::Update(update)) => {
+            object::update(interceptor, context, update).await.map(|response| response.object)
+        }
+        Some(Operation::Delete(delete)) => {
+            object::delete(interceptor, context, delete).await.map(|response| response.object)
+        }
         None => Err(Status::bad_request("operation: Required value")),
     };
     context.audit.complete_with(outcome.as_ref().map(|_| 200));
@@ -104,48 +104,28 @@ async fn transact(
         Outcome::Failed(status) => failure(&status),
         Outcome::Aborted => aborted(failed_idx),
     };
-    Ok(outcomes
-        .into_iter()
-        .zip(targets)
-        .map(result)
-        .map(size_limiter())
-        .collect())
+    Ok(outcomes.into_iter().zip(targets).map(result).map(size_limiter()).collect())
 }
 
 fn write(kinds: &Kinds, operation: Option<Operation>) -> Result<(Target, Write), Status> {
     match operation {
         Some(Operation::Create(create)) => {
-            let (target, options) = (
-                create_target(kinds, create.r#ref)?,
-                write_options(create.options)?,
-            );
+            let (target, options) =
+                (create_target(kinds, create.r#ref)?, write_options(create.options)?);
             let body = Body::from_json(&create.json)?;
-            let write = Write::Create {
-                target: target.clone(),
-                body,
-                options,
-            };
+            let write = Write::Create { target: target.clone(), body, options };
             Ok((target, write))
         }
         Some(Operation::Update(update)) => {
-            let (target, options) = (
-                object_target(kinds, update.r#ref)?,
-                write_options(update.options)?,
-            );
+            let (target, options) =
+                (object_target(kinds, update.r#ref)?, write_options(update.options)?);
             let body = Body::from_json(&update.json)?;
-            let write = Write::Update {
-                target: target.clone(),
-                body,
-                options,
-            };
+            let write = Write::Update { target: target.clone(), body, options };
             Ok((target, write))
         }
         Some(Operation::Delete(delete)) => {
             let (target, options) = object::parse_delete(kinds, delete)?;
-            let write = Write::Delete {
-                target: target.clone(),
-                options,
-            };
+            let write = Write::Delete { target: target.clone(), options };
             Ok((target, write))
         }
         None => Err(Status::bad_request("operation: Required value")),
@@ -170,10 +150,7 @@ fn size_limiter() -> impl FnMut(proto::BatchResult) -> proto::BatchResult {
 }
 
 fn success(object: Option<proto::Object>) -> proto::BatchResult {
-    proto::BatchResult {
-        object,
-        ..proto::BatchResult::default()
-    }
+    proto::BatchResult { object, ..proto::BatchResult::default() }
 }
 
 fn failure(status: &Status) -> proto::BatchResult {

@@ -74,11 +74,7 @@ impl Service {
         consensus.handle_calls(MATCHED, Arc::new(MatchedHandler(consensus.clone())));
         encryption::register_handler(&consensus);
         certificates::register_handler(&consensus, authority.clone());
-        Self {
-            interceptor,
-            consensus,
-            authority,
-        }
+        Self { interceptor, consensus, authority }
     }
 
     /// All replicas, with their reachability and their matched index as reported by the leader.
@@ -105,18 +101,16 @@ impl Service {
 
     /// Asks a replica for the matched indexes that it knows. `None` if it does not respond.
     async fn matched(&self, replica: ReplicaId) -> Option<HashMap<u64, u64>> {
-        let body = peer_call::call(&self.consensus, replica, MATCHED, MATCHED_TIMEOUT)
-            .await
-            .ok()?;
+        let body =
+            peer_call::call(&self.consensus, replica, MATCHED, MATCHED_TIMEOUT).await.ok()?;
         serde_json::from_slice(&body).ok()
     }
 
     /// Adds a learner, and optionally promotes it to a voter.
     async fn add(&self, member: Member, promote: bool) -> Result<(), Status> {
-        for (field, endpoint) in [
-            ("peer_endpoint", &member.peer_endpoint),
-            ("api_endpoint", &member.api_endpoint),
-        ] {
+        for (field, endpoint) in
+            [("peer_endpoint", &member.peer_endpoint), ("api_endpoint", &member.api_endpoint)]
+        {
             check_endpoint(endpoint).map_err(|error| {
                 Status::bad_request(format!("invalid {field} {endpoint:?}: {error}"))
             })?;
@@ -124,20 +118,14 @@ impl Service {
         let id = member.id;
         if promote {
             // The promotion checks this too, but by then a mistyped address would be in the membership.
-            let candidate = Peer {
-                id,
-                endpoint: member.peer_endpoint.clone(),
-            };
+            let candidate = Peer { id, endpoint: member.peer_endpoint.clone() };
             let voters = running_voters(&self.members().await);
             self.consensus
                 .check_connections(&candidate, &voters)
                 .await
                 .map_err(membership_error)?;
         }
-        self.consensus
-            .add_learner(member)
-            .await
-            .map_err(membership_error)?;
+        self.consensus.add_learner(member).await.map_err(membership_error)?;
         if promote {
             self.consensus.promote(id).await.map_err(membership_error)?;
         }
@@ -150,10 +138,7 @@ impl Service {
         let snapshot = self.consensus.store().snapshot();
         let count = |resource: &ResourceId| snapshot.count(resource) as u64;
         let count_matching = |resource: &ResourceId, predicate: fn(&Object) -> bool| {
-            snapshot
-                .list(resource, None, None)
-                .filter(|object| predicate(object))
-                .count() as u64
+            snapshot.list(resource, None, None).filter(|object| predicate(object)).count() as u64
         };
         proto::GetStatusResponse {
             cluster_id: status.cluster_id,
@@ -179,12 +164,8 @@ struct IsReady(bool);
 fn is_ready(node: &Object) -> bool {
     let ready = node.project(|node| {
         let node = node.value();
-        let conditions = node["status"]["conditions"]
-            .as_array()
-            .map_or(&[][..], Vec::as_slice);
-        let ready = conditions
-            .iter()
-            .any(|c| c["type"] == "Ready" && c["status"] == "True");
+        let conditions = node["status"]["conditions"].as_array().map_or(&[][..], Vec::as_slice);
+        let ready = conditions.iter().any(|c| c["type"] == "Ready" && c["status"] == "True");
         Ok::<_, Infallible>(IsReady(ready))
     });
     ready.is_ok_and(|ready| ready.0)
@@ -227,10 +208,8 @@ fn authorize(user: &User) -> Result<(), Status> {
     if user.groups.iter().any(|group| group == MASTERS) {
         return Ok(());
     }
-    let message = format!(
-        "User {:?} cannot operate the cluster: only {MASTERS} may do that",
-        user.name
-    );
+    let message =
+        format!("User {:?} cannot operate the cluster: only {MASTERS} may do that", user.name);
     Err(Status::new(Reason::Forbidden, message))
 }
 
@@ -252,10 +231,7 @@ pub fn running_voters(members: &[proto::Member]) -> Vec<Peer> {
     members
         .iter()
         .filter(|member| member.voter && !member.away)
-        .map(|member| Peer {
-            id: member.id,
-            endpoint: member.peer_endpoint.clone(),
-        })
+        .map(|member| Peer { id: member.id, endpoint: member.peer_endpoint.clone() })
         .collect()
 }
 
@@ -362,11 +338,7 @@ impl ClusterService for Service {
         let method = "/kontiki.cluster.v1.ClusterService/TransferLeadership";
         let to = Some(request.get_ref().id).filter(|id| *id != 0);
         let transfer = async {
-            let leader_id = self
-                .consensus
-                .transfer_leader(to)
-                .await
-                .map_err(membership_error)?;
+            let leader_id = self.consensus.transfer_leader(to).await.map_err(membership_error)?;
             Ok(proto::TransferLeadershipResponse { leader_id })
         };
         self.interceptor.as_admin(method, &request, transfer).await
@@ -389,9 +361,7 @@ impl ClusterService for Service {
         let responses = chunks.map(move |chunk| {
             // The audit record is completed when the stream is dropped.
             let _held = &context;
-            chunk
-                .map(|data| proto::SaveSnapshotResponse { data })
-                .map_err(to_status)
+            chunk.map(|data| proto::SaveSnapshotResponse { data }).map_err(to_status)
         });
         Ok(Response::new(responses.boxed()))
     }
@@ -410,10 +380,7 @@ impl ClusterService for Service {
             })?;
             let ttl = (ttl_s > 0).then(|| Duration::from_secs(ttl_s.into()));
             let (secret, info) = self.authority.create_token(role, ttl).await?;
-            Ok(proto::CreateTokenResponse {
-                token: secret,
-                info: Some(token(info)),
-            })
+            Ok(proto::CreateTokenResponse { token: secret, info: Some(token(info)) })
         };
         self.interceptor.as_admin(method, &request, create).await
     }
@@ -425,9 +392,7 @@ impl ClusterService for Service {
         let method = "/kontiki.cluster.v1.ClusterService/ListTokens";
         let list = async {
             let tokens = self.authority.list_tokens().await?;
-            Ok(proto::ListTokensResponse {
-                tokens: tokens.into_iter().map(token).collect(),
-            })
+            Ok(proto::ListTokensResponse { tokens: tokens.into_iter().map(token).collect() })
         };
         self.interceptor.as_admin(method, &request, list).await
     }

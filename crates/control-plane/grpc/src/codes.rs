@@ -11,16 +11,8 @@ const STATUS: &str = "grpc-status";
 const MESSAGE: &str = "grpc-message";
 /// A fragment of tonic's percent-encoded message, the code that tonic uses, and the correct code.
 const CORRECTIONS: [(&str, Code, Code); 2] = [
-    (
-        "decoded%20message%20length%20too%20large",
-        Code::OutOfRange,
-        Code::ResourceExhausted,
-    ),
-    (
-        "failed%20to%20decode%20Protobuf%20message",
-        Code::Internal,
-        Code::InvalidArgument,
-    ),
+    ("decoded%20message%20length%20too%20large", Code::OutOfRange, Code::ResourceExhausted),
+    ("failed%20to%20decode%20Protobuf%20message", Code::Internal, Code::InvalidArgument),
 ];
 
 /// Adds the correction to all services of a router.

@@ -43,16 +43,9 @@ pub fn target(kinds: &Kinds, reference: Option<proto::ObjectRef>) -> Result<Targ
 
 /// Finds the kind of a reference. An empty version matches any.
 pub fn kind_of<'a>(kinds: &'a Kinds, reference: &proto::ObjectRef) -> Option<&'a Kind> {
-    let proto::ObjectRef {
-        group,
-        version,
-        resource,
-        ..
-    } = reference;
+    let proto::ObjectRef { group, version, resource, .. } = reference;
     if version.is_empty() {
-        return kinds
-            .iter()
-            .find(|kind| kind.group() == group && kind.plural() == resource);
+        return kinds.iter().find(|kind| kind.group() == group && kind.plural() == resource);
     }
     kinds.by_path(group, version, resource)
 }

@@ -13,21 +13,14 @@ const DOMAIN: &str = "kontiki";
 /// Converts an error. The result always has `ErrorInfo`, plus `BadRequest` for invalid fields and `RetryInfo` for retry delays.
 pub fn to_tonic(status: &Status) -> tonic::Status {
     let details = status.details.as_deref().cloned().unwrap_or_default();
-    let metadata: HashMap<String, String> = [
-        ("kind", details.kind),
-        ("group", details.group),
-        ("name", details.name),
-    ]
-    .into_iter()
-    .filter(|(_, value)| !value.is_empty())
-    .map(|(name, value)| (name.to_owned(), value))
-    .collect();
+    let metadata: HashMap<String, String> =
+        [("kind", details.kind), ("group", details.group), ("name", details.name)]
+            .into_iter()
+            .filter(|(_, value)| !value.is_empty())
+            .map(|(name, value)| (name.to_owned(), value))
+            .collect();
     let mut error_details = ErrorDetails::with_error_info(status.reason.as_str(), DOMAIN, metadata);
-    for cause in details
-        .causes
-        .into_iter()
-        .filter(|cause| !cause.field.is_empty())
-    {
+    for cause in details.causes.into_iter().filter(|cause| !cause.field.is_empty()) {
         error_details.add_bad_request_violation(cause.field, cause.message);
     }
     let retry_after_s = match (details.retry_after_seconds, status.reason) {
@@ -53,10 +46,7 @@ pub fn from_tonic(status: &tonic::Status) -> Status {
         Code::DeadlineExceeded => Some(&Reason::Timeout),
         _ => Reason::ALL.iter().find(has_code),
     };
-    Status::new(
-        reason.copied().unwrap_or(Reason::InternalError),
-        status.message(),
-    )
+    Status::new(reason.copied().unwrap_or(Reason::InternalError), status.message())
 }
 
 #[cfg(test)]
@@ -72,23 +62,14 @@ mod tests {
             message: "Required value".into(),
             field: "spec.replicas".into(),
         };
-        let details = Details {
-            kind: "Deployment".into(),
-            causes: vec![cause],
-            ..Details::default()
-        };
+        let details =
+            Details { kind: "Deployment".into(), causes: vec![cause], ..Details::default() };
         let status = to_tonic(&Status::new(Reason::Invalid, "no").with_details(details));
         assert_eq!(status.code(), Code::InvalidArgument);
         let error_details = status.get_error_details();
         assert_eq!(error_details.error_info().unwrap().reason, "Invalid");
-        assert_eq!(
-            error_details.error_info().unwrap().metadata["kind"],
-            "Deployment"
-        );
-        assert_eq!(
-            error_details.bad_request().unwrap().field_violations[0].field,
-            "spec.replicas"
-        );
+        assert_eq!(error_details.error_info().unwrap().metadata["kind"], "Deployment");
+        assert_eq!(error_details.bad_request().unwrap().field_violations[0].field, "spec.replicas");
         assert!(error_details.retry_info().is_none());
 
         for reason in Reason::ALL {

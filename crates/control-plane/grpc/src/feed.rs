@@ -32,11 +32,7 @@ pub fn encode_start(start: Start) -> (ProtoStart, u64) {
 pub fn encode_chunk(chunk: FeedChunk) -> proto::FeedResponse {
     proto::FeedResponse {
         floor: 0,
-        objects: chunk
-            .objects
-            .iter()
-            .map(|object| encode_object(object))
-            .collect(),
+        objects: chunk.objects.iter().map(|object| encode_object(object)).collect(),
         events: chunk.events.iter().map(encode_event).collect(),
         revision: chunk.revision,
     }
@@ -63,12 +59,8 @@ fn encode_object(object: &Object) -> proto::FeedObject {
         uid: object.header.uid.to_string(),
         revision: object.revision,
         created_revision: object.created,
-        labels: labels
-            .map(|(key, value)| (key.to_string(), value.to_string()))
-            .collect(),
-        fields: fields
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .collect(),
+        labels: labels.map(|(key, value)| (key.to_string(), value.to_string())).collect(),
+        fields: fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
         json: object.bytes(),
     }
 }
@@ -80,12 +72,8 @@ pub fn decode_chunk(
     let objects = response.objects.into_iter();
     let events = response.events.into_iter();
     Ok(FeedChunk {
-        objects: objects
-            .map(|message| object(resource, message))
-            .collect::<Result<_, _>>()?,
-        events: events
-            .map(|message| event(resource, message))
-            .collect::<Result<_, _>>()?,
+        objects: objects.map(|message| object(resource, message)).collect::<Result<_, _>>()?,
+        events: events.map(|message| event(resource, message)).collect::<Result<_, _>>()?,
         revision: response.revision,
     })
 }
@@ -99,15 +87,8 @@ fn event(resource: &ResourceId, message: proto::FeedEvent) -> Result<Event, Stat
     };
     let missing = || malformed("an event without an object");
     let object = object(resource, message.object.ok_or_else(missing)?)?;
-    let previous = message
-        .previous
-        .map(|message| self::object(resource, message));
-    Ok(Event {
-        revision: object.revision,
-        kind,
-        object,
-        previous: previous.transpose()?,
-    })
+    let previous = message.previous.map(|message| self::object(resource, message));
+    Ok(Event { revision: object.revision, kind, object, previous: previous.transpose()? })
 }
 
 fn object(resource: &ResourceId, message: proto::FeedObject) -> Result<Arc<Object>, Status> {
@@ -122,21 +103,13 @@ fn object(resource: &ResourceId, message: proto::FeedObject) -> Result<Arc<Objec
         ..Header::default()
     };
     let (revision, created) = (message.revision, message.created_revision);
-    Ok(Arc::new(Object::new(
-        key,
-        revision,
-        created,
-        header,
-        message.json,
-    )))
+    Ok(Arc::new(Object::new(key, revision, created, header, message.json)))
 }
 
 /// Converts a map into the sorted pairs that a `Header` requires.
 fn pairs(map: HashMap<String, String>) -> Vec<(Arc<str>, Arc<str>)> {
-    let mut pairs: Vec<(Arc<str>, Arc<str>)> = map
-        .into_iter()
-        .map(|(name, value)| (name.into(), value.into()))
-        .collect();
+    let mut pairs: Vec<(Arc<str>, Arc<str>)> =
+        map.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
     pairs.sort();
     pairs
 }
@@ -161,13 +134,7 @@ mod tests {
             ..Header::default()
         };
         let json = Bytes::from_static(br#"{"metadata":{"name":"web"}}"#);
-        Arc::new(Object::new(
-            Key::new(PODS, "default", "web"),
-            revision,
-            7,
-            header,
-            json,
-        ))
+        Arc::new(Object::new(Key::new(PODS, "default", "web"), revision, 7, header, json))
     }
 
     #[test]
@@ -178,11 +145,7 @@ mod tests {
             object: stored(9),
             previous: Some(stored(8)),
         };
-        let chunk = FeedChunk {
-            objects: vec![stored(7)],
-            events: vec![sent],
-            revision: 11,
-        };
+        let chunk = FeedChunk { objects: vec![stored(7)], events: vec![sent], revision: 11 };
         let resource = PODS.clone();
         let message = encode_chunk(chunk);
         let decoded = decode_chunk(&resource, message.clone()).unwrap();

@@ -55,11 +55,7 @@ pub struct Service {
 
 impl Service {
     pub fn new(api: ApiServer, rest: Router, authority: Arc<dyn JoinAuthority>) -> Self {
-        Self {
-            api,
-            rest,
-            authority,
-        }
+        Self { api, rest, authority }
     }
 
     /// Requires that the caller is a gateway, and returns its certificate.
@@ -107,11 +103,7 @@ impl Service {
             };
             return Err(Status::new(Reason::Unauthorized, message));
         }
-        Ok(Client {
-            cert: cert.map(PeerCert::new),
-            peer,
-            takes_over: forwarded.takes_over,
-        })
+        Ok(Client { cert: cert.map(PeerCert::new), peer, takes_over: forwarded.takes_over })
     }
 }
 
@@ -191,9 +183,7 @@ impl GatewayService for Service {
         let Some(Content::Client(forwarded)) = first else {
             return Err(to_tonic(&Status::bad_request("client: Required value")));
         };
-        let client = self
-            .verify_client(forwarded)
-            .map_err(|status| to_tonic(&status))?;
+        let client = self.verify_client(forwarded).map_err(|status| to_tonic(&status))?;
         let (local_io, remote_io) = tokio::io::duplex(GATEWAY_STREAM_BYTES);
         let (sender, receiver) = mpsc::channel(pipe::QUEUE_LEN);
         let mut local_io = TrackedIo::new(local_io);
@@ -202,10 +192,7 @@ impl GatewayService for Service {
         }
         let serving = serve(local_io, self.api.clone(), self.rest.clone(), client);
         spawn(TaskKind::Request, serving);
-        spawn(
-            TaskKind::Request,
-            pipe::copy_bidirectional(remote_io, incoming.map(data), sender),
-        );
+        spawn(TaskKind::Request, pipe::copy_bidirectional(remote_io, incoming.map(data), sender));
         let responses =
             ReceiverStream::new(receiver).map(|data| Ok(proto::ForwardResponse { data }));
         Ok(Response::new(Box::pin(responses)))
@@ -224,13 +211,10 @@ impl GatewayService for Service {
         let unknown = || Status::new(Reason::NotFound, "no such resource");
         let kind = kind.ok_or_else(unknown).map_err(to_status)?;
         let opened = self.api.feed(kind, start).await.map_err(to_status)?;
-        let head = proto::FeedResponse {
-            floor: opened.start_revision,
-            ..proto::FeedResponse::default()
-        };
-        let chunks = opened
-            .chunks
-            .map(move |chunk| chunk.map(feed::encode_chunk).map_err(to_status));
+        let head =
+            proto::FeedResponse { floor: opened.start_revision, ..proto::FeedResponse::default() };
+        let chunks =
+            opened.chunks.map(move |chunk| chunk.map(feed::encode_chunk).map_err(to_status));
         let head = futures::stream::once(future::ready(Ok(head)));
         Ok(Response::new(Box::pin(head.chain(chunks))))
     }
@@ -242,17 +226,8 @@ impl GatewayService for Service {
         let PeerCert(cert) = self.authorize(&request)?;
         let peer = join::peer(&request);
         let proto::RenewCertificateRequest { csr_pem, ca_digest } = request.into_inner();
-        let renewal = CertificateRenewal {
-            cert_der: cert.der.to_vec(),
-            csr_pem,
-            ca_digest,
-            peer,
-        };
-        let identity = self
-            .authority
-            .renew(renewal)
-            .await
-            .map_err(|status| to_tonic(&status))?;
+        let renewal = CertificateRenewal { cert_der: cert.der.to_vec(), csr_pem, ca_digest, peer };
+        let identity = self.authority.renew(renewal).await.map_err(|status| to_tonic(&status))?;
         Ok(Response::new(proto::RenewCertificateResponse {
             certificate_pem: identity.certificate_pem,
             ca_pem: identity.ca_pem,

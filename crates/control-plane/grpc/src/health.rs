@@ -8,11 +8,8 @@ use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::server::{HealthReporter, health_reporter};
 
 /// Services that need a leader. The empty name means the whole server.
-const SERVICES: [&str; 3] = [
-    "",
-    "kontiki.api.v1.ObjectService",
-    "kontiki.cluster.v1.ClusterService",
-];
+const SERVICES: [&str; 3] =
+    ["", "kontiki.api.v1.ObjectService", "kontiki.cluster.v1.ClusterService"];
 
 /// Creates the service. Its status follows the contact with the leader.
 pub fn service(mut contact: watch::Receiver<Contact>) -> HealthServer<impl Health> {
@@ -30,11 +27,7 @@ pub fn service(mut contact: watch::Receiver<Contact>) -> HealthServer<impl Healt
 }
 
 async fn report(reporter: &HealthReporter, is_serving: bool) {
-    let status = if is_serving {
-        ServingStatus::Serving
-    } else {
-        ServingStatus::NotServing
-    };
+    let status = if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing };
     for service in SERVICES {
         reporter.set_service_status(service, status).await;
     }

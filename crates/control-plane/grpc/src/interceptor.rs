@@ -36,10 +36,7 @@ impl RequestAttributes {
         verb: &'static str,
         reference: Option<&proto::ObjectRef>,
     ) -> Self {
-        Self {
-            target: target(kinds, reference.cloned()).ok(),
-            ..Self::path(method, verb)
-        }
+        Self { target: target(kinds, reference.cloned()).ok(), ..Self::path(method, verb) }
     }
 
     /// For a call that concerns no resource, or several.
@@ -48,20 +45,12 @@ impl RequestAttributes {
     }
 
     const fn path(method: &'static str, verb: &'static str) -> Self {
-        Self {
-            verb,
-            method,
-            target: None,
-            page_size: None,
-        }
+        Self { verb, method, target: None, page_size: None }
     }
 
     /// Sets the page size of a list.
     pub fn page_size(self, page_size: i32) -> Self {
-        Self {
-            page_size: u64::try_from(page_size).ok(),
-            ..self
-        }
+        Self { page_size: u64::try_from(page_size).ok(), ..self }
     }
 }
 
@@ -88,12 +77,10 @@ impl CallInterceptor {
         let audit = auditor.map_or_else(AuditContext::default, |auditor| {
             auditor.begin_unknown(audit::received(method, request, Some(user.clone())))
         });
-        let user = self
-            .impersonate(user, request.metadata(), &audit)
-            .map_err(|status| {
-                audit.complete_with(Err(&status));
-                to_tonic(&status)
-            })?;
+        let user = self.impersonate(user, request.metadata(), &audit).map_err(|status| {
+            audit.complete_with(Err(&status));
+            to_tonic(&status)
+        })?;
         Ok(Context {
             user,
             timeout: timeout(request.metadata()),
@@ -118,19 +105,13 @@ impl CallInterceptor {
             let (scheme, token) = value.split_once(' ')?;
             scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
         });
-        let credentials = Credentials {
-            cert: cert.map(|cert| &*cert.0),
-            bearer,
-        };
-        self.api
-            .authenticate_with_refresh(credentials)
-            .await
-            .map_err(|status| {
-                if let Some(auditor) = &self.api.options().auditor {
-                    audit::authentication_failed(auditor, method, request, &status);
-                }
-                to_tonic(&status)
-            })
+        let credentials = Credentials { cert: cert.map(|cert| &*cert.0), bearer };
+        self.api.authenticate_with_refresh(credentials).await.map_err(|status| {
+            if let Some(auditor) = &self.api.options().auditor {
+                audit::authentication_failed(auditor, method, request, &status);
+            }
+            to_tonic(&status)
+        })
     }
 
     /// Applies impersonation. The metadata keys are the same as the headers of REST.
@@ -162,9 +143,7 @@ impl CallInterceptor {
     ) -> Result<Option<Seat>, Status> {
         let target = attributes.target.as_ref();
         let (verb, method, page_size) = (attributes.verb, attributes.method, attributes.page_size);
-        let seating = self
-            .api
-            .acquire_seat(context, verb, method, target, page_size);
+        let seating = self.api.acquire_seat(context, verb, method, target, page_size);
         seating.await.1
     }
 
@@ -194,9 +173,7 @@ impl CallInterceptor {
         let start = tokio::time::Instant::now();
         let outcome = self.run_limited(context, attributes, call).await;
         observe_request(attributes.verb, start.elapsed());
-        let code = outcome
-            .as_ref()
-            .map_or_else(|status| status.reason.http_code(), |_| 200);
+        let code = outcome.as_ref().map_or_else(|status| status.reason.http_code(), |_| 200);
         kontiki_apiserver::metric_labels(attributes.verb, attributes.target.as_ref())
             .observe(code, Some(start.elapsed()));
         context.audit.complete_with(outcome.as_ref().map(|_| 200));
@@ -207,9 +184,7 @@ impl CallInterceptor {
                 _ => {}
             }
         }
-        let mut response = outcome
-            .map(Response::new)
-            .map_err(|status| to_tonic(&status));
+        let mut response = outcome.map(Response::new).map_err(|status| to_tonic(&status));
         audit::add_id_to_response(
             &context.audit,
             match &mut response {
@@ -228,13 +203,10 @@ impl CallInterceptor {
     ) -> Result<T, Status> {
         let _seat = self.take_seat(context, attributes).await?;
         let timeout = context.timeout.unwrap_or(TIMEOUT).min(TIMEOUT);
-        tokio::time::timeout(timeout, call)
-            .await
-            .unwrap_or_else(|_| {
-                let message =
-                    "the call did not complete within its deadline; a write may still happen";
-                Err(Status::new(Reason::Timeout, message))
-            })
+        tokio::time::timeout(timeout, call).await.unwrap_or_else(|_| {
+            let message = "the call did not complete within its deadline; a write may still happen";
+            Err(Status::new(Reason::Timeout, message))
+        })
     }
 }
 

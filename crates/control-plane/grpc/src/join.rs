@@ -46,9 +46,7 @@ impl Role {
     }
 
     pub fn parse(text: &str) -> Option<Self> {
-        [Self::Node, Self::Server, Self::Gateway]
-            .into_iter()
-            .find(|role| role.as_str() == text)
+        [Self::Node, Self::Server, Self::Gateway].into_iter().find(|role| role.as_str() == text)
     }
 }
 
@@ -212,11 +210,9 @@ impl Service {
             groups: vec!["system:unauthenticated".into()],
             ..User::default()
         };
-        self.auditor
-            .as_ref()
-            .map_or_else(AuditContext::default, |auditor| {
-                auditor.begin_unknown(audit::received(method, request, Some(anonymous())))
-            })
+        self.auditor.as_ref().map_or_else(AuditContext::default, |auditor| {
+            auditor.begin_unknown(audit::received(method, request, Some(anonymous())))
+        })
     }
 
     /// Runs a join under the per-address limit on failures, and completes its audit record.
@@ -276,18 +272,9 @@ impl JoinService for Service {
     ) -> Result<Response<proto::JoinNodeResponse>, tonic::Status> {
         let trail = self.begin_audit("/kontiki.cluster.v1.JoinService/JoinNode", &request);
         let peer = peer(&request);
-        let proto::JoinNodeRequest {
-            token,
-            node_name,
-            csr_pem,
-        } = request.into_inner();
+        let proto::JoinNodeRequest { token, node_name, csr_pem } = request.into_inner();
         let fields = [token.clone(), node_name.clone(), csr_pem.clone()];
-        let join = self.authority.join_node(JoinNode {
-            token,
-            node_name,
-            csr_pem,
-            peer,
-        });
+        let join = self.authority.join_node(JoinNode { token, node_name, csr_pem, peer });
         let identity = self.run_throttled(&trail, peer, &fields, join).await?;
         Ok(Response::new(proto::JoinNodeResponse {
             certificate_pem: identity.certificate_pem,
@@ -303,11 +290,7 @@ impl JoinService for Service {
         let trail = self.begin_audit("/kontiki.cluster.v1.JoinService/JoinGateway", &request);
         let peer = peer(&request);
         let request = request.into_inner();
-        let mut fields = vec![
-            request.token.clone(),
-            request.name.clone(),
-            request.csr_pem.clone(),
-        ];
+        let mut fields = vec![request.token.clone(), request.name.clone(), request.csr_pem.clone()];
         if request.hosts.len() > MAX_HOSTS {
             let status = Status::bad_request(format!("hosts: must have at most {MAX_HOSTS} items"));
             trail.complete_with(Err(&status));
@@ -343,12 +326,7 @@ impl JoinService for Service {
             api_endpoint: request.api_endpoint.clone(),
             peer,
         });
-        let fields = [
-            request.token,
-            request.name,
-            request.peer_endpoint,
-            request.api_endpoint,
-        ];
+        let fields = [request.token, request.name, request.peer_endpoint, request.api_endpoint];
         let identity = self.run_throttled(&trail, peer, &fields, join).await?;
         Ok(Response::new(proto::JoinServerResponse {
             id: identity.id,

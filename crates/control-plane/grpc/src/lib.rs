@@ -117,10 +117,10 @@ fn add_reflection(routes: Routes) -> Routes {
         let builder = tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(kontiki_proto::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
-        PUBLIC_SERVICES.iter().copied().fold(
-            builder,
-            tonic_reflection::server::Builder::with_service_name,
-        )
+        PUBLIC_SERVICES
+            .iter()
+            .copied()
+            .fold(builder, tonic_reflection::server::Builder::with_service_name)
     };
     // Serve both versions: grpcurl and many libraries only use v1alpha.
     match (builder().build_v1(), builder().build_v1alpha()) {

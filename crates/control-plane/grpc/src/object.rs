@@ -55,9 +55,7 @@ fn read_revision(allow: bool) -> Option<String> {
 pub fn collection(kinds: &Kinds, reference: Option<proto::ObjectRef>) -> Result<Target, Status> {
     let target = target(kinds, reference)?;
     if !target.name.is_empty() || target.subresource.is_some() {
-        return Err(Status::bad_request(
-            "ref: must name a collection, not an object",
-        ));
+        return Err(Status::bad_request("ref: must name a collection, not an object"));
     }
     Ok(target)
 }
@@ -78,14 +76,10 @@ async fn get(
     request: proto::GetRequest,
 ) -> Result<proto::GetResponse, Status> {
     let target = resolve_object(interceptor, context, request.r#ref).await?;
-    let options = GetOptions {
-        resource_version: read_revision(request.allow_stale),
-    };
+    let options = GetOptions { resource_version: read_revision(request.allow_stale) };
     let result = interceptor.api.get(context, &target, &options).await?;
     context.audit.record_response(|| result.json());
-    Ok(proto::GetResponse {
-        object: to_proto_result(&target, &result),
-    })
+    Ok(proto::GetResponse { object: to_proto_result(&target, &result) })
 }
 
 async fn list(
@@ -93,9 +87,7 @@ async fn list(
     context: &Context,
     request: proto::ListRequest,
 ) -> Result<proto::ListResponse, Status> {
-    let kinds = interceptor
-        .kinds_for(context, request.r#ref.as_ref())
-        .await?;
+    let kinds = interceptor.kinds_for(context, request.r#ref.as_ref()).await?;
     let target = collection(&kinds, request.r#ref)?;
     let limit = u64::try_from(request.page_size)
         .map_err(|_| Status::bad_request("page_size: must not be negative"))?;
@@ -128,9 +120,7 @@ pub async fn create(
     context: &Context,
     request: proto::CreateRequest,
 ) -> Result<proto::CreateResponse, Status> {
-    let kinds = interceptor
-        .kinds_for(context, request.r#ref.as_ref())
-        .await?;
+    let kinds = interceptor.kinds_for(context, request.r#ref.as_ref()).await?;
     let target = create_target(&kinds, request.r#ref)?;
     let options = write_options(request.options)?;
     let body = Body::from_json(&request.json)?;
@@ -194,9 +184,7 @@ async fn apply(
     if options.field_manager.is_none() {
         return Err(Status::bad_request("options.field_manager: Required value"));
     }
-    let format = PatchType::Apply {
-        force: request.force,
-    };
+    let format = PatchType::Apply { force: request.force };
     let body = Body::from_json(&request.json)?;
     let api = &interceptor.api;
     let written = api.patch(context, &target, format, body, &options).await?;
@@ -213,15 +201,11 @@ pub async fn delete(
     context: &Context,
     request: proto::DeleteRequest,
 ) -> Result<proto::DeleteResponse, Status> {
-    let kinds = interceptor
-        .kinds_for(context, request.r#ref.as_ref())
-        .await?;
+    let kinds = interceptor.kinds_for(context, request.r#ref.as_ref()).await?;
     let (target, options) = parse_delete(&kinds, request)?;
     let written = interceptor.api.delete(context, &target, &options).await?;
     context.audit.record_response(|| written.object.json());
-    Ok(proto::DeleteResponse {
-        object: to_proto_result(&target, &written.object),
-    })
+    Ok(proto::DeleteResponse { object: to_proto_result(&target, &written.object) })
 }
 
 /// Parses the target and the options of a delete.
@@ -255,10 +239,7 @@ macro_rules! unary {
         let context = $self.interceptor.context(method, &$request).await?;
         let attributes = $self.attributes(method, $verb, $request.get_ref().r#ref.as_ref());
         let serving = $serve(&$self.interceptor, &context, $request.into_inner());
-        $self
-            .interceptor
-            .unary(&context, &attributes, serving)
-            .await
+        $self.interceptor.unary(&context, &attributes, serving).await
     }};
 }
 

@@ -97,10 +97,7 @@ impl RemoteReplicas {
                 continue;
             }
             let failure = self.picker.follow(&mut connection).await;
-            tracing::warn!(
-                replica = endpoint,
-                "failing over to another replica: {failure}"
-            );
+            tracing::warn!(replica = endpoint, "failing over to another replica: {failure}");
             self.pools.lock().remove(&endpoint);
         }
     }
@@ -166,11 +163,7 @@ impl RemoteReplicas {
                 Err(Failure::Rejected(status)) => return Err(status),
                 Err(Failure::Unreachable(error)) => {
                     METRICS.gateway_unreachable_total.inc();
-                    tracing::warn!(
-                        replica = replica.endpoint,
-                        error,
-                        "failed to reach a replica"
-                    );
+                    tracing::warn!(replica = replica.endpoint, error, "failed to reach a replica");
                     self.picker.report_failure(endpoint);
                     self.pools.lock().remove(endpoint);
                     last_error = no_replica();
@@ -242,9 +235,9 @@ impl Replicas for RemoteReplicas {
                         let (sender, receiver) = mpsc::channel(pipe::QUEUE_LEN);
                         let first = futures::stream::iter([Content::Client(forwarded)]);
                         let rest = ReceiverStream::new(receiver).map(Content::Data);
-                        let requests = first.chain(rest).map(|content| proto::ForwardRequest {
-                            content: Some(content),
-                        });
+                        let requests = first
+                            .chain(rest)
+                            .map(|content| proto::ForwardRequest { content: Some(content) });
                         let response = client.forward(requests).await?;
                         let _ = senders.send(sender);
                         Ok(response)
@@ -288,16 +281,11 @@ impl Replicas for RemoteReplicas {
                 .map_err(|status| from_tonic(&status))?
                 .ok_or_else(|| Status::internal("the feed ended before its first message"))?;
             let resource = kind.resource().clone();
-            let chunks = messages
-                .map_err(|status| from_tonic(&status))
-                .and_then(move |message| {
-                    let _held = &lease;
-                    std::future::ready(feed::decode_chunk(&resource, message))
-                });
-            Ok(Feed {
-                start_revision: head.floor,
-                chunks: Box::pin(chunks),
-            })
+            let chunks = messages.map_err(|status| from_tonic(&status)).and_then(move |message| {
+                let _held = &lease;
+                std::future::ready(feed::decode_chunk(&resource, message))
+            });
+            Ok(Feed { start_revision: head.floor, chunks: Box::pin(chunks) })
         })
     }
 }

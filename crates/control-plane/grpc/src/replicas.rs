@@ -52,15 +52,11 @@ pub fn service(list: watch::Receiver<WatchReplicasResponse>) -> ReplicaServiceSe
 
 /// In whole seconds, so that a few more clients do not change what all are told.
 fn interval(n_streams: usize) -> Duration {
-    INTERVAL.max(Duration::from_secs(
-        n_streams.div_ceil(MESSAGES_PER_SECOND) as u64
-    ))
+    INTERVAL.max(Duration::from_secs(n_streams.div_ceil(MESSAGES_PER_SECOND) as u64))
 }
 
 fn slack(n_streams: usize) -> Duration {
-    MAX_SLACK.min(Duration::from_secs(
-        (n_streams / STREAMS_PER_SECOND_OF_SLACK) as u64,
-    ))
+    MAX_SLACK.min(Duration::from_secs((n_streams / STREAMS_PER_SECOND_OF_SLACK) as u64))
 }
 
 #[tonic::async_trait]
@@ -76,10 +72,7 @@ impl ReplicaService for Service {
         let subscriber = Subscriber {
             list: self.list.clone(),
             streams: Arc::clone(&self.streams),
-            activity: activity
-                .filter(|_| counts_session)
-                .cloned()
-                .unwrap_or_default(),
+            activity: activity.filter(|_| counts_session).cloned().unwrap_or_default(),
             changed: Instant::now(),
             announced: None,
         };

@@ -30,18 +30,11 @@ fn pods(name: &str) -> Option<proto::ObjectRef> {
 
 fn create(name: &str) -> proto::CreateRequest {
     let json = testing::pod(name).to_string().into();
-    proto::CreateRequest {
-        r#ref: pods(""),
-        json,
-        options: None,
-    }
+    proto::CreateRequest { r#ref: pods(""), json, options: None }
 }
 
 fn get(name: &str) -> proto::GetRequest {
-    proto::GetRequest {
-        r#ref: pods(name),
-        allow_stale: false,
-    }
+    proto::GetRequest { r#ref: pods(name), allow_stale: false }
 }
 
 fn watch(resume_token: &str) -> proto::WatchRequest {
@@ -128,10 +121,7 @@ async fn calls_are_recorded_for_the_audit_log() {
         ]
     );
     let stream = client.watch(admin(watch(""))).await.unwrap();
-    assert_eq!(
-        recorded(&mut entries),
-        ["kubernetes-admin watch pods ResponseStarted 200"]
-    );
+    assert_eq!(recorded(&mut entries), ["kubernetes-admin watch pods ResponseStarted 200"]);
     drop((stream, client));
 }
 
@@ -169,10 +159,7 @@ async fn objects_are_written_read_watched_and_deleted() {
 #[tokio::test]
 async fn pages_of_large_objects_fit_into_messages() {
     let mut client = client().await;
-    let maps = Some(proto::ObjectRef {
-        resource: "configmaps".into(),
-        ..pods("").unwrap()
-    });
+    let maps = Some(proto::ObjectRef { resource: "configmaps".into(), ..pods("").unwrap() });
     let data = serde_json::json!({"a": "x".repeat(1_000_000)});
     for name in ["a", "b", "c", "d", "e"] {
         let map = serde_json::json!({"metadata": {"name": name}, "data": data});
@@ -185,11 +172,8 @@ async fn pages_of_large_objects_fit_into_messages() {
     }
     let (mut n_listed, mut page_token) = (0, String::new());
     loop {
-        let request = proto::ListRequest {
-            r#ref: maps.clone(),
-            page_token,
-            ..proto::ListRequest::default()
-        };
+        let request =
+            proto::ListRequest { r#ref: maps.clone(), page_token, ..proto::ListRequest::default() };
         let page = client.list(admin(request)).await.unwrap().into_inner();
         n_listed += page.objects.len();
         page_token = page.next_page_token;
@@ -240,15 +224,8 @@ async fn batch_returns_a_result_for_each_operation() {
     let mut client = client().await;
     let mut bad = create("b");
     bad.json = "[".repeat(100_000).into();
-    let operations = vec![
-        creation(create("a")),
-        creation(bad),
-        proto::BatchOperation::default(),
-    ];
-    let batch = proto::BatchRequest {
-        operations,
-        atomic: false,
-    };
+    let operations = vec![creation(create("a")), creation(bad), proto::BatchOperation::default()];
+    let batch = proto::BatchRequest { operations, atomic: false };
     let results = batch_results(&mut client, admin(batch)).await;
     assert!(results[0].object.is_some() && results[0].reason.is_empty());
     assert_eq!((results[1].code, results[2].code), (400, 400));
@@ -262,16 +239,11 @@ async fn batch_results(
 }
 
 fn creation(request: proto::CreateRequest) -> proto::BatchOperation {
-    proto::BatchOperation {
-        operation: Some(proto::batch_operation::Operation::Create(request)),
-    }
+    proto::BatchOperation { operation: Some(proto::batch_operation::Operation::Create(request)) }
 }
 
 fn atomic(operations: Vec<proto::BatchOperation>) -> Request<proto::BatchRequest> {
-    admin(proto::BatchRequest {
-        operations,
-        atomic: true,
-    })
+    admin(proto::BatchRequest { operations, atomic: true })
 }
 
 #[tokio::test]
@@ -305,9 +277,7 @@ async fn atomic_batch_rejects_duplicates_and_too_many_operations() {
     assert_eq!(rejected.code(), Code::InvalidArgument);
     let message = rejected.message();
     assert!(message.starts_with("operations[1]: "), "{message}");
-    let many = (0..1001)
-        .map(|n| creation(create(&format!("p{n}"))))
-        .collect();
+    let many = (0..1001).map(|n| creation(create(&format!("p{n}")))).collect();
     let rejected = client.batch(atomic(many)).await.unwrap_err();
     assert_eq!(rejected.code(), Code::ResourceExhausted);
 }

@@ -26,10 +26,7 @@ pub async fn start(
     request: proto::WatchRequest,
 ) -> Result<Response<Responses>, tonic::Status> {
     let to_status = |status: Status| to_tonic(&status);
-    let kinds = interceptor
-        .kinds_for(context, request.r#ref.as_ref())
-        .await
-        .map_err(to_status)?;
+    let kinds = interceptor.kinds_for(context, request.r#ref.as_ref()).await.map_err(to_status)?;
     let target = target(&kinds, request.r#ref).map_err(to_status)?;
     let resumes = !request.resume_token.is_empty();
     if resumes && request.resume_token.parse::<u64>().is_err() {
@@ -85,10 +82,7 @@ impl EventEncoder {
             WatchEvent::Added(object) => (Type::Added, object.revision, Some(object)),
             WatchEvent::Modified(object) => (Type::Modified, object.revision, Some(object)),
             WatchEvent::Deleted(object) => (Type::Deleted, object.revision, Some(object)),
-            WatchEvent::Bookmark {
-                revision,
-                initial_end: true,
-            } => {
+            WatchEvent::Bookmark { revision, initial_end: true } => {
                 self.is_synced = true;
                 (Type::InitialEnd, *revision, None)
             }
@@ -98,11 +92,7 @@ impl EventEncoder {
         Some(proto::WatchResponse {
             r#type: kind.into(),
             object: object.map(|stored: &std::sync::Arc<Object>| self::object(&self.kind, stored)),
-            resume_token: if self.is_synced {
-                revision.to_string()
-            } else {
-                String::new()
-            },
+            resume_token: if self.is_synced { revision.to_string() } else { String::new() },
         })
     }
 }

@@ -61,25 +61,17 @@ impl Registry {
         for field in ["annotations", "labels"] {
             if let Some(entries) = binding["metadata"][field].as_object() {
                 let merge = |map: &mut JsonMembers<'_>| {
-                    entries
-                        .iter()
-                        .try_for_each(|(key, value)| map.set(key, value))
+                    entries.iter().try_for_each(|(key, value)| map.set(key, value))
                 };
                 members
                     .edit("metadata", |metadata| metadata.edit(field, merge))
                     .map_err(malformed)?;
             }
         }
-        let added = Meta::new(binding)
-            .labels()
-            .map(|(key, value)| (key.into(), value.into()));
+        let added = Meta::new(binding).labels().map(|(key, value)| (key.into(), value.into()));
         let labels: BTreeMap<_, _> = header.labels.iter().cloned().chain(added).collect();
         header.labels = labels.into_iter().collect();
-        Encoded::new(
-            stored.key.clone(),
-            header,
-            members.bytes().map_err(malformed)?,
-        )
+        Encoded::new(stored.key.clone(), header, members.bytes().map_err(malformed)?)
     }
 }
 
@@ -133,9 +125,7 @@ pub fn copy_topology_labels(snapshot: &Snapshot, object: &mut Value) {
     };
     for key in TOPOLOGY_LABELS {
         if let Some(value) = node.header.labels.lookup(key) {
-            metadata_mut(object)
-                .entry("labels")
-                .or_insert_with(|| json!({}))[key] = value.into();
+            metadata_mut(object).entry("labels").or_insert_with(|| json!({}))[key] = value.into();
         }
     }
 }
@@ -151,10 +141,7 @@ pub fn set_pod_condition(pod: &mut Value, mut condition: Value, now: &str) {
         pod["status"]["conditions"] = vec![condition].into();
         return;
     };
-    match conditions
-        .iter_mut()
-        .find(|old| old["type"] == condition["type"])
-    {
+    match conditions.iter_mut().find(|old| old["type"] == condition["type"]) {
         Some(old) => {
             if old["status"] == condition["status"] {
                 condition["lastTransitionTime"] = old["lastTransitionTime"].take();

@@ -79,10 +79,7 @@ impl Component {
     /// Rejects writes for which the store has no room. Statuses are exempt, because they must tell
     /// the truth about objects that exist.
     pub fn with_quota(self, quota: &Quota) -> Self {
-        Self {
-            quota: Some(quota.clone()),
-            ..self
-        }
+        Self { quota: Some(quota.clone()), ..self }
     }
 
     pub fn snapshot(&self) -> &Snapshot {
@@ -105,17 +102,10 @@ impl Component {
         {
             return Ok(Vec::new());
         }
-        let NewObject {
-            mut object,
-            managed_fields,
-        } = self.defaulted(kind, object, ownership);
+        let NewObject { mut object, managed_fields } = self.defaulted(kind, object, ownership);
         let name = Meta::new(&object).name().to_owned();
         // Before allocation, which would find the addresses of a Service taken by the Service itself.
-        if self
-            .snapshot()
-            .find(kind.resource(), &namespace, &name)
-            .is_some()
-        {
+        if self.snapshot().find(kind.resource(), &namespace, &name).is_some() {
             return Err(Status::already_exists(kind.group(), kind.plural(), &name));
         }
         let write = Attributes {
@@ -133,13 +123,8 @@ impl Component {
         let validated = self.registry.validate_create(kind, object, None)?;
         let mut charges = self.charges.clone();
         if has_plugins {
-            let write = Attributes {
-                name: Meta::new(&validated.object).name(),
-                ..write
-            };
-            self.admission
-                .validate(&write, Some(&validated.object), &mut charges)
-                .await?;
+            let write = Attributes { name: Meta::new(&validated.object).name(), ..write };
+            self.admission.validate(&write, Some(&validated.object), &mut charges).await?;
         }
         let ops = validated.encode_with(managed_fields.as_ref())?.create();
         self.reserve(&ops)?;
@@ -156,13 +141,7 @@ impl Component {
         mut new: Value,
         subresource: Option<Subresource>,
     ) -> Result<Vec<Op>, Status> {
-        let write = attributes(
-            &self.actor,
-            Operation::Update,
-            kind,
-            subresource,
-            &stored.key,
-        );
+        let write = attributes(&self.actor, Operation::Update, kind, subresource, &stored.key);
         let has_plugins = self.admission.handles(&write);
         let outline = (!has_plugins).then(|| outline_like(stored, &new)).flatten();
         let has_stored_entries = outline.is_some();
@@ -173,11 +152,8 @@ impl Component {
         // The stored object too, which an older version may have written.
         kind.complete(&mut old);
         kind.complete(&mut new);
-        let is_unchanged = if has_stored_entries {
-            equal_without_managed_fields(&new, &old)
-        } else {
-            new == old
-        };
+        let is_unchanged =
+            if has_stored_entries { equal_without_managed_fields(&new, &old) } else { new == old };
         if is_unchanged {
             return Ok(Vec::new());
         }
@@ -186,25 +162,16 @@ impl Component {
             let writer = FieldManager::new(kind, self.actor.field_manager(), &now)
                 .trusting_entries(has_stored_entries);
             match subresource {
-                Some(_) => writer
-                    .with_subresource(subresource)
-                    .update(Some(&old), &mut new),
+                Some(_) => writer.with_subresource(subresource).update(Some(&old), &mut new),
                 None => writer.update_with_status(&old, &mut new),
             }
         }
-        let write = Attributes {
-            old: Some(&old),
-            ..write
-        };
+        let write = Attributes { old: Some(&old), ..write };
         self.mutate(&write, has_plugins, &mut new).await?;
-        let validated = self
-            .registry
-            .validate_component_update(kind, subresource, new, &old)?;
+        let validated = self.registry.validate_component_update(kind, subresource, new, &old)?;
         let mut charges = self.charges.clone();
         if has_plugins {
-            self.admission
-                .validate(&write, Some(&validated.object), &mut charges)
-                .await?;
+            self.admission.validate(&write, Some(&validated.object), &mut charges).await?;
         }
         let ops = if is_finalized(&validated.object) {
             self.registry.remove(kind, stored, &old)
@@ -229,8 +196,7 @@ impl Component {
         edit: impl FnOnce(&mut Value),
     ) -> Result<Vec<Op>, Status> {
         let needs_tree = false;
-        self.edit_and_delete(kind, stored, propagation, grace_seconds, needs_tree, edit)
-            .await
+        self.edit_and_delete(kind, stored, propagation, grace_seconds, needs_tree, edit).await
     }
 
     /// Like [`Self::delete`] with the default options, for an `edit` that records its changes in the managed fields.
@@ -241,8 +207,7 @@ impl Component {
         edit: impl FnOnce(&mut Value),
     ) -> Result<Vec<Op>, Status> {
         let needs_tree = true;
-        self.edit_and_delete(kind, stored, None, None, needs_tree, edit)
-            .await
+        self.edit_and_delete(kind, stored, None, None, needs_tree, edit).await
     }
 
     async fn edit_and_delete(
@@ -258,33 +223,22 @@ impl Component {
         let has_plugins = self.admission.handles(&write);
         // The delete itself does not change the managed fields, so they can usually stay text.
         let detached = (!needs_tree && !has_plugins).then(|| detach_managed_fields(stored));
-        let (old, managed_fields) = detached
-            .and_then(Result::ok)
-            .unwrap_or_else(|| (stored.value(), None));
+        let (old, managed_fields) =
+            detached.and_then(Result::ok).unwrap_or_else(|| (stored.value(), None));
         self.registry.admit_delete(kind, &old)?;
         if has_plugins {
-            let write = Attributes {
-                old: Some(&old),
-                ..write
-            };
-            self.admission
-                .validate(&write, None, &mut self.charges)
-                .await?;
+            let write = Attributes { old: Some(&old), ..write };
+            self.admission.validate(&write, None, &mut self.charges).await?;
         }
         let mut new = old.clone();
         edit(&mut new);
-        Ok(
-            match self
-                .registry
-                .mark_deleted(kind, new, &old, propagation, grace_seconds)
-            {
-                Deletion::Remove => self.registry.remove(kind, stored, &old),
-                Deletion::Mark(marked) => marked
-                    .encode_with(managed_fields.as_ref())?
-                    .update(stored.revision),
-                Deletion::Unchanged => Vec::new(),
-            },
-        )
+        Ok(match self.registry.mark_deleted(kind, new, &old, propagation, grace_seconds) {
+            Deletion::Remove => self.registry.remove(kind, stored, &old),
+            Deletion::Mark(marked) => {
+                marked.encode_with(managed_fields.as_ref())?.update(stored.revision)
+            }
+            Deletion::Unchanged => Vec::new(),
+        })
     }
 
     fn reserve(&mut self, ops: &[Op]) -> Result<(), Status> {
@@ -302,13 +256,7 @@ impl Component {
         has_plugins: bool,
         new: &mut Value,
     ) -> Result<(), Status> {
-        self.registry.admit(
-            write.kind,
-            write.subresource,
-            Requester::default(),
-            new,
-            write.old,
-        )?;
+        self.registry.admit(write.kind, write.subresource, Requester::default(), new, write.old)?;
         if has_plugins {
             self.admission.mutate(write, new).await?;
         }
@@ -363,10 +311,7 @@ impl Component {
                 object["metadata"]["managedFields"] = owned["metadata"]["managedFields"].take();
             }
         }
-        NewObject {
-            object,
-            managed_fields,
-        }
+        NewObject { object, managed_fields }
     }
 }
 

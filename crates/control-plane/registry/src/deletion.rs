@@ -39,11 +39,7 @@ impl Registry {
         } else if new == *old {
             Deletion::Unchanged
         } else {
-            Deletion::Mark(Validated {
-                object: new,
-                kind: kind.clone(),
-                claims: Vec::new(),
-            })
+            Deletion::Mark(Validated { object: new, kind: kind.clone(), claims: Vec::new() })
         }
     }
 

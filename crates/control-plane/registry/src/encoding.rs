@@ -53,19 +53,13 @@ impl Validated {
             let message = format!("the object would be nested deeper than {MAX_STORED_DEPTH}");
             return Err(Status::bad_request(message));
         }
-        let (key, header) = (
-            key_of(&self.kind, &self.object),
-            header_of(&self.kind, &self.object),
-        );
+        let (key, header) = (key_of(&self.kind, &self.object), header_of(&self.kind, &self.object));
         let bytes = match managed_fields {
             Some(entries) => managed_fields::canonical_json_with(self.object, entries),
             None => canonical_json(self.object),
         };
         let encoded = Encoded::new(key, header, bytes)?;
-        Ok(Encoded {
-            claims: self.claims,
-            ..encoded
-        })
+        Ok(Encoded { claims: self.claims, ..encoded })
     }
 }
 
@@ -75,12 +69,7 @@ impl Encoded {
             let message = format!("Request entity too large: limit is {OBJECT_BYTES}");
             return Err(Status::new(Reason::RequestEntityTooLarge, message));
         }
-        Ok(Self {
-            key,
-            header,
-            bytes,
-            claims: Vec::new(),
-        })
+        Ok(Self { key, header, bytes, claims: Vec::new() })
     }
 
     pub fn key(&self) -> &Key {
@@ -107,18 +96,13 @@ impl Encoded {
     }
 
     fn with_claims(&self, op: Op) -> Vec<Op> {
-        std::iter::once(op)
-            .chain(self.claims.iter().cloned())
-            .collect()
+        std::iter::once(op).chain(self.claims.iter().cloned()).collect()
     }
 
     /// The object as it is stored after `result`. `created` is its first revision, unless this write has created it.
     pub fn into_object(self, result: &OpResult, created: Option<Revision>) -> Arc<Object> {
         let revision = match result {
-            OpResult::Done {
-                object: Some(object),
-                ..
-            } => return Arc::clone(object),
+            OpResult::Done { object: Some(object), .. } => return Arc::clone(object),
             OpResult::Done { revision, .. } => *revision,
             _ => 0,
         };
@@ -149,13 +133,7 @@ pub fn render(
     revision: Revision,
     created: Revision,
 ) -> Arc<Object> {
-    Arc::new(Object::new(
-        key,
-        revision,
-        created,
-        header,
-        canonical_json(value),
-    ))
+    Arc::new(Object::new(key, revision, created, header, canonical_json(value)))
 }
 
 pub fn key_of(kind: &Kind, object: &Value) -> Key {
@@ -166,10 +144,7 @@ pub fn key_of(kind: &Kind, object: &Value) -> Key {
 /// The fields of an object that selectors, indexes and the garbage collector read without decoding it.
 pub fn header_of(kind: &Kind, object: &Value) -> Header {
     let meta = Meta::new(object);
-    let mut labels: Vec<_> = meta
-        .labels()
-        .map(|(key, value)| (key.into(), value.into()))
-        .collect();
+    let mut labels: Vec<_> = meta.labels().map(|(key, value)| (key.into(), value.into())).collect();
     labels.sort_unstable();
     let mut fields = kind.fields(object);
     if kind.resource() == PODS {
@@ -223,10 +198,7 @@ mod tests {
         let one = json!({"kind": "A", "metadata": {"resourceVersion": "9", "name": "x"}});
         let two = json!({"metadata": {"name": "x"}, "kind": "A"});
         assert_eq!(canonical_json(one), canonical_json(two.clone()));
-        assert_eq!(
-            &canonical_json(two)[..],
-            br#"{"kind":"A","metadata":{"name":"x"}}"#
-        );
+        assert_eq!(&canonical_json(two)[..], br#"{"kind":"A","metadata":{"name":"x"}}"#);
     }
 
     #[test]

@@ -16,10 +16,7 @@ pub fn forbidden(group: &str, plural: &str, name: &str, reason: &str) -> Status 
     let message = match (plural, name) {
         ("", _) => format!("forbidden: {reason}"),
         (_, "") => format!("{} is forbidden: {reason}", qualified(group, plural)),
-        _ => format!(
-            "{} {name:?} is forbidden: {reason}",
-            qualified(group, plural)
-        ),
+        _ => format!("{} {name:?} is forbidden: {reason}", qualified(group, plural)),
     };
     Status::new(Reason::Forbidden, message).with_details(Details {
         name: name.to_owned(),

@@ -75,12 +75,9 @@ pub fn sole_controller(header: &Header) -> Option<ControllerRef<'_>> {
 
 /// The private fields that apply to `pod`.
 pub(crate) fn private_fields(pod: &Value) -> impl Iterator<Item = (&'static str, String)> {
-    [
-        (CONSTRAINTS_DIGEST, digest(pod)),
-        (SOLE_CONTROLLER, controller(pod)),
-    ]
-    .into_iter()
-    .filter_map(|(name, value)| Some((name, value?)))
+    [(CONSTRAINTS_DIGEST, digest(pod)), (SOLE_CONTROLLER, controller(pod))]
+        .into_iter()
+        .filter_map(|(name, value)| Some((name, value?)))
 }
 
 /// Whether a pod has a digest that it must lose when its status changes from `old` to `new`.
@@ -122,10 +119,7 @@ fn digest(pod: &Value) -> Option<String> {
         let mut sources = volume.as_object().into_iter().flatten();
         sources.any(|(name, source)| TRACKED_VOLUMES.contains(&name.as_str()) && !source.is_null())
     };
-    let n_containers: usize = CONTAINER_LISTS
-        .iter()
-        .map(|it| items(&spec[*it]).len())
-        .sum();
+    let n_containers: usize = CONTAINER_LISTS.iter().map(|it| items(&spec[*it]).len()).sum();
     if has_changed
         || n_containers > MAX_CONTAINERS
         || !items(&spec["schedulingGates"]).is_empty()
@@ -142,11 +136,7 @@ fn digest(pod: &Value) -> Option<String> {
             .map(|container| CONTAINER_FIELDS.map(|field| &container[field]))
             .collect::<Vec<_>>()
     });
-    let parts = (
-        &metadata["namespace"],
-        SPEC_FIELDS.map(|field| &spec[field]),
-        containers,
-    );
+    let parts = (&metadata["namespace"], SPEC_FIELDS.map(|field| &spec[field]), containers);
     let mut input = Vec::with_capacity(TYPICAL_INPUT_BYTES);
     serde_json::to_writer(&mut input, &parts).ok()?;
     Sha256::digest(&input)
@@ -170,9 +160,7 @@ fn confirms(status: &Value, spec: &Value) -> bool {
 }
 
 fn has_pending_resize(status: &Value) -> bool {
-    items(&status["conditions"])
-        .iter()
-        .any(|condition| condition["type"] == "PodResizePending")
+    items(&status["conditions"]).iter().any(|condition| condition["type"] == "PodResizePending")
 }
 
 /// The actual and the allocated requests in a status, as (container name, resource, amount).
@@ -223,11 +211,7 @@ mod tests {
             ("metadata", "labels", json!({"zone": "a"})),
             ("spec", "nodeName", json!("n1")),
             ("spec", "volumes", json!([{"name": "v", "emptyDir": {}}])),
-            (
-                "status",
-                "containerStatuses",
-                status("1")["containerStatuses"].take(),
-            ),
+            ("status", "containerStatuses", status("1")["containerStatuses"].take()),
         ] {
             assert_eq!(digest_with(part, field, value), original, "{field}");
         }
@@ -251,21 +235,9 @@ mod tests {
             ("spec", "schedulingGates", json!([{"name": "g"}])),
             ("spec", "resourceClaims", json!([{"name": "gpu"}])),
             ("spec", "volumes", claim),
-            (
-                "spec",
-                "initContainers",
-                vec![json!({}); MAX_CONTAINERS].into(),
-            ),
-            (
-                "status",
-                "conditions",
-                json!([{"type": "PodResizePending"}]),
-            ),
-            (
-                "status",
-                "containerStatuses",
-                status("2")["containerStatuses"].take(),
-            ),
+            ("spec", "initContainers", vec![json!({}); MAX_CONTAINERS].into()),
+            ("status", "conditions", json!([{"type": "PodResizePending"}])),
+            ("status", "containerStatuses", status("2")["containerStatuses"].take()),
         ] {
             assert_eq!(digest_with(part, field, value), None, "{field}");
         }
@@ -296,12 +268,8 @@ mod tests {
     #[test]
     fn controller_is_only_recorded_if_it_is_the_only_owner() {
         let mut pod = web();
-        let expected = ControllerRef {
-            api_version: "apps/v1",
-            kind: "ReplicaSet",
-            name: "web",
-            uid: "u",
-        };
+        let expected =
+            ControllerRef { api_version: "apps/v1", kind: "ReplicaSet", name: "web", uid: "u" };
         let header = header_of(&pod::KIND, &pod);
         assert_eq!(sole_controller(&header), Some(expected));
         let owner = pod["metadata"]["ownerReferences"][0].take();

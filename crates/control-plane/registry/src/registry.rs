@@ -30,21 +30,12 @@ pub struct Registry {
 
 impl Registry {
     pub fn new(snapshot: Snapshot, now_ms: u64, random: Arc<dyn Random>) -> Self {
-        Self {
-            snapshot,
-            now_ms,
-            random,
-            service_ranges: ServiceRanges::default(),
-            validates: true,
-        }
+        Self { snapshot, now_ms, random, service_ranges: ServiceRanges::default(), validates: true }
     }
 
     /// Sets the ranges that Services get their addresses from. Writers of Services must call this.
     pub fn with_service_ranges(self, service_ranges: ServiceRanges) -> Self {
-        Self {
-            service_ranges,
-            ..self
-        }
+        Self { service_ranges, ..self }
     }
 
     /// The current time in RFC 3339.
@@ -61,20 +52,14 @@ impl Registry {
         new: &mut Value,
         old: Option<&Value>,
     ) -> Result<(), Status> {
-        let admission = AdmissionContext {
-            requester,
-            now: &self.timestamp(),
-            subresource,
-            objects: self,
-        };
-        kind.admit(new, old, &admission)
-            .map_err(|denied| denial(kind, new, &denied))
+        let admission =
+            AdmissionContext { requester, now: &self.timestamp(), subresource, objects: self };
+        kind.admit(new, old, &admission).map_err(|denied| denial(kind, new, &denied))
     }
 
     /// Runs the kind's own admission hook for a delete.
     pub fn admit_delete(&self, kind: &Kind, old: &Value) -> Result<(), Status> {
-        kind.admit_delete(old)
-            .map_err(|denied| denial(kind, old, &denied))
+        kind.admit_delete(old).map_err(|denied| denial(kind, old, &denied))
     }
 
     /// Sets the uid and the creation time of a new object.
@@ -96,11 +81,7 @@ impl Registry {
 
 fn denial(kind: &Kind, object: &Value, denied: &Denied) -> Status {
     let meta = Meta::new(object);
-    let name = if meta.name().is_empty() {
-        meta.generate_name()
-    } else {
-        meta.name()
-    };
+    let name = if meta.name().is_empty() { meta.generate_name() } else { meta.name() };
     forbidden(kind.group(), kind.plural(), name, &denied.0)
 }
 
@@ -110,9 +91,6 @@ impl ObjectReader for Registry {
     }
 
     fn list(&self, resource: &ResourceId) -> Vec<Arc<Value>> {
-        self.snapshot
-            .list(resource, None, None)
-            .filter_map(|object| object.typed().ok())
-            .collect()
+        self.snapshot.list(resource, None, None).filter_map(|object| object.typed().ok()).collect()
     }
 }

@@ -42,10 +42,7 @@ pub fn fixture_writer(snapshot: &Snapshot, now_ms: u64, seed: u64) -> Component 
         snapshot,
         now_ms,
         seed,
-        Actor::Controller {
-            name: "test",
-            field_manager: "kubectl",
-        },
+        Actor::Controller { name: "test", field_manager: "kubectl" },
     );
     user.registry.validates = false;
     user
@@ -53,7 +50,5 @@ pub fn fixture_writer(snapshot: &Snapshot, now_ms: u64, seed: u64) -> Component 
 
 /// The result of a write that no admission plugin delays.
 pub fn ready<T>(write: impl Future<Output = T>) -> T {
-    write
-        .now_or_never()
-        .expect("the write waits for an admission plugin")
+    write.now_or_never().expect("the write waits for an admission plugin")
 }

@@ -120,11 +120,7 @@ impl Registry {
         }
         // Admission, allocation and the kind's hooks may have added structs since the object was defaulted.
         kind.stored().complete(&mut object);
-        Ok(Validated {
-            object,
-            kind: kind.clone(),
-            claims,
-        })
+        Ok(Validated { object, kind: kind.clone(), claims })
     }
 }
 

@@ -50,10 +50,7 @@ impl CachedDocument {
     fn new(document: &Value) -> Self {
         let bytes = document.to_string().into_bytes();
         let etag = format!("\"{}\"", hex::encode_upper(Sha256::digest(&bytes)));
-        Self {
-            bytes: bytes.into(),
-            etag,
-        }
+        Self { bytes: bytes.into(), etag }
     }
 }
 
@@ -132,10 +129,7 @@ pub fn paths(api: &ApiServer, kinds: &Kinds, headers: &HeaderMap) -> Result<Resp
 
 /// `/apis/GROUP`.
 pub fn group(kinds: &Kinds, group: &str, headers: &HeaderMap) -> Result<Response, Status> {
-    serve_document(
-        &discovery::group(kinds, group).ok_or_else(path::resource_not_found)?,
-        headers,
-    )
+    serve_document(&discovery::group(kinds, group).ok_or_else(path::resource_not_found)?, headers)
 }
 
 /// `/api/v1`, `/apis/GROUP/VERSION`.
@@ -177,9 +171,7 @@ fn serve_with_etag(document: &CachedDocument, headers: &HeaderMap) -> Response {
     if let Ok(etag) = HeaderValue::try_from(&document.etag) {
         response.headers_mut().insert(ETAG, etag);
     }
-    response
-        .headers_mut()
-        .insert(VARY, HeaderValue::from_static("Accept"));
+    response.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
     response
 }
 
@@ -187,8 +179,6 @@ fn serve_with_etag(document: &CachedDocument, headers: &HeaderMap) -> Response {
 pub fn serve_document(document: &Value, headers: &HeaderMap) -> Result<Response, Status> {
     let encoding = Encoding::new(headers, accept::negotiate_plain(headers)?, None);
     let mut response = respond::value(StatusCode::OK, document, encoding);
-    response
-        .headers_mut()
-        .insert(VARY, HeaderValue::from_static("Accept"));
+    response.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
     Ok(response)
 }

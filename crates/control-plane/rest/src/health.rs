@@ -29,11 +29,7 @@ pub fn sync_check(check: impl Fn() -> Result<(), String> + Send + Sync + 'static
 /// Serves a health path, such as `livez` or `readyz/ping`.
 pub async fn serve(checks: &[Check], path: &str, query: &Query) -> Response {
     let (endpoint, single) = path.split_once('/').unwrap_or((path, ""));
-    let ping = Check {
-        name: "ping",
-        live: true,
-        run: sync_check(|| Ok(())),
-    };
+    let ping = Check { name: "ping", live: true, run: sync_check(|| Ok(())) };
     let is_included = |check: &&Check| endpoint != "livez" || check.live;
     let checks = std::iter::once(&ping).chain(checks).filter(is_included);
     if !single.is_empty() {

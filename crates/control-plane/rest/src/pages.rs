@@ -18,9 +18,7 @@ const SANDBOX: &str = "sandbox allow-scripts allow-forms allow-popups allow-down
 /// Gives routes what the API's own have: tracing, recovery from panics, and draining of unread bodies.
 pub fn with_common_layers(routes: Router) -> Router {
     let drain = |request: Request| std::future::ready(DrainingBody::wrap(request));
-    routes
-        .layer(from_fn(layers::trace_and_recover_middleware))
-        .layer(map_request(drain))
+    routes.layer(from_fn(layers::trace_and_recover_middleware)).layer(map_request(drain))
 }
 
 /// Whether a browser has sent the request to this server itself. Behind `kubectl proxy`, which adds `X-Forwarded-For`, it sees

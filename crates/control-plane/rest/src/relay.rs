@@ -55,11 +55,7 @@ pub fn router(replicas: Arc<dyn Replicas>, history_bytes: usize) -> Router {
     let definitions = Definitions::follow(replicas.clone());
     let followed = definitions.clone();
     let is_connected = move || {
-        if followed.is_current() {
-            Ok(())
-        } else {
-            Err("not connected to any replica".to_owned())
-        }
+        if followed.is_current() { Ok(()) } else { Err("not connected to any replica".to_owned()) }
     };
     let relay = Arc::new(Relay {
         rings: Arc::new(Rings::new(replicas.clone(), history_bytes)),
@@ -82,9 +78,8 @@ async fn handle(State(relay): State<Arc<Relay>>, request: Request) -> Response {
     METRICS.api_requests_total.inc();
     let error_format = accept::negotiate_error_format(request.headers());
     let is_browser = pages::is_direct_from_browser(request.headers());
-    let mut response = serve(&relay, request)
-        .await
-        .unwrap_or_else(|status| respond::status(&status));
+    let mut response =
+        serve(&relay, request).await.unwrap_or_else(|status| respond::status(&status));
     // The gateway may serve the dashboard in front of replicas that are too old to do this.
     if is_browser {
         pages::isolate(response.headers_mut());

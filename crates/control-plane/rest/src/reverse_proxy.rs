@@ -20,11 +20,7 @@ const HOP_BY_HOP: &[HeaderName] = &[CONNECTION, TE, TRAILER, TRANSFER_ENCODING, 
 const HOP_BY_HOP_PREFIXES: [&str; 2] = ["proxy-", "keep-alive"];
 
 pub fn remove_headers(headers: &mut HeaderMap, matches: impl Fn(&HeaderName) -> bool) {
-    let names: Vec<HeaderName> = headers
-        .keys()
-        .filter(|name| matches(name))
-        .cloned()
-        .collect();
+    let names: Vec<HeaderName> = headers.keys().filter(|name| matches(name)).cloned().collect();
     for name in names {
         headers.remove(name);
     }

@@ -108,14 +108,8 @@ async fn accept(
     let mut unavailable = state.unavailable.clone();
     let (drain, draining) = watch::channel(*unavailable.borrow_and_update());
     let (stop, stopping) = watch::channel(false);
-    let shared = Arc::new(Shared {
-        acceptor,
-        builder: http_builder(),
-        routers,
-        state,
-        draining,
-        stopping,
-    });
+    let shared =
+        Arc::new(Shared { acceptor, builder: http_builder(), routers, state, draining, stopping });
     // Each connection holds a receiver, so the sender also detects when all of them have ended.
     let (abort, aborted) = watch::channel(());
     loop {
@@ -154,10 +148,7 @@ async fn accept(
     drop((listener, aborted));
     stop.send_replace(true);
     drain.send_replace(true);
-    if tokio::time::timeout(GRACE_PERIOD, abort.closed())
-        .await
-        .is_err()
-    {
+    if tokio::time::timeout(GRACE_PERIOD, abort.closed()).await.is_err() {
         tracing::info!("closing connections that outlasted the shutdown grace period");
         abort.send_replace(());
     }
@@ -166,18 +157,12 @@ async fn accept(
 /// Whether an accept error only concerns one connection.
 fn is_connection_error(error: &std::io::Error) -> bool {
     use std::io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
-    matches!(
-        error.kind(),
-        ConnectionAborted | ConnectionRefused | ConnectionReset
-    )
+    matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)
 }
 
 fn http_builder() -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
-    builder
-        .http1()
-        .timer(TokioTimer::new())
-        .header_read_timeout(IDLE_TIMEOUT);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
     builder
         .http2()
         .timer(TokioTimer::new())
@@ -247,9 +232,7 @@ async fn serve_connection(
             .oneshot(request)
             .map_ok(|response| end_on_shutdown(response, draining))
     });
-    let connection = shared
-        .builder
-        .serve_connection_with_upgrades(TokioIo::new(io), service);
+    let connection = shared.builder.serve_connection_with_upgrades(TokioIo::new(io), service);
     let mut connection = std::pin::pin!(connection);
     let result = tokio::select! {
     result = &mut connection => result,

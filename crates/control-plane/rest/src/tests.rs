@@ -89,11 +89,7 @@ impl Client {
     async fn send(&self, request: Request<Body>) -> TestResponse {
         let (parts, body) = self.response(request).await.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
-        TestResponse {
-            code: parts.status.as_u16(),
-            headers: parts.headers,
-            body,
-        }
+        TestResponse { code: parts.status.as_u16(), headers: parts.headers, body }
     }
 
     /// Sends a request without a body.
@@ -176,10 +172,7 @@ async fn object_lifecycle() {
     assert!(String::from_utf8_lossy(&yaml.body).contains("kind: Pod"));
 
     let patch = r#"{"metadata":{"labels":{"x":"y"}}}"#;
-    let patched = client
-        .write("PATCH", &path, MERGE_PATCH, patch)
-        .await
-        .json();
+    let patched = client.write("PATCH", &path, MERGE_PATCH, patch).await.json();
     assert_eq!(patched["metadata"]["labels"]["x"], "y", "{patched}");
     let options = r#"{"kind":"DeleteOptions","apiVersion":"v1","gracePeriodSeconds":0}"#;
     let response = client.write("DELETE", &path, JSON, options).await;
@@ -275,10 +268,7 @@ async fn watches_send_frames_bookmarks_and_errors() {
     while text.lines().count() < 2 {
         text += &String::from_utf8(chunks.next().await.unwrap().unwrap().into()).unwrap();
     }
-    let frames: Vec<Value> = text
-        .lines()
-        .map(|line| serde_json::from_str(line).unwrap())
-        .collect();
+    let frames: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(frames[0]["type"], "ADDED");
     assert_eq!(frames[0]["object"]["kind"], "Pod");
     assert_eq!(frames[1]["type"], "BOOKMARK");
@@ -327,12 +317,7 @@ async fn request_errors_match_upstream() {
     let paths = client.get("/", "*/*").await;
     let listed = String::from_utf8_lossy(&paths.body);
     assert!(listed.contains("\"/apis/apps/v1\""), "{listed}");
-    for path in [
-        "/nope",
-        "/apis/nope.io/v1/things",
-        "/openapi/v3/nope",
-        "/livez/nope",
-    ] {
+    for path in ["/nope", "/apis/nope.io/v1/things", "/openapi/v3/nope", "/livez/nope"] {
         let response = client.get(path, "*/*").await;
         assert_eq!(response.code, 404, "{path}");
         assert_eq!(response.body, "404 page not found\n", "{path}");
@@ -431,9 +416,7 @@ async fn legacy_and_aggregated_discovery_are_served() {
     let first_clause = accept.split(',').next().unwrap();
     assert_eq!(aggregated.header("content-type"), first_clause);
     let etag = aggregated.header("etag").to_owned();
-    let request = as_admin("GET", "/apis")
-        .header("accept", accept)
-        .header("if-none-match", etag);
+    let request = as_admin("GET", "/apis").header("accept", accept).header("if-none-match", etag);
     let unmodified = client.call(request).await;
     assert_eq!((unmodified.code, unmodified.body.len()), (304, 0));
 }
@@ -442,9 +425,7 @@ async fn legacy_and_aggregated_discovery_are_served() {
 async fn openapi_documents_are_addressed_by_hash() {
     let client = Client::new().await;
     let index = client.get_json("/openapi/v3").await;
-    let url = index["paths"]["apis/apps/v1"]["serverRelativeURL"]
-        .as_str()
-        .unwrap();
+    let url = index["paths"]["apis/apps/v1"]["serverRelativeURL"].as_str().unwrap();
     let document = client.get(url, JSON).await;
     assert_eq!(document.code, 200);
     assert_eq!(document.header("cache-control"), "public, immutable");
@@ -458,9 +439,7 @@ async fn panics() -> &'static str {
 
 #[tokio::test]
 async fn grpc_and_rest_share_a_port() {
-    let grpc = Router::new()
-        .route("/panics", post(panics))
-        .fallback(|| async { "grpc" });
+    let grpc = Router::new().route("/panics", post(panics)).fallback(|| async { "grpc" });
     let rest = router(testing::server().await, RestOptions::default());
     let routers = Routers::with_grpc(rest, grpc);
     let send = async |request: http::request::Builder| {

@@ -188,10 +188,7 @@ impl TrustStore {
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider)
             .allow_unauthenticated()
             .build()?;
-        Ok(Self {
-            authorities,
-            verifier,
-        })
+        Ok(Self { authorities, verifier })
     }
 }
 
@@ -214,10 +211,8 @@ pub fn server_config(cert: Arc<ServerCert>, clients: ClientCerts) -> Result<Serv
 }
 
 fn certified_key(cert_pem: &str, key_pem: &str) -> Result<CertifiedKey, Error> {
-    let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(|error| Error::Pem {
-        what: "server key",
-        message: error.to_string(),
-    })?;
+    let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes())
+        .map_err(|error| Error::Pem { what: "server key", message: error.to_string() })?;
     let provider = rustls::crypto::ring::default_provider();
     let chain = certs("server certificate", cert_pem)?;
     Ok(CertifiedKey::from_der(chain, key, &provider)?)

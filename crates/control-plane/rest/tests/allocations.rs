@@ -20,9 +20,8 @@ const SLACK: u64 = 16;
 const SLACK_BYTES: u64 = 4096;
 
 fn config_map(name: &str, n_items: usize) -> Value {
-    let data: serde_json::Map<String, Value> = (0..n_items)
-        .map(|idx| (format!("key-{idx:06}"), json!("value")))
-        .collect();
+    let data: serde_json::Map<String, Value> =
+        (0..n_items).map(|idx| (format!("key-{idx:06}"), json!("value"))).collect();
     json!({"metadata": {"name": name}, "data": data})
 }
 
@@ -74,18 +73,9 @@ fn serve() -> (Runtime, Router) {
 fn protobuf_responses_allocate_nothing_per_field() {
     let (runtime, router) = serve();
     for prefix in ["/", "?fieldSelector=metadata.name%3D"] {
-        let [(small_bytes, small), (large_bytes, large)] = ["small", "large"].map(|name| {
-            read(
-                &runtime,
-                &router,
-                &format!("{prefix}{name}"),
-                protobuf::MEDIA_TYPE,
-            )
-        });
-        assert!(
-            large_bytes > 100 * small_bytes,
-            "{small_bytes} and {large_bytes}"
-        );
+        let [(small_bytes, small), (large_bytes, large)] = ["small", "large"]
+            .map(|name| read(&runtime, &router, &format!("{prefix}{name}"), protobuf::MEDIA_TYPE));
+        assert!(large_bytes > 100 * small_bytes, "{small_bytes} and {large_bytes}");
         // Growing buffers and streaming take a few allocations.
         let allowed = small.count_total + LARGE_ITEMS as u64 / 100;
         assert!(large.count_total <= allowed, "{small:?}, then {large:?}");
@@ -97,10 +87,7 @@ fn reading_an_object_allocates_its_bytes_once() {
     let (runtime, router) = serve();
     let (small_bytes, small) = read(&runtime, &router, "/small", "application/json");
     let (large_bytes, large) = read(&runtime, &router, "/large", "application/json");
-    assert!(
-        large_bytes > 100 * small_bytes,
-        "{small_bytes} and {large_bytes}"
-    );
+    assert!(large_bytes > 100 * small_bytes, "{small_bytes} and {large_bytes}");
     let is_constant = large.count_total <= small.count_total + SLACK;
     assert!(is_constant, "{small:?}, then {large:?}");
     let grown = large.bytes_total.saturating_sub(small.bytes_total);

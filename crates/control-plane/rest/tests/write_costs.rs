@@ -63,12 +63,7 @@ impl Server {
         let memory = MemoryStore::default();
         let api = runtime.block_on(testing::server_over(memory.clone()));
         let router = runtime.block_on(async { router(api.clone(), RestOptions::default()) });
-        Self {
-            runtime,
-            memory,
-            api,
-            router,
-        }
+        Self { runtime, memory, api, router }
     }
 
     /// A server with the custom kind `Thing`, whose spec has this schema.
@@ -96,11 +91,7 @@ impl Server {
                 text = String::from_utf8_lossy(&body.to_bytes()).into_owned();
             });
         });
-        TestResponse {
-            code,
-            text,
-            allocated,
-        }
+        TestResponse { code, text, allocated }
     }
 
     fn post(&self, path: &str, body: &Value) -> TestResponse {
@@ -147,10 +138,7 @@ fn list_of(field: Value) -> Value {
 fn assert_linear(requests: impl Fn(usize) -> Vec<TestResponse>) {
     for (idx, (small, large)) in requests(200).iter().zip(requests(2_000)).enumerate() {
         let (small, large) = (small.allocated.bytes_total, large.allocated.bytes_total);
-        assert!(
-            large < 15 * small,
-            "request {idx}: {small} bytes, then {large}"
-        );
+        assert!(large < 15 * small, "request {idx}: {small} bytes, then {large}");
     }
 }
 
@@ -235,21 +223,15 @@ fn oversized_defaults_are_rejected_before_they_are_built() {
     let field = json!({"type": "string", "default": "x".repeat(10_000)});
     let server = Server::with_things(list_of(field));
     let thing = named(many(30_000, |_| json!({})));
-    server
-        .post(THINGS, &thing)
-        .expect_cheap(413, "the defaults");
+    server.post(THINGS, &thing).expect_cheap(413, "the defaults");
     let apply_path = format!("{THINGS}/a?fieldManager=m");
-    server
-        .patch(&apply_path, APPLY, &thing)
-        .expect_cheap(413, "the defaults");
+    server.patch(&apply_path, APPLY, &thing).expect_cheap(413, "the defaults");
 
     let create_pod = |n| server.post(PODS, &named(json!({"containers": many(n, |_| json!({}))})));
     create_pod(100_000).expect_cheap(413, "too many items");
     create_pod(30_000).expect_cheap(413, "defaults");
 
-    let defaults: Value = (0..2_000)
-        .map(|idx| (format!("example.com/r{idx}"), "1"))
-        .collect();
+    let defaults: Value = (0..2_000).map(|idx| (format!("example.com/r{idx}"), "1")).collect();
     let range = named(json!({"limits": [{"type": "Container", "default": defaults}]}));
     let path = "/api/v1/namespaces/default/limitranges";
     server.post(path, &range).expect(201, "");
@@ -270,13 +252,9 @@ fn stored_object_stays_usable_after_an_oversized_default_is_added() {
     let object_path = format!("{THINGS}/a");
     server.call("GET", &object_path).expect_cheap(200, "[{},{}");
     server.call("GET", THINGS).expect_cheap(200, "[{},{}");
-    server
-        .call("DELETE", &object_path)
-        .expect_cheap(200, "deletionTimestamp");
+    server.call("DELETE", &object_path).expect_cheap(200, "deletionTimestamp");
     let released = json!({"metadata": {"finalizers": null}});
-    server
-        .patch(&object_path, MERGE, &released)
-        .expect_cheap(200, "");
+    server.patch(&object_path, MERGE, &released).expect_cheap(200, "");
     server.call("GET", &object_path).expect(404, "");
 }
 
@@ -290,9 +268,7 @@ fn a_stored_object_with_too_many_items_can_be_changed_and_deleted() {
 
     policy["metadata"]["finalizers"] = json!(["example.com/keep"]);
     let stored = testing::creation("networkpolicies.networking.k8s.io", "default", policy);
-    server
-        .memory
-        .lag_behind(kontiki_state::Proposal::batch(vec![stored]));
+    server.memory.lag_behind(kontiki_state::Proposal::batch(vec![stored]));
     let object_path = format!("{path}/a");
     server.call("GET", &object_path).expect(200, "");
     let released = json!({"metadata": {"finalizers": null}});
@@ -308,9 +284,7 @@ fn errors_that_quote_the_request_stay_small() {
     );
     let owner = |idx: usize| json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": idx.to_string(), "controller": true});
     let owned = json!({"metadata": {"name": "a", "ownerReferences": many(3_000, owner)}});
-    server
-        .post(CONFIG_MAPS, &owned)
-        .expect_cheap(422, "Only one reference");
+    server.post(CONFIG_MAPS, &owned).expect_cheap(422, "Only one reference");
 
     let thing = |value: u8| {
         let fields: Value = (0..5_000).map(|idx| (idx.to_string(), value)).collect();
@@ -346,9 +320,8 @@ fn yaml_aliases_multiply_neither_size_nor_depth() {
     create(yaml).expect_cheap(400, "YAML");
 
     let (open, close) = ("[".repeat(90), "]".repeat(90));
-    let levels: String = (1..12)
-        .map(|n| format!("a{n}: &a{n} {open}*a{}{close}\n", n - 1))
-        .collect();
+    let levels: String =
+        (1..12).map(|n| format!("a{n}: &a{n} {open}*a{}{close}\n", n - 1)).collect();
     create(format!("a0: &a0 1\n{levels}")).expect_cheap(400, "YAML");
 }
 
@@ -358,9 +331,7 @@ fn crds_are_rejected_at_their_limits() {
     let define = |spec: Value| server.post(&format!("{DEFINITIONS}?dryRun=All"), &definition(spec));
     let with_patterns = |n: usize, pattern: &str| {
         let field = json!({"type": "string", "pattern": pattern});
-        let properties: Value = (0..n)
-            .map(|idx| (format!("p{idx}"), field.clone()))
-            .collect();
+        let properties: Value = (0..n).map(|idx| (format!("p{idx}"), field.clone())).collect();
         json!({"type": "object", "properties": properties})
     };
     define(with_patterns(100, r"\pL{100}")).expect_cheap(422, "regular expressions of this object");

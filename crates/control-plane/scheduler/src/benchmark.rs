@@ -50,14 +50,7 @@ enum PodTemplate {
 }
 
 const fn case(name: &'static str, initial: PodTemplate, measured: PodTemplate) -> Case {
-    Case {
-        name,
-        zones: &["zone1"],
-        initial,
-        measured,
-        churn: false,
-        has_service: false,
-    }
+    Case { name, zones: &["zone1"], initial, measured, churn: false, has_service: false }
 }
 
 pub const CASES: &[Case] = &[
@@ -65,24 +58,11 @@ pub const CASES: &[Case] = &[
     case("SchedulingPodAntiAffinity", AntiAffinity, AntiAffinity),
     case("SchedulingPodAffinity", Affinity, Affinity),
     case("SchedulingPreferredPodAffinity", Plain, PreferredAffinity),
-    case(
-        "SchedulingPreferredPodAntiAffinity",
-        Plain,
-        PreferredAntiAffinity,
-    ),
+    case("SchedulingPreferredPodAntiAffinity", Plain, PreferredAntiAffinity),
     case("SchedulingNodeAffinity", Plain, NodeAffinity),
-    Case {
-        zones: THREE_ZONES,
-        ..case("TopologySpreading", Plain, Spread)
-    },
-    Case {
-        zones: THREE_ZONES,
-        ..case("PreferredTopologySpreading", Plain, PreferredSpread)
-    },
-    Case {
-        churn: true,
-        ..case("SchedulingWithMixedChurn", Plain, Plain)
-    },
+    Case { zones: THREE_ZONES, ..case("TopologySpreading", Plain, Spread) },
+    Case { zones: THREE_ZONES, ..case("PreferredTopologySpreading", Plain, PreferredSpread) },
+    Case { churn: true, ..case("SchedulingWithMixedChurn", Plain, Plain) },
     Case {
         zones: THREE_ZONES,
         has_service: true,
@@ -236,8 +216,7 @@ impl PreparedCase {
             self.scheduler.node_upserted(node, 0);
         }
         let selector = [("app".to_owned(), name.clone())].into();
-        self.scheduler
-            .service_changed("sched-1", &name, Some(selector));
+        self.scheduler.service_changed("sched-1", &name, Some(selector));
         if let Ok(pod) = PodTemplate::Plain.pod("sched-1", &name) {
             let mut pod = Pod::clone(&pod);
             if let Some(spec) = &mut pod.spec {

@@ -134,12 +134,7 @@ impl Cache {
         }
         let position = self.on_node[slot].len();
         self.on_node[slot].push(info.clone());
-        let placed = PlacedPod {
-            info,
-            node: node.into(),
-            slot,
-            position,
-        };
+        let placed = PlacedPod { info, node: node.into(), slot, position };
         self.placed.insert(placed.info.uid.clone(), placed);
     }
 

@@ -41,18 +41,11 @@ pub struct Rejection {
 
 impl Rejection {
     pub fn resolvable(reason: impl Into<Cow<'static, str>>) -> Self {
-        Self {
-            reason: reason.into(),
-            more_reasons: Vec::new(),
-            unresolvable: false,
-        }
+        Self { reason: reason.into(), more_reasons: Vec::new(), unresolvable: false }
     }
 
     pub fn unresolvable(reason: impl Into<Cow<'static, str>>) -> Self {
-        Self {
-            unresolvable: true,
-            ..Self::resolvable(reason)
-        }
+        Self { unresolvable: true, ..Self::resolvable(reason) }
     }
 
     pub fn reasons(&self) -> impl Iterator<Item = &str> {

@@ -76,17 +76,7 @@ impl PodInfo {
 
     /// `status.startTime` in Unix milliseconds, or the latest possible time if the pod has not started.
     pub fn start_ms(&self) -> i64 {
-        let read = || {
-            Some(
-                self.read()?
-                    .status
-                    .as_ref()?
-                    .start_time
-                    .as_ref()?
-                    .0
-                    .as_millisecond(),
-            )
-        };
+        let read = || Some(self.read()?.status.as_ref()?.start_time.as_ref()?.0.as_millisecond());
         *self.start_ms.get_or_init(|| read().unwrap_or(i64::MAX))
     }
 

@@ -118,9 +118,8 @@ impl Preemptor<'_> {
                 }
                 Err(rejection) => rejections.push(rejection),
             }
-            let respects_budgets = best
-                .as_ref()
-                .is_some_and(|((n_violations, _), _, _)| *n_violations == 0);
+            let respects_budgets =
+                best.as_ref().is_some_and(|((n_violations, _), _, _)| *n_violations == 0);
             if respects_budgets && n_candidates >= n_required {
                 break;
             }
@@ -197,10 +196,7 @@ fn harm(victims: &[Arc<PodInfo>]) -> (i32, i64, usize, Reverse<i64>) {
     let priorities = victims.iter().map(|victim| victim.priority);
     let highest = priorities.max().unwrap_or(i32::MIN);
     // The offset makes every priority non-negative, so that an additional victim never lowers the sum.
-    let sum = victims
-        .iter()
-        .map(|it| i64::from(it.priority) + (1 << 31))
-        .sum();
+    let sum = victims.iter().map(|it| i64::from(it.priority) + (1 << 31)).sum();
     let important = victims.iter().filter(|victim| victim.priority == highest);
     let earliest = important.map(|it| it.start_ms()).min().unwrap_or(i64::MAX);
     (highest, sum, victims.len(), Reverse(earliest))

@@ -60,13 +60,8 @@ impl SchedulingQueue {
                 (self.arrivals, 0)
             }
         };
-        let queued = QueuedPod {
-            info,
-            arrival,
-            attempts,
-            failed_ms: 0,
-            sub_queue: SubQueue::Active,
-        };
+        let queued =
+            QueuedPod { info, arrival, attempts, failed_ms: 0, sub_queue: SubQueue::Active };
         self.insert(queued, SubQueue::Active);
     }
 
@@ -114,8 +109,7 @@ impl SchedulingQueue {
     /// Removes the next active pod, and returns it with its number of failed attempts.
     pub fn pop(&mut self) -> Option<(Arc<PodInfo>, u32)> {
         let (_, _, uid) = self.active.first()?.clone();
-        self.remove(&uid)
-            .map(|queued| (queued.info, queued.attempts))
+        self.remove(&uid).map(|queued| (queued.info, queued.attempts))
     }
 
     /// Adds a pod that fits nowhere. It waits for an event that concerns one of the plugins in the mask `rejected_by`.
@@ -147,11 +141,8 @@ impl SchedulingQueue {
                     continue;
                 };
                 let until = queued.failed_ms + backoff_ms(queued.attempts);
-                let sub_queue = if until <= now_ms {
-                    SubQueue::Active
-                } else {
-                    SubQueue::Backoff(until)
-                };
+                let sub_queue =
+                    if until <= now_ms { SubQueue::Active } else { SubQueue::Backoff(until) };
                 self.insert(queued, sub_queue);
             }
         }
@@ -183,9 +174,7 @@ impl SchedulingQueue {
     /// The next time at which `flush` has work to do.
     pub fn next_deadline_ms(&self) -> Option<u64> {
         let backoff = self.backoff.first().map(|(until, _)| *until);
-        let waiting = self
-            .longest_waiting()
-            .map(|(failed, _)| failed + MAX_UNSCHEDULABLE_MS);
+        let waiting = self.longest_waiting().map(|(failed, _)| failed + MAX_UNSCHEDULABLE_MS);
         backoff.into_iter().chain(waiting).min()
     }
 
@@ -233,9 +222,8 @@ mod tests {
         for (name, priority) in [("a", 0), ("b", 10), ("c", 10)] {
             queue.upsert(info(name, priority));
         }
-        let order: Vec<String> = std::iter::from_fn(|| queue.pop())
-            .map(|(pod, _)| pod.uid.to_string())
-            .collect();
+        let order: Vec<String> =
+            std::iter::from_fn(|| queue.pop()).map(|(pod, _)| pod.uid.to_string()).collect();
         assert_eq!(order, ["b", "c", "a"]);
     }
 
@@ -258,9 +246,6 @@ mod tests {
         assert_eq!(attempts, 1);
         queue.add_unschedulable(pod, attempts, 0b10, 10_000);
         queue.flush(10_000 + MAX_UNSCHEDULABLE_MS);
-        assert!(
-            queue.has_active(),
-            "the pod is retried after five minutes without an event"
-        );
+        assert!(queue.has_active(), "the pod is retried after five minutes without an event");
     }
 }

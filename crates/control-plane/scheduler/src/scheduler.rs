@@ -205,12 +205,7 @@ impl Scheduler {
         let node = pod.spec.as_ref().and_then(|it| it.node_name.as_deref());
         let status = pod.status.as_ref();
         let nominated = status.and_then(|it| it.nominated_node_name.as_deref());
-        self.upsert(
-            info,
-            node.unwrap_or_default(),
-            nominated.unwrap_or_default(),
-            now_ms,
-        );
+        self.upsert(info, node.unwrap_or_default(), nominated.unwrap_or_default(), now_ms);
     }
 
     /// Like `pod_upserted`, but the pod is not kept in decoded form, and not decoded at all if its digest is known. If decoding
@@ -264,8 +259,7 @@ impl Scheduler {
             && self.queue.get(&uid).is_none()
             && self.cache.table.find(nominated).is_some()
         {
-            self.nominated
-                .insert(uid, (nominated.to_owned(), info.clone()));
+            self.nominated.insert(uid, (nominated.to_owned(), info.clone()));
         }
         self.queue.upsert(info);
     }

@@ -114,10 +114,7 @@ fn devices_are_allocated_exclusively_and_determine_the_node() {
         assert_eq!(devices(&grants), ["gpu large"]);
         let allocation = grants[0].allocation.as_ref().unwrap();
         let selector = allocation.node_selector.as_ref().unwrap();
-        let named = &selector.node_selector_terms[0]
-            .match_fields
-            .as_ref()
-            .unwrap()[0];
+        let named = &selector.node_selector_terms[0].match_fields.as_ref().unwrap()[0];
         assert_eq!(named.values.as_deref(), Some(&[node.clone()][..]));
         nodes.push(node);
     }
@@ -221,17 +218,10 @@ fn tainted_devices_go_only_to_requests_that_tolerate_them() {
     }
     claim(&mut scheduler, "a", gpu_request(json!({})));
     let (node, grants) = schedule(&mut scheduler, "a", "a").unwrap();
-    assert_eq!(
-        (node.as_str(), devices(&grants)),
-        ("n2", vec!["gpu small".to_owned()])
-    );
+    assert_eq!((node.as_str(), devices(&grants)), ("n2", vec!["gpu small".to_owned()]));
 
     let tolerations = json!([{"key": "fan", "operator": "Exists"}]);
-    claim(
-        &mut scheduler,
-        "b",
-        gpu_request(json!({"tolerations": tolerations})),
-    );
+    claim(&mut scheduler, "b", gpu_request(json!({"tolerations": tolerations})));
     let (node, grants) = schedule(&mut scheduler, "b", "b").unwrap();
     let result = json!(grants[0].allocation)["devices"]["results"][0].clone();
     assert_eq!(
@@ -239,11 +229,7 @@ fn tainted_devices_go_only_to_requests_that_tolerate_them() {
         json!(["n2", "large", tolerations])
     );
 
-    claim(
-        &mut scheduler,
-        "c",
-        gpu_request(json!({"tolerations": tolerations})),
-    );
+    claim(&mut scheduler, "c", gpu_request(json!({"tolerations": tolerations})));
     let failure = "0/2 nodes are available: 2 cannot allocate all claims";
     assert_eq!(schedule(&mut scheduler, "c", "c").unwrap_err(), failure);
 }
@@ -275,23 +261,14 @@ fn extended_resource_comes_from_a_device_plugin_or_else_from_its_class() {
             Decision::Unschedulable { .. } => None,
         }
     };
-    assert_eq!(
-        place(&mut scheduler, "a"),
-        Some(("plugin".to_owned(), Vec::new()))
-    );
+    assert_eq!(place(&mut scheduler, "a"), Some(("plugin".to_owned(), Vec::new())));
 
     let class =
         json!({"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "acme.com/gpu"}});
     observe(&mut scheduler, "deviceclasses.resource.k8s.io", &class);
     let (node, grants) = place(&mut scheduler, "b").unwrap();
-    assert_eq!(
-        (node.as_str(), grants[0].claim.as_str()),
-        ("n1", "b-extended-resources-b")
-    );
-    assert_eq!(
-        devices(&grants),
-        ["container-1-request-0 large", "container-1-request-0 small"]
-    );
+    assert_eq!((node.as_str(), grants[0].claim.as_str()), ("n1", "b-extended-resources-b"));
+    assert_eq!(devices(&grants), ["container-1-request-0 large", "container-1-request-0 small"]);
     let mapping = |name: &str| json!({"containerName": name, "requestName": "container-1-request-0", "resourceName": "acme.com/gpu"});
     assert_eq!(
         json!(grants[0].extended.as_ref().unwrap().mappings),

@@ -76,9 +76,7 @@ fn failure_messages_match_upstream() {
         node("n2", "1", |node| {
             node["spec"]["taints"] = json!([{"key": "k", "effect": "NoSchedule"}]);
         }),
-        node("n3", "4", |node| {
-            node["spec"]["unschedulable"] = json!(true)
-        }),
+        node("n3", "4", |node| node["spec"]["unschedulable"] = json!(true)),
     ]);
     let message = schedule(&mut scheduler, pod("big", "2", unchanged)).unwrap_err();
     assert_eq!(
@@ -173,9 +171,7 @@ fn pod_deleted_during_binding_is_not_retried() {
 #[test]
 fn node_selector_and_host_ports_filter_nodes() {
     let mut scheduler = cluster(&[
-        node("n1", "4", |node| {
-            node["metadata"]["labels"]["disk"] = json!("ssd")
-        }),
+        node("n1", "4", |node| node["metadata"]["labels"]["disk"] = json!("ssd")),
         node("n2", "4", unchanged),
     ]);
     let select = |pod: &mut Value| pod["spec"]["nodeSelector"] = json!({"disk": "ssd"});
@@ -219,9 +215,7 @@ fn pod_is_requeued_when_its_affinity_peer_is_bound() {
     let mut scheduler = cluster(&[node("n1", "4", unchanged), node("n2", "4", unchanged)]);
     let waiting = pod("a", "1", host_rule("podAffinity", "app", "db"));
     assert!(schedule(&mut scheduler, waiting).is_err());
-    let peer = pod("b", "1", |pod| {
-        pod["metadata"]["labels"] = json!({"app": "db"})
-    });
+    let peer = pod("b", "1", |pod| pod["metadata"]["labels"] = json!({"app": "db"}));
     let peer_node = schedule(&mut scheduler, peer.clone()).unwrap();
     let decisions = scheduler.schedule(60_000, 1);
     assert_eq!(decisions, [], "the peer is only assumed, not bound");
@@ -262,12 +256,8 @@ fn preemption_evicts_the_lowest_priority_pod() {
     scheduler.pod_upserted(bound(&pod("low", "2", priority(1)), "n1"), 0);
     scheduler.pod_upserted(bound(&pod("mid", "2", priority(5)), "n2"), 0);
     scheduler.pod_upserted(pod("high", "1", priority(10)), 0);
-    let Decision::Unschedulable {
-        nominated,
-        victims,
-        message,
-        ..
-    } = scheduler.schedule(0, 1).remove(0)
+    let Decision::Unschedulable { nominated, victims, message, .. } =
+        scheduler.schedule(0, 1).remove(0)
     else {
         panic!("the pod must be unschedulable until its victim is gone");
     };

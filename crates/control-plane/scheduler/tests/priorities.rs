@@ -45,12 +45,7 @@ fn schedule(scheduler: &mut Scheduler, pod: Arc<Pod>) -> (String, Option<String>
     scheduler.pod_upserted(pod, 0);
     match scheduler.schedule(0, 1).remove(0) {
         Decision::Bind { node, .. } => (String::new(), Some(node), Vec::new()),
-        Decision::Unschedulable {
-            message,
-            nominated,
-            victims,
-            ..
-        } => {
+        Decision::Unschedulable { message, nominated, victims, .. } => {
             let victims = victims.into_iter().map(|victim| victim.name);
             (message, nominated, victims.collect())
         }
@@ -154,13 +149,8 @@ fn pods_of_a_service_are_spread_by_default() {
 fn most_allocated_profile_packs_pods() {
     let (none, weights) = (BTreeSet::new(), BTreeMap::new());
     let unbalanced = BTreeSet::from(["NodeResourcesBalancedAllocation".to_owned()]);
-    let packing = Profile::new(
-        "packing",
-        ScoringStrategy::MostAllocated,
-        &unbalanced,
-        &weights,
-    )
-    .unwrap();
+    let packing =
+        Profile::new("packing", ScoringStrategy::MostAllocated, &unbalanced, &weights).unwrap();
     let mut scheduler = cluster(vec![packing]);
     scheduler.pod_upserted(pod("there", "1", bound_to("n2", 0)), 0);
     let (_, node, _) = schedule(&mut scheduler, pod("a", "500m", json!({})));

@@ -41,10 +41,7 @@ impl Cluster {
         let mut scheduler = Scheduler::default();
         scheduler.node_upserted(Arc::new(serde_json::from_value(node).unwrap()), 0);
         let n_decoded = Arc::default();
-        Self {
-            scheduler,
-            n_decoded,
-        }
+        Self { scheduler, n_decoded }
     }
 
     fn store(&mut self, pod: Value, digest: Option<&str>) {
@@ -59,12 +56,8 @@ impl Cluster {
             is_terminating: false,
             digest,
         };
-        let source = CountingSource {
-            pod: pod.clone(),
-            n_decoded: Arc::clone(&self.n_decoded),
-        };
-        self.scheduler
-            .stored_pod_upserted(&header, Box::new(source), 0);
+        let source = CountingSource { pod: pod.clone(), n_decoded: Arc::clone(&self.n_decoded) };
+        self.scheduler.stored_pod_upserted(&header, Box::new(source), 0);
     }
 
     fn n_decoded(&self) -> usize {
@@ -74,9 +67,7 @@ impl Cluster {
     /// For each decision, whether it binds its pod.
     fn bindings(&mut self) -> Vec<bool> {
         let decisions = self.scheduler.schedule(0, 10).into_iter();
-        decisions
-            .map(|it| matches!(it, Decision::Bind { .. }))
-            .collect()
+        decisions.map(|it| matches!(it, Decision::Bind { .. })).collect()
     }
 }
 

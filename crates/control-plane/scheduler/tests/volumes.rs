@@ -23,10 +23,9 @@ fn cluster() -> Scheduler {
         });
         scheduler.node_upserted(typed(node), 0);
     }
-    for (name, provisioner) in [
-        ("later", "disks.example.com"),
-        ("static", "kubernetes.io/no-provisioner"),
-    ] {
+    for (name, provisioner) in
+        [("later", "disks.example.com"), ("static", "kubernetes.io/no-provisioner")]
+    {
         let class = json!({"metadata": {"name": name}, "provisioner": provisioner,
             "volumeBindingMode": "WaitForFirstConsumer"});
         scheduler.storage_class_changed(name, Some(typed(class)), 0);

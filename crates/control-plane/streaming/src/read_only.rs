@@ -68,10 +68,7 @@ mod tests {
     #[tokio::test]
     async fn messages_are_framed_and_followed_by_a_close() {
         let (near, mut far) = tokio::io::duplex(4096);
-        let messages = [
-            Message::Text("a".into()),
-            Message::Binary(Bytes::from_static(&[7])),
-        ];
+        let messages = [Message::Text("a".into()), Message::Binary(Bytes::from_static(&[7]))];
         run(near, b"", futures::stream::iter(messages).boxed()).await;
         let mut read = Vec::new();
         far.read_to_end(&mut read).await.unwrap();

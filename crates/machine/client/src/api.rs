@@ -70,10 +70,7 @@ pub struct ApiClient {
 
 impl ApiClient {
     pub fn new(config: &ClientConfig) -> Result<Self> {
-        Ok(Self {
-            inner: config.to_kube()?.try_into().map_err(sanitize)?,
-            config: config.clone(),
-        })
+        Ok(Self { inner: config.to_kube()?.try_into().map_err(sanitize)?, config: config.clone() })
     }
 
     pub async fn get(&self, path: &str) -> Result<Response> {

@@ -87,10 +87,7 @@ impl ClientConfig {
 
     /// The same settings for another `host:port`.
     pub fn at(&self, endpoint: &str) -> Self {
-        Self {
-            server: format!("https://{endpoint}"),
-            ..self.clone()
-        }
+        Self { server: format!("https://{endpoint}"), ..self.clone() }
     }
 
     /// The same server, with this token as the only credential and without impersonation.

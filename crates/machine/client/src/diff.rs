@@ -40,9 +40,7 @@ impl fmt::Display for Difference {
 }
 
 fn format_value(value: &Value) -> String {
-    let text = value
-        .as_str()
-        .map_or_else(|| value.to_string(), str::to_owned);
+    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     // Escape control characters, to keep the value on one line.
     let one_line = |c: char| match c {
         c if c.is_control() => c.escape_debug().to_string(),
@@ -79,11 +77,7 @@ fn compare(path: &str, old: Option<&Value>, new: Option<&Value>, found: &mut Vec
     match (old, new) {
         (None, Some(Value::Object(new))) if !new.is_empty() => by_name(path, &empty, new, found),
         (Some(Value::Object(old)), None) if !old.is_empty() => by_name(path, old, &empty, found),
-        _ => found.push(Difference {
-            path: path.to_owned(),
-            old: old.cloned(),
-            new: new.cloned(),
-        }),
+        _ => found.push(Difference { path: path.to_owned(), old: old.cloned(), new: new.cloned() }),
     }
 }
 
@@ -117,10 +111,7 @@ fn names(list: Option<&Value>) -> Vec<&str> {
 /// Both lists of names, if those that they share have changed places. The order matters in `initContainers` and `env`.
 fn reordering(path: &str, old: Vec<&str>, new: Vec<&str>) -> Option<Difference> {
     let positions: HashMap<&str, usize> = new.iter().copied().zip(0..).collect();
-    let is_in_order = old
-        .iter()
-        .filter_map(|name| positions.get(name))
-        .is_sorted();
+    let is_in_order = old.iter().filter_map(|name| positions.get(name)).is_sorted();
     (!is_in_order).then(|| Difference {
         path: path.to_owned(),
         old: Some(json!(old)),
@@ -155,10 +146,7 @@ mod tests {
             "replicas": 2, "containers": [{"name": "web", "image": "v2", "tty": true}], "args": ["a", "b"],
             "text": "\"one\"\ntwo", "selector": {"app": "x"},
         }});
-        let lines: Vec<String> = between(&old, &new)
-            .iter()
-            .map(ToString::to_string)
-            .collect();
+        let lines: Vec<String> = between(&old, &new).iter().map(ToString::to_string).collect();
         assert_eq!(
             lines,
             [

@@ -81,10 +81,7 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self {
-            n_changes: 10_000,
-            size_bytes: 64 << 20,
-        }
+        Self { n_changes: 10_000, size_bytes: 64 << 20 }
     }
 }
 
@@ -108,11 +105,7 @@ impl ObjectRef {
         } else {
             String::new()
         };
-        Ok(Self {
-            resource,
-            namespace,
-            name: name.to_owned(),
-        })
+        Ok(Self { resource, namespace, name: name.to_owned() })
     }
 
     pub fn path(&self) -> String {
@@ -143,13 +136,7 @@ impl ObjectRef {
 
 impl History {
     fn new(since: u64) -> Self {
-        Self {
-            versions: Vec::new(),
-            since,
-            n_omitted: 0,
-            is_terminating: false,
-            is_kept: true,
-        }
+        Self { versions: Vec::new(), since, n_omitted: 0, is_terminating: false, is_kept: true }
     }
 
     /// Adds a version. If it changes no content, it becomes the latest state of the last one instead.
@@ -174,9 +161,7 @@ impl History {
 
     /// Panics if there is no version.
     pub fn current_and_older(&self) -> (&Version, &[Version]) {
-        self.versions
-            .split_last()
-            .expect("the history is not empty")
+        self.versions.split_last().expect("the history is not empty")
     }
 
     /// The version that has this revision, or that had it while only its status changed.
@@ -199,13 +184,7 @@ impl History {
 
 impl Version {
     pub fn new(revision: u64, change: ChangeType, object: Value, origin: Origin) -> Self {
-        Self {
-            revision,
-            change,
-            object,
-            origin,
-            n_contents: 0,
-        }
+        Self { revision, change, object, origin, n_contents: 0 }
     }
 
     /// The author and the time of a version; `-` for what is unknown.
@@ -281,10 +260,7 @@ pub fn content_of(object: &Value) -> Value {
     ] {
         metadata.remove(field);
     }
-    if let Some(annotations) = metadata
-        .get_mut("annotations")
-        .and_then(Value::as_object_mut)
-    {
+    if let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut) {
         annotations.retain(|name, _| !controller_owned.contains(name));
         if annotations.is_empty() {
             metadata.remove("annotations");

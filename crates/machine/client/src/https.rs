@@ -59,10 +59,7 @@ pub struct Response {
 impl Client {
     pub fn new(config: ClientConfig) -> Result<Self> {
         let tls = config.tls_config()?;
-        Ok(Self {
-            config: Arc::new(config),
-            tls: Arc::new(tls),
-        })
+        Ok(Self { config: Arc::new(config), tls: Arc::new(tls) })
     }
 
     pub fn config(&self) -> &ClientConfig {
@@ -71,10 +68,7 @@ impl Client {
 
     /// Opens an HTTP/1.1 connection.
     pub async fn connect(&self) -> Result<Connection> {
-        Ok(Connection {
-            sender: self.open().await?,
-            config: self.config.clone(),
-        })
+        Ok(Connection { sender: self.open().await?, config: self.config.clone() })
     }
 
     async fn open<B>(&self) -> Result<http1::SendRequest<B>>
@@ -117,10 +111,7 @@ impl Client {
             // The streams see the error of a broken connection.
             let _ = connection.await;
         });
-        Ok(Http2Connection {
-            sender,
-            config: self.config.clone(),
-        })
+        Ok(Http2Connection { sender, config: self.config.clone() })
     }
 
     /// POSTs a tar archive of any length, on a new connection.
@@ -169,10 +160,7 @@ impl Connection {
 
     /// Sends a GET, and streams the response line by line.
     pub async fn stream(&mut self, path: &str) -> Result<Lines> {
-        Ok(Lines {
-            body: self.body(path).await?,
-            buffer: BytesMut::new(),
-        })
+        Ok(Lines { body: self.body(path).await?, buffer: BytesMut::new() })
     }
 
     /// Sends a GET, and streams the response body.
@@ -238,20 +226,14 @@ where
         .await
         .map_err(|error| anyhow::anyhow!("{error}"))?
         .to_bytes();
-    Ok(Response {
-        code,
-        body,
-        warnings,
-    })
+    Ok(Response { code, body, warnings })
 }
 
 /// The texts of headers like `Warning: 299 - "text"`, which is how the API server warns.
 pub fn warnings(headers: &http::HeaderMap) -> Vec<String> {
     let values = headers.get_all(http::header::WARNING).iter();
     let quoted = values.filter_map(|it| it.as_bytes().strip_prefix(b"299 - "));
-    quoted
-        .filter_map(|it| serde_json::from_slice(it).ok())
-        .collect()
+    quoted.filter_map(|it| serde_json::from_slice(it).ok()).collect()
 }
 
 pub(crate) fn request<B>(

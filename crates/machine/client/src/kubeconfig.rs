@@ -202,10 +202,7 @@ pub fn replace(paths: &[PathBuf], old: &ClientConfig, ca_pem: &str, cert_pem: &s
 
 /// Replaces the contents of `*-data` fields, each given as its old and its new text.
 pub fn replace_data(paths: &[PathBuf], changes: &[(&str, &str)]) -> Result<()> {
-    let before: Vec<String> = paths
-        .iter()
-        .map(|it| files::read(it))
-        .collect::<Result<_>>()?;
+    let before: Vec<String> = paths.iter().map(|it| files::read(it)).collect::<Result<_>>()?;
     let mut after = before.clone();
     for (old, new) in changes {
         let (old, new) = (STANDARD.encode(old), STANDARD.encode(new));
@@ -267,9 +264,7 @@ mod tests {
         let write =
             |port| write(&path, &format!("https://127.0.0.1:{port}"), "CA\n", &pair).unwrap();
         write(1);
-        let edited = files::read(&path)
-            .unwrap()
-            .replace("user: k", "namespace: dev\n    user: k");
+        let edited = files::read(&path).unwrap().replace("user: k", "namespace: dev\n    user: k");
         std::fs::write(&path, &edited).unwrap();
         write(1);
         assert_eq!(files::read(&path).unwrap(), edited);

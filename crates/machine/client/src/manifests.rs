@@ -50,9 +50,7 @@ impl Manifests {
     fn add(&mut self, mut document: Value) -> Result<()> {
         check_type(&document)?;
         let api_version = document["apiVersion"].clone();
-        let item_kind = text(&document["kind"])
-            .strip_suffix("List")
-            .map(str::to_owned);
+        let item_kind = text(&document["kind"]).strip_suffix("List").map(str::to_owned);
         let (item_kind, items) = match (item_kind, document.get_mut("items")) {
             (Some(_), Some(Value::Null)) => return Ok(()),
             (Some(kind), Some(Value::Array(items))) => (kind, std::mem::take(items)),
@@ -158,17 +156,11 @@ mod tests {
             ("- a", "expected an object"),
             ("services: {}", "kontiki compose up"),
             ("resources: [a.yaml]", "apply -k"),
-            (
-                "{apiVersion: v1, kind: List, items: [{}]}",
-                "item 1: apiVersion and kind",
-            ),
+            ("{apiVersion: v1, kind: List, items: [{}]}", "item 1: apiVersion and kind"),
         ] {
             let error = parse(&format!("apiVersion: v1\nkind: Pod\n---\n{text}")).unwrap_err();
             let error = format!("{error:#}");
-            assert!(
-                error.starts_with("f, line 4: ") && error.contains(expected),
-                "{error}"
-            );
+            assert!(error.starts_with("f, line 4: ") && error.contains(expected), "{error}");
         }
     }
 
@@ -176,10 +168,7 @@ mod tests {
     fn text_without_effect_gets_a_warning() {
         let text = "apiVersion: v1\nkind: A\nkind: B\nc: {<<: {d: 1}, d: 2}\n...\nkind: C\n";
         let Manifests { objects, warnings } = parse(text).unwrap();
-        assert_eq!(
-            objects,
-            [json!({"apiVersion": "v1", "kind": "B", "c": {"d": 2}})]
-        );
+        assert_eq!(objects, [json!({"apiVersion": "v1", "kind": "B", "c": {"d": 2}})]);
         assert_eq!(warnings.len(), 2, "{warnings:?}");
         assert!(warnings[0].starts_with("f, line 3: the key \"kind\""));
     }

@@ -44,11 +44,7 @@ pub struct Resource {
 impl Resource {
     /// The path of an object, or of the collection when `name` is empty.
     pub fn path(&self, namespace: &str, name: &str) -> String {
-        let root = if self.group().is_empty() {
-            "api"
-        } else {
-            "apis"
-        };
+        let root = if self.group().is_empty() { "api" } else { "apis" };
         let mut path = format!("/{root}/{}", self.api_version);
         if self.is_namespaced && !namespace.is_empty() {
             path += &format!("/namespaces/{namespace}");
@@ -61,9 +57,7 @@ impl Resource {
     }
 
     fn group(&self) -> &str {
-        self.api_version
-            .split_once('/')
-            .map_or("", |(group, _)| group)
+        self.api_version.split_once('/').map_or("", |(group, _)| group)
     }
 
     /// Whether `word` refers to this resource, as in `deploy`, `Deployment` or `deployments.apps`.
@@ -84,12 +78,7 @@ impl ObjectClient {
 
     /// Runs discovery over any transport.
     pub async fn discover(api: Box<dyn Transport>, namespace: String) -> Result<Self> {
-        let mut client = Self {
-            api,
-            resources: Vec::new(),
-            namespace,
-            manager: MANAGER,
-        };
+        let mut client = Self { api, resources: Vec::new(), namespace, manager: MANAGER };
         client.refresh_discovery().await?;
         Ok(client)
     }
@@ -112,13 +101,9 @@ impl ObjectClient {
 
     /// Finds a resource by any name that kubectl accepts.
     pub fn resource_named(&self, word: &str) -> Result<Resource> {
-        self.resources
-            .iter()
-            .find(|resource| resource.matches_name(word))
-            .cloned()
-            .with_context(|| {
-                format!("the server has no resource type {word:?}; see `kubectl api-resources`")
-            })
+        self.resources.iter().find(|resource| resource.matches_name(word)).cloned().with_context(
+            || format!("the server has no resource type {word:?}; see `kubectl api-resources`"),
+        )
     }
 
     /// Finds the resource of an object by its `apiVersion` and `kind`.
@@ -227,13 +212,7 @@ mod tests {
         };
         let document = json!({"items": [group("", nodes), group("apps", deployments)]});
         let found = discovered(&document);
-        for word in [
-            "deploy",
-            "Deployment",
-            "deployments",
-            "deployments.apps",
-            "deployment.apps",
-        ] {
+        for word in ["deploy", "Deployment", "deployments", "deployments.apps", "deployment.apps"] {
             assert!(found[1].matches_name(word), "{word}");
         }
         assert!(!found[1].matches_name("deployments.extensions"));

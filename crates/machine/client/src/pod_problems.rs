@@ -59,10 +59,8 @@ fn describe_container(pod: &Value, container: &Value) -> Vec<String> {
     }
     // The previous failure is relevant until the container works again.
     let is_healthy = state["running"].is_object() && container["ready"] == true;
-    let terminated = [
-        (&state["terminated"], ""),
-        (&container["lastState"]["terminated"], " --previous"),
-    ];
+    let terminated =
+        [(&state["terminated"], ""), (&container["lastState"]["terminated"], " --previous")];
     for (terminated, previous) in terminated {
         if is_healthy || terminated["exitCode"].as_i64().is_none_or(|code| code == 0) {
             continue;
@@ -151,17 +149,9 @@ mod tests {
             json!({"type": "Warning", "reason": reason, "message": "m",
                 "lastTimestamp": format!("2026-12-22T12:00:0{second}Z")})
         };
-        let events = [
-            event("FailedMount", 1),
-            event("BackOff", 3),
-            event("Unhealthy", 2),
-        ];
+        let events = [event("FailedMount", 1), event("BackOff", 3), event("Unhealthy", 2)];
         let mut pod = pod(json!({"name": "web", "state": {"running": {}}, "ready": false}));
-        let expected = [
-            "web is running but not ready",
-            "Unhealthy: m",
-            "FailedMount: m",
-        ];
+        let expected = ["web is running but not ready", "Unhealthy: m", "FailedMount: m"];
         assert_eq!(describe(&pod, &events), expected);
         pod["status"]["phase"] = json!("Succeeded");
         assert!(describe(&pod, &events).is_empty());

@@ -151,9 +151,6 @@ mod tests {
             "stringData": {"b": 4711, "c": "two\nlines", "d": "a", "e": ""}});
         let error = anyhow!(r#"invalid: `4711`, "two\nlines" and decoded"#);
         let error = mask_error::<()>(Err(error), &secret).unwrap_err();
-        assert_eq!(
-            error.to_string(),
-            r#"invalid: `(hidden)`, "(hidden)" and (hidden)"#
-        );
+        assert_eq!(error.to_string(), r#"invalid: `(hidden)`, "(hidden)" and (hidden)"#);
     }
 }

@@ -23,9 +23,6 @@ pub fn parse_duration(text: &str) -> Result<Duration> {
         seconds = seconds.saturating_add(part_s);
     }
     let duration = Duration::from_secs(seconds);
-    ensure!(
-        !duration.is_zero() && duration <= MAX_DURATION,
-        "must be between a second and a year"
-    );
+    ensure!(!duration.is_zero() && duration <= MAX_DURATION, "must be between a second and a year");
     Ok(duration)
 }

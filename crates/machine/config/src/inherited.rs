@@ -28,11 +28,7 @@ impl InheritedSettings {
     /// Empty for a replica that has inherited nothing.
     pub fn load(data_dir: &Path) -> Result<Self> {
         let path = data_dir.join(INHERITED);
-        if path.exists() {
-            super::load(&path)
-        } else {
-            Ok(Self::default())
-        }
+        if path.exists() { super::load(&path) } else { Ok(Self::default()) }
     }
 
     pub fn save(&self, data_dir: &Path) -> Result<()> {
@@ -84,9 +80,7 @@ impl ServerConfig {
             ("node-port-first", self.node_port_first.to_string()),
             ("node-port-last", self.node_port_last.to_string()),
         ];
-        settings
-            .map(|(name, value)| (name.to_owned(), value))
-            .into()
+        settings.map(|(name, value)| (name.to_owned(), value)).into()
     }
 
     fn set_shared(&mut self, key: &str, value: &str) -> Result<()> {
@@ -125,11 +119,7 @@ mod tests {
             node_port_last: 21000,
             ..ServerConfig::default()
         };
-        InheritedSettings {
-            assumed,
-            shared: cluster.shared(),
-            backup: None,
-        }
+        InheritedSettings { assumed, shared: cluster.shared(), backup: None }
     }
 
     fn config(text: &str) -> ServerConfig {

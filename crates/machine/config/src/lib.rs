@@ -347,15 +347,8 @@ pub fn save<T: Serialize>(path: &Path, config: &T) -> Result<()> {
 fn one_line(text: &str) -> String {
     let mut lines = text.lines();
     let position = lines.next().unwrap_or_default();
-    let reason = lines
-        .filter(|line| !line.contains('|'))
-        .collect::<Vec<_>>()
-        .join(" ");
-    if reason.is_empty() {
-        position.to_owned()
-    } else {
-        format!("{position}: {}", reason.trim())
-    }
+    let reason = lines.filter(|line| !line.contains('|')).collect::<Vec<_>>().join(" ");
+    if reason.is_empty() { position.to_owned() } else { format!("{position}: {}", reason.trim()) }
 }
 
 impl ServerConfig {
@@ -476,11 +469,7 @@ pub fn primary_address() -> Ipv4Addr {
 pub fn host_name() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let name = name.trim().to_lowercase();
-    if name.is_empty() {
-        "localhost".into()
-    } else {
-        name
-    }
+    if name.is_empty() { "localhost".into() } else { name }
 }
 
 #[cfg(test)]
@@ -493,10 +482,7 @@ mod tests {
         let path = dir.path().join("server.toml");
         std::fs::write(&path, "name = \"a\"\nlisten-adress = \"1.2.3.4:1\"\n").unwrap();
         let error = format!("{:#}", load::<ServerConfig>(&path).unwrap_err());
-        assert!(
-            error.contains("listen-adress") && !error.contains('\n'),
-            "{error}"
-        );
+        assert!(error.contains("listen-adress") && !error.contains('\n'), "{error}");
     }
 
     #[test]
@@ -541,11 +527,8 @@ mod tests {
             peer_endpoint: "h:1".into(),
             api_endpoint: "h:2".into(),
         };
-        let config = ServerConfig {
-            replica_id: 1,
-            initial_members: vec![member],
-            ..Default::default()
-        };
+        let config =
+            ServerConfig { replica_id: 1, initial_members: vec![member], ..Default::default() };
         assert!(config.complete().is_err());
         for invalid in ["Secrets", "secret", "deployments", "a..b"] {
             let config = ServerConfig {

@@ -86,15 +86,9 @@ mod tests {
 
     #[test]
     fn quota_is_checked_and_only_written_if_set() {
-        assert!(
-            !toml::to_string(&server(""))
-                .unwrap()
-                .contains("store-quota")
-        );
+        assert!(!toml::to_string(&server("")).unwrap().contains("store-quota"));
         for size in [0, 15, 2_u64 << 30] {
-            let error = server(&format!("store-quota = {size}"))
-                .complete()
-                .unwrap_err();
+            let error = server(&format!("store-quota = {size}")).complete().unwrap_err();
             assert!(error.to_string().contains("store-quota"), "{error}");
         }
     }

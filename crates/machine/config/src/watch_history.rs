@@ -45,11 +45,7 @@ mod tests {
     fn size_is_in_mib_and_checked_and_only_written_if_set() {
         let server = |text: &str| toml::from_str::<ServerConfig>(text).unwrap();
         assert_eq!(server("").watch_history_bytes().unwrap(), 256 << 20);
-        assert!(
-            !toml::to_string(&server(""))
-                .unwrap()
-                .contains("watch-history")
-        );
+        assert!(!toml::to_string(&server("")).unwrap().contains("watch-history"));
         let smallest = server("watch-history-size = 8");
         assert_eq!(smallest.watch_history_bytes().unwrap(), 8 << 20);
         for size in [0, 7, 256 << 20] {

@@ -106,11 +106,7 @@ impl Machine {
         let mut client = JoinServiceClient::new(pinned::channel(&join.endpoint, &token).await?);
         let response = match self {
             Self::Node { name } => {
-                let request = JoinNodeRequest {
-                    token: text,
-                    node_name: name.clone(),
-                    csr_pem,
-                };
+                let request = JoinNodeRequest { token: text, node_name: name.clone(), csr_pem };
                 let response = client.join_node(request).await.map(|it| it.into_inner());
                 response.map(|it| (it.certificate_pem, it.ca_pem, it.server_endpoints))
             }

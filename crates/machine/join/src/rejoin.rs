@@ -53,13 +53,7 @@ impl Rejoin {
     }
 
     fn new(machine: Machine, join: JoinConfig, picker: Arc<ReplicaPicker>) -> Self {
-        Self {
-            machine,
-            join,
-            picker,
-            checked: None,
-            retry_at: None,
-        }
+        Self { machine, join, picker, checked: None, retry_at: None }
     }
 
     /// Waits until the token changes, or a failed attempt is due again.
@@ -90,11 +84,8 @@ impl Rejoin {
                 let is_final = Rejection::code_of(&error).is_some_and(|code| {
                     matches!(code, Code::Unauthenticated | Code::PermissionDenied)
                 });
-                let pause = if is_final || Token::parse(&text).is_err() {
-                    RETRY_REJECTED
-                } else {
-                    RETRY
-                };
+                let pause =
+                    if is_final || Token::parse(&text).is_err() { RETRY_REJECTED } else { RETRY };
                 self.retry_at = Some(Instant::now() + pause);
                 false
             }

@@ -167,10 +167,7 @@ pub async fn renew_node_certificate(
     identity: Identity,
     mut rejoin: Option<Rejoin>,
 ) {
-    let cert_files = CertificateFiles {
-        dir: pki,
-        name: "node",
-    };
+    let cert_files = CertificateFiles { dir: pki, name: "node" };
     let replicas = Replicas(picker);
     let mut published = identity.published();
     let mut clock_steps = ClockSteps::start();
@@ -219,9 +216,6 @@ async fn renew_if_needed(
     let (credentials, _) = cert_files.follow(replicas, apply).await?;
     let is_behind = !published_digest.is_empty()
         && kontiki_pki::bundle_digest(&credentials.ca_pem) != published_digest;
-    ensure!(
-        !is_behind,
-        "the connected replica does not know the new authorities yet"
-    );
+    ensure!(!is_behind, "the connected replica does not know the new authorities yet");
     Ok(())
 }

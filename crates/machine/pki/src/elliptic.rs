@@ -43,9 +43,7 @@ pub fn from_kubeconfig(key_pem: &str) -> String {
 
 fn convert(key_pem: &str, from: &Encoding, to: &Encoding) -> Option<String> {
     let key = first_der(key_pem).ok()?;
-    let (secret, rest) = key
-        .strip_prefix(from.head)?
-        .split_at_checked(SECRET_BYTES)?;
+    let (secret, rest) = key.strip_prefix(from.head)?.split_at_checked(SECRET_BYTES)?;
     let point = rest.strip_prefix(from.middle)?;
     let key = [to.head, secret, to.middle, point].concat();
     (point.len() == POINT_BYTES).then(|| der::pem(to.label, &key))
@@ -71,10 +69,9 @@ mod tests {
         provider.load_private_key(read).expect("a key that signs");
         let back = rcgen::KeyPair::from_pem(&from_kubeconfig(&encoded)).unwrap();
         assert_eq!(back.serialize_der(), key.serialize_der());
-        for other in [
-            "KEY\n",
-            "-----BEGIN RSA PRIVATE KEY-----\nAAAA\n-----END RSA PRIVATE KEY-----\n",
-        ] {
+        for other in
+            ["KEY\n", "-----BEGIN RSA PRIVATE KEY-----\nAAAA\n-----END RSA PRIVATE KEY-----\n"]
+        {
             assert_eq!(for_kubeconfig(other), other);
             assert_eq!(from_kubeconfig(other), other);
         }

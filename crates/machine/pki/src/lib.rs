@@ -124,11 +124,7 @@ impl Subject {
 
     /// A replica as a client of aggregated API servers.
     pub fn front_proxy() -> Self {
-        Self {
-            name: kontiki_controllers::FRONT_PROXY_NAME.into(),
-            client: true,
-            ..Self::default()
-        }
+        Self { name: kontiki_controllers::FRONT_PROXY_NAME.into(), client: true, ..Self::default() }
     }
 
     /// A node's agent.
@@ -159,13 +155,9 @@ impl Subject {
             .map_err(|error| anyhow::anyhow!("malformed certificate: {error}"))?;
         // The API server authenticates by the last common name.
         let name = cert.subject().iter_common_name().last();
-        let name = name
-            .context("the certificate has no common name")?
-            .as_str()?;
+        let name = name.context("the certificate has no common name")?.as_str()?;
         let groups = cert.subject().iter_organization();
-        let groups: Vec<String> = groups
-            .filter_map(|o| Some(o.as_str().ok()?.into()))
-            .collect();
+        let groups: Vec<String> = groups.filter_map(|o| Some(o.as_str().ok()?.into())).collect();
         let san = cert.subject_alternative_name()?;
         let listed = san.iter().flat_map(|san| san.value.general_names.iter());
         Ok(Self {
@@ -209,12 +201,7 @@ impl Subject {
                 all.push(host.clone());
             }
         }
-        Self {
-            name: "kontiki".into(),
-            hosts: all,
-            server: true,
-            ..Self::default()
-        }
+        Self { name: "kontiki".into(), hosts: all, server: true, ..Self::default() }
     }
 }
 
@@ -223,10 +210,7 @@ impl Authority {
     pub fn generate(name: &str) -> Result<Self> {
         let key = KeyPair::generate()?;
         let cert_pem = authority_params(name).self_signed(&key)?.pem();
-        Self::from_pair(CertKeyPair {
-            cert_pem,
-            key_pem: key.serialize_pem(),
-        })
+        Self::from_pair(CertKeyPair { cert_pem, key_pem: key.serialize_pem() })
     }
 
     pub fn from_pair(pair: CertKeyPair) -> Result<Self> {
@@ -278,10 +262,7 @@ impl Authority {
         let mut params = leaf_params(subject)?;
         (params.not_before, params.not_after) = (from.into(), until.into());
         let cert = params.signed_by(&key, &self.issuer)?;
-        Ok(CertKeyPair {
-            cert_pem: self.chain(subject, &cert.pem()),
-            key_pem: key.serialize_pem(),
-        })
+        Ok(CertKeyPair { cert_pem: self.chain(subject, &cert.pem()), key_pem: key.serialize_pem() })
     }
 
     /// Signs the public key of a PKCS#10 request as `subject`; names that the request asks for are ignored.
@@ -435,16 +416,8 @@ fn leaf_params(subject: &Subject) -> Result<CertificateParams> {
     params.serial_number = Some(serial.into());
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     let usages = &mut params.extended_key_usages;
-    usages.extend(
-        subject
-            .server
-            .then_some(ExtendedKeyUsagePurpose::ServerAuth),
-    );
-    usages.extend(
-        subject
-            .client
-            .then_some(ExtendedKeyUsagePurpose::ClientAuth),
-    );
+    usages.extend(subject.server.then_some(ExtendedKeyUsagePurpose::ServerAuth));
+    usages.extend(subject.client.then_some(ExtendedKeyUsagePurpose::ClientAuth));
     params.use_authority_key_identifier_extension = true;
     for host in &subject.hosts {
         params.subject_alt_names.push(match host.parse::<IpAddr>() {
@@ -460,10 +433,9 @@ impl CertKeyPair {
     pub fn load(dir: &Path, name: &str) -> Result<Option<Self>> {
         let (cert, key) = paths(dir, name);
         match (cert.exists(), key.exists()) {
-            (true, true) => Ok(Some(Self {
-                cert_pem: files::read(&cert)?,
-                key_pem: files::read(&key)?,
-            })),
+            (true, true) => {
+                Ok(Some(Self { cert_pem: files::read(&cert)?, key_pem: files::read(&key)? }))
+            }
             (false, false) => Ok(None),
             _ => bail!(
                 "{} has only one of {name}.crt and {name}.key; restore the other or remove both",

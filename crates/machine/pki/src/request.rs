@@ -48,10 +48,7 @@ impl Request {
             SanType::IpAddress(address) => Some(address.to_string()),
             _ => None,
         });
-        Ok(Self {
-            key: key_fingerprint(request.public_key.der_bytes()),
-            hosts: hosts.collect(),
-        })
+        Ok(Self { key: key_fingerprint(request.public_key.der_bytes()), hosts: hosts.collect() })
     }
 }
 

@@ -30,11 +30,8 @@ pub const NAME: &str = "authorities";
 /// The entry of `Rotation::files` with the token key that is being replaced. Replicas do not write it to their key folders.
 const OLD_TOKEN_KEY: &str = "sa-old.key";
 /// The file stem and the common name of each authority.
-const AUTHORITIES: [(&str, &str); 3] = [
-    ("api-ca", API_CA_NAME),
-    ("peer-ca", PEER_CA_NAME),
-    ("front-proxy-ca", FRONT_PROXY_CA_NAME),
-];
+const AUTHORITIES: [(&str, &str); 3] =
+    [("api-ca", API_CA_NAME), ("peer-ca", PEER_CA_NAME), ("front-proxy-ca", FRONT_PROXY_CA_NAME)];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -101,17 +98,11 @@ impl Rotation {
         }
         for (file, common_name) in AUTHORITIES {
             let new = Authority::generate(common_name)?;
-            let old = files
-                .get_mut(&format!("{file}.crt"))
-                .context("an authority is missing")?;
+            let old = files.get_mut(&format!("{file}.crt")).context("an authority is missing")?;
             *old = format!("{}{}", first_pem(old), new.cert_pem());
             next.insert(format!("{file}.key"), new.pair().key_pem.clone());
         }
-        Ok(Self {
-            step: Step::Trust,
-            files,
-            next,
-        })
+        Ok(Self { step: Step::Trust, files, next })
     }
 
     /// The step after this one. `files` are the keys that are in use.
@@ -119,9 +110,8 @@ impl Rotation {
         let certs = |change: fn(&str) -> String| {
             let mut files = self.files.clone();
             for (file, _) in AUTHORITIES {
-                let pem = files
-                    .get_mut(&format!("{file}.crt"))
-                    .context("an authority is missing")?;
+                let pem =
+                    files.get_mut(&format!("{file}.crt")).context("an authority is missing")?;
                 *pem = change(pem);
             }
             anyhow::Ok(files)
@@ -152,10 +142,7 @@ impl Rotation {
         for (file, _) in AUTHORITIES {
             let (cert, key) = (format!("{file}.crt"), format!("{file}.key"));
             let read = |name| files.get(name).cloned().context("an authority is missing");
-            let pair = CertKeyPair {
-                cert_pem: read(&cert)?,
-                key_pem: read(&key)?,
-            };
+            let pair = CertKeyPair { cert_pem: read(&cert)?, key_pem: read(&key)? };
             files.insert(cert, Authority::from_pair(pair)?.redated()?.cert_pem);
         }
         Ok(Self::without_next_keys(Step::Retire, files))
@@ -204,10 +191,7 @@ mod tests {
         let sign = trust.next(&files, true).unwrap();
         assert_eq!(sign.token_keys(), Some((&*new_key, vec!["old"])));
         assert_eq!((sign.step, n_certs(&sign)), (Step::Sign, 2));
-        assert!(
-            sign.files["api-ca.crt"].ends_with(&first),
-            "the old one is trusted"
-        );
+        assert!(sign.files["api-ca.crt"].ends_with(&first), "the old one is trusted");
         let new = authority(&sign.files).issue(&Subject::node("n1")).unwrap();
         let new = first_der(&new.cert_pem).unwrap();
         assert!(!is_signed_by(&new, &first).unwrap());

@@ -55,14 +55,8 @@ const EXTENDED_USAGES: &[(&str, &[u8])] = &[
     ("ipsec user", &[0x06, 8, 0x2b, 6, 1, 5, 5, 7, 3, 7]),
     ("timestamping", &[0x06, 8, 0x2b, 6, 1, 5, 5, 7, 3, 8]),
     ("ocsp signing", &[0x06, 8, 0x2b, 6, 1, 5, 5, 7, 3, 9]),
-    (
-        "microsoft sgc",
-        &[0x06, 10, 0x2b, 6, 1, 4, 1, 0x82, 0x37, 10, 3, 3],
-    ),
-    (
-        "netscape sgc",
-        &[0x06, 9, 0x60, 0x86, 0x48, 1, 0x86, 0xf8, 0x42, 4, 1],
-    ),
+    ("microsoft sgc", &[0x06, 10, 0x2b, 6, 1, 4, 1, 0x82, 0x37, 10, 3, 3]),
+    ("netscape sgc", &[0x06, 9, 0x60, 0x86, 0x48, 1, 0x86, 0xf8, 0x42, 4, 1]),
 ];
 
 /// Signs CertificateSigningRequests, and records the store's revision in each certificate for later revocations.
@@ -134,14 +128,9 @@ fn signature_algorithm(key: &KeyPair) -> Result<&'static [u8]> {
             &rcgen::PKCS_ECDSA_P384_SHA384,
             &[SEQUENCE, 10, 0x06, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 3],
         ),
-        (
-            &rcgen::PKCS_ED25519,
-            &[SEQUENCE, 5, 0x06, 3, 0x2b, 0x65, 0x70],
-        ),
+        (&rcgen::PKCS_ED25519, &[SEQUENCE, 5, 0x06, 3, 0x2b, 0x65, 0x70]),
     ];
-    let own = supported
-        .iter()
-        .find(|(algorithm, _)| *algorithm == key.algorithm());
+    let own = supported.iter().find(|(algorithm, _)| *algorithm == key.algorithm());
     own.map(|(_, identifier)| *identifier)
         .context("the authority's key is neither ECDSA nor Ed25519")
 }
@@ -188,12 +177,10 @@ fn usages(usages: &[String]) -> Result<Vec<u8>> {
 
 /// The authority key identifier extension; empty if the authority has no subject key identifier.
 fn authority_key_id(ca: &X509Certificate<'_>) -> Vec<u8> {
-    let id = ca
-        .iter_extensions()
-        .find_map(|extension| match extension.parsed_extension() {
-            ParsedExtension::SubjectKeyIdentifier(id) => Some(tlv(SEQUENCE, &tlv(0x80, id.0))),
-            _ => None,
-        });
+    let id = ca.iter_extensions().find_map(|extension| match extension.parsed_extension() {
+        ParsedExtension::SubjectKeyIdentifier(id) => Some(tlv(SEQUENCE, &tlv(0x80, id.0))),
+        _ => None,
+    });
     id.map_or_else(Vec::new, |id| extension(AUTHORITY_KEY_ID, false, &id))
 }
 

@@ -23,11 +23,7 @@ pub struct Token {
 impl Token {
     /// A random token that pins this authority.
     pub fn generate(ca_digest: String) -> Self {
-        Self {
-            ca_digest,
-            id: random_hex(ID_CHARS / 2),
-            secret: random_hex(SECRET_CHARS / 2),
-        }
+        Self { ca_digest, id: random_hex(ID_CHARS / 2), secret: random_hex(SECRET_CHARS / 2) }
     }
 
     pub fn parse(text: &str) -> Result<Self> {
@@ -79,14 +75,8 @@ mod tests {
         assert_eq!(Token::parse(&token.to_string()).unwrap(), token);
         assert_ne!(token, Token::generate("ab".repeat(32)));
         let text = token.to_string();
-        for bad in [
-            "",
-            "K1",
-            "K2.a.b.c",
-            &text[1..],
-            &text[..text.len() - 1],
-            &format!("{text}0"),
-        ] {
+        for bad in ["", "K1", "K2.a.b.c", &text[1..], &text[..text.len() - 1], &format!("{text}0")]
+        {
             assert!(Token::parse(bad).is_err(), "{bad}");
         }
     }

@@ -25,10 +25,7 @@ const STEP_POLL: std::time::Duration = std::time::Duration::from_secs(2);
 /// The smallest change of the wall clock that counts as a step.
 const STEP_MS: u128 = 30_000;
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "certificates are dated by the machine's own clock"
-)]
+#[expect(clippy::disallowed_methods, reason = "certificates are dated by the machine's own clock")]
 pub(super) fn now() -> OffsetDateTime {
     std::time::SystemTime::now().into()
 }
@@ -95,10 +92,7 @@ impl Authority {
             new.subject().as_raw() == old.subject().as_raw(),
             "the authority was not created by Kontiki; replace it with `kontiki certificates rotate`"
         );
-        Ok(CertKeyPair {
-            cert_pem: cert.pem(),
-            key_pem: self.pair.key_pem.clone(),
-        })
+        Ok(CertKeyPair { cert_pem: cert.pem(), key_pem: self.pair.key_pem.clone() })
     }
 }
 

@@ -21,9 +21,7 @@ const MAX_ARCHIVE_BYTES: u64 = 2 * MAX_BINARY_BYTES;
 pub fn unpack(path: &Path) -> Result<Option<NamedTempFile>, Error> {
     let mut file = BufReader::new(File::open(path).map_err(cannot("read", path))?);
     let start = file.fill_buf().map_err(cannot("read", path))?;
-    let is_tar = start
-        .get(TAR_MAGIC_OFFSET..)
-        .is_some_and(|it| it.starts_with(TAR_MAGIC));
+    let is_tar = start.get(TAR_MAGIC_OFFSET..).is_some_and(|it| it.starts_with(TAR_MAGIC));
     if start.starts_with(GZIP_MAGIC) {
         unpack_tar(GzDecoder::new(file)).map(Some)
     } else if is_tar {
@@ -48,11 +46,7 @@ fn unpack_tar(reader: impl Read) -> Result<NamedTempFile, Error> {
         }
         // The completions for bash have the same name.
         let mut entry = BufReader::new(entry);
-        if !entry
-            .fill_buf()
-            .map_err(Error::DamagedArchive)?
-            .starts_with(ELF_MAGIC)
-        {
+        if !entry.fill_buf().map_err(Error::DamagedArchive)?.starts_with(ELF_MAGIC) {
             continue;
         }
         n_binaries += 1;
@@ -95,10 +89,7 @@ mod tests {
     #[test]
     fn the_one_program_is_unpacked_from_an_intact_archive() {
         let binary = fake(0);
-        let plain = tar(&[
-            ("k/completions/kontiki", b"complete"),
-            ("k/kontiki", &binary),
-        ]);
+        let plain = tar(&[("k/completions/kontiki", b"complete"), ("k/kontiki", &binary)]);
         let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         gzip.write_all(&plain).unwrap();
         let mut packed = gzip.finish().unwrap();
@@ -111,9 +102,6 @@ mod tests {
         assert!(matches!(unpacked(&packed), Err(Error::DamagedArchive(_))));
         let two = tar(&[("a/kontiki", &binary), ("b/kontiki", &binary)]);
         assert!(matches!(unpacked(&two), Err(Error::NotOneBinary(2))));
-        assert!(matches!(
-            unpacked(&tar(&[("other", &binary)])),
-            Err(Error::NotOneBinary(0))
-        ));
+        assert!(matches!(unpacked(&tar(&[("other", &binary)])), Err(Error::NotOneBinary(0))));
     }
 }

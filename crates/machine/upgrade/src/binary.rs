@@ -30,9 +30,7 @@ impl TryFrom<String> for Digest {
     type Error = Error;
 
     fn try_from(text: String) -> Result<Self, Error> {
-        let is_hex = text
-            .bytes()
-            .all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
+        let is_hex = text.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
         if is_hex && text.len() == 64 {
             Ok(Self(text))
         } else {
@@ -160,11 +158,7 @@ pub(crate) mod tests {
     pub(crate) fn fake(padding: usize) -> Vec<u8> {
         let mut bytes = ELF_MAGIC.to_vec();
         bytes.resize(ELF_HEADER_BYTES + padding, 0);
-        bytes[18] = if std::env::consts::ARCH == "aarch64" {
-            183
-        } else {
-            62
-        };
+        bytes[18] = if std::env::consts::ARCH == "aarch64" { 183 } else { 62 };
         bytes.extend(MARKER);
         bytes.extend(b"no build\0");
         bytes.extend(MARKER);
@@ -191,30 +185,18 @@ pub(crate) mod tests {
         for padding in [0, BLOCK_BYTES as usize - ELF_HEADER_BYTES - 30] {
             let bytes = fake(padding);
             let binary = inspect(&bytes).unwrap();
-            assert_eq!(
-                (&*binary.build.version, binary.build.store_format),
-                ("7.0.0", 2)
-            );
+            assert_eq!((&*binary.build.version, binary.build.store_format), ("7.0.0", 2));
             assert_eq!(binary.architecture, std::env::consts::ARCH);
-            assert_eq!(
-                binary.digest.0,
-                hex::encode(ring::digest::digest(&SHA256, &bytes))
-            );
+            assert_eq!(binary.digest.0, hex::encode(ring::digest::digest(&SHA256, &bytes)));
         }
     }
 
     #[test]
     fn other_and_incomplete_files_are_refused() {
         assert!(matches!(inspect(b""), Err(Error::UnknownFormat)));
-        assert!(matches!(
-            inspect(&b"#!/bin/sh\n".repeat(9)),
-            Err(Error::UnknownFormat)
-        ));
+        assert!(matches!(inspect(&b"#!/bin/sh\n".repeat(9)), Err(Error::UnknownFormat)));
         let mut bytes = fake(0);
-        assert!(matches!(
-            inspect(&bytes[..ELF_HEADER_BYTES]),
-            Err(Error::NotKontiki)
-        ));
+        assert!(matches!(inspect(&bytes[..ELF_HEADER_BYTES]), Err(Error::NotKontiki)));
         bytes[40..48].fill(0xff);
         assert!(matches!(inspect(&bytes), Err(Error::Truncated)));
     }
@@ -228,11 +210,7 @@ pub(crate) mod tests {
     #[test]
     fn digest_cannot_be_a_path() {
         assert!(Digest::try_from("a".repeat(64)).is_ok());
-        for text in [
-            String::new(),
-            "A".repeat(64),
-            format!("../{}", "a".repeat(61)),
-        ] {
+        for text in [String::new(), "A".repeat(64), format!("../{}", "a".repeat(61))] {
             assert!(Digest::try_from(text).is_err());
         }
     }

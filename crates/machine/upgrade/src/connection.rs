@@ -75,23 +75,13 @@ async fn open(
     let credentials = credentials.ok_or_else(|| unavailable(&"there is no certificate"))?;
     let tls = ClientTlsConfig::new()
         .ca_certificate(Certificate::from_pem(&credentials.ca_pem))
-        .identity(Identity::from_pem(
-            &credentials.pair.cert_pem,
-            &credentials.pair.key_pem,
-        ))
+        .identity(Identity::from_pem(&credentials.pair.cert_pem, &credentials.pair.key_pem))
         .domain_name(SERVER_NAME);
     let target =
         Channel::from_shared(format!("https://{endpoint}")).map_err(|error| unavailable(&error))?;
-    let target = target
-        .tls_config(tls)
-        .map_err(|error| unavailable(&error))?;
-    let target = target
-        .http2_keep_alive_interval(KEEP_ALIVE)
-        .keep_alive_timeout(KEEP_ALIVE);
-    let channel = target
-        .connect()
-        .await
-        .map_err(|error| unavailable(&error))?;
+    let target = target.tls_config(tls).map_err(|error| unavailable(&error))?;
+    let target = target.http2_keep_alive_interval(KEEP_ALIVE).keep_alive_timeout(KEEP_ALIVE);
+    let channel = target.connect().await.map_err(|error| unavailable(&error))?;
     // This also refuses the replicas from before a recovery.
     let verified = replicas.verify(endpoint, channel).await;
     let channel = verified.map_err(|failure| unavailable(&failure))?.channel;

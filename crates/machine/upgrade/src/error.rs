@@ -10,11 +10,7 @@ use crate::{MAX_BINARY_BYTES, MAX_TRIAL_S, PART_BYTES};
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot {action} {}: {reason}", path.display())]
-    File {
-        action: &'static str,
-        path: PathBuf,
-        reason: io::Error,
-    },
+    File { action: &'static str, path: PathBuf, reason: io::Error },
     #[error("it is neither a 64-bit Linux program nor a .tar or .tar.gz archive")]
     UnknownFormat,
     #[error("the program is incomplete; download or copy it again")]
@@ -48,11 +44,7 @@ pub enum Error {
     )]
     InvalidTrial,
     #[error("{} needs {} of free space, but has {}", path.display(), size(*needed), size(*free))]
-    NoSpace {
-        path: PathBuf,
-        needed: u64,
-        free: u64,
-    },
+    NoSpace { path: PathBuf, needed: u64, free: u64 },
     #[error("it does not have that binary")]
     Missing,
     #[error("the binary was damaged on its way; try again")]
@@ -70,9 +62,5 @@ pub enum Error {
 /// Names the action and the file of an I/O error.
 pub(crate) fn cannot(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
     let path = path.to_owned();
-    move |reason| Error::File {
-        action,
-        path,
-        reason,
-    }
+    move |reason| Error::File { action, path, reason }
 }

@@ -20,10 +20,7 @@ impl Folder {
     }
 
     pub fn create(&self) -> Result<(), Error> {
-        let created = fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&self.0);
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.0);
         created.map_err(cannot("create", &self.0))
     }
 
@@ -98,19 +95,14 @@ impl Folder {
     pub fn unused(&self, record: &Record, also: &[&Digest]) -> Vec<PathBuf> {
         let trial = record.trial.iter().map(|trial| &trial.to);
         let named = record.current.iter().chain(&record.previous).chain(trial);
-        let used: Vec<String> = named
-            .chain(also.iter().copied())
-            .map(|it| format!("{PREFIX}{it}"))
-            .collect();
+        let used: Vec<String> =
+            named.chain(also.iter().copied()).map(|it| format!("{PREFIX}{it}")).collect();
         let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
         let is_unused = |entry: &fs::DirEntry| {
             let name = entry.file_name().to_string_lossy().into_owned();
             name.starts_with(PREFIX) && !used.iter().any(|used| name.starts_with(used))
         };
-        entries
-            .filter(is_unused)
-            .map(|entry| entry.path())
-            .collect()
+        entries.filter(is_unused).map(|entry| entry.path()).collect()
     }
 
     pub fn remove_unused(&self, record: &Record, also: &[&Digest]) {

@@ -45,12 +45,7 @@ impl Role {
     /// `None` after an ordinary start.
     pub fn of_this_process() -> Option<Self> {
         let name = std::env::var_os(ROLE)?;
-        let all = [
-            Self::Rehearsal,
-            Self::Supervisor,
-            Self::Trial,
-            Self::Permanent,
-        ];
+        let all = [Self::Rehearsal, Self::Supervisor, Self::Trial, Self::Permanent];
         all.into_iter().find(|role| name == role.as_str())
     }
 
@@ -80,9 +75,7 @@ pub async fn launch(data_dir: &Path) -> Result<(), Error> {
                 eprintln!(
                     "starting {shown}, which `kontiki upgrade` has put in place of this binary"
                 );
-                return Err(cannot("run", &binary)(
-                    Role::Permanent.command(&binary).exec(),
-                ));
+                return Err(cannot("run", &binary)(Role::Permanent.command(&binary).exec()));
             }
         }
         Some(Role::Supervisor) => {
@@ -148,25 +141,14 @@ fn follow_replacement(
         return Ok(());
     }
     let sha256 = Digest::of_file(content)?;
-    if record
-        .installed
-        .as_ref()
-        .is_some_and(|it| it.sha256 == sha256)
-    {
+    if record.installed.as_ref().is_some_and(|it| it.sha256 == sha256) {
         return Ok(());
     }
     let build_of = |path: &Path| Binary::inspect(path).ok().map(|it| it.build);
-    let kept = record
-        .current
-        .as_ref()
-        .and_then(|it| build_of(&folder.binary(it)));
-    let upgraded_to = kept
-        .as_ref()
-        .map(|it| it.version.clone())
-        .or(record.upgraded_to.clone());
-    let downgrade = build_of(content)
-        .zip(upgraded_to)
-        .filter(|(own, newer)| own.is_older_than(newer));
+    let kept = record.current.as_ref().and_then(|it| build_of(&folder.binary(it)));
+    let upgraded_to = kept.as_ref().map(|it| it.version.clone()).or(record.upgraded_to.clone());
+    let downgrade =
+        build_of(content).zip(upgraded_to).filter(|(own, newer)| own.is_older_than(newer));
     if let Some((own, newer)) = downgrade {
         if kept.is_some() {
             eprintln!("{}", downgrade_refused(path, &own.version, &newer, folder));
@@ -201,10 +183,7 @@ fn check_trusted(binary: &Path) -> io::Result<()> {
     if is_private(&binary.metadata()?) {
         return Ok(());
     }
-    Err(io::Error::new(
-        ErrorKind::PermissionDenied,
-        "another user can change it",
-    ))
+    Err(io::Error::new(ErrorKind::PermissionDenied, "another user can change it"))
 }
 
 /// The path from which the running binary was started.
@@ -216,9 +195,7 @@ pub(crate) fn own_path() -> Result<PathBuf, Error> {
 
 /// A path that starts the running binary again. Its own is preferred, because that gives the process its name.
 pub(crate) fn own_binary() -> PathBuf {
-    let intact = own_path()
-        .ok()
-        .filter(|path| is_same_file(path, Path::new(RUNNING)));
+    let intact = own_path().ok().filter(|path| is_same_file(path, Path::new(RUNNING)));
     intact.unwrap_or_else(|| RUNNING.into())
 }
 
@@ -240,10 +217,7 @@ mod tests {
     fn upgraded(dir: &Path) -> (Folder, PathBuf, PathBuf) {
         let (folder, path) = (Folder::of(dir), dir.join("kontiki"));
         fs::write(&path, "installed").unwrap();
-        let installed = Installed {
-            sha256: Digest::of_file(&path).unwrap(),
-            path: path.clone(),
-        };
+        let installed = Installed { sha256: Digest::of_file(&path).unwrap(), path: path.clone() };
         let [first, second] = ["1", "2"].map(|it| Digest::try_from(it.repeat(64)).unwrap());
         let trial = Trial {
             id: "id".into(),
@@ -272,17 +246,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (folder, path, current) = upgraded(dir.path());
         let supervisor = folder.lock().unwrap();
-        assert!(matches!(
-            choose(&folder, &path, &path),
-            Err(Error::InUse(_))
-        ));
+        assert!(matches!(choose(&folder, &path, &path), Err(Error::InUse(_))));
         supervisor.unlock().unwrap();
         assert_eq!(choose(&folder, &path, &path).unwrap(), Some(current));
         let record = folder.read().unwrap();
-        assert_eq!(
-            (record.trial, &*record.failure.unwrap().trial_id),
-            (None, "id")
-        );
+        assert_eq!((record.trial, &*record.failure.unwrap().trial_id), (None, "id"));
     }
 
     #[test]
@@ -305,10 +273,7 @@ mod tests {
         fs::write(&current, fake(0)).unwrap();
         fs::write(&path, older_fake()).unwrap();
         for _ in 0..2 {
-            assert_eq!(
-                choose(&folder, &path, &path).unwrap().as_ref(),
-                Some(&current)
-            );
+            assert_eq!(choose(&folder, &path, &path).unwrap().as_ref(), Some(&current));
         }
         fs::write(&path, fake(1)).unwrap();
         assert_eq!(choose(&folder, &path, &path).unwrap(), None);

@@ -98,10 +98,7 @@ mod tests {
     #[test]
     fn record_keeps_its_format() {
         let record: Record = serde_json::from_str(GOLDEN).unwrap();
-        assert_eq!(
-            serde_json::to_string_pretty(&record).unwrap(),
-            GOLDEN.trim_end()
-        );
+        assert_eq!(serde_json::to_string_pretty(&record).unwrap(), GOLDEN.trim_end());
     }
 
     #[test]
@@ -109,10 +106,7 @@ mod tests {
         let mut record: Record = serde_json::from_str(GOLDEN).unwrap();
         let mut trial = record.trial.clone().unwrap();
         record.confirm_trial();
-        assert_eq!(
-            (&record.current, &record.trial),
-            (&Some(trial.to.clone()), &None)
-        );
+        assert_eq!((&record.current, &record.trial), (&Some(trial.to.clone()), &None));
         assert_eq!(record.previous, Some(trial.from.clone()));
 
         trial.to = trial.installed.sha256.clone();

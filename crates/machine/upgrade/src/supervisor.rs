@@ -27,10 +27,7 @@ pub(crate) struct StopSignals([unix::Signal; 2]);
 impl StopSignals {
     pub fn new() -> Result<Self, Error> {
         let listen = |kind| signal(kind).map_err(Error::Restart);
-        Ok(Self([
-            listen(SignalKind::terminate())?,
-            listen(SignalKind::interrupt())?,
-        ]))
+        Ok(Self([listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?]))
     }
 
     pub async fn next(&mut self) {
@@ -61,9 +58,7 @@ pub(crate) async fn run(folder: &Folder) -> Result<(), Error> {
             if is_stopping {
                 std::process::exit(0);
             }
-            let error = Role::Permanent
-                .command(&folder.binary_on_trial(&trial))
-                .exec();
+            let error = Role::Permanent.command(&folder.binary_on_trial(&trial)).exec();
             reason = format!("the new binary could not be started again: {error}");
         }
         eprintln!(
@@ -77,16 +72,11 @@ pub(crate) async fn run(folder: &Folder) -> Result<(), Error> {
     if is_stopping {
         std::process::exit(0);
     }
-    Err(Error::Restart(
-        Role::Permanent.command(&own_binary()).exec(),
-    ))
+    Err(Error::Restart(Role::Permanent.command(&own_binary()).exec()))
 }
 
 fn is_confirmed(record: &Record, trial: &Trial) -> bool {
-    let mut confirmed = Record {
-        trial: Some(trial.clone()),
-        ..record.clone()
-    };
+    let mut confirmed = Record { trial: Some(trial.clone()), ..record.clone() };
     confirmed.confirm_trial();
     confirmed == *record
 }
@@ -97,10 +87,7 @@ async fn watch(folder: &Folder, trial: &Trial, signals: &mut StopSignals) -> (St
     let mut child = match command.spawn() {
         Ok(child) => child,
         Err(error) => {
-            return (
-                format!("the new binary could not be started: {error}"),
-                false,
-            );
+            return (format!("the new binary could not be started: {error}"), false);
         }
     };
     tokio::select! {

@@ -53,12 +53,7 @@ pub struct Upgrader {
 impl Upgrader {
     pub fn new(data_dir: &Path, build: Build, is_enabled: bool) -> Result<Self, Error> {
         let is_on_trial = Role::of_this_process() == Some(Role::Trial);
-        Ok(Self::with_files(
-            Files::new(data_dir)?,
-            build,
-            is_enabled,
-            is_on_trial,
-        ))
+        Ok(Self::with_files(Files::new(data_dir)?, build, is_enabled, is_on_trial))
     }
 
     fn with_files(files: Files, build: Build, is_enabled: bool, is_on_trial: bool) -> Self {
@@ -185,10 +180,7 @@ impl Upgrader {
             Ok(Err(error)) => error.to_string(),
             Err(error) => error.to_string(),
         };
-        ProcessResponse {
-            error,
-            ..ProcessResponse::default()
-        }
+        ProcessResponse { error, ..ProcessResponse::default() }
     }
 
     fn answer(
@@ -208,10 +200,7 @@ impl Upgrader {
                 self.confirm(files, &mut record, &confirm.trial_id, &user)?
             }
             Action::Begin(begin)
-                if record
-                    .trial
-                    .as_ref()
-                    .is_some_and(|it| it.id == begin.trial_id) => {}
+                if record.trial.as_ref().is_some_and(|it| it.id == begin.trial_id) => {}
             _ if is_busy => return Err(Error::Busy),
             Action::Begin(begin) => self.begin(files, record, begin, &user)?,
             Action::Receive(part) => response.received_bytes = files.receive(&record, part)?,
@@ -242,11 +231,7 @@ impl Upgrader {
         let (failed_trial_id, failure) = failure.unwrap_or_default();
         let running = files.running()?;
         let unused = files.folder.unused(record, &[&running]);
-        let unused_bytes: u64 = unused
-            .iter()
-            .flat_map(|it| it.metadata())
-            .map(|it| it.len())
-            .sum();
+        let unused_bytes: u64 = unused.iter().flat_map(|it| it.metadata()).map(|it| it.len()).sum();
         let folder = &files.folder.0;
         Ok(ProcessStatus {
             version: self.build.version.clone(),
@@ -260,10 +245,7 @@ impl Upgrader {
             failed_trial_id,
             failure,
             start_id: self.start_id.clone(),
-            folder: std::path::absolute(folder)
-                .unwrap_or_default()
-                .display()
-                .to_string(),
+            folder: std::path::absolute(folder).unwrap_or_default().display().to_string(),
             free_bytes: files.free_bytes()? + unused_bytes,
             file_system: files.file_system()?,
         })
@@ -276,11 +258,7 @@ impl Upgrader {
         begin: BeginTrial,
         user: &str,
     ) -> Result<(), Error> {
-        let BeginTrial {
-            trial_id: id,
-            sha256,
-            timeout_s,
-        } = begin;
+        let BeginTrial { trial_id: id, sha256, timeout_s } = begin;
         if !(1..=MAX_TRIAL_S).contains(&timeout_s) || !(1..=MAX_TRIAL_ID_BYTES).contains(&id.len())
         {
             return Err(Error::InvalidTrial);
@@ -294,13 +272,7 @@ impl Upgrader {
         files.keep_running()?;
         let (from, installed) = (files.running()?, files.installed()?);
         record.failure = None;
-        record.trial = Some(Trial {
-            id,
-            from,
-            to: to.clone(),
-            timeout_s,
-            installed,
-        });
+        record.trial = Some(Trial { id, from, to: to.clone(), timeout_s, installed });
         files.folder.write(&record)?;
         tracing::info!(user, sha256 = %to, timeout_s, "restarting to try another binary");
         self.is_restarting.send_replace(true);

@@ -73,12 +73,8 @@ impl ObjectCache {
         if complete {
             replaced = std::mem::take(&mut *objects);
             replaced.retain(|_, stored| stored.pod.is_some());
-            *delta = NetworkDelta {
-                complete,
-                nodes: true,
-                isolation: true,
-                ..NetworkDelta::default()
-            };
+            *delta =
+                NetworkDelta { complete, nodes: true, isolation: true, ..NetworkDelta::default() };
             changed = ChangedResources {
                 pods: true,
                 config: true,
@@ -114,11 +110,7 @@ impl ObjectCache {
             }
             let is_pod = resource == resources::PODS && !change.object_json.is_empty();
             let pod = is_pod.then(|| {
-                let key = (
-                    resource.clone(),
-                    change.namespace.clone(),
-                    change.name.clone(),
-                );
+                let key = (resource.clone(), change.namespace.clone(), change.name.clone());
                 let previous = objects.get(&key).or(replaced.get(&key));
                 let previous = previous.and_then(|stored| stored.pod.clone());
                 assigned_pod::decode(&change, previous, &mut self.pod_warnings.lock())
@@ -134,11 +126,8 @@ impl ObjectCache {
                 }
                 continue;
             }
-            let stored = CachedObject {
-                uid: change.uid,
-                json: change.object_json,
-                pod: pod.flatten(),
-            };
+            let stored =
+                CachedObject { uid: change.uid, json: change.object_json, pod: pod.flatten() };
             objects.insert(key, stored);
         }
         changed
@@ -188,10 +177,7 @@ impl ObjectCache {
     /// The inverse of [`Self::api_uid`].
     pub fn running_uid(&self, api_uid: &str) -> String {
         let pods = self.pods();
-        pods.get(api_uid)
-            .and_then(|pod| self.mirrored_uid(pod))
-            .unwrap_or(api_uid)
-            .to_owned()
+        pods.get(api_uid).and_then(|pod| self.mirrored_uid(pod)).unwrap_or(api_uid).to_owned()
     }
 
     /// The uid of the static pod that `pod` mirrors. The annotation alone is no proof: any user can
@@ -216,9 +202,7 @@ impl ObjectCache {
     }
 
     pub fn has_policies(&self) -> bool {
-        in_resource(&self.objects.lock(), network_policy::RESOURCE)
-            .next()
-            .is_some()
+        in_resource(&self.objects.lock(), network_policy::RESOURCE).next().is_some()
     }
 
     /// Returns the changes for the network since the last call.
@@ -260,9 +244,7 @@ fn in_resource<'a>(
     resource: &'a ResourceId,
 ) -> impl Iterator<Item = (&'a Key, &'a CachedObject)> {
     let first = (resource.clone(), String::new(), String::new());
-    objects
-        .range(first..)
-        .take_while(move |(key, _)| key.0 == resource)
+    objects.range(first..).take_while(move |(key, _)| key.0 == resource)
 }
 
 pub(crate) fn parse<T: DeserializeOwned>(json: &Bytes) -> Option<T> {
@@ -297,10 +279,7 @@ mod tests {
         cache.apply(true, vec![change("a", "1", true), change("b", "2", true)]);
         assert_eq!(uids(&cache), ["1", "2"]);
         cache.apply(false, vec![change("a", "3", true)]);
-        cache.apply(
-            false,
-            vec![change("a", "1", false), change("b", "2", false)],
-        );
+        cache.apply(false, vec![change("a", "1", false), change("b", "2", false)]);
         assert_eq!(uids(&cache), ["3"]);
         let changed = cache.apply(true, Vec::new());
         assert!(changed.services && uids(&cache).is_empty());

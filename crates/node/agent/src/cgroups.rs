@@ -258,11 +258,7 @@ impl Cgroups {
             state.applied.clear();
         }
         // The fake runtime has no driver, and nothing to warn about.
-        let opened = if driver.is_empty() {
-            Ok(None)
-        } else {
-            self.open(&driver).await.map(Some)
-        };
+        let opened = if driver.is_empty() { Ok(None) } else { self.open(&driver).await.map(Some) };
         let mut state = self.state.lock();
         state.driver = Some(driver);
         match opened {
@@ -301,8 +297,7 @@ impl Cgroups {
             (!state.pods.is_empty(), shares)
         };
         let [burstable, best_effort] = [Qos::Burstable, Qos::BestEffort].map(Group::Class);
-        self.apply(tree, &Group::All, Limits::of_node(&self.node))
-            .await?;
+        self.apply(tree, &Group::All, Limits::of_node(&self.node)).await?;
         self.apply(tree, &best_effort, Limits::weight(0)).await?;
         // Running pods keep their weight while a restarted agent waits for the control plane.
         if knows_pods || !tree.exists(&burstable) {
@@ -414,8 +409,7 @@ impl Cgroups {
             && !std::mem::replace(&mut entry.has_failed, true)
         {
             let message = format!("Failed to update the pod's cgroup; retrying: {error}");
-            self.events
-                .warning(&entry.pod, None, "ResizeError", &message);
+            self.events.warning(&entry.pod, None, "ResizeError", &message);
         }
     }
 

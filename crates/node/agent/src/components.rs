@@ -75,20 +75,11 @@ pub struct Components {
 impl Components {
     pub fn from_config(config: &AgentConfig, node: NodeInfo) -> Self {
         let pod_network: Arc<dyn PodNetwork> = match &config.network {
-            NetworkConfig::Linux {
-                backend,
-                mtu,
-                plugins,
-                localhost,
-            } => {
+            NetworkConfig::Linux { backend, mtu, plugins, localhost } => {
                 let network = Linux::new(&node.cluster_id, &node.name, *mtu, plugins.clone());
                 let network = network.with_backend(*backend).with_data_dir(&node.data_dir);
                 let network = network.with_resolv_conf(node.resolv_conf.clone());
-                Arc::new(if *localhost {
-                    network.with_localhost()
-                } else {
-                    network
-                })
+                Arc::new(if *localhost { network.with_localhost() } else { network })
             }
             NetworkConfig::Hollow => Arc::new(Hollow::with(hollow::pods(node.ip()))),
         };
@@ -209,9 +200,7 @@ pub async fn node_info(
     random: Arc<dyn Random>,
 ) -> Result<NodeInfo, Error> {
     let is_hollow = config.network == NetworkConfig::Hollow;
-    let capacity = config
-        .capacity
-        .unwrap_or_else(|| machine::capacity(&config.data_dir));
+    let capacity = config.capacity.unwrap_or_else(|| machine::capacity(&config.data_dir));
     Ok(NodeInfo {
         name: config.node_name.clone(),
         cluster_id,

@@ -156,10 +156,7 @@ pub struct Thresholds {
 impl Default for Thresholds {
     /// The kubelet's defaults, except for 5% of the disk instead of 10%, to suit small machines.
     fn default() -> Self {
-        Self {
-            memory: Threshold::Bytes(100 << 20),
-            disk: Threshold::Percent(5),
-        }
+        Self { memory: Threshold::Bytes(100 << 20), disk: Threshold::Percent(5) }
     }
 }
 

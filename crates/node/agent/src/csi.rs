@@ -183,9 +183,7 @@ impl CsiDrivers {
     pub fn in_use(&self, node: &NodeInfo) -> BTreeSet<String> {
         let (owner, records) = (owner(node), self.all_records().into_iter());
         let records = records.filter(|(_, record)| record.is_attached && record.owner == owner);
-        records
-            .map(|(_, record)| unique_volume_name(&record.driver, &record.handle))
-            .collect()
+        records.map(|(_, record)| unique_volume_name(&record.driver, &record.handle)).collect()
     }
 }
 
@@ -208,9 +206,7 @@ pub fn pods(node: &NodeInfo, csi: &CsiDrivers) -> BTreeSet<String> {
     let own = records.filter(|(_, record)| record.owner == owner);
     // pods/UID/volumes/kubernetes.io~csi/NAME
     let uid = |dir: &Path| Some(dir.ancestors().nth(3)?.file_name()?.to_owned());
-    own.filter_map(|(dir, _)| uid(&dir))
-        .map(|uid| uid.to_string_lossy().into_owned())
-        .collect()
+    own.filter_map(|(dir, _)| uid(&dir)).map(|uid| uid.to_string_lossy().into_owned()).collect()
 }
 
 /// Unmounts all staged and published volumes of this node without calling their drivers, when the node is removed for good.

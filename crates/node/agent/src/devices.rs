@@ -92,10 +92,7 @@ pub async fn prepare(
     if (pod_claims(pod).is_empty() && extended.is_none()) || !node.writes_files {
         return Ok(());
     }
-    let mut names: Vec<_> = extended
-        .map(|name| (EXTENDED_ENTRY, name))
-        .into_iter()
-        .collect();
+    let mut names: Vec<_> = extended.map(|name| (EXTENDED_ENTRY, name)).into_iter().collect();
     for entry in pod_claims(pod) {
         let name = match resolve_claim(pod, entry) {
             ResolvedClaim::Claim(name) => name,
@@ -154,15 +151,10 @@ fn split_by_driver(
 
 pub fn ids(node: &NodeInfo, pod: &Pod, container: &Container) -> Vec<String> {
     let resources = container.resources.as_ref();
-    let named = resources
-        .into_iter()
-        .flat_map(|it| it.claims.iter().flatten());
-    let mut claims: Vec<_> = named
-        .map(|claim| (claim.name.as_str(), claim.request.as_ref()))
-        .collect();
-    let mappings = extended::claim_status(pod)
-        .into_iter()
-        .flat_map(|it| &it.request_mappings);
+    let named = resources.into_iter().flat_map(|it| it.claims.iter().flatten());
+    let mut claims: Vec<_> =
+        named.map(|claim| (claim.name.as_str(), claim.request.as_ref())).collect();
+    let mappings = extended::claim_status(pod).into_iter().flat_map(|it| &it.request_mappings);
     let own = mappings.filter(|mapping| mapping.container_name == container.name);
     claims.extend(own.map(|mapping| (EXTENDED_ENTRY, Some(&mapping.request_name))));
     if claims.is_empty() || !node.writes_files {

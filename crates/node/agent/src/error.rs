@@ -3,10 +3,7 @@
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot use the data directory {path}: {reason}")]
-    DataDir {
-        path: String,
-        reason: std::io::Error,
-    },
+    DataDir { path: String, reason: std::io::Error },
     #[error(
         "the interface {0:?} does not exist or has no IPv4 address; correct node-interface (`ip -brief address` lists them)"
     )]
@@ -15,10 +12,7 @@ pub enum Error {
         "this node belongs to cluster {node_cluster}, the server to {server_cluster}; \
          remove the agent's data directory to join another cluster"
     )]
-    OtherCluster {
-        node_cluster: String,
-        server_cluster: String,
-    },
+    OtherCluster { node_cluster: String, server_cluster: String },
     #[error("invalid TLS identity: {0}")]
     Tls(String),
     #[error("failed to clean up the node: {0}")]

@@ -50,12 +50,7 @@ struct EventCount {
 
 impl EventRecorder {
     pub fn new(node_name: String, clock: SharedClock, outbox: Arc<Outbox>) -> Self {
-        Self {
-            node_name,
-            clock,
-            outbox,
-            seen: Mutex::default(),
-        }
+        Self { node_name, clock, outbox, seen: Mutex::default() }
     }
 
     pub fn normal(&self, pod: &Pod, container: Option<&str>, reason: &str, message: &str) {
@@ -147,11 +142,7 @@ impl EventRecorder {
         if all.len() >= MAX_TRACKED {
             all.clear();
         }
-        let fresh = EventCount {
-            first_ms: now_ms,
-            last_ms: now_ms,
-            count: 0,
-        };
+        let fresh = EventCount { first_ms: now_ms, last_ms: now_ms, count: 0 };
         let seen = all.entry(key).or_insert(fresh);
         if now_ms.saturating_sub(seen.last_ms) >= FORGET_MS {
             *seen = fresh;

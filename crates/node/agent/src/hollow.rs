@@ -50,12 +50,7 @@ pub struct SessionSlot {
 impl Host {
     /// Nodes are named `NAME-INDEX`. Their containers take `step` on average to start or stop.
     pub fn new(cluster_id: String, name: String, step: Duration) -> Arc<Self> {
-        Arc::new(Self {
-            cluster_id,
-            name,
-            step,
-            ..Self::default()
-        })
+        Arc::new(Self { cluster_id, name, step, ..Self::default() })
     }
 
     pub fn cluster_id(&self) -> &str {
@@ -75,19 +70,12 @@ impl Host {
         let idx = match open.iter().position(has_room) {
             Some(idx) => idx,
             None => {
-                open.push(SharedConnection {
-                    channel: connect()?,
-                    n_sessions: 0,
-                });
+                open.push(SharedConnection { channel: connect()?, n_sessions: 0 });
                 open.len() - 1
             }
         };
         open[idx].n_sessions += 1;
-        let slot = SessionSlot {
-            host: Arc::clone(self),
-            server: server.to_owned(),
-            idx,
-        };
+        let slot = SessionSlot { host: Arc::clone(self), server: server.to_owned(), idx };
         Ok((open[idx].channel.clone(), slot))
     }
 }

@@ -57,10 +57,7 @@ impl HttpApi {
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
             return respond(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n");
         }
-        if let Some(path) = path
-            .strip_prefix("/logs")
-            .filter(|_| self.node.writes_files)
-        {
+        if let Some(path) = path.strip_prefix("/logs").filter(|_| self.node.writes_files) {
             return logs::serve(path).await;
         }
         let (content_type, body) = match path.as_str() {
@@ -92,20 +89,16 @@ impl HttpApi {
                 if let Ok(usage) = &mut usage
                     && !is_short
                     && path != "/metrics/resource"
-                    && let Err(error) = self
-                        .sampler
-                        .disks
-                        .fill(&*self.runtime, &self.volumes, usage)
-                        .await
+                    && let Err(error) =
+                        self.sampler.disks.fill(&*self.runtime, &self.volumes, usage).await
                 {
                     tracing::debug!(%error, "failed to measure disk usage");
                 }
                 match usage {
                     Ok(usage) => match path.as_str() {
-                        "/stats/summary" => (
-                            JSON,
-                            summary::summary(&self.node, &self.pressure, &usage).to_string(),
-                        ),
+                        "/stats/summary" => {
+                            (JSON, summary::summary(&self.node, &self.pressure, &usage).to_string())
+                        }
                         "/metrics/resource" => (PROMETHEUS, metrics::resource(&usage)),
                         _ => (PROMETHEUS, metrics::cadvisor(&self.node, &usage)),
                     },

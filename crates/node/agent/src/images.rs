@@ -48,21 +48,10 @@ impl ImageManager {
                 "Failed to apply default image tag \"{reference}\": couldn't parse image name \
              \"{reference}\": invalid reference format"
             );
-            self.events
-                .warning(pod, Some(&container.name), "InspectFailed", &message);
-            return Err(ImageError {
-                reason: "InvalidImageName",
-                message,
-                retry_ms: None,
-            });
+            self.events.warning(pod, Some(&container.name), "InspectFailed", &message);
+            return Err(ImageError { reason: "InvalidImageName", message, retry_ms: None });
         };
-        let request = ImageRequest {
-            images: self,
-            pod,
-            container,
-            reference,
-            parts,
-        };
+        let request = ImageRequest { images: self, pod, container, reference, parts };
         let policy = container.image_pull_policy.as_deref();
         let local = self.runtime.image(reference).await;
         let local = local.map_err(|error| ImageError {
@@ -96,11 +85,7 @@ impl ImageManager {
                 let message = format!("Container image \"{reference}\" {cause}");
                 request.warning("ErrImageNeverPull", &message);
                 let retry_ms = Some(self.node.monotonic_ms() + INITIAL_BACKOFF_MS);
-                Err(ImageError {
-                    reason: "ErrImageNeverPull",
-                    message,
-                    retry_ms,
-                })
+                Err(ImageError { reason: "ErrImageNeverPull", message, retry_ms })
             }
             (_, local) => request.pull_or_use(local).await,
         }
@@ -171,14 +156,9 @@ impl PullTracker {
         let mut failed = self.failed.lock();
         let key = (pod_uid.to_owned(), reference.to_owned());
         let last = failed.get(&key);
-        let delay_ms = last.map_or(INITIAL_BACKOFF_MS, |last| {
-            (last.delay_ms * 2).min(MAX_BACKOFF_MS)
-        });
-        let failure = Failure {
-            delay_ms,
-            at_ms: now_ms,
-            reason: reason.to_owned(),
-        };
+        let delay_ms =
+            last.map_or(INITIAL_BACKOFF_MS, |last| (last.delay_ms * 2).min(MAX_BACKOFF_MS));
+        let failure = Failure { delay_ms, at_ms: now_ms, reason: reason.to_owned() };
         failed.insert(key, failure);
     }
 
@@ -241,8 +221,7 @@ impl ImageRequest<'_> {
                     let now_ms = images.node.monotonic_ms();
                     images.pulls.failed(pod.uid(), reference, now_ms, &reason);
                 }
-                self.use_preloaded(preloaded, &reason)
-                    .ok_or_else(|| self.failed(&error, reason))
+                self.use_preloaded(preloaded, &reason).ok_or_else(|| self.failed(&error, reason))
             }
         }
     }
@@ -270,11 +249,8 @@ impl ImageRequest<'_> {
         }
         let requested = Instant::now();
         // A pod whose image is here only needs the registry's word, so it does not queue behind another pod's download.
-        let (image, took) = if is_here {
-            self.pull_now(&auths).await?
-        } else {
-            self.pull_in_turn(&auths).await?
-        };
+        let (image, took) =
+            if is_here { self.pull_now(&auths).await? } else { self.pull_in_turn(&auths).await? };
         images.pulls.succeeded(self.pod.uid(), reference);
         let message = format!(
             "Successfully pulled image \"{reference}\" in {} ({} including waiting). Image size: {} bytes.",
@@ -331,11 +307,7 @@ impl ImageRequest<'_> {
         let (images, reference) = (self.images, self.reference);
         let mut refusal = None;
         for auth in auths {
-            match images
-                .runtime
-                .pull(reference, Some(&auth.credentials))
-                .await
-            {
+            match images.runtime.pull(reference, Some(&auth.credentials)).await {
                 Ok(image) => return Ok((image, Some(&auth.secret))),
                 Err(error @ RuntimeError::Stalled(_)) => return Err(error.into()),
                 Err(error) => refusal = Some(error),

@@ -72,11 +72,7 @@ impl Ingress {
     }
 
     fn report(&self, (is_true, reason, message): (bool, &'static str, String)) {
-        let serving = IngressCondition {
-            is_true,
-            reason,
-            message,
-        };
+        let serving = IngressCondition { is_true, reason, message };
         let old = self.serving.lock().replace(serving.clone());
         if old.is_some_and(|old| old != serving) {
             tracing::info!(reason, message = serving.message, "ingress");
@@ -111,12 +107,7 @@ impl Ingress {
         config: Option<IngressConfig>,
         mut shutdown: watch::Receiver<bool>,
     ) {
-        let Some(IngressConfig {
-            ports,
-            trusted_proxies,
-            default_certificate,
-        }) = config
-        else {
+        let Some(IngressConfig { ports, trusted_proxies, default_certificate }) = config else {
             return;
         };
         let message = "there are no Ingresses or routes";
@@ -222,8 +213,7 @@ impl ProxyConfig {
         }
         let routes = cache.list_json(ROUTES);
         let new_table = (routes != self.routes).then(|| {
-            self.compiled
-                .retain(|key, _| routes.get(key) == self.routes.get(key));
+            self.compiled.retain(|key, _| routes.get(key) == self.routes.get(key));
             for (key @ (namespace, name), json) in &routes {
                 if !self.compiled.contains_key(key)
                     && let Some(parsed) = parse::<Routes>(json)

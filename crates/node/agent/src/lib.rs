@@ -87,13 +87,8 @@ impl Agent {
         let Some(cluster_id) = cluster_id else {
             return Ok(());
         };
-        let node = node_info(
-            &config,
-            cluster_id,
-            SystemClock::shared(),
-            Arc::new(SystemRandom),
-        )
-        .await?;
+        let node =
+            node_info(&config, cluster_id, SystemClock::shared(), Arc::new(SystemRandom)).await?;
         let agent = Components::from_config(&config, node);
         agent.network.pod_network.prepare().await;
         let pods = PodManager::new(Arc::clone(&agent.workers));
@@ -106,18 +101,12 @@ impl Agent {
             config.static_pods.clone(),
         );
         let _tasks = [
-            AbortOnDrop(spawn(
-                TaskKind::Agent,
-                Arc::clone(&pods).forward_engine_events(),
-            )),
+            AbortOnDrop(spawn(TaskKind::Agent, Arc::clone(&pods).forward_engine_events())),
             AbortOnDrop(spawn(
                 TaskKind::Network,
                 network::follow(Arc::clone(&agent.network), Arc::clone(&network_changed)),
             )),
-            AbortOnDrop(spawn(
-                TaskKind::Agent,
-                agent.eviction_manager().run(Arc::clone(&pods)),
-            )),
+            AbortOnDrop(spawn(TaskKind::Agent, agent.eviction_manager().run(Arc::clone(&pods)))),
             AbortOnDrop(spawn(TaskKind::Agent, agent.plugin_watcher().run())),
             AbortOnDrop(spawn(TaskKind::Agent, static_pods)),
             AbortOnDrop(spawn(TaskKind::Agent, agent.workers.cgroups.clone().run())),
@@ -160,17 +149,9 @@ impl Agent {
             return Ok(());
         };
         // A cleanup needs no address, and must work after the interface has gone.
-        let config = &AgentConfig {
-            node_interface: None,
-            ..config.clone()
-        };
-        let node = node_info(
-            config,
-            cluster_id,
-            SystemClock::shared(),
-            Arc::new(SystemRandom),
-        )
-        .await?;
+        let config = &AgentConfig { node_interface: None, ..config.clone() };
+        let node =
+            node_info(config, cluster_id, SystemClock::shared(), Arc::new(SystemRandom)).await?;
         let agent = Components::from_config(config, node);
         let engine = pods::remove_everything(&agent.workers, grace).await;
         // Clean up the network even if the engine does not answer.
@@ -229,29 +210,16 @@ async fn discover_cluster_id(
     config: &AgentConfig,
     shutdown: watch::Receiver<bool>,
 ) -> Result<Option<String>, Error> {
-    let node = node_info(
-        config,
-        String::new(),
-        SystemClock::shared(),
-        Arc::new(SystemRandom),
-    )
-    .await?;
-    session::fetch_cluster_id(
-        config,
-        &Components::from_config(config, node).status,
-        shutdown,
-    )
-    .await
+    let node =
+        node_info(config, String::new(), SystemClock::shared(), Arc::new(SystemRandom)).await?;
+    session::fetch_cluster_id(config, &Components::from_config(config, node).status, shutdown).await
 }
 
 const CLUSTER_FILE: &str = "cluster-id";
 
 fn read_cluster_id(config: &AgentConfig) -> Result<Option<String>, Error> {
     if config.network == NetworkConfig::Hollow {
-        return Ok(config
-            .host
-            .as_ref()
-            .map(|host| host.cluster_id().to_owned()));
+        return Ok(config.host.as_ref().map(|host| host.cluster_id().to_owned()));
     }
     let path = config.data_dir.join(CLUSTER_FILE);
     match std::fs::read_to_string(&path) {
@@ -272,8 +240,5 @@ fn write_cluster_id(config: &AgentConfig, cluster_id: &str) -> Result<(), Error>
 }
 
 fn data_dir(path: &Path, reason: std::io::Error) -> Error {
-    Error::DataDir {
-        path: path.display().to_string(),
-        reason,
-    }
+    Error::DataDir { path: path.display().to_string(), reason }
 }

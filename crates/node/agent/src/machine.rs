@@ -13,11 +13,7 @@ pub fn boot_id() -> String {
 
 pub fn machine_id() -> String {
     let id = read("/etc/machine-id");
-    if id.is_empty() {
-        read("/var/lib/dbus/machine-id")
-    } else {
-        id
-    }
+    if id.is_empty() { read("/var/lib/dbus/machine-id") } else { id }
 }
 
 pub fn capacity(data_dir: &Path) -> Capacity {
@@ -33,15 +29,10 @@ pub fn capacity(data_dir: &Path) -> Capacity {
 /// A line of `/proc/meminfo`, in bytes.
 pub fn memory_bytes(name: &str) -> u64 {
     let text = read("/proc/meminfo");
-    let line = text.lines().find(|line| {
-        line.strip_prefix(name)
-            .is_some_and(|rest| rest.starts_with(':'))
-    });
+    let line =
+        text.lines().find(|line| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(':')));
     let number = line.and_then(|line| line.split_whitespace().nth(1));
-    number
-        .and_then(|number| number.parse::<u64>().ok())
-        .unwrap_or(0)
-        * 1024
+    number.and_then(|number| number.parse::<u64>().ok()).unwrap_or(0) * 1024
 }
 
 /// The CPU time that the machine has used since it booted.
@@ -50,11 +41,8 @@ pub fn cpu_ns() -> u64 {
     const TICK_NS: u64 = 10_000_000;
     let text = read("/proc/stat");
     let first = text.lines().next().unwrap_or_default();
-    let ticks: Vec<u64> = first
-        .split_whitespace()
-        .skip(1)
-        .filter_map(|ticks| ticks.parse().ok())
-        .collect();
+    let ticks: Vec<u64> =
+        first.split_whitespace().skip(1).filter_map(|ticks| ticks.parse().ok()).collect();
     // The columns are user, nice, system, idle, iowait, irq, softirq and steal. Guest time is included in the first two.
     let busy = [0, 1, 2, 5, 6].iter().filter_map(|idx| ticks.get(*idx));
     busy.sum::<u64>().saturating_mul(TICK_NS)
@@ -106,8 +94,5 @@ fn stat_file_system(path: &Path) -> Option<Statvfs> {
 }
 
 fn read(path: &str) -> String {
-    std::fs::read_to_string(path)
-        .unwrap_or_default()
-        .trim()
-        .to_owned()
+    std::fs::read_to_string(path).unwrap_or_default().trim().to_owned()
 }

@@ -92,16 +92,11 @@ impl NetworkManager {
     /// The annotations of the Node object that tell other nodes how to reach this one's pods.
     pub fn annotations(&self) -> BTreeMap<&'static str, String> {
         let announcement = self.pod_network.announcement().into_iter();
-        announcement
-            .map(|it| (POD_NETWORK_ANNOTATION, it.to_string()))
-            .collect()
+        announcement.map(|it| (POD_NETWORK_ANNOTATION, it.to_string())).collect()
     }
 
     pub fn is_dual_stack(&self) -> bool {
-        self.settings
-            .lock()
-            .cluster_cidr
-            .is_some_and(DualStackCidr::is_dual_stack)
+        self.settings.lock().cluster_cidr.is_some_and(DualStackCidr::is_dual_stack)
     }
 
     /// The node's IPv6 address, if the cluster is dual-stack.
@@ -111,9 +106,7 @@ impl NetworkManager {
 
     pub async fn apply_policies(&self) -> Result<()> {
         let _guard = self.policy_lock.lock().await;
-        self.pod_network
-            .apply_policies(services::policies(&self.cache))
-            .await
+        self.pod_network.apply_policies(services::policies(&self.cache)).await
     }
 
     /// Records whether pods can be connected, for the node's `Ready` condition.
@@ -176,9 +169,7 @@ impl NetworkSyncer {
 
     async fn sync(&mut self) {
         // A new node's addresses arrive right after its first assignment, so their absence is only reported if it lasts.
-        if self
-            .without_addresses()
-            .is_some_and(|since| since.elapsed() >= RETRY)
+        if self.without_addresses().is_some_and(|since| since.elapsed() >= RETRY)
             && self.network.error.borrow().is_none()
         {
             self.network.set_error(Some(&Error::NotConfigured));
@@ -216,16 +207,10 @@ impl NetworkSyncer {
             let last = before.get(&warning).or(self.reported.get(&warning));
             let recent = last.copied().filter(|at| at.elapsed() < WARNING_PERIOD);
             if recent.is_none() {
-                tracing::warn!(
-                    kind = warning.kind,
-                    name = warning.name,
-                    "{}",
-                    warning.message
-                );
+                tracing::warn!(kind = warning.kind, name = warning.name, "{}", warning.message);
                 self.network.events.network_warning(&warning);
             }
-            self.reported
-                .insert(warning, recent.unwrap_or_else(Instant::now));
+            self.reported.insert(warning, recent.unwrap_or_else(Instant::now));
         }
     }
 
@@ -260,11 +245,8 @@ impl NetworkSyncer {
         // The first configuration replaces the rules of the previous agent, so Services and policies must be known by then.
         let served = self.serve(delta).await;
         let is_due = std::mem::take(&mut self.have_nodes_changed) || !self.is_synced;
-        let configured = if is_due && self.assigned.is_some() {
-            self.configure().await
-        } else {
-            Ok(())
-        };
+        let configured =
+            if is_due && self.assigned.is_some() { self.configure().await } else { Ok(()) };
         served.and(configured)
     }
 
@@ -275,11 +257,7 @@ impl NetworkSyncer {
         }
         self.have_nodes_changed |= delta.nodes;
         // The network remembers policies that it cannot apply yet, and applies them with the next ones.
-        let isolated = if delta.isolation {
-            self.network.apply_policies().await
-        } else {
-            Ok(())
-        };
+        let isolated = if delta.isolation { self.network.apply_policies().await } else { Ok(()) };
         self.apply_services(delta).await.and(isolated)
     }
 

@@ -86,10 +86,7 @@ impl NodeInfo {
     }
 
     pub fn label_selector(&self) -> Vec<(&'static str, String)> {
-        vec![
-            (labels::CLUSTER, self.cluster_id.clone()),
-            (labels::NODE, self.name.clone()),
-        ]
+        vec![(labels::CLUSTER, self.cluster_id.clone()), (labels::NODE, self.name.clone())]
     }
 
     pub fn pod_label_selector(&self, uid: &str) -> Vec<(&'static str, String)> {

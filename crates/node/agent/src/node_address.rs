@@ -25,10 +25,7 @@ pub async fn initial(config: &AgentConfig) -> Result<NodeAddresses, Error> {
     if config.node_ip.is_none() || config.node_ipv6.is_none() {
         poll(&mut detector).await;
     }
-    let none = NodeAddresses {
-        ip: NO_ADDRESS,
-        ipv6: None,
-    };
+    let none = NodeAddresses { ip: NO_ADDRESS, ipv6: None };
     let addresses = chosen(config, &detector, none);
     match &config.node_interface {
         Some(interface) if addresses.ip == NO_ADDRESS => Err(Error::NoAddress(interface.clone())),
@@ -68,10 +65,7 @@ pub async fn follow(
         if new != old {
             network.node.addresses.send_replace(new);
             // This wakes every worker. Volumes of the downward API may contain the address too.
-            pods.assigned(ChangedResources {
-                config: true,
-                ..ChangedResources::default()
-            });
+            pods.assigned(ChangedResources { config: true, ..ChangedResources::default() });
         }
         if new.ip != old.ip {
             let message = format!("The node's address changed from {} to {}", old.ip, new.ip);

@@ -146,10 +146,7 @@ pub fn check(node: &NodeInfo, pressure: &NodePressure) -> (bool, bool) {
         pressure.disk_ms.store(now_ms, Ordering::Relaxed);
     }
     let pressure = &pressure;
-    (
-        pressure.has_memory_pressure(now_ms),
-        pressure.has_disk_pressure(now_ms),
-    )
+    (pressure.has_memory_pressure(now_ms), pressure.has_disk_pressure(now_ms))
 }
 
 pub fn quantity(bytes: u64) -> String {
@@ -181,21 +178,12 @@ mod tests {
         let now_ms = 10 * TRANSITION_MS;
         assert_eq!(pressure.blocking_condition(&best_effort, now_ms), None);
         pressure.memory_ms.store(now_ms, Ordering::Relaxed);
-        assert_eq!(
-            pressure.blocking_condition(&best_effort, now_ms),
-            Some("MemoryPressure")
-        );
+        assert_eq!(pressure.blocking_condition(&best_effort, now_ms), Some("MemoryPressure"));
         assert_eq!(pressure.blocking_condition(&burstable, now_ms), None);
         pressure.disk_ms.store(now_ms, Ordering::Relaxed);
-        assert_eq!(
-            pressure.blocking_condition(&burstable, now_ms),
-            Some("DiskPressure")
-        );
+        assert_eq!(pressure.blocking_condition(&burstable, now_ms), Some("DiskPressure"));
         assert_eq!(pressure.blocking_condition(&critical, now_ms), None);
         assert_eq!(pressure.blocking_condition(&of_manifest, now_ms), None);
-        assert_eq!(
-            pressure.blocking_condition(&burstable, now_ms + TRANSITION_MS),
-            None
-        );
+        assert_eq!(pressure.blocking_condition(&burstable, now_ms + TRANSITION_MS), None);
     }
 }

@@ -280,10 +280,7 @@ fn conditions(health: &Health, ingress: Option<IngressCondition>, now_ms: u64) -
     } else {
         ("KubeletHasNoDiskPressure", "kubelet has no disk pressure")
     };
-    let pid = (
-        "KubeletHasSufficientPID",
-        "kubelet has sufficient PID available",
-    );
+    let pid = ("KubeletHasSufficientPID", "kubelet has sufficient PID available");
     let ready = match &health.not_ready {
         None => ("KubeletReady", "kubelet is posting ready status"),
         Some(cause) => ("KubeletNotReady", cause.as_str()),
@@ -305,11 +302,7 @@ fn conditions(health: &Health, ingress: Option<IngressCondition>, now_ms: u64) -
     });
     let stall = health.assignments_stall.as_ref();
     let stall = stall.map(|it| condition(ASSIGNMENTS_CONDITION, true, "NoCompleteAssignment", it));
-    all.into_iter()
-        .chain(ingress)
-        .chain(pod_network)
-        .chain(stall)
-        .collect()
+    all.into_iter().chain(ingress).chain(pod_network).chain(stall).collect()
 }
 
 #[cfg(test)]
@@ -328,11 +321,7 @@ mod tests {
             let features = json!({"recursiveReadOnlyMounts": can_recurse, "userNamespaces": false});
             json!({"name": name, "features": features})
         };
-        let expected = [
-            handler("", true),
-            handler("runc", true),
-            handler("runsc", false),
-        ];
+        let expected = [handler("", true), handler("runc", true), handler("runsc", false)];
         assert_eq!(runtime_handlers(&info), expected);
     }
 
@@ -341,17 +330,11 @@ mod tests {
         let status = crate::testing::agent_in(None).status;
         let true_conditions = async || {
             let all = conditions(&status.initial_health().await, None, 0);
-            let all = all
-                .as_array()
-                .unwrap()
-                .iter()
-                .filter(|it| it["status"] == "True");
+            let all = all.as_array().unwrap().iter().filter(|it| it["status"] == "True");
             all.map(|it| it["type"].clone()).collect::<Vec<_>>()
         };
         assert_eq!(true_conditions().await, ["Ready"]);
-        status
-            .assignments_stall
-            .send_replace(Some("stalled".into()));
+        status.assignments_stall.send_replace(Some("stalled".into()));
         assert_eq!(true_conditions().await, ["Ready", ASSIGNMENTS_CONDITION]);
     }
 }

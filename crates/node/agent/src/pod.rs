@@ -63,10 +63,7 @@ impl PodExt for Pod {
 
     fn target_container(&self, name: &str) -> Option<&str> {
         let mut all = self.spec().ephemeral_containers.iter().flatten();
-        let name = all
-            .find(|it| it.name == name)?
-            .target_container_name
-            .as_deref();
+        let name = all.find(|it| it.name == name)?.target_container_name.as_deref();
         name.filter(|name| !name.is_empty())
     }
 
@@ -76,11 +73,9 @@ impl PodExt for Pod {
     }
 
     fn any_container(&self, name: &str) -> Option<Container> {
-        self.container(name).cloned().or_else(|| {
-            self.ephemeral_containers()
-                .into_iter()
-                .find(|it| it.name == name)
-        })
+        self.container(name)
+            .cloned()
+            .or_else(|| self.ephemeral_containers().into_iter().find(|it| it.name == name))
     }
 
     fn used_volumes(&self) -> Vec<&Volume> {

@@ -84,11 +84,7 @@ impl Drop for PodManager {
 
 impl PodManager {
     pub fn new(deps: Arc<WorkerDeps>) -> Arc<Self> {
-        Arc::new(Self {
-            deps,
-            workers: Mutex::default(),
-            is_halting: AtomicBool::new(false),
-        })
+        Arc::new(Self { deps, workers: Mutex::default(), is_halting: AtomicBool::new(false) })
     }
 
     /// Starts, updates and stops workers after an assignment.
@@ -97,14 +93,8 @@ impl PodManager {
         if changed.pods && !self.is_halting.load(Ordering::Acquire) {
             for warning in self.deps.cache.take_pod_warnings() {
                 let (pod, reason) = (&warning.pod, warning.reason);
-                tracing::warn!(
-                    pod = log_name(pod),
-                    reason,
-                    "a pod or a part of it is set aside"
-                );
-                self.deps
-                    .events
-                    .warning(pod, None, reason, &warning.message);
+                tracing::warn!(pod = log_name(pod), reason, "a pod or a part of it is set aside");
+                self.deps.events.warning(pod, None, reason, &warning.message);
             }
             let desired = self.deps.cache.desired_pods();
             for (uid, entry) in workers.iter_mut() {
@@ -135,11 +125,8 @@ impl PodManager {
             }
             for mirror_pod in self.deps.cache.pods().into_values() {
                 // The mirror pod of a static pod may have been created just now, or may have an outdated status.
-                let entry = self
-                    .deps
-                    .cache
-                    .mirrored_uid(&mirror_pod)
-                    .and_then(|uid| workers.get(uid));
+                let entry =
+                    self.deps.cache.mirrored_uid(&mirror_pod).and_then(|uid| workers.get(uid));
                 if let Some(entry) = entry {
                     entry.mailbox.mirror_pod(Arc::clone(&mirror_pod));
                 }
@@ -252,13 +239,7 @@ impl PodManager {
             }
             worker.run().await;
         });
-        WorkerHandle {
-            was_removed: false,
-            is_evicted: false,
-            mailbox,
-            pod,
-            task,
-        }
+        WorkerHandle { was_removed: false, is_evicted: false, mailbox, pod, task }
     }
 
     pub fn running_uids(&self) -> Vec<String> {

@@ -71,10 +71,7 @@ pub enum Error {
 impl Error {
     /// Whether the probe could not be run, which says nothing about the container.
     fn is_inconclusive(&self) -> bool {
-        matches!(
-            self,
-            Self::Runtime(_) | Self::UnknownPort(_) | Self::Command(_)
-        )
+        matches!(self, Self::Runtime(_) | Self::UnknownPort(_) | Self::Command(_))
     }
 }
 
@@ -160,22 +157,14 @@ async fn run(target: ProbeTarget, kind: ProbeKind, probe: Probe, mailbox: Arc<Ma
         if counts && streak >= if ok { successes } else { failures } && is_success != Some(ok) {
             is_success = Some(ok);
             let container_id = target.container_id.clone();
-            mailbox.verdict(ProbeResult {
-                container_id,
-                kind,
-                is_success: ok,
-            });
+            mailbox.verdict(ProbeResult { container_id, kind, is_success: ok });
             // A startup probe has only one result, and so has a liveness probe that fails.
             if kind == ProbeKind::Startup || (kind == ProbeKind::Liveness && !ok) {
                 return;
             }
         }
         let starting = kind == ProbeKind::Readiness && is_success.is_none() && age() < period;
-        let pause = if starting {
-            STARTUP_PERIOD.min(period)
-        } else {
-            period
-        };
+        let pause = if starting { STARTUP_PERIOD.min(period) } else { period };
         tokio::time::sleep_until(began + pause).await;
     }
 }
@@ -222,10 +211,7 @@ mod tests {
         assert_eq!(first_check(ProbeKind::Liveness, s(0), s(10)), s(10));
         assert_eq!(first_check(ProbeKind::Liveness, s(30), s(10)), s(30));
         assert_eq!(first_check(ProbeKind::Startup, s(0), s(10)), s(1));
-        assert_eq!(
-            first_check(ProbeKind::Readiness, s(0), s(10)),
-            READINESS_DELAY
-        );
+        assert_eq!(first_check(ProbeKind::Readiness, s(0), s(10)), READINESS_DELAY);
         assert_eq!(first_check(ProbeKind::Readiness, s(3), s(10)), s(3));
     }
 }

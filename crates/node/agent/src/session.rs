@@ -182,16 +182,8 @@ impl SessionRunner<'_> {
         let health = self.deps.status.initial_health().await;
         let running = self.pods.running_uids();
         let (status, position) = (&self.deps.status, self.feed.position());
-        let mut link = Link::open(
-            self.config,
-            channel,
-            activity,
-            status,
-            &health,
-            running,
-            position,
-        )
-        .await?;
+        let mut link =
+            Link::open(self.config, channel, activity, status, &health, running, position).await?;
         let welcome = tokio::time::timeout(WELCOME_TIMEOUT, link.welcome()).await;
         let welcome = welcome.unwrap_or(Err(SessionEnd::TimedOut))?;
         let deps = &self.deps;
@@ -205,8 +197,7 @@ impl SessionRunner<'_> {
         self.config.replicas.set_members(&welcome.server_endpoints);
         self.backoff.reset();
         self.heartbeat_period = heartbeat_period(welcome.heartbeat_period_ms);
-        deps.network
-            .set_settings(ClusterSettings::from_welcome(&welcome));
+        deps.network.set_settings(ClusterSettings::from_welcome(&welcome));
         self.assignments = Assignments::default();
         self.stall.session_opened();
         tracing::info!(server, "session open");
@@ -303,10 +294,7 @@ impl SessionRunner<'_> {
             && let Some(digest) = services::authorities(cache)
             && tokens.set_ca_digest(digest, cache, &self.config.tls)
         {
-            self.pods.assigned(ChangedResources {
-                config: true,
-                ..ChangedResources::default()
-            });
+            self.pods.assigned(ChangedResources { config: true, ..ChangedResources::default() });
         }
         if changed.services || changed.nodes || changed.pods {
             self.network_changed.notify_one();

@@ -110,10 +110,7 @@ impl StatsSampler {
             Some(before) => compare(before, &mut usage),
             // The API does not wait long enough for two slow measurements.
             None if started.0.elapsed() >= SAMPLE_INTERVAL => {
-                let before = Usage {
-                    node: started.1,
-                    ..Usage::default()
-                };
+                let before = Usage { node: started.1, ..Usage::default() };
                 compare(&before, &mut usage);
             }
             None => {
@@ -131,18 +128,13 @@ impl StatsSampler {
 /// Computes the CPU rates in `usage` from the previous sample.
 fn compare(before: &Usage, usage: &mut Usage) {
     usage.node.cpu_nano_cores = rate(before.node, usage.node);
-    let existing: BTreeMap<&str, CpuMemoryUsage> = before
-        .containers
-        .iter()
-        .map(|container| (container.id.as_str(), container.used))
-        .collect();
+    let existing: BTreeMap<&str, CpuMemoryUsage> =
+        before.containers.iter().map(|container| (container.id.as_str(), container.used)).collect();
     for container in &mut usage.containers {
         // A container without a previous sample gets its average since it started, over at least a second.
         let before = existing.get(container.id.as_str()).copied();
         let before = before.unwrap_or(CpuMemoryUsage {
-            at_ms: container
-                .started_ms
-                .min(container.used.at_ms.saturating_sub(1000)),
+            at_ms: container.started_ms.min(container.used.at_ms.saturating_sub(1000)),
             ..CpuMemoryUsage::default()
         });
         container.used.cpu_nano_cores = rate(before, container.used);
@@ -259,11 +251,7 @@ mod tests {
     use super::*;
 
     fn used(at_ms: u64, cpu_ns: u64) -> CpuMemoryUsage {
-        CpuMemoryUsage {
-            at_ms,
-            cpu_ns,
-            ..CpuMemoryUsage::default()
-        }
+        CpuMemoryUsage { at_ms, cpu_ns, ..CpuMemoryUsage::default() }
     }
 
     fn usage(at_ms: u64, containers: &[(&str, u64)]) -> Usage {
@@ -293,10 +281,7 @@ mod tests {
     #[test]
     fn cpu_rate_is_computed_from_two_samples() {
         let before = usage(10_000, &[("a", 0), ("b", 5_000_000_000)]);
-        let mut after = usage(
-            12_000,
-            &[("a", 1_000_000_000), ("b", 1), ("new", 500_000_000)],
-        );
+        let mut after = usage(12_000, &[("a", 1_000_000_000), ("b", 1), ("new", 500_000_000)]);
         compare(&before, &mut after);
         let containers = after.containers.iter();
         let rates: Vec<_> = containers.flat_map(|it| it.used.cpu_nano_cores).collect();

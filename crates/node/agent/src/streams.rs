@@ -59,14 +59,9 @@ impl StreamServer {
             }
         };
         let (sender, receiver) = mpsc::channel(TUNNEL_CHUNKS);
-        let hello = TunnelHello {
-            tunnel_id: open.tunnel_id,
-            node_name: self.node.name.clone(),
-        };
+        let hello = TunnelHello { tunnel_id: open.tunnel_id, node_name: self.node.name.clone() };
         let first = tunnel_request::Message::Hello(hello);
-        let first = TunnelRequest {
-            message: Some(first),
-        };
+        let first = TunnelRequest { message: Some(first) };
         if sender.send(first).await.is_err() {
             return;
         }
@@ -107,10 +102,9 @@ impl StreamServer {
                 ports::dial(&self.cache, &request, inbound, &outbound).await
             }
             Some(Open::NodeHttp(_)) => http::serve(&self.http_api, inbound, &outbound).await,
-            None => Err(Failure::new(
-                Reason::BadRequest,
-                "this agent does not support the request",
-            )),
+            None => {
+                Err(Failure::new(Reason::BadRequest, "this agent does not support the request"))
+            }
         };
         outbound.end(ended).await;
     }
@@ -125,10 +119,7 @@ pub(crate) struct Failure {
 
 impl Failure {
     fn new(reason: Reason, message: impl Into<String>) -> Self {
-        Self {
-            reason,
-            message: message.into(),
-        }
+        Self { reason, message: message.into() }
     }
 }
 

@@ -52,13 +52,7 @@ pub fn default_node_info() -> NodeInfo {
 pub fn components(node: NodeInfo, runtime: &Fake, network: Hollow) -> Components {
     let kubelet_dir = node.data_dir.join("kubelet");
     let log_dir = node.writes_files.then(|| node.data_dir.join("log"));
-    Components::new(
-        node,
-        Arc::new(runtime.clone()),
-        Arc::new(network),
-        kubelet_dir,
-        log_dir,
-    )
+    Components::new(node, Arc::new(runtime.clone()), Arc::new(network), kubelet_dir, log_dir)
 }
 
 /// An agent whose clock stands still.

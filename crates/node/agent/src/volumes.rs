@@ -65,16 +65,10 @@ impl VolumeManager {
     /// repeated from time to time.
     pub async fn prepare_certificates(&self, pod: &Pod) -> Result<bool, VolumeError> {
         let (api, node) = (&*self.api_client, &self.node);
-        let bundles = self
-            .trust_bundles
-            .prepare(api, pod, node.monotonic_ms())
-            .await;
+        let bundles = self.trust_bundles.prepare(api, pod, node.monotonic_ms()).await;
         bundles.and(self.certificates.prepare(api, pod, node.now_ms()).await)?;
         let mut sources = projected::sources(pod, |source| Some(source));
-        Ok(
-            sources
-                .any(|(_, it)| it.cluster_trust_bundle.is_some() || it.pod_certificate.is_some()),
-        )
+        Ok(sources.any(|(_, it)| it.cluster_trust_bundle.is_some() || it.pod_certificate.is_some()))
     }
 
     /// Creates or updates all volumes that a pod uses, even if one of them fails. Returns the first error.
@@ -121,9 +115,7 @@ impl VolumeManager {
         if is_secret && !atomic_writer::has_written(&root) {
             empty_dir::in_memory(&self.node, pod, &root)?;
         }
-        let sizes = files
-            .iter()
-            .map(|(path, file)| projected::size_on_disk(path, &file.bytes));
+        let sizes = files.iter().map(|(path, file)| projected::size_on_disk(path, &file.bytes));
         let is_small = sizes.sum::<usize>() <= MAX_INLINE_WRITE_BYTES;
         let write = move || atomic_writer::write(&root, &files, group);
         if is_small {

@@ -55,12 +55,7 @@ impl Admission {
 
 /// Fails if the rule's Ingress, or that of a guard, is closed.
 pub fn check_open(matched: &MatchedRule) -> Result<(), Response<Body>> {
-    if matched
-        .policy
-        .iter()
-        .chain(&matched.guards)
-        .any(|it| it.is_closed)
-    {
+    if matched.policy.iter().chain(&matched.guards).any(|it| it.is_closed) {
         let text = "this route is closed because an annotation cannot be applied; the events of its Ingress say why";
         return Err(respond(StatusCode::SERVICE_UNAVAILABLE, text));
     }
@@ -76,15 +71,7 @@ pub async fn admit(
     let mut admission = Admission::default();
     if let Some(policy) = &matched.policy {
         let needs_credentials = !matched.is_acme_challenge;
-        enforce(
-            proxy,
-            head,
-            matched,
-            policy,
-            needs_credentials,
-            &mut admission,
-        )
-        .await?;
+        enforce(proxy, head, matched, policy, needs_credentials, &mut admission).await?;
     }
     for guard in &matched.guards {
         enforce(proxy, head, matched, guard, true, &mut admission).await?;
@@ -102,43 +89,24 @@ async fn enforce(
     admission: &mut Admission,
 ) -> Result<(), Response<Body>> {
     let client = head.origin.address;
-    if let Some(limits) = policy
-        .limits
-        .as_ref()
-        .filter(|it| !contains(&it.exempt, client))
-    {
+    if let Some(limits) = policy.limits.as_ref().filter(|it| !contains(&it.exempt, client)) {
         let permit = proxy.0.limiter.acquire(&policy.name, client, limits);
         // ingress-nginx's status, which clients of existing Ingresses know.
-        let refusal = || {
-            respond(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "too many requests from this address",
-            )
-        };
+        let refusal =
+            || respond(StatusCode::SERVICE_UNAVAILABLE, "too many requests from this address");
         admission.permits.push(permit.ok_or_else(refusal)?);
     }
     let basic = policy.basic_auth.as_ref().filter(|_| needs_credentials);
     let external = policy.external_auth.as_ref().filter(|_| needs_credentials);
-    admission
-        .reserved_headers
-        .extend(basic.map(|_| header::AUTHORIZATION));
-    let identity = policy
-        .external_auth
-        .iter()
-        .flat_map(|it| &it.response_headers);
-    admission
-        .reserved_headers
-        .extend(identity.filter_map(|name| name.parse::<HeaderName>().ok()));
+    admission.reserved_headers.extend(basic.map(|_| header::AUTHORIZATION));
+    let identity = policy.external_auth.iter().flat_map(|it| &it.response_headers);
+    admission.reserved_headers.extend(identity.filter_map(|name| name.parse::<HeaderName>().ok()));
 
     let mut tally = Tally::new(policy.satisfy_any);
     if contains(&policy.deny, client) {
         tally.record(Err(forbidden()));
     } else if !policy.allow.is_empty() {
-        tally.record(
-            contains(&policy.allow, client)
-                .then_some(())
-                .ok_or_else(forbidden),
-        );
+        tally.record(contains(&policy.allow, client).then_some(()).ok_or_else(forbidden));
     }
     if let Some(auth) = basic.filter(|_| !tally.is_decided) {
         tally.record(proxy.0.passwords.check(auth, &head.parts.headers).await);
@@ -158,11 +126,7 @@ struct Tally {
 
 impl Tally {
     fn new(satisfy_any: bool) -> Self {
-        Self {
-            satisfy_any,
-            is_decided: false,
-            refusal: None,
-        }
+        Self { satisfy_any, is_decided: false, refusal: None }
     }
 
     fn record(&mut self, result: Result<(), Response<Body>>) {

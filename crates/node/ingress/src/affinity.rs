@@ -36,10 +36,7 @@ pub fn cookie(
     rule: &Rule,
     is_https: bool,
 ) -> Option<HeaderValue> {
-    let path = affinity
-        .path
-        .as_deref()
-        .unwrap_or_else(|| default_path(rule));
+    let path = affinity.path.as_deref().unwrap_or_else(|| default_path(rule));
     let expires = affinity.expires_s.map(|seconds| {
         let now = UNIX_EPOCH + Duration::from_millis(SystemClock::shared().unix_ms());
         httpdate::fmt_http_date(now + Duration::from_secs(seconds.into()))
@@ -47,23 +44,12 @@ pub fn cookie(
     let attributes = [
         Some(format!("{}={:032x}", affinity.name, digest(address))),
         expires.map(|date| format!("Expires={date}")),
-        affinity
-            .max_age_s
-            .map(|seconds| format!("Max-Age={seconds}")),
-        affinity
-            .domain
-            .as_ref()
-            .map(|domain| format!("Domain={domain}")),
+        affinity.max_age_s.map(|seconds| format!("Max-Age={seconds}")),
+        affinity.domain.as_ref().map(|domain| format!("Domain={domain}")),
         Some(format!("Path={path}")),
-        affinity
-            .secure
-            .unwrap_or(is_https)
-            .then(|| "Secure".to_owned()),
+        affinity.secure.unwrap_or(is_https).then(|| "Secure".to_owned()),
         Some("HttpOnly".to_owned()),
-        affinity
-            .same_site
-            .as_ref()
-            .map(|mode| format!("SameSite={mode}")),
+        affinity.same_site.as_ref().map(|mode| format!("SameSite={mode}")),
     ];
     let attributes: Vec<String> = attributes.into_iter().flatten().collect();
     attributes.join("; ").parse().ok()

@@ -20,11 +20,7 @@ impl Endpoints {
     /// The round-robin starts at a random endpoint.
     pub fn new(ready: Vec<SocketAddr>, is_h2c: bool) -> Self {
         let cursor = SystemRandom.below(ready.len() as u64) as usize;
-        Self {
-            ready,
-            is_h2c,
-            cursor: AtomicUsize::new(cursor),
-        }
+        Self { ready, is_h2c, cursor: AtomicUsize::new(cursor) }
     }
 
     pub(crate) fn next(&self) -> Option<SocketAddr> {
@@ -55,11 +51,7 @@ impl Backends {
 }
 
 fn key(backend: &Backend) -> (String, String, Port) {
-    (
-        backend.namespace.clone(),
-        backend.service.clone(),
-        backend.port.clone(),
-    )
+    (backend.namespace.clone(), backend.service.clone(), backend.port.clone())
 }
 
 /// Picks a backend at random, in proportion to its weight. `None` if all weights are 0.

@@ -67,11 +67,7 @@ impl SharedBody {
             is_read: false,
             n_bytes: 0,
         };
-        Self {
-            body: None,
-            progress: Arc::new(Mutex::new(progress)),
-            max_bytes: u64::MAX,
-        }
+        Self { body: None, progress: Arc::new(Mutex::new(progress)), max_bytes: u64::MAX }
     }
 
     /// Fails if the body's announced length exceeds `max_bytes`.
@@ -139,11 +135,7 @@ impl Body for SharedBody {
             Poll::Pending => (Stage::AwaitingClient, 0),
             Poll::Ready(Some(Ok(frame))) => {
                 let is_last = frame.is_trailers() || self.is_end_stream();
-                let stage = if is_last {
-                    Stage::AwaitingResponse
-                } else {
-                    Stage::Sending
-                };
+                let stage = if is_last { Stage::AwaitingResponse } else { Stage::Sending };
                 (stage, frame.data_ref().map_or(0, Bytes::len))
             }
             Poll::Ready(_) => (Stage::AwaitingResponse, 0),
@@ -161,9 +153,7 @@ impl Body for SharedBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body
-            .as_ref()
-            .is_none_or(|it| it.lock().is_end_stream())
+        self.body.as_ref().is_none_or(|it| it.lock().is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -215,9 +205,7 @@ impl Body for ResponseBody {
             this.timer = None;
             return polled.map_err(Error::Http);
         };
-        let timer = this
-            .timer
-            .get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout)));
+        let timer = this.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout)));
         loop {
             ready!(timer.as_mut().poll(context));
             let deadline = this.request.lock().since + timeout;

@@ -19,10 +19,7 @@ pub struct Verdict<'a> {
 
 impl<'a> Verdict<'a> {
     pub fn new(cors: &'a Cors, request: &Parts) -> Self {
-        let origin = request
-            .headers
-            .get(header::ORIGIN)
-            .and_then(|it| it.to_str().ok());
+        let origin = request.headers.get(header::ORIGIN).and_then(|it| it.to_str().ok());
         let allowed = if cors.origins.iter().any(|it| it == "*") {
             Some("*")
         } else {
@@ -74,13 +71,8 @@ fn matches(pattern: &str, origin: &str) -> bool {
     let Some((before, after)) = pattern.split_once('*') else {
         return pattern == origin;
     };
-    let label = origin
-        .strip_prefix(before)
-        .and_then(|rest| rest.strip_suffix(after));
+    let label = origin.strip_prefix(before).and_then(|rest| rest.strip_suffix(after));
     label.is_some_and(|label| {
-        !label.is_empty()
-            && label
-                .bytes()
-                .all(|it| it.is_ascii_alphanumeric() || it == b'-')
+        !label.is_empty() && label.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-')
     })
 }

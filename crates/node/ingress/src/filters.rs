@@ -43,9 +43,7 @@ pub fn modify_path(uri: &Uri, change: &PathChange, prefix_bytes: usize) -> Optio
         (None, None) => uri.path().to_owned(),
     };
     let slash = if path.starts_with('/') { "" } else { "/" };
-    let query = uri
-        .query()
-        .map_or_else(String::new, |query| format!("?{query}"));
+    let query = uri.query().map_or_else(String::new, |query| format!("?{query}"));
     format!("{slash}{path}{query}").parse().ok()
 }
 
@@ -88,10 +86,7 @@ mod tests {
     use super::*;
 
     fn prefix(text: &str) -> PathChange {
-        PathChange {
-            replace_prefix_match: Some(text.into()),
-            replace_full_path: None,
-        }
+        PathChange { replace_prefix_match: Some(text.into()), replace_full_path: None }
     }
 
     #[test]
@@ -115,13 +110,8 @@ mod tests {
     #[test]
     fn redirect_defaults_to_the_request_url() {
         let uri: Uri = "/a/b?q".parse().unwrap();
-        let url = |port| RequestUrl {
-            secure: false,
-            host: "x.io",
-            port,
-            uri: &uri,
-            prefix_bytes: 2,
-        };
+        let url =
+            |port| RequestUrl { secure: false, host: "x.io", port, uri: &uri, prefix_bytes: 2 };
         let location = |filter: &RedirectFilter, port| {
             let response = redirect(filter, &url(port));
             let location = response.headers()["location"].to_str().unwrap().to_owned();
@@ -140,10 +130,7 @@ mod tests {
 
     #[test]
     fn headers_are_removed_set_and_added() {
-        let header = |name: &str, value: &str| Header {
-            name: name.into(),
-            value: value.into(),
-        };
+        let header = |name: &str, value: &str| Header { name: name.into(), value: value.into() };
         let mut headers = HeaderMap::new();
         for name in ["x-old", "x-set", "x-add"] {
             headers.append(name, HeaderValue::from_static("0"));

@@ -75,10 +75,8 @@ pub async fn handle(
         Ok(authority) => authority,
         Err(response) => return response,
     };
-    let upgrade = tunnel::requested_protocol(request.headers()).map(|protocol| Upgrade {
-        protocol,
-        client_side: hyper::upgrade::on(&mut request),
-    });
+    let upgrade = tunnel::requested_protocol(request.headers())
+        .map(|protocol| Upgrade { protocol, client_side: hyper::upgrade::on(&mut request) });
     let (parts, body) = request.into_parts();
     let head = Head {
         origin: Origin::new(client, &parts.headers, &authority, &proxy.0.trusted_proxies),
@@ -98,11 +96,7 @@ pub async fn route(
     body: Option<Incoming>,
     upgrade: Option<Upgrade>,
 ) -> Response<Body> {
-    let matched = proxy
-        .0
-        .table
-        .load()
-        .find(head.secure, &head.host, &head.parts);
+    let matched = proxy.0.table.load().find(head.secure, &head.host, &head.parts);
     let Some(matched) = matched else {
         let text = "no Ingress or HTTPRoute matches this host and path";
         return respond(StatusCode::NOT_FOUND, text);
@@ -152,12 +146,8 @@ async fn forward(
     }
     let filters = matched.rule.filters.iter().chain(&backend.filters);
     let filters: Vec<&Filter> = filters.collect();
-    head.authority = apply_request_filters(
-        &mut head.parts,
-        &filters,
-        head.authority,
-        matched.prefix_bytes,
-    );
+    head.authority =
+        apply_request_filters(&mut head.parts, &filters, head.authority, matched.prefix_bytes);
     let client_side = upgrade.map(|upgrade| {
         let headers = &mut head.parts.headers;
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
@@ -196,10 +186,7 @@ async fn send(
     };
     let affinity = matched.policy.as_ref().and_then(|it| it.affinity.as_ref());
     let pinned = affinity.and_then(|it| affinity::pinned(it, &head.parts.headers, endpoints));
-    let upstream = Upstream {
-        pinned,
-        ..Upstream::for_rule(matched, endpoints, head.secure)
-    };
+    let upstream = Upstream { pinned, ..Upstream::for_rule(matched, endpoints, head.secure) };
     let sent = upstream::send(proxy, &upstream, &head.parts, &head.authority, body).await;
     let (mut response, address) = sent?;
     if let Some(affinity) = affinity
@@ -241,12 +228,7 @@ fn adapt_response(
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         remove_hop_by_hop_headers(response.headers_mut());
     } else if let Some(client_side) = client_side {
-        tunnel::join(
-            client_side,
-            &mut response,
-            read_timeout,
-            std::mem::take(&mut permits),
-        );
+        tunnel::join(client_side, &mut response, read_timeout, std::mem::take(&mut permits));
     } else {
         let text = "the pod switched protocols without an upgrade request";
         return Err(respond(StatusCode::BAD_GATEWAY, text));
@@ -268,11 +250,8 @@ fn authority(request: &Request<Incoming>) -> Option<Authority> {
 /// `/admin`. Clients normally resolve such segments themselves. Servers differ in how they split a path, so encoded
 /// separators, backslashes and `;` parameters are all taken into account.
 fn has_no_dot_segments(path: &str) -> bool {
-    let path = path
-        .to_ascii_lowercase()
-        .replace("%2e", ".")
-        .replace("%2f", "/")
-        .replace("%5c", "/");
+    let path =
+        path.to_ascii_lowercase().replace("%2e", ".").replace("%2f", "/").replace("%5c", "/");
     let is_dots = |segment: &str| matches!(segment.split(';').next(), Some("." | ".."));
     !path.split(['/', '\\']).any(is_dots)
 }
@@ -314,23 +293,16 @@ fn rewrite(head: &mut Head, matched: &MatchedRule, policy: &Policy) -> Result<()
     let invalid = |text: &str| respond(StatusCode::BAD_REQUEST, text);
     let variables = Variables { head, matched };
     let expand = |template: &Option<String>| Some(variables.expand(template.as_deref()?));
-    let (host, prefix) = (
-        expand(&policy.upstream_host),
-        expand(&policy.forwarded_prefix),
-    );
+    let (host, prefix) = (expand(&policy.upstream_host), expand(&policy.forwarded_prefix));
     if let Some(target) = variables.rewritten_url() {
         let slash = if target.starts_with('/') { "" } else { "/" };
         let uri = format!("{slash}{target}").parse::<PathAndQuery>().ok();
         // With `/static(.*)` and the target `/public/$1`, the path `/static../admin` would leave `/public`.
         let uri = uri.filter(|uri| has_no_dot_segments(uri.path()));
-        head.parts.uri = uri
-            .ok_or_else(|| invalid("the rewritten path is invalid"))?
-            .into();
+        head.parts.uri = uri.ok_or_else(|| invalid("the rewritten path is invalid"))?.into();
     }
     if let Some(host) = host {
-        head.authority = host
-            .parse()
-            .map_err(|_| invalid("the rewritten host is invalid"))?;
+        head.authority = host.parse().map_err(|_| invalid("the rewritten host is invalid"))?;
     }
     if let Some(prefix) = prefix {
         set_header(&mut head.parts.headers, "x-forwarded-prefix", &prefix);

@@ -57,10 +57,7 @@ struct Shared {
 impl Proxy {
     /// Creates a proxy that believes the `X-Forwarded-*` headers of clients in `trusted_proxies`.
     pub fn new(trusted_proxies: Vec<IpNet>) -> Self {
-        Self(Arc::new(Shared {
-            trusted_proxies,
-            ..Shared::default()
-        }))
+        Self(Arc::new(Shared { trusted_proxies, ..Shared::default() }))
     }
 
     /// Sets the certificate for clients that ask for a host without one, or for no host. After an error, the previous one

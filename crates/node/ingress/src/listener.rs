@@ -76,10 +76,7 @@ pub async fn serve(
     }
     drop(listener);
     let _ = tokio::time::timeout(FIRST_REQUEST_GRACE, unused.closed()).await;
-    if tokio::time::timeout(SHUTDOWN_GRACE, graceful.shutdown())
-        .await
-        .is_err()
-    {
+    if tokio::time::timeout(SHUTDOWN_GRACE, graceful.shutdown()).await.is_err() {
         tracing::info!("some requests are still running after the shutdown grace period");
     }
 }
@@ -130,10 +127,7 @@ async fn serve_requests<S>(
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let client = Client {
-        address: peer.ip().to_canonical(),
-        secure,
-    };
+    let client = Client { address: peer.ip().to_canonical(), secure };
     let unused = parking_lot::Mutex::new(Some(unused));
     let service = hyper::service::service_fn(move |request: http::Request<Incoming>| {
         unused.lock().take();

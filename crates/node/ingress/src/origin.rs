@@ -46,28 +46,18 @@ impl Origin {
         };
         // Each proxy appends its peer, so the last address that is not a trusted proxy is the first that cannot be forged.
         let (mut address, mut forwarded_for) = (peer.address, peer.address.to_string());
-        for hop in forwarded("x-forwarded-for")
-            .rev()
-            .take(MAX_HOPS)
-            .map_while(parse_address)
-        {
+        for hop in forwarded("x-forwarded-for").rev().take(MAX_HOPS).map_while(parse_address) {
             (address, forwarded_for) = (hop, format!("{hop}, {forwarded_for}"));
             if !contains(trusted, hop) {
                 break;
             }
         }
-        let is_https = forwarded("x-forwarded-proto")
-            .next()
-            .map_or(peer.secure, |scheme| {
-                scheme.eq_ignore_ascii_case("https") || scheme.eq_ignore_ascii_case("wss")
-            });
-        let host = forwarded("x-forwarded-host")
-            .next()
-            .and_then(|it| it.parse().ok());
+        let is_https = forwarded("x-forwarded-proto").next().map_or(peer.secure, |scheme| {
+            scheme.eq_ignore_ascii_case("https") || scheme.eq_ignore_ascii_case("wss")
+        });
+        let host = forwarded("x-forwarded-host").next().and_then(|it| it.parse().ok());
         let authority: Authority = host.unwrap_or_else(|| authority.clone());
-        let port = forwarded("x-forwarded-port")
-            .next()
-            .and_then(|it| it.parse().ok());
+        let port = forwarded("x-forwarded-port").next().and_then(|it| it.parse().ok());
         let default_port = if is_https { 443 } else { 80 };
         Self {
             address,
@@ -108,10 +98,7 @@ mod tests {
         set_header(&mut headers, "x-forwarded-for", forwarded_for);
         set_header(&mut headers, "x-forwarded-proto", "https");
         set_header(&mut headers, "x-forwarded-host", "public.io");
-        let peer = Client {
-            address: peer.parse().unwrap(),
-            secure: false,
-        };
+        let peer = Client { address: peer.parse().unwrap(), secure: false };
         let trusted = ["10.0.0.0/8".parse().unwrap()];
         let origin = Origin::new(peer, &headers, &Authority::from_static("a.io"), &trusted);
         origin.set_forwarded_headers(&mut headers);
@@ -127,10 +114,7 @@ mod tests {
 
     #[test]
     fn only_trusted_proxies_can_name_the_client() {
-        assert_eq!(
-            forwarded("192.0.2.1", "10.0.0.5"),
-            "192.0.2.1|192.0.2.1|http|a.io|80"
-        );
+        assert_eq!(forwarded("192.0.2.1", "10.0.0.5"), "192.0.2.1|192.0.2.1|http|a.io|80");
         assert_eq!(
             forwarded("10.0.0.1", "10.6.6.6, 192.0.2.7:5000, 10.0.0.2"),
             "192.0.2.7|192.0.2.7, 10.0.0.2, 10.0.0.1|https|public.io|443"

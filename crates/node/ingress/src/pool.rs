@@ -101,11 +101,7 @@ impl ConnectionPool {
         if !was_pooled && let Sender::Http2(sender) = &sender {
             self.shared.lock().insert(target.clone(), sender.clone());
         }
-        Ok(Connection {
-            target,
-            sender,
-            was_pooled,
-        })
+        Ok(Connection { target, sender, was_pooled })
     }
 
     pub async fn send(
@@ -166,12 +162,8 @@ impl ConnectionPool {
     /// Closes pooled connections to endpoints that are not in `backends`. Requests in flight are not affected.
     pub fn retain(&self, backends: &Backends) {
         let current = backends.addresses();
-        self.idle
-            .lock()
-            .retain(|target, _| current.contains(&target.address));
-        self.shared
-            .lock()
-            .retain(|target, _| current.contains(&target.address));
+        self.idle.lock().retain(|target, _| current.contains(&target.address));
+        self.shared.lock().retain(|target, _| current.contains(&target.address));
     }
 }
 
@@ -188,11 +180,7 @@ async fn open(target: &Target) -> io::Result<Sender> {
     let Some(name) = target.tls.clone() else {
         return handshake(stream, target).await.map_err(io::Error::other);
     };
-    let connector = if target.is_http2 {
-        &TLS_FOR_HTTP2
-    } else {
-        &TLS_FOR_HTTP1
-    };
+    let connector = if target.is_http2 { &TLS_FOR_HTTP2 } else { &TLS_FOR_HTTP1 };
     let stream = connector.connect(name, stream).await?;
     handshake(stream, target).await.map_err(io::Error::other)
 }
@@ -224,11 +212,7 @@ fn drive(
 }
 
 fn unsent(reason: &dyn std::fmt::Display) -> SendError {
-    SendError {
-        reason: reason.to_string(),
-        is_unsent: true,
-        was_pooled: false,
-    }
+    SendError { reason: reason.to_string(), is_unsent: true, was_pooled: false }
 }
 
 fn send_error(error: &TrySendError<Request<SharedBody>>, was_pooled: bool) -> SendError {

@@ -44,11 +44,8 @@ pub fn check(proxy: &Proxy, head: &Head, matched: &MatchedRule) -> Result<(), Re
         return Err(redirect_to(StatusCode::PERMANENT_REDIRECT, &location));
     }
     // As in nginx, a rewrite to a whole URL is a redirect. The template decides that, never the client's path.
-    let is_url = |target: &str| {
-        ["http://", "https://", "$scheme"]
-            .iter()
-            .any(|it| target.starts_with(it))
-    };
+    let is_url =
+        |target: &str| ["http://", "https://", "$scheme"].iter().any(|it| target.starts_with(it));
     if policy.rewrite_target.as_deref().is_some_and(is_url)
         && let Some(location) = variables.rewritten_url()
     {

@@ -68,28 +68,16 @@ async fn describe_request(
     };
     let (version, method, path) = (request.version(), request.method(), request.uri().path());
     let mut text = format!("{version:?} {method} {host}{path}");
-    for name in [
-        "x-forwarded-for",
-        "x-forwarded-proto",
-        "x-forwarded-host",
-        "cookie",
-        "x-hop",
-    ] {
+    for name in ["x-forwarded-for", "x-forwarded-proto", "x-forwarded-host", "cookie", "x-hop"] {
         text.push_str(&format!(" {}", header_value(name)));
     }
     let body = request.into_body().collect().await.unwrap().to_bytes();
     let mut trailers = HeaderMap::new();
     trailers.insert("grpc-status", HeaderValue::from_static("0"));
-    let frames = [
-        Frame::data(Bytes::from(text)),
-        Frame::data(body),
-        Frame::trailers(trailers),
-    ];
+    let frames = [Frame::data(Bytes::from(text)), Frame::data(body), Frame::trailers(trailers)];
     let frames = futures::stream::iter(frames.map(Ok));
     let response = Response::builder().header("trailer", "grpc-status");
-    Ok(response
-        .body(BodyExt::boxed(StreamBody::new(frames)))
-        .unwrap())
+    Ok(response.body(BodyExt::boxed(StreamBody::new(frames))).unwrap())
 }
 
 fn backend(service: &str) -> Backend {
@@ -107,18 +95,12 @@ async fn proxy(services: Vec<(&str, Vec<SocketAddr>, bool)>) -> (Proxy, SocketAd
     let proxy = Proxy::default();
     let rules = services.iter().map(|(name, ..)| Rule {
         listeners: [false, true]
-            .map(|secure| Listener {
-                secure,
-                host: Host::Exact(format!("{name}.io")),
-            })
+            .map(|secure| Listener { secure, host: Host::Exact(format!("{name}.io")) })
             .to_vec(),
         backends: vec![backend(name)],
         ..Rule::default()
     });
-    let routes = Routes {
-        rules: rules.collect(),
-        ..Routes::default()
-    };
+    let routes = Routes { rules: rules.collect(), ..Routes::default() };
     proxy.set_routes(Table::new([("d/x", &routes)]));
     let mut backends = Backends::default();
     for (name, ready, is_h2c) in services {
@@ -130,10 +112,7 @@ async fn proxy(services: Vec<(&str, Vec<SocketAddr>, bool)>) -> (Proxy, SocketAd
         let (listener, address) = listen().await;
         addresses.push(address);
         let never = std::future::pending();
-        spawn(
-            TaskKind::Listener,
-            serve(proxy.clone(), listener, secure, never),
-        );
+        spawn(TaskKind::Listener, serve(proxy.clone(), listener, secure, never));
     }
     (proxy, addresses[0], addresses[1])
 }
@@ -146,10 +125,7 @@ async fn connect(address: SocketAddr) -> http1::SendRequest<Full<Bytes>> {
 }
 
 fn request(method: &str, host: &str, path: &str) -> http::request::Builder {
-    Request::builder()
-        .method(method)
-        .uri(path)
-        .header("host", host)
+    Request::builder().method(method).uri(path).header("host", host)
 }
 
 /// Sends one request, and returns the response's status and body.
@@ -177,11 +153,7 @@ async fn requests_reach_pods_with_forwarded_headers() {
             .header("x-hop", "1");
         let (status, text) = send(plain, forged, "+body").await;
         let expected = "HTTP/1.1 POST WEB.io:80/a 127.0.0.1 http WEB.io:80 - -+body";
-        assert_eq!(
-            (status, text.as_str()),
-            (200, expected),
-            "dead endpoints must be skipped"
-        );
+        assert_eq!((status, text.as_str()), (200, expected), "dead endpoints must be skipped");
     }
     for (host, path, expected) in [
         ("other.io", "/", 404),
@@ -209,22 +181,14 @@ async fn idle_client_connection_is_closed() {
 #[tokio::test]
 async fn an_upgraded_connection_outlives_its_route() {
     let (proxy, plain, _) = proxy(vec![("web", vec![pod().await], false)]).await;
-    let tunnel = request("GET", "web.io", "/")
-        .header("connection", "Upgrade")
-        .header("upgrade", "h2c");
+    let tunnel =
+        request("GET", "web.io", "/").header("connection", "Upgrade").header("upgrade", "h2c");
     let (status, _) = send(plain, tunnel, "").await;
-    assert_eq!(
-        status, 200,
-        "an h2c upgrade must be ignored, because it would bypass routing"
-    );
+    assert_eq!(status, 200, "an h2c upgrade must be ignored, because it would bypass routing");
     let mut sender = connect(plain).await;
-    let upgrade = request("GET", "web.io", "/")
-        .header("connection", "Upgrade")
-        .header("upgrade", "echo");
-    let response = sender
-        .send_request(upgrade.body(Full::default()).unwrap())
-        .await
-        .unwrap();
+    let upgrade =
+        request("GET", "web.io", "/").header("connection", "Upgrade").header("upgrade", "echo");
+    let response = sender.send_request(upgrade.body(Full::default()).unwrap()).await.unwrap();
     assert_eq!(response.status(), StatusCode::SWITCHING_PROTOCOLS);
     let mut stream = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
     proxy.set_routes(Table::default());
@@ -266,9 +230,7 @@ async fn tls(
     config.alpn_protocols = vec![b"h2".to_vec()];
     let stream = TcpStream::connect(address).await?;
     let name = ServerName::try_from(host).unwrap();
-    TlsConnector::from(Arc::new(config))
-        .connect(name, stream)
-        .await
+    TlsConnector::from(Arc::new(config)).connect(name, stream).await
 }
 
 #[tokio::test]
@@ -277,18 +239,13 @@ async fn certificate_rotation_keeps_connections_and_ignores_invalid_certificates
     let (old, old_root) = certificate("rpc.io");
     proxy.set_certificates(BTreeMap::from([("d/s".to_owned(), old.clone())]));
     let stream = TokioIo::new(tls(secure, "rpc.io", &old_root).await.unwrap());
-    let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream)
-        .await
-        .unwrap();
+    let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
     spawn(TaskKind::Connection, connection);
     let mut call = async || {
-        let call = Request::post("https://rpc.io/x.Y/Z")
-            .header("cookie", "a=1")
-            .header("cookie", "b=2");
-        let response = sender
-            .send_request(call.body(Full::<Bytes>::from("+rpc")).unwrap())
-            .await
-            .unwrap();
+        let call =
+            Request::post("https://rpc.io/x.Y/Z").header("cookie", "a=1").header("cookie", "b=2");
+        let response =
+            sender.send_request(call.body(Full::<Bytes>::from("+rpc")).unwrap()).await.unwrap();
         assert_eq!(response.version(), Version::HTTP_2);
         let body = response.into_body().collect().await.unwrap();
         assert_eq!(body.trailers().unwrap()["grpc-status"], "0");
@@ -298,10 +255,7 @@ async fn certificate_rotation_keeps_connections_and_ignores_invalid_certificates
     assert_eq!(call().await, expected);
 
     let (new, new_root) = certificate("rpc.io");
-    let broken = Certificate {
-        chain_pem: new.chain_pem.clone(),
-        ..old
-    };
+    let broken = Certificate { chain_pem: new.chain_pem.clone(), ..old };
     proxy.set_certificates(BTreeMap::from([("d/s".to_owned(), new)]));
     assert!(tls(secure, "rpc.io", &old_root).await.is_err());
     assert!(tls(secure, "rpc.io", &new_root).await.is_ok());
@@ -309,11 +263,7 @@ async fn certificate_rotation_keeps_connections_and_ignores_invalid_certificates
         tls(secure, "web.io", &new_root).await.is_err(),
         "the handshake must fail for a host without a certificate"
     );
-    assert_eq!(
-        call().await,
-        expected,
-        "the open connection must keep working"
-    );
+    assert_eq!(call().await, expected, "the open connection must keep working");
     proxy.set_certificates(BTreeMap::from([("d/s".to_owned(), broken)]));
     assert!(tls(secure, "rpc.io", &new_root).await.is_ok());
 }

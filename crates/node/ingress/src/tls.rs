@@ -34,17 +34,16 @@ impl Certificates {
             };
             let key = match old_key {
                 Some(key) if old.as_ref().is_some_and(is_unchanged) => Some(key),
-                old_key => match parse(
-                    certificate.chain_pem.as_bytes(),
-                    certificate.key_pem.as_bytes(),
-                ) {
-                    Ok(key) => Some(Arc::new(key)),
-                    Err(error) => {
-                        let kept = old_key.is_some();
-                        tracing::warn!(secret = name, %error, kept, "failed to load a TLS certificate");
-                        old_key
+                old_key => {
+                    match parse(certificate.chain_pem.as_bytes(), certificate.key_pem.as_bytes()) {
+                        Ok(key) => Some(Arc::new(key)),
+                        Err(error) => {
+                            let kept = old_key.is_some();
+                            tracing::warn!(secret = name, %error, kept, "failed to load a TLS certificate");
+                            old_key
+                        }
                     }
-                },
+                }
             };
             if let Some(key) = key {
                 by_secret.insert(name, (certificate, key));
@@ -62,8 +61,7 @@ impl Certificates {
     }
 
     pub fn set_default(&self, chain_pem: &[u8], key_pem: &[u8]) -> Result<(), CertificateError> {
-        self.default
-            .store(Some(Arc::new(parse(chain_pem, key_pem)?)));
+        self.default.store(Some(Arc::new(parse(chain_pem, key_pem)?)));
         Ok(())
     }
 
@@ -132,9 +130,7 @@ pub fn config(certificates: Arc<Certificates>) -> Arc<ServerConfig> {
     let builder = ServerConfig::builder_with_provider(Arc::new(provider()))
         .with_safe_default_protocol_versions()
         .expect("ring supports TLS 1.2 and 1.3");
-    let mut config = builder
-        .with_no_client_auth()
-        .with_cert_resolver(certificates);
+    let mut config = builder.with_no_client_auth().with_cert_resolver(certificates);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Arc::new(config)
 }

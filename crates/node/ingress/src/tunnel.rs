@@ -27,10 +27,7 @@ pub fn requested_protocol(headers: &HeaderMap) -> Option<HeaderValue> {
         let protocol = String::from_utf8_lossy(protocol.as_bytes()).to_ascii_lowercase();
         protocol.contains("http") || protocol.contains("h2")
     };
-    headers
-        .get(header::UPGRADE)
-        .filter(|protocol| is_upgrade && !is_http(protocol))
-        .cloned()
+    headers.get(header::UPGRADE).filter(|protocol| is_upgrade && !is_http(protocol)).cloned()
 }
 
 /// Connects the client to the pod after the pod has accepted the upgrade. The permits are held until the tunnel ends.
@@ -50,9 +47,7 @@ pub fn join<B>(
         };
         let last_read = Mutex::new(Instant::now());
         let watch = |io| {
-            InspectReader::new(TokioIo::new(io), |_: &[u8]| {
-                *last_read.lock() = Instant::now()
-            })
+            InspectReader::new(TokioIo::new(io), |_: &[u8]| *last_read.lock() = Instant::now())
         };
         let (mut client, mut pod) = (watch(client), watch(pod));
         tokio::select! {

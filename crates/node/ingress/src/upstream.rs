@@ -103,11 +103,7 @@ impl<'a> Upstream<'a> {
 
     fn target(&self, address: SocketAddr) -> Target {
         let name = || self.server_name.clone().unwrap_or(address.ip().into());
-        Target {
-            address,
-            is_http2: self.is_http2,
-            tls: self.is_tls.then(name),
-        }
+        Target { address, is_http2: self.is_http2, tls: self.is_tls.then(name) }
     }
 }
 
@@ -128,15 +124,12 @@ pub async fn send(
                 return Err(respond(StatusCode::SERVICE_UNAVAILABLE, text));
             };
             let request = request(parts.clone(), body.clone(), host, upstream);
-            let SendError {
-                reason,
-                is_unsent,
-                was_pooled,
-            } = match attempt(proxy, upstream, address, request).await {
-                Ok(response) => return Ok((response, address)),
-                Err(Failure::Silence(stage)) => return Err(timed_out(stage)),
-                Err(Failure::Send(error)) => error,
-            };
+            let SendError { reason, is_unsent, was_pooled } =
+                match attempt(proxy, upstream, address, request).await {
+                    Ok(response) => return Ok((response, address)),
+                    Err(Failure::Silence(stage)) => return Err(timed_out(stage)),
+                    Err(Failure::Send(error)) => error,
+                };
             body.check_size()?;
             n_left -= 1;
             // That a pooled connection was closed is no reason to leave a pod.
@@ -167,9 +160,7 @@ async fn attempt(
     request: Request<SharedBody>,
 ) -> Result<Response<Incoming>, Failure> {
     let pool = &proxy.0.pool;
-    let connected = pool
-        .connect(upstream.target(address), upstream.connect_timeout)
-        .await;
+    let connected = pool.connect(upstream.target(address), upstream.connect_timeout).await;
     let connection = connected.map_err(Failure::Send)?;
     let body = request.body().clone();
     tokio::select! {
@@ -181,18 +172,15 @@ async fn attempt(
 
 fn timed_out(stage: Stage) -> Response<Body> {
     let (status, text) = match stage {
-        Stage::AwaitingClient => (
-            StatusCode::REQUEST_TIMEOUT,
-            "timed out waiting for the request's body",
-        ),
-        Stage::Sending => (
-            StatusCode::GATEWAY_TIMEOUT,
-            "timed out sending the request's body to the pod",
-        ),
-        Stage::AwaitingResponse => (
-            StatusCode::GATEWAY_TIMEOUT,
-            "timed out waiting for the pod's response",
-        ),
+        Stage::AwaitingClient => {
+            (StatusCode::REQUEST_TIMEOUT, "timed out waiting for the request's body")
+        }
+        Stage::Sending => {
+            (StatusCode::GATEWAY_TIMEOUT, "timed out sending the request's body to the pod")
+        }
+        Stage::AwaitingResponse => {
+            (StatusCode::GATEWAY_TIMEOUT, "timed out waiting for the pod's response")
+        }
     };
     respond(status, text)
 }
@@ -208,11 +196,7 @@ fn request(
         parts.version = Version::HTTP_2;
         parts.headers.remove(header::HOST);
         let mut uri = parts.uri.into_parts();
-        let scheme = if upstream.is_tls {
-            Scheme::HTTPS
-        } else {
-            Scheme::HTTP
-        };
+        let scheme = if upstream.is_tls { Scheme::HTTPS } else { Scheme::HTTP };
         (uri.scheme, uri.authority) = (Some(scheme), Some(host.clone()));
         parts.uri = Uri::from_parts(uri).unwrap_or_default();
     } else {
@@ -227,11 +211,8 @@ fn request(
 
 /// HTTP/2 may split cookies over several headers, but HTTP/1.1 requires a single one (RFC 9113, 8.2.3).
 fn join_cookies(headers: &mut HeaderMap) {
-    let cookies: Vec<&[u8]> = headers
-        .get_all(header::COOKIE)
-        .iter()
-        .map(HeaderValue::as_bytes)
-        .collect();
+    let cookies: Vec<&[u8]> =
+        headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
     if cookies.len() > 1
         && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
     {

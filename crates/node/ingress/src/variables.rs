@@ -25,11 +25,7 @@ const IN_PATH: &AsciiSet = &CONTROLS
     .add(b'|')
     .add(b'}');
 /// The same for the value of a query parameter.
-const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'.')
-    .remove(b'_')
-    .remove(b'~');
+const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 pub struct Variables<'a> {
     pub head: &'a Head,
@@ -43,11 +39,7 @@ impl Variables<'_> {
             match part {
                 Part::Text(literal) => text.push_str(literal),
                 Part::Variable(variable) => {
-                    let encoding = if text.contains('?') {
-                        IN_QUERY
-                    } else {
-                        IN_PATH
-                    };
+                    let encoding = if text.contains('?') { IN_QUERY } else { IN_PATH };
                     text.push_str(&self.value(variable, encoding));
                 }
                 // The control plane has refused the template, unless it is newer than this agent.
@@ -75,12 +67,7 @@ impl Variables<'_> {
 
     /// Values that are not part of a URL yet are encoded, so that they cannot add a query or a parameter.
     fn value(&self, variable: Variable<'_>, encoding: &'static AsciiSet) -> Cow<'_, str> {
-        let Head {
-            parts,
-            origin,
-            host,
-            ..
-        } = self.head;
+        let Head { parts, origin, host, .. } = self.head;
         let request_uri = parts.uri.path_and_query().map_or("/", PathAndQuery::as_str);
         let backend = self.matched.rule.backends.first();
         match variable {

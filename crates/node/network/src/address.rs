@@ -67,9 +67,7 @@ impl Address for Ipv4Addr {
     }
 
     fn record(self) -> RData<'static> {
-        RData::A(A {
-            address: self.into(),
-        })
+        RData::A(A { address: self.into() })
     }
 }
 
@@ -102,9 +100,7 @@ impl Address for Ipv6Addr {
     }
 
     fn record(self) -> RData<'static> {
-        RData::AAAA(AAAA {
-            address: self.into(),
-        })
+        RData::AAAA(AAAA { address: self.into() })
     }
 }
 

@@ -94,10 +94,7 @@ impl FromStr for DualStackCidr {
             Some((v6, v4)) if v6.contains(':') => (v4, Some(v6)),
             Some((v4, v6)) => (v4, Some(v6)),
         };
-        Ok(Self {
-            v4: v4.trim().parse()?,
-            v6: v6.map(|v6| v6.trim().parse()).transpose()?,
-        })
+        Ok(Self { v4: v4.trim().parse()?, v6: v6.map(|v6| v6.trim().parse()).transpose()? })
     }
 }
 

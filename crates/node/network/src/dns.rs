@@ -74,10 +74,7 @@ impl Server {
         let upstream = Upstream::new(source);
         let responder = Arc::new(Responder { zone, upstream });
         let tasks = [
-            spawn(
-                TaskKind::Listener,
-                serve_datagrams(datagrams, Arc::clone(&responder)),
-            ),
+            spawn(TaskKind::Listener, serve_datagrams(datagrams, Arc::clone(&responder))),
             spawn(TaskKind::Listener, serve_streams(streams.into(), responder)),
         ];
         Ok(Self { address, tasks })
@@ -213,10 +210,7 @@ impl Responder {
         if request.class != message::CLASS_IN {
             return Some(message.empty_response(rcode::REFUSED));
         }
-        let mut reply = Reply {
-            flags: flag::AUTHORITATIVE,
-            ..Reply::default()
-        };
+        let mut reply = Reply { flags: flag::AUTHORITATIVE, ..Reply::default() };
         match answer {
             Answer::Alias(target) if query.kind == QTYPE::TYPE(TYPE::CNAME) => {
                 let alias = names::alias(query.name.clone(), target);

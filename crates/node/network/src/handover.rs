@@ -59,9 +59,7 @@ pub fn inherit() {
 /// The inherited listener whose address is wanted, if there is one.
 pub fn claim_listener(is_wanted: impl Fn(SocketAddr) -> bool) -> Option<TcpListener> {
     let mut inherited = STATE.inherited_listeners.lock();
-    let idx = inherited
-        .iter()
-        .position(|it| it.local_addr().is_ok_and(&is_wanted))?;
+    let idx = inherited.iter().position(|it| it.local_addr().is_ok_and(&is_wanted))?;
     let listener = inherited.swap_remove(idx);
     listener.set_nonblocking(true).ok()?;
     TcpListener::from_std(listener).ok()
@@ -70,9 +68,7 @@ pub fn claim_listener(is_wanted: impl Fn(SocketAddr) -> bool) -> Option<TcpListe
 /// The same for a UDP socket.
 pub(crate) fn claim_datagrams(is_wanted: impl Fn(SocketAddr) -> bool) -> Option<UdpSocket> {
     let mut inherited = STATE.inherited_datagrams.lock();
-    let idx = inherited
-        .iter()
-        .position(|it| it.local_addr().is_ok_and(&is_wanted))?;
+    let idx = inherited.iter().position(|it| it.local_addr().is_ok_and(&is_wanted))?;
     let socket = inherited.swap_remove(idx);
     socket.set_nonblocking(true).ok()?;
     UdpSocket::from_std(socket).ok()
@@ -99,9 +95,7 @@ pub(crate) fn listens_at(port: u16) -> bool {
     let is_wanted = |it: SocketAddr| it.ip().is_unspecified() && it.port() == port;
     let is_listener = |socket: &OwnedFd| {
         let duplicate = socket.try_clone().map(std::net::TcpListener::from);
-        duplicate
-            .and_then(|it| it.local_addr())
-            .is_ok_and(is_wanted)
+        duplicate.and_then(|it| it.local_addr()).is_ok_and(is_wanted)
     };
     let is_inherited = |it: &std::net::TcpListener| it.local_addr().is_ok_and(is_wanted);
     let is_open = STATE.open.lock().values().any(is_listener);
@@ -155,10 +149,7 @@ pub(crate) struct Listener {
 impl From<TcpListener> for Listener {
     fn from(socket: TcpListener) -> Self {
         let _registration = Registration::new(&socket);
-        Self {
-            socket,
-            _registration,
-        }
+        Self { socket, _registration }
     }
 }
 
@@ -210,10 +201,7 @@ impl Sockets {
                 return Err(io::Error::other("there are no free file descriptors"));
             }
         }
-        Ok([
-            ("LISTEN_FDS", self.0.len().to_string()),
-            ("LISTEN_FDS_FIRST_FD", first.to_string()),
-        ])
+        Ok([("LISTEN_FDS", self.0.len().to_string()), ("LISTEN_FDS_FIRST_FD", first.to_string())])
     }
 }
 

@@ -54,8 +54,7 @@ impl HealthChecks {
             match listener {
                 Ok(listener) => {
                     let serve = serve(listener.into(), name.clone(), Arc::clone(catalog));
-                    self.0
-                        .insert(address, (name, spawn(TaskKind::Listener, serve)));
+                    self.0.insert(address, (name, spawn(TaskKind::Listener, serve)));
                 }
                 // Another agent on this machine may use the port.
                 Err(error) => {

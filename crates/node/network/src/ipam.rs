@@ -28,9 +28,7 @@ impl Ipam {
             self.cidr = Some(cidr);
             self.next_offset = GATEWAY_OFFSET + 1;
             let adopted: Vec<Ipv4Addr> = self.by_pod.values().copied().collect();
-            adopted
-                .into_iter()
-                .for_each(|address| self.continue_after(address));
+            adopted.into_iter().for_each(|address| self.continue_after(address));
         }
     }
 
@@ -121,14 +119,8 @@ mod tests {
         assert_eq!(first, Ipv4Addr::new(10, 0, 0, 4), "behind the adopted one");
         assert_eq!(ipam.allocate("a").unwrap(), first);
         ipam.release("a");
-        let taken: Vec<_> = ["b", "c", "d"]
-            .map(|pod| ipam.allocate(pod).unwrap())
-            .to_vec();
-        assert_eq!(
-            taken.last(),
-            Some(&first),
-            "the released address comes last: {taken:?}"
-        );
+        let taken: Vec<_> = ["b", "c", "d"].map(|pod| ipam.allocate(pod).unwrap()).to_vec();
+        assert_eq!(taken.last(), Some(&first), "the released address comes last: {taken:?}");
         assert!(matches!(ipam.allocate("f"), Err(Error::Exhausted(_))));
     }
 }

@@ -118,10 +118,9 @@ pub fn rules<A: Address>(all: &[Isolation], addresses: &Addresses<'_, A>) -> Pol
             n_entries: 0,
         };
         let mut outcome = Ok(());
-        for (direction, desired) in [
-            (Direction::In, &isolation.policy.ingress),
-            (Direction::Out, &isolation.policy.egress),
-        ] {
+        for (direction, desired) in
+            [(Direction::In, &isolation.policy.ingress), (Direction::Out, &isolation.policy.egress)]
+        {
             let Some(desired) = desired else { continue };
             let id = format!("{}/{}", isolation.name, direction.as_str());
             let chain = format!("policy_{}", short_hash(&id, 12));
@@ -267,11 +266,7 @@ impl<'a, 'p, A: Address> Builder<'a, 'p, A> {
                 continue;
             }
             let numbers = alternatives(Ranges::new(numbers).texts(|number| number.to_string()));
-            lines.extend(
-                numbers
-                    .iter()
-                    .map(|it| format!("{keyword} dport {it} accept")),
-            );
+            lines.extend(numbers.iter().map(|it| format!("{keyword} dport {it} accept")));
             lines.extend(accept_endpoints(keyword, &endpoints));
         }
         Ok(lines)
@@ -311,7 +306,5 @@ fn accept_endpoints<A: Address>(protocol: &str, endpoints: &BTreeSet<(A, u16)>) 
     }
     let pairs = endpoints.iter().map(|(to, port)| format!("{to} . {port}"));
     let pairs = pairs.collect::<Vec<_>>().join(", ");
-    vec![format!(
-        "{ip} daddr . {protocol} dport {{ {pairs} }} accept"
-    )]
+    vec![format!("{ip} daddr . {protocol} dport {{ {pairs} }} accept")]
 }

@@ -96,9 +96,7 @@ pub struct Ipv6Config {
 impl NodeNetwork {
     /// The other nodes that are on other machines.
     pub fn elsewhere(&self) -> impl Iterator<Item = &Peer> {
-        self.peers
-            .iter()
-            .filter(|peer| peer.node_ip != self.node_ip)
+        self.peers.iter().filter(|peer| peer.node_ip != self.node_ip)
     }
 
     /// The IPv6 address of the pod or node with this IPv4 address.

@@ -135,18 +135,12 @@ impl Linux {
 
     /// Records changes of firewalld's permanent configuration in this directory, so that another process can undo them.
     pub fn with_data_dir(self, data_dir: &Path) -> Self {
-        Self {
-            firewall: Firewall::new(data_dir),
-            ..self
-        }
+        Self { firewall: Firewall::new(data_dir), ..self }
     }
 
     /// Opens the ports of Services at 127.0.0.1 too.
     pub fn with_localhost(self) -> Self {
-        Self {
-            localhost: Some(Mutex::default()),
-            ..self
-        }
+        Self { localhost: Some(Mutex::default()), ..self }
     }
 
     /// Takes the resolvers for external names from another file than the machine's.
@@ -179,10 +173,7 @@ impl Linux {
         let ipv6 = network.ipv6.as_ref().map(|ipv6| ipv6.pod_cidr);
         self.ipam.lock().set_cidr(network.pod_cidr, ipv6);
         // Changes of peers do not affect DNS.
-        let alone = |network: &NodeNetwork| NodeNetwork {
-            peers: Vec::new(),
-            ..network.clone()
-        };
+        let alone = |network: &NodeNetwork| NodeNetwork { peers: Vec::new(), ..network.clone() };
         let served = self.network.lock().as_ref().map(alone);
         if served != Some(alone(&network)) {
             self.start_dns(self.own_address(&network), &network).await?;
@@ -206,10 +197,7 @@ impl Linux {
             let openings = Openings {
                 bridge: self.names.bridge.clone(),
                 has_other_links: true,
-                ipv4: Some(Pods {
-                    cluster_cidr: network.cluster_cidr,
-                    gateway: None,
-                }),
+                ipv4: Some(Pods { cluster_cidr: network.cluster_cidr, gateway: None }),
                 ..Openings::default()
             };
             self.firewall.open(&openings, &mut problems).await?;
@@ -281,9 +269,7 @@ impl Linux {
         {
             return Ok(());
         }
-        self.host_ports
-            .lock()
-            .insert(attachment.pod_uid.clone(), desired);
+        self.host_ports.lock().insert(attachment.pod_uid.clone(), desired);
         self.update_rules().await
     }
 
@@ -498,10 +484,7 @@ fn connect() -> Result<rtnetlink::Handle> {
 }
 
 fn kernel(what: impl Into<String>, reason: &dyn std::fmt::Display) -> Error {
-    Error::Kernel {
-        what: what.into(),
-        reason: reason.to_string(),
-    }
+    Error::Kernel { what: what.into(), reason: reason.to_string() }
 }
 
 fn errno(error: &rtnetlink::Error) -> Option<i32> {

@@ -205,10 +205,7 @@ mod tests {
 
         localhost.follow(NODE, &catalog(port, node_port, false), &[]);
         assert!(localhost.0.is_empty());
-        while TcpStream::connect((Ipv4Addr::LOCALHOST, port))
-            .await
-            .is_ok()
-        {
+        while TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.is_ok() {
             tokio::task::yield_now().await;
         }
     }

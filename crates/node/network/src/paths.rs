@@ -202,9 +202,7 @@ pub(crate) fn choose(
     peer: Option<&Announcement>,
     cluster_end: VxlanEnd,
 ) -> Choice {
-    let backend = own
-        .backend
-        .max(peer.map_or(Backend::Routes, |it| it.backend));
+    let backend = own.backend.max(peer.map_or(Backend::Routes, |it| it.backend));
     if backend == Backend::WireGuard {
         let tunnel = match (own.wireguard, peer.map(|it| it.wireguard)) {
             (None, _) => Err(Obstacle::NoWireGuardHere),
@@ -212,10 +210,7 @@ pub(crate) fn choose(
             (_, Some(None)) => Err(Obstacle::NoWireGuardThere),
             (Some(_), Some(Some(end))) => Ok(Tunnel::WireGuard(end)),
         };
-        return Choice {
-            prefers_route: false,
-            tunnel,
-        };
+        return Choice { prefers_route: false, tunnel };
     }
     let far_end = own.vxlan.and(peer.map_or(Some(cluster_end), |it| it.vxlan));
     Choice {
@@ -229,10 +224,7 @@ mod tests {
     use super::*;
 
     const CLUSTER: VxlanEnd = VxlanEnd { id: 7 };
-    const KEY: WireGuardEnd = WireGuardEnd {
-        public_key: PublicKey([1; 32]),
-        port: 8473,
-    };
+    const KEY: WireGuardEnd = WireGuardEnd { public_key: PublicKey([1; 32]), port: 8473 };
 
     fn node(backend: Backend, has_vxlan: bool, has_wireguard: bool) -> Announcement {
         Announcement {
@@ -287,10 +279,7 @@ mod tests {
             (default, None, true, vxlan),
             (default, Some(without), true, Err(Obstacle::NoVxlan)),
         ] {
-            let expected = Choice {
-                prefers_route,
-                tunnel,
-            };
+            let expected = Choice { prefers_route, tunnel };
             assert_eq!(choose(&own, peer.as_ref(), CLUSTER), expected, "{peer:?}");
         }
     }

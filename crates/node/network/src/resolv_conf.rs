@@ -39,10 +39,7 @@ impl ResolvConf {
         }
         match read_text(path) {
             Ok(text) => Ok(Self::parse(&text)),
-            Err(cause) => Err(Error {
-                path: path.to_owned(),
-                cause,
-            }),
+            Err(cause) => Err(Error { path: path.to_owned(), cause }),
         }
     }
 

@@ -160,20 +160,14 @@ impl<A: Address> Port<A> {
     /// The endpoints that receive traffic: ready ones that are intended for this node or, if there are none, terminating ones
     /// that still serve (KEP-1669). With `local_only`, only those on this node count.
     pub fn usable(&self, local_only: bool) -> Vec<&Endpoint<A>> {
-        let candidates = || {
-            self.endpoints
-                .iter()
-                .filter(|endpoint| !local_only || endpoint.local)
-        };
+        let candidates = || self.endpoints.iter().filter(|endpoint| !local_only || endpoint.local);
         let ready: Vec<_> = candidates()
             .filter(|endpoint| endpoint.ready && (endpoint.near || local_only))
             .collect();
         if !ready.is_empty() {
             return ready;
         }
-        candidates()
-            .filter(|end| end.serving && end.terminating)
-            .collect()
+        candidates().filter(|end| end.serving && end.terminating).collect()
     }
 }
 
@@ -216,14 +210,6 @@ impl<A> Service<A> {
 impl<A> Endpoint<A> {
     /// A ready endpoint on this node.
     pub fn for_test(ip: A, port: u16) -> Self {
-        Self {
-            ip,
-            port,
-            ready: true,
-            serving: true,
-            terminating: false,
-            local: true,
-            near: true,
-        }
+        Self { ip, port, ready: true, serving: true, terminating: false, local: true, near: true }
     }
 }

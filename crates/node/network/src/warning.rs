@@ -16,13 +16,7 @@ pub struct Warning {
 
 impl Warning {
     pub fn for_service(name: &ServiceName, reason: &'static str, message: String) -> Self {
-        Self {
-            api_version: "v1",
-            kind: "Service",
-            name: name.to_string(),
-            reason,
-            message,
-        }
+        Self { api_version: "v1", kind: "Service", name: name.to_string(), reason, message }
     }
 
     pub(crate) fn policy_set_aside(name: &str, cause: &dyn Display) -> Self {

@@ -39,12 +39,7 @@ async fn cni_chain_runs_add_once_and_del_in_reverse_order() {
         pod_uid: "u".into(),
         sandbox: "s".into(),
         pid: std::process::id(),
-        host_ports: vec![HostPort {
-            ip: None,
-            protocol: Protocol::Tcp,
-            port: 8080,
-            pod_port: 80,
-        }],
+        host_ports: vec![HostPort { ip: None, protocol: Protocol::Tcp, port: 8080, pod_port: 80 }],
         ..PodAttachment::default()
     };
     let reason = plugins.ready().await.unwrap_err().to_string();

@@ -107,12 +107,7 @@ impl Node {
             prober.attach(&network).await.unwrap();
             prober
         });
-        Self {
-            prober,
-            _network: network,
-            executor,
-            machine,
-        }
+        Self { prober, _network: network, executor, machine }
     }
 
     /// Probes node 2 until the result is the expected one.
@@ -136,15 +131,9 @@ fn probes_find_the_broken_part_of_a_path() {
 
     let blocked = Fault::Blocked { node_answers: true };
     router.dropping("udp dport 8472", || first.expect(Some(blocked)));
-    let mtu = Fault::Mtu {
-        lost_bytes: 1450,
-        passing_bytes: Some(1350),
-    };
+    let mtu = Fault::Mtu { lost_bytes: 1450, passing_bytes: Some(1350) };
     router.dropping("ip length > 1400", || first.expect(Some(mtu)));
-    for (node, fault) in [
-        (&first, Fault::LocalForwarding),
-        (&second, Fault::RemoteForwarding),
-    ] {
+    for (node, fault) in [(&first, Fault::LocalForwarding), (&second, Fault::RemoteForwarding)] {
         node.machine.dropping("", || first.expect(Some(fault)));
     }
     first.expect(None);

@@ -28,9 +28,7 @@ const ATTEMPTS: usize = 400;
 fn in_new_namespace<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let thread = std::thread::spawn(|| {
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
-        let up = Command::new("ip")
-            .args(["link", "set", "lo", "up"])
-            .status();
+        let up = Command::new("ip").args(["link", "set", "lo", "up"]).status();
         assert!(up.unwrap().success());
         work()
     });
@@ -92,12 +90,7 @@ impl Agent {
 
     /// Connects a pod, whose uid is the last byte of its address.
     fn attach(&self, pod: &Pod, host: u8, has_host_port: bool) {
-        let port = HostPort {
-            ip: None,
-            protocol: Protocol::Udp,
-            port: HOST_PORT,
-            pod_port: PORT,
-        };
+        let port = HostPort { ip: None, protocol: Protocol::Udp, port: HOST_PORT, pod_port: PORT };
         let attachment = PodAttachment {
             pod_uid: host.to_string(),
             pid: pod.0.id(),
@@ -131,10 +124,7 @@ fn ipv6(host: u8) -> Ipv6Addr {
 }
 
 fn service<A: Address>(ip: A, pod: A) -> Change<A> {
-    let name = ServiceName {
-        namespace: "default".into(),
-        name: "logs".into(),
-    };
+    let name = ServiceName { namespace: "default".into(), name: "logs".into() };
     let endpoint = Endpoint {
         ip: pod,
         port: PORT,
@@ -240,9 +230,7 @@ fn port_53_passes_between_the_machine_and_host_ports() {
         reaches(b"1.", &machine);
         agent.attach(&first, 2, true);
         reaches(b"2.", &first.bind(ipv4(2)));
-        agent
-            .executor
-            .block_on(async { agent.network.release("2") });
+        agent.executor.block_on(async { agent.network.release("2") });
         reaches(b"3.", &machine);
         agent.attach(&second, 3, true);
         reaches(b"4.", &second.bind(ipv4(3)));

@@ -221,9 +221,7 @@ impl Runtime for Docker {
 
     fn kill<'a>(&'a self, id: &'a str, signal: &'a str) -> BoxFuture<'a, Result<()>> {
         async move {
-            let options = KillContainerOptions {
-                signal: signal.to_owned(),
-            };
+            let options = KillContainerOptions { signal: signal.to_owned() };
             let client = self.client(CALL_TIMEOUT).await?;
             ignore_gone(client.kill_container(id, Some(options)).await)
         }
@@ -232,11 +230,7 @@ impl Runtime for Docker {
 
     fn remove<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<()>> {
         async move {
-            let options = RemoveContainerOptions {
-                force: true,
-                v: true,
-                link: false,
-            };
+            let options = RemoveContainerOptions { force: true, v: true, link: false };
             let client = self.client(CALL_TIMEOUT).await?;
             ignore_gone(client.remove_container(id, Some(options)).await)
         }
@@ -277,10 +271,7 @@ impl Runtime for Docker {
 
     fn stats<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Stats>> {
         async move {
-            let options = StatsOptions {
-                stream: false,
-                one_shot: true,
-            };
+            let options = StatsOptions { stream: false, one_shot: true };
             let client = self.client(CALL_TIMEOUT).await?;
             let mut answers = std::pin::pin!(client.stats(id, Some(options)));
             let answer = answers.try_next().await?;
@@ -320,10 +311,7 @@ impl Runtime for Docker {
             filters.insert("type".into(), vec!["container".into()]);
             let kinds = ["start", "die", "destroy"];
             filters.insert("event".into(), kinds.map(String::from).to_vec());
-            let options = EventsOptions {
-                filters: Some(filters),
-                ..EventsOptions::default()
-            };
+            let options = EventsOptions { filters: Some(filters), ..EventsOptions::default() };
             let stream = self.client(STREAM_TIMEOUT).await?.events(Some(options));
             // An error ends the stream, after which the caller lists and subscribes again.
             Ok(stream
@@ -375,10 +363,7 @@ impl Runtime for Docker {
     fn load(&self, archive: Archive) -> BoxFuture<'_, Result<Vec<String>>> {
         async move {
             let client = self.client(PULL_TIMEOUT).await?;
-            let options = ImportImageOptions {
-                quiet: true,
-                platform: None,
-            };
+            let options = ImportImageOptions { quiet: true, platform: None };
             let body = bollard::body_try_stream(archive);
             let mut progress = std::pin::pin!(client.import_image(options, body, None));
             let mut loaded = Vec::new();
@@ -415,10 +400,7 @@ impl Runtime for Docker {
 }
 
 fn label_filters(labels: Vec<(&'static str, String)>) -> HashMap<String, Vec<String>> {
-    let selector = labels
-        .into_iter()
-        .map(|(name, value)| format!("{name}={value}"))
-        .collect();
+    let selector = labels.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
     HashMap::from([("label".to_owned(), selector)])
 }
 
@@ -444,10 +426,7 @@ impl From<bollard::errors::Error> for Error {
     fn from(error: bollard::errors::Error) -> Self {
         use bollard::errors::Error as Bollard;
         match error {
-            Bollard::DockerResponseServerError {
-                status_code,
-                message,
-            } => match status_code {
+            Bollard::DockerResponseServerError { status_code, message } => match status_code {
                 304 => Self::Conflict("the container is already in that state".into()),
                 404 => Self::NotFound(message),
                 409 => Self::Conflict(message),

@@ -213,13 +213,7 @@ impl Fake {
             return false;
         };
         let error = String::new();
-        container.state = ContainerState::Exited {
-            code,
-            oom,
-            started_ms,
-            finished_ms,
-            error,
-        };
+        container.state = ContainerState::Exited { code, oom, started_ms, finished_ms, error };
         container.pid = 0;
         self.emit_event(container, EventKind::Died);
         true
@@ -312,13 +306,9 @@ fn echo() -> Streams {
     let (read, keeps_open) = tokio::io::split(theirs);
     let output = ReaderStream::new(read).map(move |read| {
         let _keeps_open = &keeps_open;
-        read.map(Output::Stdout)
-            .map_err(|error| Error::Refused(error.to_string()))
+        read.map(Output::Stdout).map_err(|error| Error::Refused(error.to_string()))
     });
-    Streams {
-        input: Box::new(ours),
-        output: output.boxed(),
-    }
+    Streams { input: Box::new(ours), output: output.boxed() }
 }
 
 impl Runtime for Fake {
@@ -338,9 +328,7 @@ impl Runtime for Fake {
         self.ready(|state| {
             let all = state.containers.values();
             let selected = all.filter(|it| {
-                selector
-                    .iter()
-                    .all(|(key, value)| it.labels.get(*key) == Some(value))
+                selector.iter().all(|(key, value)| it.labels.get(*key) == Some(value))
             });
             let summaries = selected.map(|container| Summary {
                 id: container.id.clone(),
@@ -352,12 +340,10 @@ impl Runtime for Fake {
     }
 
     fn inspect<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Container>> {
-        self.ready(
-            |state| match state.containers.values().find(|it| it.name == id) {
-                Some(named) => Ok(named.clone()),
-                None => state.container(id).cloned(),
-            },
-        )
+        self.ready(|state| match state.containers.values().find(|it| it.name == id) {
+            Some(named) => Ok(named.clone()),
+            None => state.container(id).cloned(),
+        })
     }
 
     fn create<'a>(&'a self, spec: &'a ContainerSpec) -> BoxFuture<'a, Result<String>> {
@@ -463,10 +449,7 @@ impl Runtime for Fake {
     fn stats<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Stats>> {
         self.ready(|state| {
             state.container(id)?;
-            Ok(Stats {
-                memory_bytes: state.memory_bytes,
-                ..Stats::default()
-            })
+            Ok(Stats { memory_bytes: state.memory_bytes, ..Stats::default() })
         })
     }
 
@@ -514,9 +497,8 @@ impl Runtime for Fake {
         credentials: Option<&'a Credentials>,
     ) -> BoxFuture<'a, Result<Image>> {
         let outcome = self.with(|state| {
-            let user = credentials.map_or_else(String::new, |credentials| {
-                format!(" as {}", credentials.username)
-            });
+            let user = credentials
+                .map_or_else(String::new, |credentials| format!(" as {}", credentials.username));
             state.calls.push(format!("pull {reference}{user}"));
             if state.pulls_fail {
                 return Err(images::not_found(reference));

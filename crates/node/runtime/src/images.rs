@@ -30,12 +30,7 @@ pub fn build_pause() -> Bytes {
 
 pub fn build_sample(version: &str) -> Bytes {
     let reference = format!("{SAMPLE_REPOSITORY}:{version}");
-    build(
-        &reference,
-        "kontiki-sample",
-        SAMPLE,
-        &[format!("VERSION={version}")],
-    )
+    build(&reference, "kontiki-sample", SAMPLE, &[format!("VERSION={version}")])
 }
 
 /// An image with one program at its root, as entry point.
@@ -68,21 +63,12 @@ pub fn build(reference: &str, program: &str, binary: &[u8], env: &[String]) -> B
     archive.add(&format!("{layer_digest}/"), 0o755, b'5', &[]);
     archive.add(&layer_name, 0o644, b'0', &layer);
     archive.add(&config_name, 0o644, b'0', config.as_bytes());
-    archive.add(
-        "manifest.json",
-        0o644,
-        b'0',
-        manifest.to_string().as_bytes(),
-    );
+    archive.add("manifest.json", 0o644, b'0', manifest.to_string().as_bytes());
     Bytes::from(archive.finish())
 }
 
 pub const fn architecture() -> &'static str {
-    if cfg!(target_arch = "aarch64") {
-        "arm64"
-    } else {
-        "amd64"
-    }
+    if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" }
 }
 
 fn sha256_hex(bytes: &[u8]) -> String {
@@ -142,10 +128,7 @@ mod tests {
         for binary in [PAUSE, SAMPLE] {
             assert!(binary.starts_with(b"\x7fELF"));
             let number = |at: usize, n_bytes: usize| {
-                binary[at..at + n_bytes]
-                    .iter()
-                    .rev()
-                    .fold(0, |sum, byte| sum << 8 | *byte as usize)
+                binary[at..at + n_bytes].iter().rev().fold(0, |sum, byte| sum << 8 | *byte as usize)
             };
             let (table, entry_size, n_entries) = (number(32, 8), number(54, 2), number(56, 2));
             let kinds = (0..n_entries).map(|idx| number(table + idx * entry_size, 4));
@@ -183,9 +166,6 @@ mod tests {
         let stored = std::str::from_utf8(&header[148..154]).unwrap();
         let stored = u64::from_str_radix(stored, 8).unwrap();
         header[148..156].fill(b' ');
-        assert_eq!(
-            stored,
-            header.iter().map(|byte| u64::from(*byte)).sum::<u64>()
-        );
+        assert_eq!(stored, header.iter().map(|byte| u64::from(*byte)).sum::<u64>());
     }
 }

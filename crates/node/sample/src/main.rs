@@ -134,10 +134,7 @@ fn serve_connection(stream: &TcpStream, page: &str) -> std::io::Result<()> {
 
 /// Whether the client expects the connection to close after the response. That is the default in HTTP/1.0.
 fn wants_close(head: &str) -> bool {
-    let is_http_1_0 = head
-        .lines()
-        .next()
-        .is_some_and(|line| line.ends_with("http/1.0"));
+    let is_http_1_0 = head.lines().next().is_some_and(|line| line.ends_with("http/1.0"));
     head.contains("connection: close") || (is_http_1_0 && !head.contains("connection: keep-alive"))
 }
 
@@ -148,20 +145,14 @@ fn fetch(target: &str) -> i32 {
         let parsed = address.parse().map_err(std::io::Error::other)?;
         let mut stream = TcpStream::connect_timeout(&parsed, IDLE_TIMEOUT)?;
         stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
-        write!(
-            stream,
-            "GET /{path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n"
-        )?;
+        write!(stream, "GET /{path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n")?;
         let mut response = String::new();
         stream.read_to_string(&mut response)?;
         Ok(response)
     };
     match page() {
         Ok(response) => {
-            print!(
-                "{}",
-                response.split_once("\r\n\r\n").map_or("", |(_, body)| body)
-            );
+            print!("{}", response.split_once("\r\n\r\n").map_or("", |(_, body)| body));
             i32::from(!response.starts_with("HTTP/1.1 200"))
         }
         Err(error) => {
@@ -172,12 +163,9 @@ fn fetch(target: &str) -> i32 {
 }
 
 fn pod_name() -> String {
-    std::env::var("POD_NAME")
-        .or_else(|_| std::env::var("HOSTNAME"))
-        .unwrap_or_else(|_| {
-            std::fs::read_to_string("/etc/hostname")
-                .map_or("unknown".into(), |name| name.trim().into())
-        })
+    std::env::var("POD_NAME").or_else(|_| std::env::var("HOSTNAME")).unwrap_or_else(|_| {
+        std::fs::read_to_string("/etc/hostname").map_or("unknown".into(), |name| name.trim().into())
+    })
 }
 
 /// Handles SIGTERM without a signal crate. This is the only code that calls C functions.
@@ -226,9 +214,7 @@ mod tests {
     #[test]
     fn http_1_0_closes_unless_keep_alive_is_requested() {
         assert!(wants_close("get / http/1.0\r\n\r\n"));
-        assert!(!wants_close(
-            "get / http/1.0\r\nconnection: keep-alive\r\n\r\n"
-        ));
+        assert!(!wants_close("get / http/1.0\r\nconnection: keep-alive\r\n\r\n"));
         assert!(!wants_close("get / http/1.1\r\nhost: a\r\n\r\n"));
         assert!(wants_close("get / http/1.1\r\nconnection: close\r\n\r\n"));
     }

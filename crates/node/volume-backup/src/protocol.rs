@@ -80,10 +80,7 @@ impl Outcome {
 
 impl From<Result<Backup>> for Outcome {
     fn from(result: Result<Backup>) -> Self {
-        Self {
-            error: result.as_ref().err().map(|error| format!("{error:#}")),
-            backup: result.ok(),
-        }
+        Self { error: result.as_ref().err().map(|error| format!("{error:#}")), backup: result.ok() }
     }
 }
 
@@ -207,9 +204,8 @@ impl RemoteFiles {
             receive::<Response>(&mut connection).await
         };
         let exchanged = timeout(CALL_TIMEOUT, exchange).await;
-        let (response, body) = exchanged
-            .context("the replica does not respond")?
-            .context(broken)?;
+        let (response, body) =
+            exchanged.context("the replica does not respond")?.context(broken)?;
         *slot = Some(connection);
         response.map(|()| body).map_err(|message| anyhow!(message))
     }
@@ -266,9 +262,6 @@ async fn receive_part(connection: &mut impl Connection, max_bytes: usize) -> Res
 }
 
 fn check_length(n_bytes: usize, max_bytes: usize) -> Result<()> {
-    ensure!(
-        n_bytes <= max_bytes,
-        "a message has {n_bytes} bytes, and the limit is {max_bytes}"
-    );
+    ensure!(n_bytes <= max_bytes, "a message has {n_bytes} bytes, and the limit is {max_bytes}");
     Ok(())
 }

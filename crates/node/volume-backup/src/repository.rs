@@ -100,11 +100,7 @@ impl Repository {
             return Ok(None);
         }
         let key = Credentials::Masterkey(password.master_key());
-        Ok(Some(Self {
-            inner: failure.explain(closed.open(&key))?,
-            backend,
-            failure,
-        }))
+        Ok(Some(Self { inner: failure.explain(closed.open(&key))?, backend, failure }))
     }
 
     pub fn open_or_create(
@@ -124,11 +120,7 @@ impl Repository {
         if failure.explain(inner.list::<KeyId>())?.next().is_none() {
             failure.explain(inner.add_key(password.expose(), &KeyOptions::default()))?;
         }
-        Ok(Self {
-            inner,
-            backend,
-            failure,
-        })
+        Ok(Self { inner, backend, failure })
     }
 
     /// All backups, from the oldest to the newest.
@@ -150,10 +142,7 @@ impl Repository {
         if let Some(chunk_bytes) = larger_chunks(self.inner.config(), before.size_bytes) {
             failure.explain(self.inner.apply_config(&config(chunk_bytes)?))?;
         }
-        let handle = options
-            .volume
-            .file_name()
-            .context("the volume has no name")?;
+        let handle = options.volume.file_name().context("the volume has no name")?;
         let handle = handle.to_string_lossy().into_owned();
         let earlier = self.backups()?;
         let mut archiving = rustic_core::BackupOptions::default();
@@ -183,10 +172,7 @@ impl Repository {
             "files of the volume changed during the backup"
         );
         let mut details = Details {
-            number: earlier
-                .last()
-                .map_or(0, |last| last.number)
-                .saturating_add(1),
+            number: earlier.last().map_or(0, |last| last.number).saturating_add(1),
             cluster: options.cluster,
             handle,
             claim: options.claim,
@@ -215,9 +201,7 @@ impl Repository {
             backup.claim.uid == newest.claim.uid && backup.cluster == newest.cluster
         });
         own.truncate(own.len().saturating_sub(keep));
-        let ids = own
-            .iter()
-            .map(|backup| self.failure.explain(backup.id.parse()));
+        let ids = own.iter().map(|backup| self.failure.explain(backup.id.parse()));
         let ids: Vec<SnapshotId> = ids.collect::<Result<_>>()?;
         self.failure.explain(self.inner.delete_snapshots(&ids))?;
         let period = MAX_BACKUPS_PER_PRUNE.min(keep as u64);
@@ -242,8 +226,7 @@ impl Repository {
     /// Another handle, since loading the index consumes one.
     fn reopen(&self) -> Result<rustic_core::Repository<OpenStatus>> {
         let key = Credentials::Masterkey(self.inner.key());
-        self.failure
-            .explain(closed(&self.backend, &self.failure)?.open(&key))
+        self.failure.explain(closed(&self.backend, &self.failure)?.open(&key))
     }
 
     fn snapshot(&self, id: SnapshotId) -> Result<SnapshotFile> {
@@ -318,10 +301,7 @@ mod tests {
     #[test]
     fn chunks_grow_with_the_volume_and_never_shrink() {
         let larger = |chunk_kib: usize, volume_gib: u64| {
-            let config = ConfigFile {
-                chunk_size: Some(chunk_kib << 10),
-                ..ConfigFile::default()
-            };
+            let config = ConfigFile { chunk_size: Some(chunk_kib << 10), ..ConfigFile::default() };
             larger_chunks(&config, volume_gib << 30).map(|n_bytes| n_bytes >> 10)
         };
         assert_eq!(larger(16, 16), None);

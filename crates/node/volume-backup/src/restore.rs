@@ -121,11 +121,7 @@ impl Restorer<'_> {
         let Some(subtree) = subtree else {
             return Ok(());
         };
-        for child in self
-            .failure
-            .explain(self.repository.get_tree(&subtree))?
-            .nodes
-        {
+        for child in self.failure.explain(self.repository.get_tree(&subtree))?.nodes {
             let name = child.name().into_owned();
             if Path::new(&name).file_name() != Some(name.as_os_str()) {
                 bail!("the backup contains the invalid name {name:?}");
@@ -217,10 +213,7 @@ impl Created {
             fs::set_permissions(path, Permissions::from_mode(mode))?;
         }
         if let Some(modified) = metadata.mtime.map(timespec) {
-            let times = Timestamps {
-                last_access: modified,
-                last_modification: modified,
-            };
+            let times = Timestamps { last_access: modified, last_modification: modified };
             rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?;
         }
         Ok(())

@@ -96,10 +96,7 @@ impl Source {
             let changed = (metadata.ctime(), metadata.ctime_nsec());
             (path, metadata.ino(), metadata.len(), changed).hash(&mut hasher);
         }
-        Ok(Survey {
-            size_bytes: walk.size_bytes,
-            fingerprint: hasher.finish(),
-        })
+        Ok(Survey { size_bytes: walk.size_bytes, fingerprint: hasher.finish() })
     }
 
     fn walk(&self) -> Walk {
@@ -196,11 +193,7 @@ impl Walk {
                 names: names.into_iter(),
             });
         }
-        Ok(Found {
-            path,
-            handle,
-            metadata,
-        })
+        Ok(Found { path, handle, metadata })
     }
 
     fn next_entry(&mut self) -> Result<Option<ReadSourceEntry<Content>>> {
@@ -225,10 +218,7 @@ impl Iterator for Walk {
 
     fn next(&mut self) -> Option<Self::Item> {
         let entry = self.next_entry();
-        entry
-            .inspect_err(|error| self.failure.set(error))
-            .ok()?
-            .map(Ok)
+        entry.inspect_err(|error| self.failure.set(error)).ok()?.map(Ok)
     }
 }
 
@@ -310,8 +300,7 @@ impl Content {
 impl Read for Content {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.try_read(buffer).map_err(|error| {
-            self.failure
-                .set(&error.context(unreadable(&self.found.path)));
+            self.failure.set(&error.context(unreadable(&self.found.path)));
             io::ErrorKind::Other.into()
         })
     }

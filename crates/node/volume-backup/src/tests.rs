@@ -46,10 +46,7 @@ impl Fixture {
 
     fn files(&self) -> Arc<StoredFiles> {
         let store = Store::open(self.dir.path(), &S3Config::default()).unwrap();
-        Arc::new(StoredFiles {
-            store: Arc::new(store),
-            path: "repository".into(),
-        })
+        Arc::new(StoredFiles { store: Arc::new(store), path: "repository".into() })
     }
 
     fn open(&self) -> Repository {
@@ -109,10 +106,7 @@ fn noise(n_bytes: usize) -> Vec<u8> {
 /// The names, types, modes, owners, times, link counts, targets and checksums of everything in a directory.
 fn listing(dir: &Path) -> String {
     let script = r"find . -printf '%p %y %m %U %G %T@ %n %l\n' -type f -exec cksum {} \; | sort";
-    let output = Command::new("sh")
-        .args(["-c", script])
-        .current_dir(dir)
-        .output();
+    let output = Command::new("sh").args(["-c", script]).current_dir(dir).output();
     String::from_utf8_lossy(&output.unwrap().stdout).into_owned()
 }
 
@@ -138,10 +132,7 @@ fn kontiki_and_restic_restore_contents_and_metadata() {
     }
     let backup = fixture.back_up();
     assert!(backup.is_consistent);
-    assert_eq!(
-        fixture.open().backups().unwrap(),
-        std::slice::from_ref(&backup)
-    );
+    assert_eq!(fixture.open().backups().unwrap(), std::slice::from_ref(&backup));
 
     let restored = fixture.restore(&backup).unwrap();
     assert!(listing(&volume).contains("./a/data f 4750"));
@@ -210,10 +201,7 @@ fn retention_goes_by_number_and_spares_other_claims_and_clusters() {
     }
     fixture.open().apply_retention(&newest, 0).unwrap();
     let kept = fixture.open().backups().unwrap();
-    assert_eq!(
-        kept.iter().map(|it| it.number).collect::<Vec<_>>(),
-        [1, 2, 5, 6]
-    );
+    assert_eq!(kept.iter().map(|it| it.number).collect::<Vec<_>>(), [1, 2, 5, 6]);
     let restored = fixture.restore(&newest).unwrap();
     assert_eq!(listing(&restored), listing(&fixture.path("volume")));
     fixture.restic(&["check", "--read-data"]);
@@ -271,13 +259,9 @@ fn damaged_pack_fails_the_restore() {
     fs::write(fixture.path("volume/file"), noise(100_000)).unwrap();
     let backup = fixture.back_up();
     let files = fixture.files();
-    let packs = fixture
-        .runtime
-        .block_on(files.store.list("repository/data/"));
+    let packs = fixture.runtime.block_on(files.store.list("repository/data/"));
     let largest = packs.unwrap().into_iter().max_by_key(|it| it.size_bytes);
-    let pack = File::options()
-        .write(true)
-        .open(fixture.path(&largest.unwrap().name));
+    let pack = File::options().write(true).open(fixture.path(&largest.unwrap().name));
     pack.unwrap().write_all_at(b"damage", 50_000).unwrap();
     assert!(fixture.restore(&backup).is_err());
 }
@@ -292,29 +276,17 @@ fn node_may_only_change_what_its_job_needs() {
         is_final: false,
     };
     let restore = Action::Restore { id: String::new() };
-    for (action, expected) in [
-        (back_up(0), (true, false)),
-        (restore, (false, false)),
-        (back_up(1), (true, true)),
-    ] {
-        let job = Job {
-            password: fixture.password.clone(),
-            handle: "volume".into(),
-            action,
-        };
+    for (action, expected) in
+        [(back_up(0), (true, false)), (restore, (false, false)), (back_up(1), (true, true))]
+    {
+        let job = Job { password: fixture.password.clone(), handle: "volume".into(), action };
         let (replica, agent) = tokio::io::duplex(1024);
         let agent = async {
             let (_, remote) = RemoteFiles::accept(agent).await.unwrap();
-            let file = crate::files::File {
-                kind: FileType::Pack,
-                id: Id::default(),
-            };
+            let file = crate::files::File { kind: FileType::Pack, id: Id::default() };
             let job = async {
                 let is_written = remote.write(file, Bytes::from(vec![7; 5000])).await.is_ok();
-                assert_eq!(
-                    remote.list(FileType::Pack).await.unwrap(),
-                    [(file.id, 5000)]
-                );
+                assert_eq!(remote.list(FileType::Pack).await.unwrap(), [(file.id, 5000)]);
                 assert_eq!(remote.read(file).await.unwrap(), vec![7; 5000]);
                 assert_eq!((is_written, remote.remove(file).await.is_ok()), expected);
                 Outcome::from(Err(anyhow::anyhow!("done")))

@@ -83,9 +83,7 @@ impl Consensus {
     async fn open(config: Config) -> Result<Self, StartError> {
         let keys = Arc::new(Keys::new(&config.peer_tls)?);
         let listener = grpc::bind(config.peer_listen).await?;
-        let address = listener
-            .local_addr()
-            .map_err(|e| StartError::Network(e.to_string()))?;
+        let address = listener.local_addr().map_err(|e| StartError::Network(e.to_string()))?;
         let (disk, dir) = files::open(&config)?;
         let client = grpc::Client::new(&config.cluster_id, Arc::clone(&keys), dir.clone());
         let mut consensus = Self::start_with_disk(config, Arc::new(client?), disk).await?;
@@ -96,10 +94,7 @@ impl Consensus {
             dir,
         };
         let stopping = consensus.replica.stopping.subscribe_unordered();
-        spawn(
-            TaskKind::Listener,
-            server.run(listener, Arc::clone(&keys), stopping),
-        );
+        spawn(TaskKind::Listener, server.run(listener, Arc::clone(&keys), stopping));
         (consensus.keys, consensus.peer_address) = (Some(keys), Some(address));
         replica_ids::admission(&consensus.replica).await?;
         if !consensus.replica.config.founders.is_empty() {
@@ -130,13 +125,7 @@ impl Consensus {
         crate::format::serve(&replica);
         let leader_duties = leader_duties::run(Arc::clone(&replica));
         start::until_stopped(&replica, TaskKind::Housekeeping, leader_duties);
-        Ok(Self {
-            replica,
-            readers,
-            keys: None,
-            peer_address: None,
-            addresses,
-        })
+        Ok(Self { replica, readers, keys: None, peer_address: None, addresses })
     }
 
     /// The handler for messages from other replicas.
@@ -159,10 +148,8 @@ impl Consensus {
         if self.is_bootstrapped().await {
             return Ok(());
         }
-        let nodes: BTreeMap<ReplicaId, PeerNode> = members
-            .iter()
-            .map(|member| (member.id, PeerNode::from(member)))
-            .collect();
+        let nodes: BTreeMap<ReplicaId, PeerNode> =
+            members.iter().map(|member| (member.id, PeerNode::from(member))).collect();
         if let Err(error) = self.replica.raft.initialize(nodes).await
             && !self.is_bootstrapped().await
         {
@@ -171,10 +158,7 @@ impl Consensus {
         self.replica
             .raft
             .wait(Some(BOOTSTRAP_TIMEOUT))
-            .metrics(
-                |metrics| metrics.membership_config.nodes().count() > 0,
-                "bootstrap",
-            )
+            .metrics(|metrics| metrics.membership_config.nodes().count() > 0, "bootstrap")
             .await
             .map(drop)
             .map_err(|error| MembershipError::Timeout(error.to_string()))
@@ -215,9 +199,7 @@ impl Consensus {
         revision: Revision,
         timeout: Duration,
     ) -> Result<(), ReadError> {
-        self.replica
-            .await_progress(timeout, |now| now.revision >= revision)
-            .await
+        self.replica.await_progress(timeout, |now| now.revision >= revision).await
     }
 
     /// The store to which this replica applies committed entries.
@@ -231,31 +213,23 @@ impl Consensus {
 
     /// Reserves an id for a new replica. Ids are never reused.
     pub async fn next_replica_id(&self) -> Result<ReplicaId, ProposeError> {
-        self.read_barrier()
-            .await
-            .map_err(|_| ProposeError::NoLeader)?;
+        self.read_barrier().await.map_err(|_| ProposeError::NoLeader)?;
         replica_ids::next_id(&self.replica).await
     }
 
     /// Adds a replica as a learner. If the learner is reachable, this waits until it has caught up.
     pub async fn add_learner(&self, member: Member) -> Result<(), MembershipError> {
-        membership::change(&self.replica, Change::AddLearner(member))
-            .await
-            .map(|_| ())
+        membership::change(&self.replica, Change::AddLearner(member)).await.map(|_| ())
     }
 
     /// Promotes a learner to voter. Fails unless it has caught up, and it and all running voters can reach each other.
     pub async fn promote(&self, id: ReplicaId) -> Result<(), MembershipError> {
-        membership::change(&self.replica, Change::Promote(id))
-            .await
-            .map(|_| ())
+        membership::change(&self.replica, Change::Promote(id)).await.map(|_| ())
     }
 
     /// Removes a member. Fails if the remaining running voters would not form a quorum.
     pub async fn remove(&self, id: ReplicaId) -> Result<(), MembershipError> {
-        membership::change(&self.replica, Change::Remove(id))
-            .await
-            .map(|_| ())
+        membership::change(&self.replica, Change::Remove(id)).await.map(|_| ())
     }
 
     /// Transfers leadership to `to`, or else to any voter that is up to date and has free disk space. Returns the new leader.
@@ -282,9 +256,7 @@ impl Consensus {
 
     /// Whether this replica or another member reaches this very process at a peer endpoint.
     pub async fn is_reachable_at(&self, endpoint: &str) -> bool {
-        self.addresses
-            .is_reachable_at(&self.replica, endpoint)
-            .await
+        self.addresses.is_reachable_at(&self.replica, endpoint).await
     }
 
     /// Announces this replica's endpoints to the cluster, and returns once the membership records them.
@@ -330,10 +302,7 @@ impl Consensus {
 
     /// Registers the handler of a method that replicas can call with `call`.
     pub fn handle_calls(&self, method: &'static str, handler: Arc<dyn CallHandler>) {
-        self.replica
-            .calls
-            .write()
-            .insert(method.to_owned(), handler);
+        self.replica.calls.write().insert(method.to_owned(), handler);
     }
 
     /// Calls another replica, or this one.
@@ -353,9 +322,7 @@ impl Consensus {
     /// Starts a rotation of the encryption keys on all replicas and returns its number. A replica deletes its old keys once
     /// nothing on its disk needs them.
     pub async fn rotate_keys(&self) -> Result<u64, ProposeError> {
-        self.read_barrier()
-            .await
-            .map_err(|_| ProposeError::NoLeader)?;
+        self.read_barrier().await.map_err(|_| ProposeError::NoLeader)?;
         encryption::rotate(&self.replica).await
     }
 
@@ -385,9 +352,7 @@ impl Consensus {
         self.read_barrier().await.map_err(|error| refused(&error))?;
         let machine = self.replica.machine.clone();
         let built = tokio::task::spawn_blocking(move || machine.archive()).await;
-        let snapshot = built
-            .map_err(|error| refused(&error))?
-            .map_err(|error| refused(&error))?;
+        let snapshot = built.map_err(|error| refused(&error))?.map_err(|error| refused(&error))?;
         // Exported after the snapshot was built: while the snapshot exists, none of the keys that it needs is deleted.
         let keyring = self.replica.machine.encryptor.export();
         keys.insert(KEYRING_FILE.to_owned(), keyring);

@@ -45,10 +45,7 @@ async fn monitor(replica: Arc<Replica>, contact: watch::Sender<Contact>) {
     // The next index to apply at the last successful check.
     let mut reached = None;
     loop {
-        if timeout(LOST_AFTER, confirm(&replica, reached))
-            .await
-            .is_err()
-        {
+        if timeout(LOST_AFTER, confirm(&replica, reached)).await.is_err() {
             tracing::warn!("lost contact with the leader; this replica stops serving");
             set(Contact::Lost);
             confirm(&replica, None).await;

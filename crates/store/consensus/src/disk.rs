@@ -40,15 +40,7 @@ impl Disk {
         store: Store,
         snapshot: Option<Snapshot>,
     ) -> Self {
-        Self {
-            log,
-            state,
-            host,
-            store,
-            snapshot,
-            encryptor: Encryptor::disabled(),
-            files: None,
-        }
+        Self { log, state, host, store, snapshot, encryptor: Encryptor::disabled(), files: None }
     }
 }
 
@@ -154,8 +146,6 @@ impl dyn Host {
             let _ = sender.send(work());
         }))
         .await;
-        result
-            .await
-            .map_err(|_| io::Error::other("a disk operation panicked or was cancelled"))
+        result.await.map_err(|_| io::Error::other("a disk operation panicked or was cancelled"))
     }
 }

@@ -147,12 +147,9 @@ pub(crate) async fn rotate(replica: &Replica) -> Result<u64, ProposeError> {
         let bytes = Bytes::from(rotation.to_string());
         let op = match snapshot.get(&key) {
             None => Op::Create { key, header, bytes },
-            Some(current) => Op::Update {
-                key,
-                pre: Precondition::revision(current.revision),
-                header,
-                bytes,
-            },
+            Some(current) => {
+                Op::Update { key, pre: Precondition::revision(current.revision), header, bytes }
+            }
         };
         let proposal = Proposal::batch(vec![op]);
         let results = replica.propose(proposal, Lane::System).await?;

@@ -81,9 +81,7 @@ impl Consensus {
 }
 
 pub(crate) fn serve(replica: &Arc<Replica>) {
-    probe::handle(replica, METHOD, |replica, to: Format| async move {
-        respond(&replica, to)
-    });
+    probe::handle(replica, METHOD, |replica, to: Format| async move { respond(&replica, to) });
 }
 
 /// Records a format if this replica offers it.
@@ -95,10 +93,7 @@ fn respond(replica: &Replica, to: Format) -> Response {
     {
         return Response::Failed(error.to_string());
     }
-    Response::Formats(Formats {
-        readable: NEWEST,
-        offered,
-    })
+    Response::Formats(Formats { readable: NEWEST, offered })
 }
 
 fn disk_format(replica: &Replica) -> Format {
@@ -138,10 +133,7 @@ async fn ask(replica: &Replica, member: &Member, to: Format) -> Result<Formats, 
     match response {
         Some(Response::Formats(formats)) => Ok(formats),
         Some(Response::Failed(reason)) => Err(FormatError::Storage(id, reason)),
-        None => Ok(Formats {
-            readable: FIRST,
-            offered: FIRST,
-        }),
+        None => Ok(Formats { readable: FIRST, offered: FIRST }),
     }
 }
 

@@ -109,9 +109,7 @@ fn check_admitted(replica: &Replica) -> Result<(), TransportError> {
     if replica.admitted.load(Ordering::Acquire) {
         Ok(())
     } else {
-        Err(refused(
-            "this replica has not been admitted to the cluster yet",
-        ))
+        Err(refused("this replica has not been admitted to the cluster yet"))
     }
 }
 
@@ -141,9 +139,9 @@ async fn handle_request(replica: &Arc<Replica>, from: ReplicaId, request: Reques
             let rpc = types::decode(payload).map_err(refused)?;
             encode(raft.handle_transfer_leader(rpc).await.map_err(refused)?)
         }
-        RequestKind::Propose => forward::accept(replica, from, request.payload)
-            .await
-            .map_err(refused),
+        RequestKind::Propose => {
+            forward::accept(replica, from, request.payload).await.map_err(refused)
+        }
         RequestKind::ReadIndex => Ok(reads::answer(replica, from, payload).await),
         RequestKind::ChangeMembership => {
             let change: Change = types::decode(payload).map_err(refused)?;
@@ -199,10 +197,7 @@ mod tests {
         let responses = [None, None, log_id(3), log_id(3), log_id(5), log_id(5)];
         let responses = responses.map(|matching| Ok::<_, ()>(Ok(matching)));
         let previous = skip_repeats(futures::stream::iter(responses));
-        let previous: Vec<_> = previous
-            .map(|response| response.unwrap().unwrap())
-            .collect()
-            .await;
+        let previous: Vec<_> = previous.map(|response| response.unwrap().unwrap()).collect().await;
         assert_eq!(previous, [None, log_id(3), log_id(5)]);
     }
 }

@@ -37,18 +37,11 @@ impl RaftLog {
         state: Arc<dyn StateStorage>,
         pre_votes: Arc<PreVotes>,
     ) -> Self {
-        Self {
-            log,
-            state,
-            pre_votes,
-        }
+        Self { log, state, pre_votes }
     }
 
     fn read(&self, range: std::ops::Range<u64>, max_bytes: usize) -> io::Result<Vec<Entry>> {
-        let entries = self
-            .log
-            .entries(range, max_bytes)
-            .map_err(io::Error::other)?;
+        let entries = self.log.entries(range, max_bytes).map_err(io::Error::other)?;
         entries.iter().map(types::entry).collect()
     }
 }
@@ -113,10 +106,8 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        let (committed, previous) = (
-            committed.as_ref().map(types::stored_id),
-            self.log.committed(),
-        );
+        let (committed, previous) =
+            (committed.as_ref().map(types::stored_id), self.log.committed());
         assert!(
             committed >= previous,
             "committed entry went back from {previous:?} to {committed:?}"
@@ -138,22 +129,15 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries: Vec<_> = entries
-            .into_iter()
-            .map(|entry| types::stored_entry(&entry))
-            .collect();
-        let ids = self
-            .log
-            .last()
-            .into_iter()
-            .chain(entries.iter().map(|entry| entry.id));
+        let entries: Vec<_> =
+            entries.into_iter().map(|entry| types::stored_entry(&entry)).collect();
+        let ids = self.log.last().into_iter().chain(entries.iter().map(|entry| entry.id));
         assert!(
             ids.is_sorted_by(|previous, next| next.index == previous.index + 1),
             "appended entries do not consecutively follow {:?}",
             self.log.last()
         );
-        self.log
-            .append(entries, Box::new(|| callback.io_completed(Ok(()))));
+        self.log.append(entries, Box::new(|| callback.io_completed(Ok(()))));
         Ok(())
     }
 
@@ -185,9 +169,7 @@ async fn durable(submit: impl FnOnce(Done)) -> io::Result<()> {
     submit(Box::new(move || {
         let _ = sender.send(());
     }));
-    receiver
-        .await
-        .map_err(|_| io::Error::other("the log is closed"))
+    receiver.await.map_err(|_| io::Error::other("the log is closed"))
 }
 
 #[cfg(test)]

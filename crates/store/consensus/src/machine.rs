@@ -55,11 +55,7 @@ impl Waiters {
     pub(crate) fn register(self: &Arc<Self>, id: u64) -> Waiter {
         let (sender, receiver) = oneshot::channel();
         self.0.lock().insert(id, sender);
-        Waiter {
-            id,
-            waiters: Arc::clone(self),
-            receiver,
-        }
+        Waiter { id, waiters: Arc::clone(self), receiver }
     }
 
     fn resolve(&self, id: u64, results: Vec<OpResult>) {
@@ -129,10 +125,8 @@ impl Machine {
             current: Arc::new(Mutex::new(disk.snapshot.take())),
             building: Arc::default(),
         };
-        let (applied, membership) = (
-            meta.applied.map(types::log_id),
-            types::stored_membership(&meta.membership)?,
-        );
+        let (applied, membership) =
+            (meta.applied.map(types::log_id), types::stored_membership(&meta.membership)?);
         Ok((
             Self {
                 shared: shared.clone(),
@@ -160,11 +154,7 @@ impl Machine {
         id: LogId,
         payload: EntryPayload<types::EntryData, u64, types::PeerNode>,
     ) -> io::Result<Option<(Applied, Vec<u64>)>> {
-        assert!(
-            Some(id) > self.applied,
-            "entry {id} is not after the applied {:?}",
-            self.applied
-        );
+        assert!(Some(id) > self.applied, "entry {id} is not after the applied {:?}", self.applied);
         self.applied = Some(id);
         match payload {
             EntryPayload::Blank => Ok(None),
@@ -178,19 +168,14 @@ impl Machine {
                     .map_err(io::Error::other)?;
                 let size_bytes = command.size_bytes();
                 self.bytes_since_yield += size_bytes;
-                self.shared
-                    .applied_bytes
-                    .fetch_add(size_bytes as u64, Ordering::Relaxed);
+                self.shared.applied_bytes.fetch_add(size_bytes as u64, Ordering::Relaxed);
                 let ids = match &command {
                     Command::Batch { proposals } if !self.shared.waiters.is_empty() => {
                         proposals.iter().map(|proposal| proposal.id).collect()
                     }
                     _ => Vec::new(),
                 };
-                let applied = self
-                    .shared
-                    .store
-                    .apply(id.index, id.leader_id.term, command);
+                let applied = self.shared.store.apply(id.index, id.leader_id.term, command);
                 Ok(Some((applied, ids)))
             }
         }
@@ -235,9 +220,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         }
         let installs = self.shared.progress.borrow().installs;
         self.shared.publish(progress(&meta, installs));
-        responders
-            .into_iter()
-            .for_each(|responder| responder.send(()));
+        responders.into_iter().for_each(|responder| responder.send(()));
         Ok(())
     }
 
@@ -310,10 +293,7 @@ impl Shared {
         let mut current = self.current.lock();
         let applied = |snapshot: &Snapshot| snapshot.manifest().applied;
         // A snapshot from another replica may have arrived while this one was being built.
-        if current
-            .as_ref()
-            .is_some_and(|now| applied(now) > applied(snapshot))
-        {
+        if current.as_ref().is_some_and(|now| applied(now) > applied(snapshot)) {
             return;
         }
         snapshot.keep();
@@ -358,10 +338,7 @@ impl Shared {
 }
 
 fn to_raft_snapshot(snapshot: Snapshot) -> io::Result<RaftSnapshot> {
-    Ok(RaftSnapshot {
-        meta: snapshot_meta(snapshot.manifest())?,
-        snapshot,
-    })
+    Ok(RaftSnapshot { meta: snapshot_meta(snapshot.manifest())?, snapshot })
 }
 
 pub(crate) fn snapshot_meta(manifest: &kontiki_storage::Manifest) -> io::Result<SnapshotMeta> {
@@ -372,10 +349,7 @@ pub(crate) fn snapshot_meta(manifest: &kontiki_storage::Manifest) -> io::Result<
 }
 
 fn term_progress(progress: &Progress) -> TermProgress {
-    TermProgress {
-        term: progress.term,
-        installs: progress.installs,
-    }
+    TermProgress { term: progress.term, installs: progress.installs }
 }
 
 fn progress(meta: &Meta, installs: u64) -> Progress {

@@ -121,10 +121,7 @@ pub(crate) async fn housekeeping(replica: Arc<Replica>) {
 fn assert_log_positions(replica: &Replica) {
     let metrics = replica.raft.data_metrics().borrow_watched().clone();
     let positions = [
-        metrics
-            .purged
-            .max(metrics.snapshot)
-            .max(metrics.last_applied),
+        metrics.purged.max(metrics.snapshot).max(metrics.last_applied),
         metrics.local_committed,
         metrics.last_log,
     ];
@@ -157,9 +154,7 @@ fn check_disk(replica: &Replica) {
     if let Some(stalled) = replica.log.sync_running_for()
         && stalled > replica.config.timing.stalled_sync
     {
-        abort(format_args!(
-            "the disk has not finished a sync of the log for {stalled:?}"
-        ));
+        abort(format_args!("the disk has not finished a sync of the log for {stalled:?}"));
     }
     let Ok(free) = replica.machine.host.free_bytes() else {
         return;
@@ -183,12 +178,7 @@ pub(crate) async fn abort_on_failure(replica: Arc<Replica>) {
     // all the time.
     let mut server = replica.raft.server_metrics();
     while server.changed().await.is_ok() {}
-    let state = replica
-        .raft
-        .metrics()
-        .borrow_watched()
-        .running_state
-        .clone();
+    let state = replica.raft.metrics().borrow_watched().running_state.clone();
     // After a panic there is no recorded error.
     let error = state.err().unwrap_or(Fatal::Panicked);
     if *replica.stopping.borrow() || matches!(error, Fatal::Stopped) {

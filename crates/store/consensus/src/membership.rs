@@ -83,10 +83,7 @@ async fn forward(replica: &Replica, leader: ReplicaId, change: &Change) -> Reply
         checks::check(replica, change).await?;
     }
     let payload = types::encode(change).into();
-    let request = Request {
-        kind: RequestKind::ChangeMembership,
-        payload,
-    };
+    let request = Request { kind: RequestKind::ChangeMembership, payload };
     let limit = change.timeout() + Duration::from_secs(1);
     match replica.transport.request(&peer, request, limit).await {
         Ok(response) => types::decode::<Reply>(&response)
@@ -122,10 +119,7 @@ pub(crate) async fn change_as_leader(replica: &Replica, change: &Change) -> Repl
 
 /// Takes the lock that allows one change at a time, and waits until the previous change is committed.
 pub(crate) async fn begin_change(replica: &Replica) -> Result<MutexGuard<'_, ()>, MembershipError> {
-    let lock = replica
-        .membership_change
-        .try_lock()
-        .map_err(|_| MembershipError::InProgress)?;
+    let lock = replica.membership_change.try_lock().map_err(|_| MembershipError::InProgress)?;
     wait_membership_committed(replica).await?;
     // A removed leader stays leader for a moment. openraft would panic on a membership change then, so leave it to the successor.
     if !replica.nodes().contains_key(&replica.config.replica_id) {
@@ -152,10 +146,7 @@ async fn wait_membership_committed(replica: &Replica) -> Result<(), MembershipEr
 async fn add_learner(replica: &Replica, member: &Member) -> Result<(), MembershipError> {
     let nodes = replica.nodes();
     let node = PeerNode::from(member);
-    if let Some((id, _)) = nodes
-        .iter()
-        .find(|(id, n)| **id != member.id && n.peer == node.peer)
-    {
+    if let Some((id, _)) = nodes.iter().find(|(id, n)| **id != member.id && n.peer == node.peer) {
         return Err(MembershipError::Refused(format!(
             "{} is the address of replica {id}; if that replica is gone, run `kontiki member remove {id}`",
             node.peer
@@ -257,12 +248,7 @@ async fn promote(replica: &Replica, id: ReplicaId) -> Result<(), MembershipError
         )));
     }
     let change = ChangeMembers::AddVoterIds(BTreeSet::from([id]));
-    replica
-        .raft
-        .change_membership(change, true)
-        .await
-        .map(|_| ())
-        .map_err(membership_error)
+    replica.raft.change_membership(change, true).await.map(|_| ()).map_err(membership_error)
 }
 
 async fn remove(replica: &Replica, id: ReplicaId) -> Result<(), MembershipError> {
@@ -272,21 +258,14 @@ async fn remove(replica: &Replica, id: ReplicaId) -> Result<(), MembershipError>
     }
     let ids = BTreeSet::from([id]);
     if voters == ids {
-        return Err(MembershipError::Refused(format!(
-            "replica {id} is the only voter"
-        )));
+        return Err(MembershipError::Refused(format!("replica {id} is the only voter")));
     }
     let change = if voters.contains(&id) {
         ChangeMembers::RemoveVoters(ids)
     } else {
         ChangeMembers::RemoveNodes(ids)
     };
-    replica
-        .raft
-        .change_membership(change, false)
-        .await
-        .map(|_| ())
-        .map_err(membership_error)
+    replica.raft.change_membership(change, false).await.map(|_| ()).map_err(membership_error)
 }
 
 /// Transfers leadership, and waits until this replica follows the new leader.
@@ -296,18 +275,14 @@ pub(crate) async fn transfer(replica: &Replica, to: Option<ReplicaId>) -> Reply 
         Some(to) if to == me => return Ok(me),
         Some(to) if is_voter(replica, to) => ready_to_lead(replica, to).await?,
         Some(to) => {
-            return Err(MembershipError::Refused(format!(
-                "replica {to} has no vote"
-            )));
+            return Err(MembershipError::Refused(format!("replica {to} has no vote")));
         }
         None => successor(replica).await?,
     };
     let started = replica.raft.trigger().transfer_leader(to).await;
     started.map_err(|error| MembershipError::Refused(error.to_string()))?;
     let mut leadership = replica.leadership.subscribe();
-    let moved = leadership
-        .wait_for(|now| now.leader.is_some_and(|leader| leader != me))
-        .await;
+    let moved = leadership.wait_for(|now| now.leader.is_some_and(|leader| leader != me)).await;
     match moved.map_err(|_| MembershipError::NoLeader)?.leader {
         Some(leader) if leader != to => {
             let reason = format!("replica {leader} was elected instead of {to}");
@@ -328,10 +303,7 @@ async fn wait_caught_up(replica: &Replica, id: ReplicaId) -> Result<(), Membersh
     loop {
         let matched = {
             let metrics = metrics.borrow_watched();
-            let all = metrics
-                .replication
-                .as_ref()
-                .ok_or(MembershipError::NoLeader)?;
+            let all = metrics.replication.as_ref().ok_or(MembershipError::NoLeader)?;
             all.get(&id).copied().flatten()
         };
         if matched >= target {

@@ -66,24 +66,13 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = PeerClient;
 
     async fn new_client(&mut self, target: ReplicaId, node: &PeerNode) -> PeerClient {
-        let peer = Peer {
-            id: target,
-            endpoint: node.peer.clone(),
-        };
-        PeerClient {
-            network: self.clone(),
-            peer,
-            streams: true,
-            heartbeats: Heartbeats::default(),
-        }
+        let peer = Peer { id: target, endpoint: node.peer.clone() };
+        PeerClient { network: self.clone(), peer, streams: true, heartbeats: Heartbeats::default() }
     }
 
     /// Heartbeats are sent as single requests, which is cheaper than opening a stream for each.
     async fn new_heartbeat_client(&mut self, target: ReplicaId, node: &PeerNode) -> PeerClient {
-        PeerClient {
-            streams: false,
-            ..self.new_client(target, node).await
-        }
+        PeerClient { streams: false, ..self.new_client(target, node).await }
     }
 }
 
@@ -101,12 +90,7 @@ impl PeerClient {
         let id = self.peer.id;
         let current = self.network.metrics.get().and_then(|metrics| {
             let metrics = metrics.borrow_watched();
-            let endpoint = metrics
-                .membership_config
-                .membership()
-                .get_node(&id)?
-                .peer
-                .clone();
+            let endpoint = metrics.membership_config.membership().get_node(&id)?.peer.clone();
             Some(Peer { id, endpoint })
         });
         current.unwrap_or_else(|| self.peer.clone())
@@ -118,15 +102,9 @@ impl PeerClient {
         message: &Q,
         timeout: Duration,
     ) -> Result<A, RpcError> {
-        let request = Request {
-            kind,
-            payload: types::encode(message).into(),
-        };
+        let request = Request { kind, payload: types::encode(message).into() };
         let (network, sent_at) = (&self.network, Instant::now());
-        let response = network
-            .transport
-            .request(&self.peer(), request, timeout)
-            .await;
+        let response = network.transport.request(&self.peer(), request, timeout).await;
         if response.is_ok() {
             network.round_trips.record(self.peer.id, sent_at.elapsed());
         }
@@ -146,9 +124,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         // `Heartbeats` may report a success without the follower's log having been checked.
         assert!(!self.streams, "replication must use `stream_append`");
         let (network, interval) = (self.network.clone(), option.hard_ttl());
-        self.heartbeats
-            .send(network, self.peer(), rpc, interval)
-            .await
+        self.heartbeats.send(network, self.peer(), rpc, interval).await
     }
 
     fn stream_append<'s, S>(
@@ -170,11 +146,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             .map(|request| Bytes::from(types::encode_append(&request)))
             .boxed();
         Box::pin(async move {
-            let responses = self
-                .network
-                .transport
-                .append_stream(&self.peer(), requests)
-                .await;
+            let responses = self.network.transport.append_stream(&self.peer(), requests).await;
             // openraft immediately reopens a broken stream. Without this pause, an unreachable peer would keep one of the
             // leader's cores busy.
             let mut responses = match responses {
@@ -201,8 +173,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.send_request(RequestKind::Vote, &rpc, VOTE_TIMEOUT)
-            .await
+        self.send_request(RequestKind::Vote, &rpc, VOTE_TIMEOUT).await
     }
 
     async fn pre_vote(
@@ -214,9 +185,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         if pre_votes.awaits_election() {
             return Ok(pre_vote::refusal());
         }
-        let mut response: VoteResponse<TypeConfig> = self
-            .send_request(RequestKind::PreVote, &rpc, REQUEST_TIMEOUT)
-            .await?;
+        let mut response: VoteResponse<TypeConfig> =
+            self.send_request(RequestKind::PreVote, &rpc, REQUEST_TIMEOUT).await?;
         response.vote_granted &= !pre_votes.has_yielded_since(sent_at);
         Ok(response)
     }
@@ -252,8 +222,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
-        self.send_request(RequestKind::TransferLeader, &request, REQUEST_TIMEOUT)
-            .await
+        self.send_request(RequestKind::TransferLeader, &request, REQUEST_TIMEOUT).await
     }
 }
 

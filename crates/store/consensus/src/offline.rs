@@ -33,14 +33,8 @@ pub fn restore(
     cluster_id: &str,
     member: &Member,
 ) -> Result<(Summary, Keys), Error> {
-    let identity = Identity {
-        cluster_id: cluster_id.to_owned(),
-        replica_id: member.id,
-    };
-    let restore = RestoreOptions {
-        identity,
-        revision_step: REVISION_STEP,
-    };
+    let identity = Identity { cluster_id: cluster_id.to_owned(), replica_id: member.id };
+    let restore = RestoreOptions { identity, revision_step: REVISION_STEP };
     let node = PeerNode::from(member);
     let membership =
         |since: LogId| Bytes::from(types::encode(&types::single_voter(member.id, node, since)));
@@ -90,10 +84,7 @@ pub fn inspect(data_dir: &Path, encryption: &EncryptionConfig) -> Result<DiskSum
 
 /// The state of a stopped replica after applying its whole log.
 pub fn read_state(data_dir: &Path, keyring: &Path) -> Result<Snapshot, Error> {
-    let encryption = EncryptionConfig {
-        keyring: keyring.to_owned(),
-        resources: ResourceSet::NONE,
-    };
+    let encryption = EncryptionConfig { keyring: keyring.to_owned(), resources: ResourceSet::NONE };
     let replayed = replay(data_dir, &encryption, OnDamage::Fail)?;
     Ok(replayed.state.snapshot())
 }
@@ -127,30 +118,16 @@ pub fn recover_with(
     cluster_id: &str,
     on_damage: OnDamage,
 ) -> Result<DiskSummary, Error> {
-    let Replayed {
-        encryptor,
-        summary,
-        state,
-    } = replay(data_dir, encryption, on_damage)?;
+    let Replayed { encryptor, summary, state } = replay(data_dir, encryption, on_damage)?;
     let id = summary.replica_id;
     let me = summary.members.iter().find(|member| member.id == id);
     let node = me.map(PeerNode::from).unwrap_or_default();
-    let identity = Identity {
-        cluster_id: cluster_id.to_owned(),
-        replica_id: id,
-    };
+    let identity = Identity { cluster_id: cluster_id.to_owned(), replica_id: id };
     let dir = DataDir::create(to, &identity)?.with_encryptor(encryptor);
     let revision = summary.revision + REVISION_STEP;
-    let position = StatePosition {
-        revision,
-        compacted: revision,
-        ..state.position()
-    };
+    let position = StatePosition { revision, compacted: revision, ..state.position() };
     // Only lost replicas can have voted in a later term, and they no longer matter.
-    let last = LogId {
-        term: summary.term.max(summary.last.term),
-        ..summary.last
-    };
+    let last = LogId { term: summary.term.max(summary.last.term), ..summary.last };
     let meta = Meta {
         position,
         applied: Some(last),
@@ -229,9 +206,5 @@ fn replay(
         log_damage: salvaged.as_ref().map(|salvaged| salvaged.damage.clone()),
     };
     log.close();
-    Ok(Replayed {
-        encryptor,
-        summary,
-        state,
-    })
+    Ok(Replayed { encryptor, summary, state })
 }

@@ -68,10 +68,7 @@ pub(crate) struct EncodedProposal {
 
 impl EncodedProposal {
     pub(crate) fn new(proposal: &Proposal) -> Self {
-        Self {
-            bytes: proposal.encode().into(),
-            resources: proposal.resources(),
-        }
+        Self { bytes: proposal.encode().into(), resources: proposal.resources() }
     }
 
     /// Checks the bytes of a forwarded proposal, because every replica must be able to read what enters the log.
@@ -129,12 +126,7 @@ impl Lanes {
         }
         let (outcome, receiver) = oneshot::channel();
         queue.bytes += size_bytes;
-        queue.items.push_back(Item {
-            proposal,
-            lane,
-            term,
-            outcome,
-        });
+        queue.items.push_back(Item { proposal, lane, term, outcome });
         let is_first = queue.items.len() == 1;
         let is_enough = backlog(&lanes).is_enough(self.wanted.load(Ordering::Relaxed));
         drop(lanes);
@@ -199,11 +191,7 @@ pub(crate) async fn run(lanes: Arc<Lanes>, raft: Raft, machine: machine::Shared)
     let mut pacer = Pacer::default();
     loop {
         let has_room = in_flight.len() < BATCHES_IN_FLIGHT;
-        let pace = if has_room {
-            pacer.pace(lanes.backlog(), Instant::now())
-        } else {
-            Pace::Idle
-        };
+        let pace = if has_room { pacer.pace(lanes.backlog(), Instant::now()) } else { Pace::Idle };
         lanes.wanted.store(pacer.wanted(), Ordering::Relaxed);
         if pace == Pace::Send {
             let batch = lanes.take();
@@ -311,28 +299,17 @@ mod tests {
         let mut outcomes = Vec::new();
         for lane in [Lane::Events, Lane::User, Lane::System] {
             for _ in 0..4000 {
-                outcomes.push(
-                    lanes
-                        .push(lane, 1, proposal(&format!("{lane:?}"), 1000))
-                        .unwrap(),
-                );
+                outcomes.push(lanes.push(lane, 1, proposal(&format!("{lane:?}"), 1000)).unwrap());
             }
         }
         let batch = lanes.take();
         let count = |lane: Lane| {
             let name = format!("{lane:?}");
-            let proposals = batch
-                .iter()
-                .map(|item| Proposal::decode(&item.proposal.bytes));
-            proposals
-                .filter(|item| *item.as_ref().unwrap().ops[0].key().resource == *name)
-                .count()
+            let proposals = batch.iter().map(|item| Proposal::decode(&item.proposal.bytes));
+            proposals.filter(|item| *item.as_ref().unwrap().ops[0].key().resource == *name).count()
         };
         let counts = [count(Lane::System), count(Lane::User), count(Lane::Events)];
-        assert!(
-            counts[0] > counts[1] && counts[1] > counts[2] && counts[2] > 0,
-            "{counts:?}"
-        );
+        assert!(counts[0] > counts[1] && counts[1] > counts[2] && counts[2] > 0, "{counts:?}");
         let bytes: usize = batch.iter().map(|item| item.proposal.bytes.len()).sum();
         let soft = limits::ENTRY_SOFT_BYTES;
         assert!((soft..soft + 2000).contains(&bytes));
@@ -360,11 +337,8 @@ mod tests {
             outcomes.push(lanes.push(lane, 1, largest).unwrap());
         }
         for _ in &outcomes {
-            let proposals: Vec<_> = lanes
-                .take()
-                .into_iter()
-                .map(|item| item.proposal.bytes)
-                .collect();
+            let proposals: Vec<_> =
+                lanes.take().into_iter().map(|item| item.proposal.bytes).collect();
             assert_eq!(proposals.len(), 1);
             assert!(EntryData::batch(&proposals).command().len() <= BATCH_BYTES);
         }
@@ -385,9 +359,6 @@ mod tests {
         assert!(lanes.push(Lane::User, 1, proposal("u", 1 << 20)).is_err());
         assert!(lanes.push(Lane::System, 1, proposal("s", 1)).is_ok());
         drop(outcomes);
-        assert!(
-            lanes.take().is_empty(),
-            "abandoned proposals must be dropped"
-        );
+        assert!(lanes.take().is_empty(), "abandoned proposals must be dropped");
     }
 }

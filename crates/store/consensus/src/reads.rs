@@ -123,9 +123,7 @@ async fn ask_leader(replica: &Replica, leader: ReplicaId, term: Option<Term>) ->
 /// Sends a `request`, and returns the `answer`.
 async fn ask(replica: &Replica, to: ReplicaId, term: Option<Term>) -> Option<Bytes> {
     let peer = replica.peer(to)?;
-    let response = replica
-        .transport
-        .request(&peer, request(term), ROUND_TIMEOUT);
+    let response = replica.transport.request(&peer, request(term), ROUND_TIMEOUT);
     response.await.ok()
 }
 

@@ -71,9 +71,7 @@ impl Replica {
         mut proposal: Proposal,
         lane: Lane,
     ) -> Result<Vec<OpResult>, ProposeError> {
-        proposal
-            .check_limits()
-            .map_err(|_| ProposeError::TooLarge)?;
+        proposal.check_limits().map_err(|_| ProposeError::TooLarge)?;
         proposal.id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let deadline = Instant::now() + limits::PROPOSAL_TIMEOUT;
         let mut waiter = self.machine.waiters.register(proposal.id);
@@ -84,10 +82,7 @@ impl Replica {
             let Some(leader) = self.await_leader(deadline).await? else {
                 return Err(ProposeError::NoLeader);
             };
-            match self
-                .attempt(leader, &encoded, lane, &mut waiter, deadline)
-                .await
-            {
+            match self.attempt(leader, &encoded, lane, &mut waiter, deadline).await {
                 Attempt::Results(results) => return Ok(results),
                 Attempt::Fail(error) => return Err(error),
                 Attempt::Retry => {

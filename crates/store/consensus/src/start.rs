@@ -53,12 +53,7 @@ async fn start(
     let raft_config = raft_config(&config)?;
     let (machine, shared) =
         Machine::open(&mut disk).map_err(|error| StartError::Storage(error.to_string()))?;
-    let Disk {
-        log,
-        encryptor,
-        files,
-        ..
-    } = disk;
+    let Disk { log, encryptor, files, .. } = disk;
     let metrics = Arc::new(std::sync::OnceLock::new());
     let awaited_commits = Arc::new(AwaitedCommits::default());
     let id = config.replica_id;
@@ -118,19 +113,11 @@ fn start_tasks(
     let lanes = Arc::clone(&replica.lanes);
     let proposer = proposer::run(lanes, replica.raft.clone(), replica.machine.clone());
     until_stopped(replica, TaskKind::Proposer, proposer);
-    until_stopped(
-        replica,
-        TaskKind::Proposer,
-        forward::run(handle(), to_forward),
-    );
+    until_stopped(replica, TaskKind::Proposer, forward::run(handle(), to_forward));
     until_stopped(replica, TaskKind::Request, reads::run(handle(), readers));
     let leadership = maintenance::publish_leadership(handle());
     until_stopped(replica, TaskKind::Peer, leadership);
-    until_stopped(
-        replica,
-        TaskKind::Peer,
-        fast_failover::run(handle(), broken_connections),
-    );
+    until_stopped(replica, TaskKind::Peer, fast_failover::run(handle(), broken_connections));
     until_stopped(replica, TaskKind::Peer, lease_release::run(handle()));
     if let Some(files) = replica.files.clone() {
         until_stopped(replica, TaskKind::Storage, encryption::run(handle(), files));
@@ -140,10 +127,7 @@ fn start_tasks(
     let housekeeping = maintenance::housekeeping(handle());
     until_stopped(replica, TaskKind::Housekeeping, housekeeping);
     // Not `until_stopped`, because it has to observe Raft's exit.
-    spawn(
-        TaskKind::Housekeeping,
-        maintenance::abort_on_failure(handle()),
-    );
+    spawn(TaskKind::Housekeeping, maintenance::abort_on_failure(handle()));
 }
 
 /// Runs a task until the replica stops, and then drops it together with its reference to the replica.
@@ -206,6 +190,5 @@ fn raft_config(config: &Config) -> Result<openraft::Config, StartError> {
         backoff: "50ms 100ms 200ms ...500ms".to_owned(),
         ..openraft::Config::default()
     };
-    raft.validate()
-        .map_err(|error| StartError::Config(error.to_string()))
+    raft.validate().map_err(|error| StartError::Config(error.to_string()))
 }

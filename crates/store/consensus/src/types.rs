@@ -71,10 +71,7 @@ impl EntryData {
         let header = encode(&(NORMAL, bytes.len() - HEADER_BYTES));
         let begin = HEADER_BYTES - header.len();
         bytes[begin..HEADER_BYTES].copy_from_slice(&header);
-        Self {
-            payload: Bytes::from(bytes).slice(begin..),
-            header_bytes: header.len(),
-        }
+        Self { payload: Bytes::from(bytes).slice(begin..), header_bytes: header.len() }
     }
 
     pub(crate) fn command(&self) -> &[u8] {
@@ -91,9 +88,7 @@ impl Serialize for EntryData {
 impl<'de> Deserialize<'de> for EntryData {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let command = <&[u8]>::deserialize(from)?;
-        Ok(Self::with_header(
-            [&[0; HEADER_BYTES][..], command].concat(),
-        ))
+        Ok(Self::with_header([&[0; HEADER_BYTES][..], command].concat()))
     }
 }
 
@@ -128,37 +123,21 @@ impl From<&Member> for PeerNode {
 }
 
 pub(crate) fn log_id(id: storage::LogId) -> LogId {
-    LogId {
-        leader_id: id.term.into(),
-        index: id.index,
-    }
+    LogId { leader_id: id.term.into(), index: id.index }
 }
 
 pub(crate) fn stored_id(id: &LogId) -> storage::LogId {
-    storage::LogId {
-        term: id.leader_id.term,
-        index: id.index,
-    }
+    storage::LogId { term: id.leader_id.term, index: id.index }
 }
 
 pub(crate) fn vote(vote: storage::Vote) -> Vote {
-    let leader_id = LeaderId {
-        term: vote.term,
-        voted_for: vote.voted_for,
-    };
-    Vote {
-        leader_id,
-        committed: vote.committed,
-    }
+    let leader_id = LeaderId { term: vote.term, voted_for: vote.voted_for };
+    Vote { leader_id, committed: vote.committed }
 }
 
 pub(crate) fn stored_vote(vote: &Vote) -> storage::Vote {
     let LeaderId { term, voted_for } = vote.leader_id;
-    storage::Vote {
-        term,
-        voted_for,
-        committed: vote.committed,
-    }
+    storage::Vote { term, voted_for, committed: vote.committed }
 }
 
 pub(crate) fn stored_entry(entry: &Entry) -> storage::Entry {
@@ -185,10 +164,7 @@ fn payload(bytes: &Bytes, rest: &mut &[u8]) -> io::Result<Payload> {
     if let Borrowed::Normal(command) = next(rest)? {
         let payload = bytes.slice_ref(&from_here[..from_here.len() - rest.len()]);
         let header_bytes = payload.len() - command.len();
-        return Ok(Payload::Normal(EntryData {
-            payload,
-            header_bytes,
-        }));
+        return Ok(Payload::Normal(EntryData { payload, header_bytes }));
     }
     *rest = from_here;
     next(rest)
@@ -210,12 +186,7 @@ pub(crate) fn append_request(message: &Bytes) -> io::Result<AppendEntriesRequest
         entries.push(Entry::new(log_id, payload(message, &mut rest)?));
     }
     let leader_commit = next(&mut rest)?;
-    Ok(AppendEntriesRequest {
-        vote,
-        prev_log_id,
-        entries,
-        leader_commit,
-    })
+    Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
 }
 
 /// Upper bound of the encoded size of a request without its entries, and of an entry without its payload.
@@ -310,15 +281,9 @@ mod tests {
 
     fn one_of_each_kind() -> Vec<Entry> {
         let since = storage::LogId { term: 3, index: 9 };
-        let membership = single_voter(1, PeerNode::default(), since)
-            .membership()
-            .clone();
+        let membership = single_voter(1, PeerNode::default(), since).membership().clone();
         let command = encoded(&Command::Compact { below: 300 });
-        let payloads = [
-            Payload::Blank,
-            Payload::Normal(command),
-            Payload::Membership(membership),
-        ];
+        let payloads = [Payload::Blank, Payload::Normal(command), Payload::Membership(membership)];
         let entry = |payload| Entry::new(log_id(since), payload);
         payloads.map(entry).into()
     }
@@ -327,11 +292,7 @@ mod tests {
     fn every_kind_of_entry_round_trips() {
         for written in one_of_each_kind() {
             let stored = stored_entry(&written);
-            assert_eq!(
-                stored.payload,
-                encode(&written.payload),
-                "the stored format changed"
-            );
+            assert_eq!(stored.payload, encode(&written.payload), "the stored format changed");
             assert_eq!(entry(&stored).unwrap(), written);
             assert_eq!(decode::<Payload>(&stored.payload).unwrap(), written.payload);
         }
@@ -354,11 +315,7 @@ mod tests {
     fn append_request_round_trips_and_rejects_truncation() {
         let entries = one_of_each_kind();
         let request = AppendEntriesRequest::<TypeConfig> {
-            vote: vote(storage::Vote {
-                term: 3,
-                voted_for: 1,
-                committed: true,
-            }),
+            vote: vote(storage::Vote { term: 3, voted_for: 1, committed: true }),
             prev_log_id: None,
             leader_commit: Some(entries[0].log_id()),
             entries,

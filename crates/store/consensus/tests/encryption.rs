@@ -13,10 +13,7 @@ use kontiki_consensus::{Config, Consensus, EncryptionConfig, EncryptionStatus, R
 use kontiki_replication::{Lane, ReplicaId};
 use kontiki_state::resource_set::ResourceSet;
 
-const SHORT: Retention = Retention {
-    snapshot_entries: 20,
-    keep_entries: 5,
-};
+const SHORT: Retention = Retention { snapshot_entries: 20, keep_entries: 5 };
 /// Plaintext that occurs in every object that these tests write (see `common::create_with_size`).
 const CANARY: &[u8] = b"\"data\":\"x";
 
@@ -62,10 +59,7 @@ async fn key_rotation_completes_under_writes_and_on_a_restarted_replica() {
     for replica in cluster.running() {
         before.push(wait_migrated(replica, 0).await.keys[0].id);
     }
-    assert!(
-        before[0] != before[1] && before[1] != before[2],
-        "each replica must have its own key"
-    );
+    assert!(before[0] != before[1] && before[1] != before[2], "each replica must have its own key");
     let away = cluster.follower().await;
     cluster.stop(away).await;
     let leader = cluster.leader().await;
@@ -84,10 +78,7 @@ async fn key_rotation_completes_under_writes_and_on_a_restarted_replica() {
     assert!(!before.contains(&status.keys[0].id));
     assert_eq!(status.objects.encrypted, [(status.keys[0].id, 120)].into());
     cluster.assert_equal().await;
-    assert!(
-        !dir_contains(cluster.root.path(), CANARY),
-        "found plaintext on disk"
-    );
+    assert!(!dir_contains(cluster.root.path(), CANARY), "found plaintext on disk");
     // Restart all replicas, so that they decrypt what is on their disks.
     for id in 1..=3 {
         cluster.stop(id).await;
@@ -127,14 +118,8 @@ async fn snapshot_receiver_discards_the_senders_keys() {
 async fn encryption_can_be_enabled_and_disabled_on_existing_data() {
     let mut cluster = Cluster::with(1, SHORT).await;
     let with = |cluster: &Cluster, resources| {
-        let encryption = EncryptionConfig {
-            resources,
-            ..cluster.encryption_config(1)
-        };
-        Config {
-            encryption,
-            ..cluster.config(1)
-        }
+        let encryption = EncryptionConfig { resources, ..cluster.encryption_config(1) };
+        Config { encryption, ..cluster.config(1) }
     };
     for (resources, n, readable) in [
         (ResourceSet::NONE, 30, true),
@@ -148,10 +133,7 @@ async fn encryption_can_be_enabled_and_disabled_on_existing_data() {
         fill(&cluster, 1, n - 30..n).await;
         wait_migrated(cluster.get(1), 0).await;
         cluster.get(1).store().validate().unwrap();
-        assert_eq!(
-            cluster.get(1).store().snapshot().count(CONFIG_MAPS),
-            n as usize
-        );
+        assert_eq!(cluster.get(1).store().snapshot().count(CONFIG_MAPS), n as usize);
         assert_eq!(dir_contains(&cluster.dir(1), CANARY), readable, "after {n}");
     }
 }
@@ -173,15 +155,7 @@ async fn compressed_entries_are_encrypted_once_their_resource_is() {
     replica.propose(large, Lane::User).await.unwrap();
     let expanded = [b'x'; 1024];
     assert!(!dir_contains(&cluster.dir(1).join("log"), &expanded));
-    assert!(
-        replica
-            .encryption()
-            .await
-            .unwrap()
-            .entries
-            .encrypted
-            .is_empty()
-    );
+    assert!(replica.encryption().await.unwrap().entries.encrypted.is_empty());
 
     cluster.stop(1).await;
     cluster.launch(1).await;
@@ -196,9 +170,7 @@ async fn compressed_entries_are_encrypted_once_their_resource_is() {
 async fn missing_or_wrong_key_fails_the_start_and_is_named() {
     let mut cluster = Cluster::start(1).await;
     fill(&cluster, 1, 0..3).await;
-    let id = cluster.get(1).encryption().await.unwrap().keys[0]
-        .id
-        .to_string();
+    let id = cluster.get(1).encryption().await.unwrap().keys[0].id.to_string();
     cluster.stop(1).await;
     let keyring = cluster.encryption_config(1).keyring;
     let good = std::fs::read_to_string(&keyring).unwrap();
@@ -216,10 +188,7 @@ async fn missing_or_wrong_key_fails_the_start_and_is_named() {
     let zero = "0".repeat(secret.len());
     std::fs::write(&keyring, good.replace(secret, &zero)).unwrap();
     let error = refused().await;
-    assert!(
-        error.contains("not that of key") && !error.contains(&zero),
-        "{error}"
-    );
+    assert!(error.contains("not that of key") && !error.contains(&zero), "{error}");
     std::fs::write(&keyring, &good).unwrap();
     cluster.launch(1).await;
     cluster.read(1).await;

@@ -28,11 +28,7 @@ async fn raise_until(
 
 async fn add_learner(cluster: &mut Cluster, id: u64) {
     cluster.launch(id).await;
-    cluster
-        .get(1)
-        .add_learner(cluster.member(id))
-        .await
-        .unwrap();
+    cluster.get(1).add_learner(cluster.member(id)).await.unwrap();
     cluster.read(id).await;
 }
 
@@ -41,24 +37,15 @@ async fn format_rises_only_when_every_member_offers_it() {
     let mut cluster = Cluster::start(1).await;
     add_learner(&mut cluster, 2).await;
     cluster.get(1).offer_newest_format();
-    raise_until(&cluster, |_, error| {
-        error == Some(FormatError::NotOffered(2))
-    })
-    .await;
+    raise_until(&cluster, |_, error| error == Some(FormatError::NotOffered(2))).await;
     cluster.stop(2).await;
-    raise_until(&cluster, |_, error| {
-        matches!(error, Some(FormatError::Unreachable(2, _)))
-    })
-    .await;
+    raise_until(&cluster, |_, error| matches!(error, Some(FormatError::Unreachable(2, _)))).await;
     assert_eq!(cluster.get(1).disk_format(), FIRST);
     assert_eq!(cluster.get(1).store().snapshot().format(), FIRST);
 
     cluster.launch(2).await;
     cluster.get(2).offer_newest_format();
-    raise_until(&cluster, |leader, _| {
-        leader.store().snapshot().format() == NEWEST
-    })
-    .await;
+    raise_until(&cluster, |leader, _| leader.store().snapshot().format() == NEWEST).await;
     // A later member is not asked, but records the format before it stores anything.
     add_learner(&mut cluster, 3).await;
     for id in 1..=3 {

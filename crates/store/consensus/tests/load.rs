@@ -23,11 +23,9 @@ async fn concurrent_proposals_are_batched() {
     let leader = cluster.leader().await;
     let follower = cluster.follower().await;
     let before = cluster.get(leader).status().last_log_index;
-    for (label, id, callers, each) in [
-        ("leader", leader, 1, 100),
-        ("leader", leader, 64, 50),
-        ("follower", follower, 64, 50),
-    ] {
+    for (label, id, callers, each) in
+        [("leader", leader, 1, 100), ("leader", leader, 64, 50), ("follower", follower, 64, 50)]
+    {
         let start = Instant::now();
         let tasks = (0..callers).map(|caller| {
             let replica = cluster.get(id).clone();
@@ -43,23 +41,14 @@ async fn concurrent_proposals_are_batched() {
                 latencies
             })
         });
-        let mut latencies: Vec<Duration> = futures::future::join_all(tasks)
-            .await
-            .into_iter()
-            .flat_map(Result::unwrap)
-            .collect();
+        let mut latencies: Vec<Duration> =
+            futures::future::join_all(tasks).await.into_iter().flat_map(Result::unwrap).collect();
         let rate = latencies.len() as f64 / start.elapsed().as_secs_f64();
-        let (p50, p99) = (
-            percentile(&mut latencies, 0.5),
-            percentile(&mut latencies, 0.99),
-        );
+        let (p50, p99) = (percentile(&mut latencies, 0.5), percentile(&mut latencies, 0.99));
         println!("{callers} callers on the {label}: {rate:.0}/s, p50 {p50:?}, p99 {p99:?}");
     }
     let entries = cluster.get(leader).status().last_log_index - before;
-    assert!(
-        entries < 100 + 6400 / 2,
-        "{entries} entries for 6500 proposals: batching is broken"
-    );
+    assert!(entries < 100 + 6400 / 2, "{entries} entries for 6500 proposals: batching is broken");
     let commits = r#"kontiki_commit_duration_seconds_count{lane="user"} 6500"#;
     assert!(kontiki_base::metrics::METRICS.render().contains(commits));
     let mut reads = Vec::new();

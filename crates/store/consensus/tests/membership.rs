@@ -20,10 +20,7 @@ use kontiki_state::command::CONFIGURATION;
 const POLL: Duration = Duration::from_millis(10);
 
 /// Takes snapshots often and keeps only a short log.
-const SHORT: Retention = Retention {
-    snapshot_entries: 20,
-    keep_entries: 5,
-};
+const SHORT: Retention = Retention { snapshot_entries: 20, keep_entries: 5 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_replica_catches_up_by_snapshot_and_becomes_leader() {
@@ -37,9 +34,7 @@ async fn new_replica_catches_up_by_snapshot_and_becomes_leader() {
             cluster.read(1).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, purged)
-        .await
-        .expect("the log was never purged");
+    tokio::time::timeout(TIMEOUT, purged).await.expect("the log was never purged");
     cluster.launch(2).await;
     let refused = cluster.get(1).promote(2).await.unwrap_err();
     assert!(matches!(refused, MembershipError::Refused(_)), "{refused}");
@@ -50,15 +45,7 @@ async fn new_replica_catches_up_by_snapshot_and_becomes_leader() {
         "the learner must have received a snapshot"
     );
     assert!(cluster.contains(2, "c0"));
-    assert!(
-        !cluster
-            .get(1)
-            .members()
-            .iter()
-            .find(|m| m.id == 2)
-            .unwrap()
-            .voter
-    );
+    assert!(!cluster.get(1).members().iter().find(|m| m.id == 2).unwrap().voter);
     cluster.write(2, "from-the-learner").await.unwrap();
 
     cluster.get(2).promote(2).await.unwrap();
@@ -86,10 +73,8 @@ async fn founder_with_a_lost_disk_is_rejected_and_ids_are_never_reused() {
         cluster.stop(id).await;
         std::fs::remove_dir_all(cluster.dir(id)).unwrap();
     }
-    let config = |cluster: &Cluster, id| Config {
-        founders: founders.clone(),
-        ..cluster.config(id)
-    };
+    let config =
+        |cluster: &Cluster, id| Config { founders: founders.clone(), ..cluster.config(id) };
     let mut first = Box::pin(Consensus::start(config(&cluster, 1)));
     let alone = tokio::time::timeout(Duration::from_millis(300), &mut first);
     assert!(alone.await.is_err(), "a founder must wait for the others");
@@ -114,10 +99,7 @@ async fn founder_with_a_lost_disk_is_rejected_and_ids_are_never_reused() {
     assert!(matches!(error, StartError::DataLost(3)), "{error}");
     cluster.get(1).remove(3).await.unwrap();
     assert_eq!(cluster.get(2).next_replica_id().await, Ok(4));
-    let two = tokio::join!(
-        cluster.get(1).next_replica_id(),
-        cluster.get(2).next_replica_id()
-    );
+    let two = tokio::join!(cluster.get(1).next_replica_id(), cluster.get(2).next_replica_id());
     assert!(matches!(two, (Ok(5), Ok(6)) | (Ok(6), Ok(5))), "{two:?}");
 }
 
@@ -128,42 +110,20 @@ async fn wiped_replica_must_rejoin_under_a_new_id() {
     let victim = cluster.follower().await;
     cluster.stop(victim).await;
     std::fs::remove_dir_all(cluster.dir(victim).join("log")).unwrap();
-    let error = Consensus::start(cluster.config(victim))
-        .await
-        .err()
-        .unwrap()
-        .to_string();
-    assert!(
-        error.contains("were acknowledged") && error.contains("new id"),
-        "{error}"
-    );
+    let error = Consensus::start(cluster.config(victim)).await.err().unwrap().to_string();
+    assert!(error.contains("were acknowledged") && error.contains("new id"), "{error}");
     assert_eq!(error.lines().count(), 1);
-    let other = Config {
-        replica_id: 9,
-        ..cluster.config(victim)
-    };
+    let other = Config { replica_id: 9, ..cluster.config(victim) };
     let error = Consensus::start(other).await.err().unwrap();
     assert!(matches!(error, StartError::Storage(_)), "{error}");
 
     let leader = cluster.leader().await;
     cluster.get(leader).remove(victim).await.unwrap();
     cluster.launch(4).await;
-    cluster
-        .get(leader)
-        .add_learner(cluster.member(4))
-        .await
-        .unwrap();
+    cluster.get(leader).add_learner(cluster.member(4)).await.unwrap();
     cluster.get(leader).promote(4).await.unwrap();
     cluster.assert_equal().await;
-    assert_eq!(
-        cluster
-            .get(4)
-            .members()
-            .iter()
-            .filter(|member| member.voter)
-            .count(),
-        3
-    );
+    assert_eq!(cluster.get(4).members().iter().filter(|member| member.voter).count(), 3);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -173,35 +133,20 @@ async fn archive_restore_and_quorum_recovery_create_new_clusters() {
         cluster.write(1, &format!("c{n}")).await.unwrap();
     }
     let path = cluster.root.path().join("archive");
-    let pieces = cluster
-        .get(2)
-        .save_snapshot(7, Default::default())
-        .await
-        .unwrap();
+    let pieces = cluster.get(2).save_snapshot(7, Default::default()).await.unwrap();
     let bytes: Vec<Bytes> = pieces.map(Result::unwrap).collect().await;
     std::fs::write(&path, bytes.concat()).unwrap();
     let revision = offline::status(&path).unwrap().revision;
     let member = cluster.member(1);
-    let (_, keys) = offline::restore(
-        &path,
-        &cluster.dir(3),
-        "restored",
-        &Member { id: 3, ..member },
-    )
-    .unwrap();
+    let (_, keys) =
+        offline::restore(&path, &cluster.dir(3), "restored", &Member { id: 3, ..member }).unwrap();
     let keyring = &cluster.encryption_config(3).keyring;
     std::fs::write(keyring, &keys[kontiki_consensus::KEYRING_FILE]).unwrap();
-    let config = Config {
-        cluster_id: "restored".into(),
-        ..cluster.config(3)
-    };
+    let config = Config { cluster_id: "restored".into(), ..cluster.config(3) };
     let restored = Consensus::start(config).await.unwrap();
     let ready = async { while restored.read_barrier().await.is_err() {} };
     tokio::time::timeout(TIMEOUT, ready).await.unwrap();
-    assert_eq!(
-        restored.store().revision(),
-        revision + offline::REVISION_STEP
-    );
+    assert_eq!(restored.store().revision(), revision + offline::REVISION_STEP);
     assert!(restored.store().snapshot().get(&key("c9")).is_some());
     assert_eq!(restored.members().len(), 1);
     restored.shutdown().await;
@@ -219,11 +164,7 @@ async fn archive_restore_and_quorum_recovery_create_new_clusters() {
         "recovery must not change the old directory"
     );
     assert_eq!((summary.replica_id, summary.revision), (survivor, seen));
-    let config = Config {
-        cluster_id: "test+2".into(),
-        data_dir: new,
-        ..cluster.config(survivor)
-    };
+    let config = Config { cluster_id: "test+2".into(), data_dir: new, ..cluster.config(survivor) };
     cluster.join(survivor, Consensus::start(config).await.unwrap());
     cluster.read(survivor).await;
     cluster.write(survivor, "recovered").await.unwrap();
@@ -235,9 +176,7 @@ async fn archive_restore_and_quorum_recovery_create_new_clusters() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peer_port_requires_a_peer_certificate_of_this_cluster() {
     let cluster = Cluster::start(1).await;
-    cluster
-        .get(1)
-        .handle_calls("open", std::sync::Arc::new(Open));
+    cluster.get(1).handle_calls("open", std::sync::Arc::new(Open));
     let intruder = |id: u64, tls: PeerTls, cluster_id: &str| Config {
         cluster_id: cluster_id.to_owned(),
         replica_id: id,
@@ -262,16 +201,10 @@ async fn peer_port_requires_a_peer_certificate_of_this_cluster() {
         // Make replica 1 a member of the intruder's own cluster, so that the intruder can call it.
         let mut me = cluster.member(1);
         (me.id, me.peer_endpoint) = (id, consensus.peer_address().unwrap().to_string());
-        consensus
-            .bootstrap(vec![me, cluster.member(1)])
-            .await
-            .unwrap();
+        consensus.bootstrap(vec![me, cluster.member(1)]).await.unwrap();
         let response = consensus.call(1, "open", Bytes::new()).await;
         let error = response.err().unwrap();
-        assert!(
-            matches!(error, CallError::Unreachable(_)),
-            "stranger {id}: {error:?}"
-        );
+        assert!(matches!(error, CallError::Unreachable(_)), "stranger {id}: {error:?}");
         consensus.shutdown().await;
     }
     let term = cluster.get(1).leadership().borrow().term;
@@ -286,17 +219,11 @@ async fn unreachable_learner_is_not_promoted() {
     // Like a firewall that drops packets, this listener never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap();
-    let unreachable = Member {
-        peer_endpoint: address.to_string(),
-        ..cluster.member(2)
-    };
+    let unreachable = Member { peer_endpoint: address.to_string(), ..cluster.member(2) };
     cluster.get(1).add_learner(unreachable).await.unwrap();
     let error = cluster.get(1).promote(2).await.unwrap_err().to_string();
     let port = format!("port {}/tcp", address.port());
-    assert!(
-        error.contains(&address.to_string()) && error.contains(&port),
-        "{error}"
-    );
+    assert!(error.contains(&address.to_string()) && error.contains(&port), "{error}");
     cluster.write(1, "still-available").await.unwrap();
 }
 
@@ -305,18 +232,13 @@ async fn learner_that_cannot_reach_the_leader_is_not_promoted() {
     let mut cluster = Cluster::empty(Default::default());
     cluster.launch(1).await;
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let leader = Member {
-        peer_endpoint: silent.local_addr().unwrap().to_string(),
-        ..cluster.member(1)
-    };
+    let leader =
+        Member { peer_endpoint: silent.local_addr().unwrap().to_string(), ..cluster.member(1) };
     cluster.get(1).bootstrap(vec![leader]).await.unwrap();
     cluster.launch(2).await;
     cluster.get(1).add_learner(cluster.member(2)).await.unwrap();
     let error = cluster.get(1).promote(2).await.unwrap_err().to_string();
-    assert!(
-        error.contains("replica 2 cannot reach replica 1"),
-        "{error}"
-    );
+    assert!(error.contains("replica 2 cannot reach replica 1"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -325,22 +247,11 @@ async fn changes_that_would_lose_the_quorum_are_rejected() {
     cluster.stop(3).await;
     cluster.read(1).await;
     for healthy in [1, 2] {
-        let error = cluster
-            .get(2)
-            .remove(healthy)
-            .await
-            .unwrap_err()
-            .to_string();
-        assert!(
-            error.contains("quorum") && error.contains("replica 3 (r3"),
-            "{error}"
-        );
+        let error = cluster.get(2).remove(healthy).await.unwrap_err().to_string();
+        assert!(error.contains("quorum") && error.contains("replica 3 (r3"), "{error}");
     }
     let error = cluster.get(1).transfer_leader(Some(3)).await.unwrap_err();
-    assert!(
-        error.to_string().contains("cannot reach replica 3"),
-        "{error}"
-    );
+    assert!(error.to_string().contains("cannot reach replica 3"), "{error}");
     cluster.get(2).remove(3).await.unwrap();
     cluster.write(1, "still-available").await.unwrap();
 }
@@ -386,10 +297,7 @@ async fn announce(cluster: &Cluster, id: u64) {
 }
 
 fn on_a_new_port(config: Config) -> Config {
-    Config {
-        peer_listen: "127.0.0.1:0".parse().unwrap(),
-        ..config
-    }
+    Config { peer_listen: "127.0.0.1:0".parse().unwrap(), ..config }
 }
 
 /// With two replicas, there is no quorum until the one that has moved is reached again.
@@ -397,11 +305,7 @@ fn on_a_new_port(config: Config) -> Config {
 async fn leader_or_follower_rejoins_at_a_new_address() {
     for (n_replicas, leader_moves) in [(1, true), (2, false), (3, false), (3, true)] {
         let mut cluster = Cluster::start(n_replicas).await;
-        let id = if leader_moves {
-            cluster.leader().await
-        } else {
-            cluster.follower().await
-        };
+        let id = if leader_moves { cluster.leader().await } else { cluster.follower().await };
         cluster.stop(id).await;
         let moved = Consensus::start(on_a_new_port(cluster.config(id))).await;
         cluster.join(id, moved.unwrap());
@@ -416,16 +320,9 @@ async fn leader_or_follower_rejoins_at_a_new_address() {
         }
         cluster.assert_equal().await;
         for replica in cluster.running() {
-            let member = replica
-                .members()
-                .into_iter()
-                .find(|member| member.id == id)
-                .unwrap();
+            let member = replica.members().into_iter().find(|member| member.id == id).unwrap();
             assert_eq!(member.peer_endpoint, cluster.member(id).peer_endpoint);
-            assert_eq!(
-                (member.api_endpoint.as_str(), member.voter),
-                ("moved", true)
-            );
+            assert_eq!((member.api_endpoint.as_str(), member.voter), ("moved", true));
         }
     }
 }
@@ -440,10 +337,7 @@ async fn copied_data_directory_does_not_displace_the_original_replica() {
     assert!(copying.status().unwrap().success());
     cluster.launch(3).await;
     cluster.read(3).await;
-    let config = Config {
-        data_dir,
-        ..on_a_new_port(cluster.config(3))
-    };
+    let config = Config { data_dir, ..on_a_new_port(cluster.config(3)) };
     let copy = Consensus::start(config).await.unwrap();
     let peer = copy.peer_address().unwrap().to_string();
     let original = cluster.member(3).peer_endpoint;
@@ -451,10 +345,7 @@ async fn copied_data_directory_does_not_displace_the_original_replica() {
         !copy.is_reachable_at(&original).await && cluster.get(3).is_reachable_at(&original).await
     );
     let error = copy.announce_addresses(&peer, "copy").await.unwrap_err();
-    assert!(
-        matches!(&error, MoveError::Copy(reason) if reason.contains(&original)),
-        "{error}"
-    );
+    assert!(matches!(&error, MoveError::Copy(reason) if reason.contains(&original)), "{error}");
     cluster.write(3, "original").await.unwrap();
     assert_eq!(cluster.get(1).members()[2].peer_endpoint, original);
     copy.shutdown().await;
@@ -479,11 +370,7 @@ async fn state_is_salvaged_from_a_damaged_log() {
         let salvage = offline::OnDamage::Salvage;
         let summary = offline::recover_with(&dir, &encryption, &data_dir, "test+2", salvage);
         assert!(summary.unwrap().log_damage.is_some());
-        let config = Config {
-            cluster_id: "test+2".into(),
-            data_dir,
-            ..cluster.config(1)
-        };
+        let config = Config { cluster_id: "test+2".into(), data_dir, ..cluster.config(1) };
         cluster.join(1, Consensus::start(config).await.unwrap());
         cluster.write(1, "after").await.unwrap();
         assert!(cluster.contains(1, "kept"));

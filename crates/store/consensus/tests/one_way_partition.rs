@@ -146,10 +146,7 @@ async fn start() -> (Cluster, Arc<Network>, ReplicaId, Vec<ReplicaId>) {
     let network = Arc::new(Network::default());
     let ids = [1, 2, 3];
     for id in ids {
-        let sender = Sender {
-            network: Arc::clone(&network),
-            me: id,
-        };
+        let sender = Sender { network: Arc::clone(&network), me: id };
         let replica = Consensus::start_with(cluster.config(id), Arc::new(sender)).await;
         let replica = replica.unwrap();
         network.replicas.write().insert(id, replica.inbound());
@@ -194,10 +191,7 @@ async fn leader_that_cannot_receive_is_replaced() {
     let (cluster, network, isolated, others) = start().await;
     let term = cluster.get(isolated).leadership().borrow().term;
 
-    network
-        .cut
-        .write()
-        .extend(others.iter().map(|id| (*id, isolated)));
+    network.cut.write().extend(others.iter().map(|id| (*id, isolated)));
     // The isolated leader accepts the write but cannot commit it, so the write is retried with the next leader.
     let written = timeout(TIMEOUT, cluster.write(others[0], "after")).await;
     assert!(written.unwrap().unwrap()[0].is_done());
@@ -207,10 +201,7 @@ async fn leader_that_cannot_receive_is_replaced() {
     network.cut.write().clear();
     cluster.read(isolated).await;
     let snapshot = cluster.get(isolated).store().snapshot();
-    assert!(
-        snapshot.get(&key("after")).is_some(),
-        "the old leader must catch up"
-    );
+    assert!(snapshot.get(&key("after")).is_some(), "the old leader must catch up");
     cluster.assert_equal().await;
 }
 
@@ -218,10 +209,7 @@ async fn leader_that_cannot_receive_is_replaced() {
 async fn request_for_a_read_index_confirms_the_leader_only_in_its_term_and_from_a_voter() {
     let (cluster, network, leader, others) = start().await;
     // No heartbeat is answered from now on, and the leader hears of no later term.
-    network
-        .cut
-        .write()
-        .extend(others.iter().flat_map(|id| [(*id, leader), (leader, *id)]));
+    network.cut.write().extend(others.iter().flat_map(|id| [(*id, leader), (leader, *id)]));
     let term = cluster.get(leader).leadership().borrow().term;
     let written = cluster.get(leader).store().snapshot().index();
     let ask = async |from: ReplicaId, term: u64| {
@@ -280,10 +268,7 @@ async fn delayed_responses_do_not_let_a_deposed_leader_serve_stale_reads() {
     let (cluster, network, isolated, others) = start().await;
     let last = |id| cluster.get(id).status().last_log_index;
     let before = last(isolated);
-    network
-        .cut
-        .write()
-        .extend(others.iter().map(|id| (*id, isolated)));
+    network.cut.write().extend(others.iter().map(|id| (*id, isolated)));
 
     // Both followers receive this entry from the isolated leader, and then elect a leader and write without it.
     let old = cluster.write(isolated, "old");
@@ -294,10 +279,7 @@ async fn delayed_responses_do_not_let_a_deposed_leader_serve_stale_reads() {
         timeout(TIMEOUT, another).await.unwrap().unwrap();
         cluster.write(others[0], "new").await.unwrap();
 
-        network
-            .cut
-            .write()
-            .extend(others.iter().map(|id| (isolated, *id)));
+        network.cut.write().extend(others.iter().map(|id| (isolated, *id)));
         let reading = async {
             let read = cluster.get(isolated).read_barrier().await;
             let snapshot = cluster.get(isolated).store().snapshot();
@@ -306,10 +288,7 @@ async fn delayed_responses_do_not_let_a_deposed_leader_serve_stale_reads() {
         // Without a term in the request, the old leader has to ask the followers.
         let written = cluster.get(others[0]).store().snapshot().index();
         let asking = async {
-            let request = Request {
-                kind: RequestKind::ReadIndex,
-                payload: Bytes::new(),
-            };
+            let request = Request { kind: RequestKind::ReadIndex, payload: Bytes::new() };
             let inbound = cluster.get(isolated).inbound();
             let response = inbound.request(others[0], request).await.unwrap();
             postcard::from_bytes::<Option<u64>>(&response).unwrap()
@@ -317,10 +296,7 @@ async fn delayed_responses_do_not_let_a_deposed_leader_serve_stale_reads() {
         // The first response commits the entry. The old leader would announce that to the other follower before its response.
         let delayed_responses = async {
             network.responding.write().insert((others[0], isolated));
-            until("a commit", || {
-                cluster.get(isolated).status().committed_index > before
-            })
-            .await;
+            until("a commit", || cluster.get(isolated).status().committed_index > before).await;
             network.responding.write().insert((others[1], isolated));
             until("all answers", || {
                 let members = cluster.get(isolated).members();
@@ -332,10 +308,7 @@ async fn delayed_responses_do_not_let_a_deposed_leader_serve_stale_reads() {
         };
         let (is_fresh, next, ()) = tokio::join!(reading, asking, delayed_responses);
         assert!(next.is_none_or(|next| next > written), "{next:?}");
-        assert!(
-            is_fresh,
-            "a read missed a write that was acknowledged before it"
-        );
+        assert!(is_fresh, "a read missed a write that was acknowledged before it");
     };
     let _ = tokio::join!(old, fail_over);
     cluster.assert_equal().await;

@@ -27,10 +27,7 @@ async fn writes_are_visible_locally_at_once_and_everywhere_after_a_read_barrier(
             results[0].object().is_some(),
             "the result must include the locally applied object"
         );
-        assert!(
-            cluster.contains(id, &name),
-            "a replica must see its own write"
-        );
+        assert!(cluster.contains(id, &name), "a replica must see its own write");
         for other in 1..=3 {
             cluster.get(other).read_barrier().await.unwrap();
             assert!(cluster.contains(other, &name));
@@ -40,12 +37,7 @@ async fn writes_are_visible_locally_at_once_and_everywhere_after_a_read_barrier(
     let leader = cluster.leader().await;
     let status = cluster.get(leader).status();
     assert!(status.leadership.is_leader && status.members.len() == 3);
-    assert!(
-        status
-            .members
-            .iter()
-            .all(|member| member.voter && member.matched_index.is_some())
-    );
+    assert!(status.members.iter().all(|member| member.voter && member.matched_index.is_some()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -55,10 +47,7 @@ async fn state_survives_a_restart_of_all_replicas() {
         cluster.write(1 + n % 3, &format!("c{n}")).await.unwrap();
     }
     cluster.read(1).await;
-    let before = (
-        cluster.get(1).store().revision(),
-        cluster.get(1).store().hash(),
-    );
+    let before = (cluster.get(1).store().revision(), cluster.get(1).store().hash());
     for id in 1..=3 {
         cluster.stop(id).await;
     }
@@ -66,25 +55,11 @@ async fn state_survives_a_restart_of_all_replicas() {
         cluster.launch(id).await;
     }
     cluster.assert_equal().await;
-    assert_eq!(
-        (
-            cluster.get(1).store().revision(),
-            cluster.get(1).store().hash()
-        ),
-        before
-    );
+    assert_eq!((cluster.get(1).store().revision(), cluster.get(1).store().hash()), before);
     cluster.write(2, "after").await.unwrap();
     assert!(cluster.get(1).is_bootstrapped().await);
-    cluster
-        .get(1)
-        .bootstrap(vec![cluster.member(1)])
-        .await
-        .unwrap();
-    assert_eq!(
-        cluster.get(1).members().len(),
-        3,
-        "a second bootstrap changes nothing"
-    );
+    cluster.get(1).bootstrap(vec![cluster.member(1)]).await.unwrap();
+    assert_eq!(cluster.get(1).members().len(), 3, "a second bootstrap changes nothing");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -118,36 +93,24 @@ async fn writes_continue_across_leader_changes() {
     cluster.launch(first).await;
     let back =
         async { while cluster.get(survivor).transfer_leader(Some(first)).await != Ok(first) {} };
-    tokio::time::timeout(TIMEOUT, back)
-        .await
-        .expect("leadership was not transferred back");
-    let written = tokio::time::timeout(TIMEOUT, writer)
-        .await
-        .unwrap()
-        .unwrap();
+    tokio::time::timeout(TIMEOUT, back).await.expect("leadership was not transferred back");
+    let written = tokio::time::timeout(TIMEOUT, writer).await.unwrap().unwrap();
     assert!(written.len() > 190, "{} of 200 writes", written.len());
     cluster.assert_equal().await;
     let snapshot = cluster.get(first).store().snapshot();
     assert!(
-        written
-            .iter()
-            .all(|name| snapshot.get(&key(name)).is_some()),
+        written.iter().all(|name| snapshot.get(&key(name)).is_some()),
         "an acknowledged write is missing"
     );
 
-    let fenced = cluster
-        .get(survivor)
-        .propose(create("fenced").fenced(old_term), Lane::System)
-        .await;
+    let fenced =
+        cluster.get(survivor).propose(create("fenced").fenced(old_term), Lane::System).await;
     assert!(
         matches!(fenced.unwrap()[0], OpResult::Fenced { .. }),
         "a proposal fenced to an old term must be rejected"
     );
     let now = cluster.get(first).leadership().borrow().term;
-    let allowed = cluster
-        .get(first)
-        .propose(create("fenced").fenced(now), Lane::System)
-        .await;
+    let allowed = cluster.get(first).propose(create("fenced").fenced(now), Lane::System).await;
     assert!(allowed.unwrap()[0].is_done());
 }
 
@@ -159,18 +122,10 @@ async fn writes_and_reads_fail_without_a_quorum() {
         let replica = cluster.replicas[id as usize - 1].take().unwrap();
         replica.shutdown().await;
     }
-    let (write, read) = tokio::join!(
-        cluster.write(leader, "lost"),
-        cluster.get(leader).read_barrier()
-    );
-    assert!(
-        matches!(write, Err(ProposeError::Unknown | ProposeError::NoLeader)),
-        "{write:?}"
-    );
-    assert!(
-        read.is_err(),
-        "a leader without a quorum must not serve reads"
-    );
+    let (write, read) =
+        tokio::join!(cluster.write(leader, "lost"), cluster.get(leader).read_barrier());
+    assert!(matches!(write, Err(ProposeError::Unknown | ProposeError::NoLeader)), "{write:?}");
+    assert!(read.is_err(), "a leader without a quorum must not serve reads");
     let oversized = common::create_with_size("big", kontiki_base::limits::OBJECT_BYTES + 1);
     let refused = cluster.get(leader).propose(oversized, Lane::User).await;
     assert_eq!(refused, Err(ProposeError::TooLarge));
@@ -210,24 +165,15 @@ impl CallHandler for Echo {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_reach_registered_handlers() {
     let cluster = Cluster::start(2).await;
-    cluster
-        .get(2)
-        .handle_calls("echo", Arc::new(Echo(cluster.get(2).clone())));
+    cluster.get(2).handle_calls("echo", Arc::new(Echo(cluster.get(2).clone())));
     for from in [1, 2] {
-        let responses = cluster
-            .get(from)
-            .call(2, "echo", Bytes::from_static(b"hi"))
-            .await
-            .unwrap();
+        let responses = cluster.get(from).call(2, "echo", Bytes::from_static(b"hi")).await.unwrap();
         let responses: Vec<_> = responses.map(Result::unwrap).collect().await;
         assert_eq!(responses.len(), 3);
         assert_eq!(responses[2], format!("{from}>2:2:b\"hi\""));
     }
     let unknown = cluster.get(1).call(2, "nothing", Bytes::new()).await;
-    assert_eq!(
-        unknown.err(),
-        Some(CallError::UnknownMethod("nothing".into()))
-    );
+    assert_eq!(unknown.err(), Some(CallError::UnknownMethod("nothing".into())));
     let unknown = cluster.get(1).call(9, "echo", Bytes::new()).await;
     assert_eq!(unknown.err(), Some(CallError::UnknownReplica(9)));
 }

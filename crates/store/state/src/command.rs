@@ -25,25 +25,16 @@ pub struct Precondition {
 
 impl Precondition {
     /// Only requires that the object exists.
-    pub const NONE: Self = Self {
-        uid: None,
-        revision: None,
-    };
+    pub const NONE: Self = Self { uid: None, revision: None };
 
     /// The object must have this uid; its revision does not matter.
     pub fn uid(uid: impl Into<Arc<str>>) -> Self {
-        Self {
-            uid: Some(uid.into()),
-            revision: None,
-        }
+        Self { uid: Some(uid.into()), revision: None }
     }
 
     /// The object must have this revision.
     pub const fn revision(revision: Revision) -> Self {
-        Self {
-            uid: None,
-            revision: Some(revision),
-        }
+        Self { uid: None, revision: Some(revision) }
     }
 
     fn size_bytes(&self) -> usize {
@@ -105,10 +96,7 @@ impl Op {
 
     /// Whether the operation may change its object.
     pub fn writes(&self) -> bool {
-        matches!(
-            self,
-            Op::Create { .. } | Op::Update { .. } | Op::Delete { .. }
-        )
+        matches!(self, Op::Create { .. } | Op::Update { .. } | Op::Delete { .. })
     }
 
     /// Upper bound of the encoded size. This must include every string whose length clients control.
@@ -117,9 +105,9 @@ impl Op {
         let key_bytes = key.resource.len() + key.namespace.len() + key.name.len() + 64;
         let payload_bytes = match self {
             Op::Create { header, bytes, .. } => header.size_bytes() + bytes.len(),
-            Op::Update {
-                pre, header, bytes, ..
-            } => pre.size_bytes() + header.size_bytes() + bytes.len(),
+            Op::Update { pre, header, bytes, .. } => {
+                pre.size_bytes() + header.size_bytes() + bytes.len()
+            }
             Op::Delete { pre, .. } | Op::Check { pre, .. } => pre.size_bytes(),
             Op::Attribute(attribution) => attribution.size_bytes(),
             Op::Expire { .. } => 0,
@@ -144,19 +132,12 @@ pub struct Proposal {
 impl Proposal {
     /// A proposal whose operations succeed or fail independently.
     pub fn batch(ops: Vec<Op>) -> Self {
-        Self {
-            ops,
-            ..Self::default()
-        }
+        Self { ops, ..Self::default() }
     }
 
     /// A proposal whose operations are applied atomically.
     pub fn transaction(ops: Vec<Op>) -> Self {
-        Self {
-            ops,
-            atomic: true,
-            ..Self::default()
-        }
+        Self { ops, atomic: true, ..Self::default() }
     }
 
     /// Makes the proposal valid only in the term in which it was computed.
@@ -193,10 +174,7 @@ impl Proposal {
         }
         let (size_bytes, limit_bytes) = (self.size_bytes(), limits::PROPOSAL_BYTES);
         if size_bytes > limit_bytes {
-            return Err(DecodeError::TooLarge {
-                size_bytes,
-                limit_bytes,
-            });
+            return Err(DecodeError::TooLarge { size_bytes, limit_bytes });
         }
         for op in &self.ops {
             let key = op.key();
@@ -207,10 +185,7 @@ impl Proposal {
                 && bytes.len() > limits::OBJECT_BYTES
             {
                 let (size_bytes, limit_bytes) = (bytes.len(), limits::OBJECT_BYTES);
-                return Err(DecodeError::TooLarge {
-                    size_bytes,
-                    limit_bytes,
-                });
+                return Err(DecodeError::TooLarge { size_bytes, limit_bytes });
             }
         }
         Ok(())

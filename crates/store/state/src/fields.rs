@@ -112,10 +112,8 @@ fn pack<'a>(values: impl Iterator<Item = &'a str> + Clone) -> Box<str> {
 
 fn digits(length: usize) -> impl Iterator<Item = char> {
     let base = usize::from(BASE);
-    std::iter::successors(Some(length), move |rest| {
-        (*rest >= base).then(|| rest / base)
-    })
-    .map(move |rest| char::from((rest % base) as u8 + if rest < base { 0 } else { BASE }))
+    std::iter::successors(Some(length), move |rest| (*rest >= base).then(|| rest / base))
+        .map(move |rest| char::from((rest % base) as u8 + if rest < base { 0 } else { BASE }))
 }
 
 /// The first of the packed values, and the others.

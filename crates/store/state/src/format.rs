@@ -48,12 +48,9 @@ pub fn agreement(snapshot: &Snapshot, format: Format) -> Proposal {
     let key = Key::new(CONFIGURATION, "", SETTING);
     let (header, bytes) = (Header::default(), format.to_string().into());
     Proposal::transaction(match snapshot.get(&key) {
-        Some(setting) => vec![Op::Update {
-            key,
-            pre: Precondition::revision(setting.revision),
-            header,
-            bytes,
-        }],
+        Some(setting) => {
+            vec![Op::Update { key, pre: Precondition::revision(setting.revision), header, bytes }]
+        }
         // Versions that only know format 1 do not look at the setting, but cannot decode an object with a creator. So they
         // refuse to restore any archive that contains it.
         None => {
@@ -63,10 +60,7 @@ pub fn agreement(snapshot: &Snapshot, format: Format) -> Proposal {
                 unix_ms: 0,
                 contents: Vec::new(),
             };
-            vec![
-                Op::Create { key, header, bytes },
-                Op::Attribute(attribution),
-            ]
+            vec![Op::Create { key, header, bytes }, Op::Attribute(attribution)]
         }
     })
 }

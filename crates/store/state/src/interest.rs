@@ -26,10 +26,7 @@ pub struct Interest {
 impl Interest {
     /// All objects of a resource.
     pub fn resource(resource: impl Into<ResourceId>) -> Self {
-        Self {
-            resource: Some(resource.into()),
-            ..Self::default()
-        }
+        Self { resource: Some(resource.into()), ..Self::default() }
     }
 
     /// The narrowest slot that receives everything of interest. It may receive more, so subscribers have to filter.
@@ -126,11 +123,7 @@ impl FanOut {
         let watches = self.watches.lock();
         let is_called = |(id, _): &(u64, Arc<dyn Listener>)| Some(*id) <= self.last;
         let start = watches.listeners.partition_point(is_called);
-        let next: Vec<_> = watches.listeners[start..]
-            .iter()
-            .take(max)
-            .cloned()
-            .collect();
+        let next: Vec<_> = watches.listeners[start..].iter().take(max).cloned().collect();
         drop(watches);
         for (id, listener) in &next {
             listener.notify(self.after);
@@ -165,11 +158,7 @@ impl Recipients {
         if !watches.is_fanning_out
             && let Some((_, first)) = watches.listeners.first()
         {
-            let fan_out = FanOut {
-                watches: Arc::clone(shared),
-                after,
-                last: None,
-            };
+            let fan_out = FanOut { watches: Arc::clone(shared), after, last: None };
             self.fan_outs.push((Arc::clone(first), fan_out));
             watches.is_fanning_out = true;
         }
@@ -243,12 +232,7 @@ impl Interests {
         table.next_id += 1;
         table.n_subscriptions += 1;
         let watches = add(table.slots.entry(slot.clone()).or_default(), id);
-        Subscription {
-            interests: Arc::clone(self),
-            slot,
-            id,
-            watches,
-        }
+        Subscription { interests: Arc::clone(self), slot, id, watches }
     }
 
     /// Notifies each subscriber that is interested in any of these events, once. There are no other events up to `revision`.
@@ -268,8 +252,7 @@ impl Interests {
         for subscribers in table.slots.values() {
             all.wakers.extend(subscribers.wakers.iter().cloned());
             if let Some(watches) = &subscribers.watches {
-                all.listeners
-                    .extend(watches.lock().listeners.iter().cloned());
+                all.listeners.extend(watches.lock().listeners.iter().cloned());
             }
         }
         drop(table);
@@ -301,16 +284,9 @@ impl Interests {
                     add_slot(&Slot::Namespace(resource.clone(), Arc::clone(namespace)));
                 }
             }
-            add_slot(&Slot::Name(
-                resource.clone(),
-                Arc::clone(namespace),
-                Arc::clone(&key.name),
-            ));
+            add_slot(&Slot::Name(resource.clone(), Arc::clone(namespace), Arc::clone(&key.name)));
             for field in INDEXED_FIELDS {
-                let old = event
-                    .previous
-                    .as_ref()
-                    .and_then(|it| it.header.field(field));
+                let old = event.previous.as_ref().and_then(|it| it.header.field(field));
                 let new = object.header.field(field);
                 let moved = old.filter(|old| Some(*old) != new);
                 for value in moved.into_iter().chain(new) {
@@ -325,10 +301,7 @@ impl Interests {
     pub(crate) fn len(&self) -> usize {
         let table = self.table.read();
         let count = |subscribers: &Subscribers| subscribers.wakers.len() + subscribers.n_watches();
-        assert_eq!(
-            table.slots.values().map(count).sum::<usize>(),
-            table.n_subscriptions
-        );
+        assert_eq!(table.slots.values().map(count).sum::<usize>(), table.n_subscriptions);
         table.n_subscriptions
     }
 }
@@ -349,11 +322,7 @@ impl Subscription {
         // Read first: if a fan-out has not announced this revision yet, its flag is still set below.
         let notified = self.interests.notified.load(Ordering::Acquire);
         let watches = self.watches.as_ref();
-        if watches.is_some_and(|watches| watches.lock().is_fanning_out) {
-            0
-        } else {
-            notified
-        }
+        if watches.is_some_and(|watches| watches.lock().is_fanning_out) { 0 } else { notified }
     }
 }
 
@@ -382,8 +351,6 @@ impl Drop for Subscription {
 
 impl fmt::Debug for Subscription {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Subscription")
-            .field("slot", &self.slot)
-            .finish_non_exhaustive()
+        f.debug_struct("Subscription").field("slot", &self.slot).finish_non_exhaustive()
     }
 }

@@ -69,10 +69,8 @@ impl Interner {
         {
             return Arc::clone(found);
         }
-        let labels: Labels = pairs
-            .iter()
-            .map(|(key, value)| (self.intern(key), self.intern(value)))
-            .collect();
+        let labels: Labels =
+            pairs.iter().map(|(key, value)| (self.intern(key), self.intern(value))).collect();
         let text_bytes: usize = pairs.iter().map(|it| it.0.len() + it.1.len()).sum();
         if size_of_val(pairs) + text_bytes <= MAX_LIST_BYTES {
             if self.lists.len() >= MAX_LISTS {
@@ -98,10 +96,7 @@ mod tests {
             interner.intern(&n.to_string());
         }
         assert!(interner.strings.len() <= MIN_SWEPT_STRINGS);
-        assert!(
-            interner.strings.contains("default"),
-            "strings in use must be kept"
-        );
+        assert!(interner.strings.contains("default"), "strings in use must be kept");
     }
 
     #[test]

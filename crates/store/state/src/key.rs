@@ -26,11 +26,7 @@ impl Key {
         namespace: impl Into<Arc<str>>,
         name: impl Into<Arc<str>>,
     ) -> Self {
-        Self {
-            resource: resource.into(),
-            namespace: namespace.into(),
-            name: name.into(),
-        }
+        Self { resource: resource.into(), namespace: namespace.into(), name: name.into() }
     }
 }
 
@@ -94,18 +90,12 @@ impl Header {
 
     /// Upper bound of the encoded size.
     pub(crate) fn size_bytes(&self) -> usize {
-        let pairs: usize = self
-            .pairs()
-            .map(|(key, value)| key.len() + value.len() + 4)
-            .sum();
+        let pairs: usize = self.pairs().map(|(key, value)| key.len() + value.len() + 4).sum();
         let owners: usize = self.owners.iter().map(|uid| uid.len() + 4).sum();
         self.uid.len() + pairs + owners
     }
 }
 
 fn find<'a>(pairs: &'a [(Arc<str>, Arc<str>)], name: &str) -> Option<&'a str> {
-    pairs
-        .iter()
-        .find(|(key, _)| &**key == name)
-        .map(|(_, value)| &**value)
+    pairs.iter().find(|(key, _)| &**key == name).map(|(_, value)| &**value)
 }

@@ -86,13 +86,8 @@ impl LabelIndex {
             return;
         };
         // A group has entries for all of its labels or for none. A lookup, unlike a range of members, does not allocate.
-        let mut entries = label_hashes(object)
-            .map(|label| (label, member.group))
-            .peekable();
-        if entries
-            .peek()
-            .is_some_and(|first| !self.groups.contains(first))
-        {
+        let mut entries = label_hashes(object).map(|label| (label, member.group)).peekable();
+        if entries.peek().is_some_and(|first| !self.groups.contains(first)) {
             self.groups.extend(entries);
         }
         self.members.insert(member);
@@ -144,10 +139,8 @@ impl LabelIndex {
 
     /// The sorted names of the objects that have all labels. `None` if there are no labels, or more than `max` names.
     fn find(&self, namespace: &str, labels: &[(&str, &str)], max: usize) -> Option<Vec<&str>> {
-        let labels: Vec<LabelHash> = labels
-            .iter()
-            .map(|(key, value)| label_hash(namespace, key, value))
-            .collect();
+        let labels: Vec<LabelHash> =
+            labels.iter().map(|(key, value)| label_hash(namespace, key, value)).collect();
         let has_all = |group: &GroupHash| {
             let mut labels = labels.iter();
             labels.all(|label| self.groups.contains(&(*label, *group)))
@@ -186,11 +179,7 @@ impl Snapshot {
             let all = self.list(resource, Some(namespace), None);
             return all.filter(has_labels).collect();
         };
-        names
-            .into_iter()
-            .filter_map(|name| tree.get(namespace, name))
-            .filter(has_labels)
-            .collect()
+        names.into_iter().filter_map(|name| tree.get(namespace, name)).filter(has_labels).collect()
     }
 }
 
@@ -204,10 +193,7 @@ mod tests {
 
     fn pod(namespace: &str, name: &str, labels: &[(&str, &str)]) -> Arc<Object> {
         let labels = labels.iter().map(|it| (Arc::from(it.0), Arc::from(it.1)));
-        let header = Header {
-            labels: labels.collect(),
-            ..Header::default()
-        };
+        let header = Header { labels: labels.collect(), ..Header::default() };
         let key = Key::new(PODS, namespace, name);
         Arc::new(Object::new(key, 0, 0, header, "{}".into()))
     }

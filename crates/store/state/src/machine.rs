@@ -71,16 +71,8 @@ impl State {
         position: StatePosition,
         objects: impl IntoIterator<Item = Object>,
     ) -> Result<Self, LoadError> {
-        let mut state = Self {
-            rings: Rings::starting_at(position.revision),
-            ..Self::default()
-        };
-        let StatePosition {
-            revision,
-            compacted,
-            index,
-            term,
-        } = position;
+        let mut state = Self { rings: Rings::starting_at(position.revision), ..Self::default() };
+        let StatePosition { revision, compacted, index, term } = position;
         if compacted > revision {
             return Err(LoadError(format!(
                 "compacted revision {compacted} is after the current revision {revision}"
@@ -106,12 +98,8 @@ impl State {
             state.current.put(&Arc::new(object), None);
         }
         let current = &mut state.current;
-        (
-            current.revision,
-            current.compacted,
-            current.index,
-            current.term,
-        ) = (revision, compacted, index, term);
+        (current.revision, current.compacted, current.index, current.term) =
+            (revision, compacted, index, term);
         Ok(state)
     }
 
@@ -123,20 +111,15 @@ impl State {
             "entry {index} is applied again: the state is at {}",
             self.current.index
         );
-        assert!(
-            term >= self.current.term,
-            "term went back to {term} from {}",
-            self.current.term
-        );
+        assert!(term >= self.current.term, "term went back to {term} from {}", self.current.term);
         (self.current.index, self.current.term) = (index, term);
         let before = self.current.revision;
         let mut events = Vec::new();
         let command: Command = command.into();
         let results = match command {
-            Command::Batch { proposals } => proposals
-                .into_iter()
-                .map(|proposal| self.proposal(proposal, &mut events))
-                .collect(),
+            Command::Batch { proposals } => {
+                proposals.into_iter().map(|proposal| self.proposal(proposal, &mut events)).collect()
+            }
             Command::Compact { below } => {
                 self.compact(below);
                 Vec::new()
@@ -150,9 +133,7 @@ impl State {
             before + events.len() as u64,
             "each write must take exactly one revision"
         );
-        events
-            .iter()
-            .for_each(|event| self.rings.push(event.clone()));
+        events.iter().for_each(|event| self.rings.push(event.clone()));
         let (mut puts, mut deletes) = changes(&events);
         for (key, record) in self.ledger.take_unsaved() {
             match record {
@@ -160,29 +141,12 @@ impl State {
                 None => deletes.push(key),
             }
         }
-        Applied {
-            results,
-            puts,
-            deletes,
-            position: self.position(),
-            events,
-        }
+        Applied { results, puts, deletes, position: self.position(), events }
     }
 
     pub fn position(&self) -> StatePosition {
-        let Snapshot {
-            revision,
-            compacted,
-            index,
-            term,
-            ..
-        } = self.current;
-        StatePosition {
-            revision,
-            compacted,
-            index,
-            term,
-        }
+        let Snapshot { revision, compacted, index, term, .. } = self.current;
+        StatePosition { revision, compacted, index, term }
     }
 
     /// A snapshot of all objects; cheap.
@@ -212,9 +176,7 @@ impl State {
     }
 
     fn proposal(&mut self, proposal: Proposal, events: &mut Vec<Event>) -> Vec<OpResult> {
-        let Proposal {
-            ops, atomic, fence, ..
-        } = proposal;
+        let Proposal { ops, atomic, fence, .. } = proposal;
         let term = self.current.term;
         if fence.is_some_and(|fence| fence != term) {
             return vec![OpResult::Fenced { term }; ops.len()];
@@ -245,20 +207,14 @@ impl State {
             self.evaluate(op)
         };
         let effects: Vec<Effect> = ops.into_iter().map(evaluate).collect();
-        if effects
-            .iter()
-            .any(|effect| matches!(effect, Effect::Fail(_)))
-        {
+        if effects.iter().any(|effect| matches!(effect, Effect::Fail(_))) {
             let to_result = |effect| match effect {
                 Effect::Fail(result) => result,
                 _ => OpResult::Aborted,
             };
             return effects.into_iter().map(to_result).collect();
         }
-        effects
-            .into_iter()
-            .map(|effect| self.write(effect, attributions, events))
-            .collect()
+        effects.into_iter().map(|effect| self.write(effect, attributions, events)).collect()
     }
 
     fn write(
@@ -274,21 +230,15 @@ impl State {
                 self.ledger.expire(&mut self.current, before_unix_ms);
                 return self.done_without_object();
             }
-            Effect::Create(draft) => (
-                EventKind::Added,
-                draft.into_object(revision, revision),
-                None,
-            ),
-            Effect::Update(draft, previous) => (
-                EventKind::Modified,
-                draft.into_object(revision, previous.created),
-                Some(previous),
-            ),
-            Effect::Delete(previous) => (
-                EventKind::Deleted,
-                previous.with_revision(revision),
-                Some(previous),
-            ),
+            Effect::Create(draft) => {
+                (EventKind::Added, draft.into_object(revision, revision), None)
+            }
+            Effect::Update(draft, previous) => {
+                (EventKind::Modified, draft.into_object(revision, previous.created), Some(previous))
+            }
+            Effect::Delete(previous) => {
+                (EventKind::Deleted, previous.with_revision(revision), Some(previous))
+            }
         };
         let attribution = attributions.find(&object.key);
         let creator = match (&previous, attribution) {
@@ -302,20 +252,12 @@ impl State {
             (_, previous) => self.current.put(&object, previous.as_deref()),
         }
         self.current.revision = revision;
-        let event = Event {
-            revision,
-            kind,
-            object: Arc::clone(&object),
-            previous,
-        };
+        let event = Event { revision, kind, object: Arc::clone(&object), previous };
         if let Some(attribution) = attribution {
             self.ledger.record(&mut self.current, attribution, &event);
         }
         events.push(event);
-        OpResult::Done {
-            revision,
-            object: Some(object),
-        }
+        OpResult::Done { revision, object: Some(object) }
     }
 
     fn compact(&mut self, below: Revision) {
@@ -331,12 +273,7 @@ impl State {
         let header = Header::default();
         let op = match self.current.get(&key) {
             None => Op::Create { key, header, bytes },
-            Some(_) => Op::Update {
-                key,
-                pre: Precondition::NONE,
-                header,
-                bytes,
-            },
+            Some(_) => Op::Update { key, pre: Precondition::NONE, header, bytes },
         };
         let effect = self.evaluate(op);
         self.write(effect, &Attributions::default(), events)

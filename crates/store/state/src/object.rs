@@ -144,10 +144,7 @@ impl Object {
         content: Content,
         checksum: u32,
     ) -> Self {
-        debug_assert!(
-            created <= revision,
-            "{key}: created {created} after revision {revision}"
-        );
+        debug_assert!(created <= revision, "{key}: created {created} after revision {revision}");
         Self {
             key,
             revision,
@@ -258,11 +255,7 @@ impl Object {
     }
 
     fn class(&self) -> Class {
-        if self.key.namespace.is_empty() {
-            Class::ClusterScoped
-        } else {
-            Class::Namespaced
-        }
+        if self.key.namespace.is_empty() { Class::ClusterScoped } else { Class::Namespaced }
     }
 
     fn cached<T: Send + Sync + 'static, E>(
@@ -302,13 +295,7 @@ impl Object {
             }
             _ => (wire::decode(bytes)?, None),
         };
-        let Stored {
-            key,
-            revision,
-            created,
-            header,
-            bytes,
-        } = stored;
+        let Stored { key, revision, created, header, bytes } = stored;
         if created > revision || revision == 0 {
             let reason = format!("{key}: created at {created}, but its revision is {revision}");
             return Err(DecodeError::Invalid(reason));
@@ -331,8 +318,7 @@ impl Object {
         }
         let offset = splice::metadata_offset(bytes)?;
         debug_assert!(offset < bytes.len());
-        self.splice
-            .store(u32::try_from(offset + 1).ok()?, Ordering::Relaxed);
+        self.splice.store(u32::try_from(offset + 1).ok()?, Ordering::Relaxed);
         Some(offset)
     }
 }
@@ -340,12 +326,7 @@ impl Object {
 fn checksum(key: &Key, header: &Header, bytes: &[u8]) -> u32 {
     // Collected first, because the CRC of short pieces is not computed in hardware.
     let mut head = Vec::with_capacity(header.size_bytes() + key.name.len() + 128);
-    for part in [
-        key.resource.as_str(),
-        &key.namespace,
-        &key.name,
-        &header.uid,
-    ] {
+    for part in [key.resource.as_str(), &key.namespace, &key.name, &header.uid] {
         head.extend_from_slice(part.as_bytes());
         head.push(0xff);
     }
@@ -397,13 +378,7 @@ mod tests {
 
     fn object(json: &str) -> Object {
         let key = Key::new(PODS, "default", "web");
-        Object::new(
-            key,
-            42,
-            7,
-            Header::default(),
-            Bytes::copy_from_slice(json.as_bytes()),
-        )
+        Object::new(key, 42, 7, Header::default(), Bytes::copy_from_slice(json.as_bytes()))
     }
 
     #[test]
@@ -411,20 +386,12 @@ mod tests {
         let plain = object(r#"{"kind":"Pod","metadata":{"name":"web"}}"#);
         let expected = r#"{"kind":"Pod","metadata":{"resourceVersion":"42","name":"web"}}"#;
         assert_eq!(plain.json(), expected);
-        assert_eq!(
-            plain.json(),
-            expected,
-            "the cached offset must give the same result"
-        );
+        assert_eq!(plain.json(), expected, "the cached offset must give the same result");
         let empty = object(r#"{"metadata":{}}"#);
         assert_eq!(empty.json(), r#"{"metadata":{"resourceVersion":"42"}}"#);
         let nested = object(r#"{"data":{"metadata":{"x":"\"metadata\":{\\"}},"metadata":{"a":1}}"#);
         assert_eq!(nested.value()["metadata"]["resourceVersion"], "42");
-        assert!(
-            nested.value()["data"]["metadata"]
-                .get("resourceVersion")
-                .is_none()
-        );
+        assert!(nested.value()["data"]["metadata"].get("resourceVersion").is_none());
         assert_eq!(object("{}").json(), "{}", "claims have no metadata");
         assert_eq!(
             object(r#"{"metadata":{"#).json(),
@@ -438,26 +405,18 @@ mod tests {
         let entries = r#""managedFields":[{"fieldsV1":{"f:a":{"k:{\"x\":\"]\"}":{}}}},{}]"#;
         let rest = r#""labels":{"managedFields":"[x]"}"#;
         for (metadata, lean) in [
-            (
-                format!("{rest},{entries},\"name\":\"web\""),
-                format!("{rest},\"name\":\"web\""),
-            ),
+            (format!("{rest},{entries},\"name\":\"web\""), format!("{rest},\"name\":\"web\"")),
             (format!("{rest},{entries}"), rest.to_owned()),
             (rest.to_owned(), rest.to_owned()),
         ] {
-            let object = object(&format!(
-                "{{\"metadata\":{{{metadata}}},\"x\":{{{entries}}}}}"
-            ));
+            let object = object(&format!("{{\"metadata\":{{{metadata}}},\"x\":{{{entries}}}}}"));
             let expected = format!(
                 "{{\"metadata\":{{\"resourceVersion\":\"42\",{lean}}},\"x\":{{{entries}}}}}"
             );
             assert_eq!(object.json_without_managed_fields(), expected);
         }
         let only = object(&format!("{{\"metadata\":{{{entries}}}}}"));
-        assert_eq!(
-            only.json_without_managed_fields(),
-            r#"{"metadata":{"resourceVersion":"42"}}"#
-        );
+        assert_eq!(only.json_without_managed_fields(), r#"{"metadata":{"resourceVersion":"42"}}"#);
         let cut = object(r#"{"metadata":{"managedFields":[{"a":"#);
         assert_eq!(
             cut.json_without_managed_fields(),
@@ -486,11 +445,7 @@ mod tests {
         let size = object.project(|o| Ok::<_, Error>(o.size_bytes())).unwrap();
         assert_eq!(*size, 27);
         assert!(
-            object
-                .typed::<Vec<u8>>()
-                .unwrap_err()
-                .to_string()
-                .contains(&object.key.to_string())
+            object.typed::<Vec<u8>>().unwrap_err().to_string().contains(&object.key.to_string())
         );
     }
 

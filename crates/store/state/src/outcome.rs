@@ -63,10 +63,7 @@ impl OpResult {
     pub fn decode_all(bytes: &[u8]) -> Result<Vec<OpResult>, DecodeError> {
         let results: Vec<OpResult> = wire::decode(bytes)?;
         if results.len() > limits::PROPOSAL_OPS {
-            return Err(DecodeError::Invalid(format!(
-                "too many results: {}",
-                results.len()
-            )));
+            return Err(DecodeError::Invalid(format!("too many results: {}", results.len())));
         }
         Ok(results)
     }
@@ -79,23 +76,14 @@ mod tests {
     #[test]
     fn results_round_trip_without_their_objects() {
         let results = vec![
-            OpResult::Done {
-                revision: 9,
-                object: None,
-            },
-            OpResult::Conflict {
-                current: 3,
-                uid_mismatch: true,
-            },
+            OpResult::Done { revision: 9, object: None },
+            OpResult::Conflict { current: 3, uid_mismatch: true },
             OpResult::Fenced { term: 2 },
             OpResult::Aborted,
         ];
         let bytes = OpResult::encode_all(&results);
         assert_eq!(OpResult::decode_all(&bytes).unwrap(), results);
         assert!(OpResult::decode_all(&bytes[..bytes.len() - 1]).is_err());
-        assert!(
-            OpResult::decode_all(&[1, 1, 99]).is_err(),
-            "an unknown tag is an error"
-        );
+        assert!(OpResult::decode_all(&[1, 1, 99]).is_err(), "an unknown tag is an error");
     }
 }

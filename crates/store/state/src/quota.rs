@@ -117,10 +117,8 @@ impl From<Exceeded> for Status {
             message: message.clone(),
             field: String::new(),
         };
-        Self::new(Reason::Forbidden, message).with_details(Details {
-            causes: vec![cause],
-            ..Details::default()
-        })
+        Self::new(Reason::Forbidden, message)
+            .with_details(Details { causes: vec![cause], ..Details::default() })
     }
 }
 
@@ -155,10 +153,9 @@ impl Usage {
     /// The size of the object that an operation stores.
     fn written_by(op: &Op) -> Self {
         match op {
-            Op::Create { key, header, bytes }
-            | Op::Update {
-                key, header, bytes, ..
-            } => Self::of_parts(key, header, bytes.len()),
+            Op::Create { key, header, bytes } | Op::Update { key, header, bytes, .. } => {
+                Self::of_parts(key, header, bytes.len())
+            }
             _ => Self::default(),
         }
     }
@@ -214,11 +211,7 @@ impl Quota {
     pub fn set_limit(&self, limit: Limit) {
         METRICS.store_quota_bytes.set(limit.size_bytes as u64);
         let mut accounts = self.0.lock();
-        if accounts
-            .limit
-            .as_ref()
-            .is_none_or(|old| limit.size_bytes < old.size_bytes)
-        {
+        if accounts.limit.as_ref().is_none_or(|old| limit.size_bytes < old.size_bytes) {
             accounts.lowest_bytes = accounts.stored.object_bytes;
         }
         accounts.limit = Some(limit);
@@ -227,9 +220,7 @@ impl Quota {
     /// Records the size after a log entry.
     pub(crate) fn record(&self, stored: Usage) {
         METRICS.store_size_bytes.set(stored.object_bytes as u64);
-        METRICS
-            .store_events_size_bytes
-            .set(stored.event_bytes as u64);
+        METRICS.store_events_size_bytes.set(stored.event_bytes as u64);
         let mut accounts = self.0.lock();
         accounts.stored = stored;
         accounts.lowest_bytes = accounts.lowest_bytes.min(stored.object_bytes);
@@ -277,10 +268,7 @@ impl Quota {
             return Err(Exceeded::Objects(limit.clone()));
         }
         accounts.reserved = accounts.reserved.plus(growth);
-        Ok(Reservation {
-            quota: Some(self.clone()),
-            growth,
-        })
+        Ok(Reservation { quota: Some(self.clone()), growth })
     }
 }
 

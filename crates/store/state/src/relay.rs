@@ -89,10 +89,7 @@ struct Received {
 
 impl RemoteHistories {
     pub fn new(budget_bytes: usize) -> Self {
-        Self(Arc::new(Budget {
-            max_bytes: budget_bytes,
-            rings: Mutex::default(),
-        }))
+        Self(Arc::new(Budget { max_bytes: budget_bytes, rings: Mutex::default() }))
     }
 
     /// Adds an empty ring whose history begins after `floor`.
@@ -153,12 +150,7 @@ impl Received {
         });
         let previous_bytes = previous.as_ref().map_or(0, |it| it.memory_bytes());
         let size_bytes = EVENT_BYTES + object.memory_bytes() + previous_bytes;
-        let copy = Event {
-            revision: event.revision,
-            kind: event.kind,
-            object,
-            previous,
-        };
+        let copy = Event { revision: event.revision, kind: event.kind, object, previous };
         self.ring.push(copy, size_bytes);
         self.revision = self.revision.max(event.revision);
     }
@@ -218,9 +210,7 @@ impl History for RemoteHistory {
     ) -> Result<Vec<Arc<Event>>, TooOld> {
         let received = self.0.received.read();
         if received.is_closed {
-            return Err(TooOld {
-                oldest: received.revision,
-            });
+            return Err(TooOld { oldest: received.revision });
         }
         received.ring.since(after, max)
     }
@@ -284,10 +274,7 @@ mod tests {
         let calls = Arc::new(Calls::default());
         let subscription = relay.listen(&Interest::resource(PODS), calls.clone());
         relay.publish(vec![event(12), event(11)], 15);
-        assert_eq!(
-            (relay.revision(), revisions(&relay, 10)),
-            (15, vec![11, 12])
-        );
+        assert_eq!((relay.revision(), revisions(&relay, 10)), (15, vec![11, 12]));
         relay.publish(vec![event(12), event(15), event(17), event(17)], 16);
         assert_eq!((relay.revision(), revisions(&relay, 12)), (17, vec![17]));
         relay.publish(Vec::new(), 3);
@@ -311,13 +298,7 @@ mod tests {
     fn publish_large(relay: &RemoteHistory, revisions: std::ops::RangeInclusive<Revision>) {
         let object = |revision| {
             let (key, bytes) = (Key::new(PODS, "default", "web"), vec![b' '; MIB]);
-            Arc::new(Object::new(
-                key,
-                revision,
-                1,
-                Header::default(),
-                bytes.into(),
-            ))
+            Arc::new(Object::new(key, revision, 1, Header::default(), bytes.into()))
         };
         for revision in revisions {
             let change = Event {

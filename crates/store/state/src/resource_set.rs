@@ -43,19 +43,15 @@ impl ResourceSet {
 
     /// Parses names and wildcards.
     pub fn parse(names: &[String]) -> Result<Self, InvalidResource> {
-        names
-            .iter()
-            .map(|name| pattern(name))
-            .collect::<Result<_, _>>()
-            .map(Self)
+        names.iter().map(|name| pattern(name)).collect::<Result<_, _>>().map(Self)
     }
 
     pub fn contains(&self, resource: &str) -> bool {
         self.0.iter().any(|pattern| match pattern {
             Pattern::Name(name, _) => name == resource,
-            Pattern::Group(suffix) => resource
-                .find('.')
-                .is_some_and(|dot| resource[dot..] == **suffix),
+            Pattern::Group(suffix) => {
+                resource.find('.').is_some_and(|dot| resource[dot..] == **suffix)
+            }
             Pattern::Core => !resource.contains('.'),
             Pattern::Everything => true,
         })
@@ -151,21 +147,9 @@ mod tests {
     #[test]
     fn names_and_wildcards_match_resources_and_log_entries() {
         for (names, inside, outside) in [
-            (
-                &["secrets"][..],
-                &["secrets"][..],
-                &["pods", "secrets.example.com"][..],
-            ),
-            (
-                &["widgets.example.com", "pods"],
-                &["widgets.example.com", "pods"],
-                &["widgets"],
-            ),
-            (
-                &["*.apps"],
-                &["deployments.apps"],
-                &["pods", "x.myapps", "x.apps.example.com"],
-            ),
+            (&["secrets"][..], &["secrets"][..], &["pods", "secrets.example.com"][..]),
+            (&["widgets.example.com", "pods"], &["widgets.example.com", "pods"], &["widgets"]),
+            (&["*.apps"], &["deployments.apps"], &["pods", "x.myapps", "x.apps.example.com"]),
             (&["*."], &["pods", "secrets"], &["deployments.apps"]),
             (&["*.*"], &["pods", "deployments.apps"], &[]),
             (&[], &[], &["secrets"]),
@@ -173,10 +157,7 @@ mod tests {
             let resources = parse(names);
             for resource in inside {
                 assert!(resources.contains(resource), "{names:?} {resource}");
-                assert!(
-                    resources.may_appear_in(&entry(resource)),
-                    "{names:?} {resource}"
-                );
+                assert!(resources.may_appear_in(&entry(resource)), "{names:?} {resource}");
             }
             for resource in outside {
                 assert!(!resources.contains(resource), "{names:?} {resource}");
@@ -188,12 +169,9 @@ mod tests {
 
     #[test]
     fn invalid_names_are_rejected_and_quoted() {
-        for bad in [
-            "", "Secrets", "secrets.", ".apps", "*", "a..b", "*.*.*", "se crets", "**.apps",
-        ] {
-            let error = ResourceSet::parse(&[bad.to_owned()])
-                .unwrap_err()
-                .to_string();
+        for bad in ["", "Secrets", "secrets.", ".apps", "*", "a..b", "*.*.*", "se crets", "**.apps"]
+        {
+            let error = ResourceSet::parse(&[bad.to_owned()]).unwrap_err().to_string();
             assert!(error.contains(&format!("{bad:?}")), "{error}");
         }
     }

@@ -107,10 +107,7 @@ pub(crate) struct Ring {
 impl Ring {
     /// An empty ring whose history begins after `floor`.
     pub(crate) fn starting_at(floor: Revision) -> Self {
-        Self {
-            floor,
-            ..Self::default()
-        }
+        Self { floor, ..Self::default() }
     }
 
     pub(crate) fn size_bytes(&self) -> usize {
@@ -129,19 +126,12 @@ impl Ring {
     /// Appends an event that keeps `size_bytes` of memory in use.
     pub(crate) fn push(&mut self, event: Event, size_bytes: usize) {
         let (revision, newest) = (event.revision, self.newest());
-        assert!(
-            revision > newest,
-            "event at revision {revision} is not after {newest}"
-        );
+        assert!(revision > newest, "event at revision {revision} is not after {newest}");
         if self.entries.len() >= MAX_EVENTS {
             self.pop();
         }
         self.size_bytes += size_bytes;
-        self.entries.push_back(Entry {
-            revision,
-            size_bytes,
-            event: Arc::new(event),
-        });
+        self.entries.push_back(Entry { revision, size_bytes, event: Arc::new(event) });
     }
 
     fn pop(&mut self) -> Option<Arc<Event>> {
@@ -255,10 +245,7 @@ impl Ring {
         if !revisions.clone().is_sorted_by(|a, b| a < b) {
             return Err("events are out of order".into());
         }
-        if revisions
-            .clone()
-            .any(|event| event <= self.floor || event > revision)
-        {
+        if revisions.clone().any(|event| event <= self.floor || event > revision) {
             return Err(format!("events outside ({}, {revision}]", self.floor));
         }
         let size_bytes: usize = self.entries.iter().map(|entry| entry.size_bytes).sum();

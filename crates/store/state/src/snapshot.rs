@@ -119,19 +119,13 @@ impl Snapshot {
     /// Objects that name `uid` among their owners, by resource, namespace and name.
     pub fn by_owner(&self, uid: &str) -> Vec<Arc<Object>> {
         lookup(&self.owners, uid)
-            .map(|key| {
-                self.get(key)
-                    .expect("the owner index only refers to stored objects")
-            })
+            .map(|key| self.get(key).expect("the owner index only refers to stored objects"))
             .collect()
     }
 
     /// Resources that have objects, in order.
     pub fn resources(&self) -> impl Iterator<Item = &ResourceId> {
-        self.trees
-            .iter()
-            .filter(|(_, tree)| !tree.objects.is_empty())
-            .map(|(resource, _)| resource)
+        self.trees.iter().filter(|(_, tree)| !tree.objects.is_empty()).map(|(resource, _)| resource)
     }
 
     /// All objects, by resource, namespace and name. Unlike `list`, this leaves Events unpacked, which doubles their memory. So
@@ -174,17 +168,13 @@ impl Snapshot {
         let replaced = previous.map_or_else(Usage::default, Usage::of);
         self.usage = self.usage.minus(replaced).plus(Usage::of(object));
         let removed = previous.map_or(0, Object::digest);
-        self.digest = self
-            .digest
-            .wrapping_sub(removed)
-            .wrapping_add(object.digest());
+        self.digest = self.digest.wrapping_sub(removed).wrapping_add(object.digest());
     }
 
     /// Removes an object, which must exist.
     pub(crate) fn remove(&mut self, object: &Object) {
         let tree = self.trees.get_mut(&object.key.resource);
-        tree.expect("a stored object's resource has a tree")
-            .remove(object);
+        tree.expect("a stored object's resource has a tree").remove(object);
         self.unindex_owners(&object.header.owners, &object.key);
         self.usage = self.usage.minus(Usage::of(object));
         self.digest = self.digest.wrapping_sub(object.digest());
@@ -192,10 +182,7 @@ impl Snapshot {
 
     fn unindex_owners(&mut self, owners: &[Arc<str>], key: &Key) {
         for uid in owners {
-            self.owners.remove(&Indexed {
-                value: Arc::clone(uid),
-                target: key.clone(),
-            });
+            self.owners.remove(&Indexed { value: Arc::clone(uid), target: key.clone() });
         }
     }
 }

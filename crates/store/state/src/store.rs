@@ -173,9 +173,7 @@ impl Store {
 
 impl fmt::Debug for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Store")
-            .field("revision", &self.revision())
-            .finish_non_exhaustive()
+        f.debug_struct("Store").field("revision", &self.revision()).finish_non_exhaustive()
     }
 }
 
@@ -202,32 +200,18 @@ mod tests {
 
     fn on_node(node: &str) -> Header {
         let fields = crate::Fields::new(&[("spec.nodeName", node)]);
-        Header {
-            uid: Arc::from("u"),
-            fields,
-            ..Header::default()
-        }
+        Header { uid: Arc::from("u"), fields, ..Header::default() }
     }
 
     fn apply(store: &Store, ops: Vec<Op>) {
         let index = store.snapshot().index() + 1;
-        store.apply(
-            index,
-            1,
-            &Command::Batch {
-                proposals: vec![Proposal::batch(ops)],
-            },
-        );
+        store.apply(index, 1, &Command::Batch { proposals: vec![Proposal::batch(ops)] });
         store.validate().unwrap();
     }
 
     fn create(namespace: &str, name: &str, node: &str) -> Op {
         let key = Key::new(PODS, namespace, name);
-        Op::Create {
-            key,
-            header: on_node(node),
-            bytes: Bytes::from_static(b"{}"),
-        }
+        Op::Create { key, header: on_node(node), bytes: Bytes::from_static(b"{}") }
     }
 
     #[test]
@@ -243,41 +227,17 @@ mod tests {
             name: Some(Arc::from("y")),
             ..pods.clone()
         };
-        let in_b = Interest {
-            namespace: Some(Arc::from("b")),
-            ..pods.clone()
-        };
-        let interests = [
-            Interest::default(),
-            pods.clone(),
-            node("n1"),
-            node("n2"),
-            named,
-            in_b,
-        ];
-        let subscribers = interests
-            .each_ref()
-            .map(|interest| counted(&store, interest));
-        let calls = || {
-            subscribers
-                .each_ref()
-                .map(|(calls, _)| calls.load(Ordering::SeqCst))
-        };
+        let in_b = Interest { namespace: Some(Arc::from("b")), ..pods.clone() };
+        let interests = [Interest::default(), pods.clone(), node("n1"), node("n2"), named, in_b];
+        let subscribers = interests.each_ref().map(|interest| counted(&store, interest));
+        let calls = || subscribers.each_ref().map(|(calls, _)| calls.load(Ordering::SeqCst));
         apply(&store, vec![create("a", "x", "n1"), create("a", "z", "n1")]);
         assert_eq!(calls(), [1, 1, 1, 0, 0, 0]);
         apply(&store, vec![create("a", "y", "")]);
         assert_eq!(calls(), [2, 2, 1, 0, 1, 0]);
         let (key, pre) = (Key::new(PODS, "a", "x"), Precondition::NONE);
         let (header, bytes) = (on_node("n2"), Bytes::from_static(b"{}"));
-        apply(
-            &store,
-            vec![Op::Update {
-                key,
-                pre,
-                header,
-                bytes,
-            }],
-        );
+        apply(&store, vec![Op::Update { key, pre, header, bytes }]);
         assert_eq!(
             calls(),
             [3, 3, 2, 1, 1, 0],
@@ -313,11 +273,7 @@ mod tests {
         let (wakes, _woken) = counted(&store, &pods);
         apply(&store, vec![create("a", "x", "")]);
         apply(&store, vec![create("a", "y", "")]);
-        assert_eq!(
-            wakes.load(Ordering::SeqCst),
-            2,
-            "wakers must not wait for a fan-out"
-        );
+        assert_eq!(wakes.load(Ordering::SeqCst), 2, "wakers must not wait for a fan-out");
         assert!(watches.iter().all(|watch| watch.calls.lock().is_empty()));
         assert_eq!(subscriptions[99].notified(), 0);
 
@@ -353,18 +309,10 @@ mod tests {
         let store = Store::default();
         apply(&store, vec![create("a", "x", "")]);
         let (calls, _subscription) = counted(&store, &Interest::resource(NODES));
-        let position = StatePosition {
-            revision: 50,
-            compacted: 0,
-            index: 9,
-            term: 2,
-        };
+        let position = StatePosition { revision: 50, compacted: 0, index: 9, term: 2 };
         store.replace(State::load(position, []).unwrap());
         assert_eq!(calls.load(Ordering::SeqCst), 1);
         assert_eq!(store.revision(), 50);
-        assert_eq!(
-            store.events_since(PODS, 1, 9).unwrap_err(),
-            TooOld { oldest: 50 }
-        );
+        assert_eq!(store.events_since(PODS, 1, 9).unwrap_err(), TooOld { oldest: 50 });
     }
 }

@@ -21,10 +21,7 @@ pub(crate) struct Path {
 
 impl Path {
     pub(crate) fn from_key(key: &Key) -> Self {
-        Self {
-            namespace: Arc::clone(&key.namespace),
-            name: Arc::clone(&key.name),
-        }
+        Self { namespace: Arc::clone(&key.namespace), name: Arc::clone(&key.name) }
     }
 }
 
@@ -56,9 +53,7 @@ impl Comparable<Path> for PathRef<'_> {
         if std::ptr::eq(self.0, &*path.namespace) {
             return self.1.cmp(&path.name);
         }
-        self.0
-            .cmp(&path.namespace)
-            .then_with(|| self.1.cmp(&path.name))
+        self.0.cmp(&path.namespace).then_with(|| self.1.cmp(&path.name))
     }
 }
 
@@ -122,21 +117,11 @@ impl Tree {
             let old = previous.and_then(|previous| previous.header.field(field));
             if old != object.header.field(field) {
                 if let Some(value) = previous.and_then(|previous| value(&previous.header, field)) {
-                    let removed = index.remove(&Indexed {
-                        value,
-                        target: path.clone(),
-                    });
-                    debug_assert!(
-                        removed.is_some(),
-                        "{:?} was not indexed by {field}",
-                        object.key
-                    );
+                    let removed = index.remove(&Indexed { value, target: path.clone() });
+                    debug_assert!(removed.is_some(), "{:?} was not indexed by {field}", object.key);
                 }
                 if let Some(value) = value(&object.header, field) {
-                    index.insert(Indexed {
-                        value,
-                        target: path.clone(),
-                    });
+                    index.insert(Indexed { value, target: path.clone() });
                 }
             }
         }
@@ -150,24 +135,13 @@ impl Tree {
         let path = Path::from_key(&object.key);
         for (index, field) in self.fields.iter_mut().zip(INDEXED_FIELDS) {
             if let Some(value) = value(&object.header, field) {
-                let removed = index.remove(&Indexed {
-                    value,
-                    target: path.clone(),
-                });
-                debug_assert!(
-                    removed.is_some(),
-                    "{:?} was not indexed by {field}",
-                    object.key
-                );
+                let removed = index.remove(&Indexed { value, target: path.clone() });
+                debug_assert!(removed.is_some(), "{:?} was not indexed by {field}", object.key);
             }
         }
         self.labels.remove(object);
         let removed = self.objects.remove(&path);
-        assert!(
-            removed.is_some(),
-            "cannot remove {:?}: it does not exist",
-            object.key
-        );
+        assert!(removed.is_some(), "cannot remove {:?}: it does not exist", object.key);
     }
 }
 

@@ -17,10 +17,7 @@ pub enum DecodeError {
     #[error("encoding version {0} is unknown to this build")]
     Version(u8),
     #[error("{size_bytes} bytes exceed the limit of {limit_bytes}")]
-    TooLarge {
-        size_bytes: usize,
-        limit_bytes: usize,
-    },
+    TooLarge { size_bytes: usize, limit_bytes: usize },
     #[error("malformed: {0}")]
     Malformed(String),
     /// Well-formed, but violates a limit or rule.
@@ -59,9 +56,6 @@ pub(crate) fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, DecodeE
     if rest.is_empty() {
         Ok(value)
     } else {
-        Err(DecodeError::Malformed(format!(
-            "{} trailing bytes",
-            rest.len()
-        )))
+        Err(DecodeError::Malformed(format!("{} trailing bytes", rest.len())))
     }
 }

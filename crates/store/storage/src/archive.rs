@@ -77,22 +77,12 @@ pub fn encode(
     keys: Keys,
 ) -> impl Iterator<Item = Result<Vec<u8>, Error>> + Send + 'static {
     let cluster_id = cluster_id.to_owned();
-    let header = Header {
-        cluster_id,
-        created_unix_ms,
-        manifest: snapshot.manifest().encode(),
-        keys,
-    };
+    let header =
+        Header { cluster_id, created_unix_ms, manifest: snapshot.manifest().encode(), keys };
     let header = postcard::to_stdvec(&header).expect("writing to memory cannot fail");
     let length = u32::try_from(header.len()).expect("a manifest lists a few files");
     let sum = crc32fast::hash(&header);
-    let start = [
-        &MAGIC[..],
-        &length.to_be_bytes(),
-        &header,
-        &sum.to_be_bytes(),
-    ]
-    .concat();
+    let start = [&MAGIC[..], &length.to_be_bytes(), &header, &sum.to_be_bytes()].concat();
     let mut chunks = snapshot.chunks();
     let mut checksum_of_checksums = crc32fast::Hasher::new();
     let mut ended = false;
@@ -106,11 +96,7 @@ pub fn encode(
         Some(Err(error)) => Some(Err(error)),
         None if !ended => {
             ended = true;
-            Some(Ok([
-                [0; 4],
-                checksum_of_checksums.clone().finalize().to_be_bytes(),
-            ]
-            .concat()))
+            Some(Ok([[0; 4], checksum_of_checksums.clone().finalize().to_be_bytes()].concat()))
         }
         None => None,
     });
@@ -156,16 +142,11 @@ pub fn restore(
     // Records that were encrypted are encrypted again, with the archive's keys.
     let resources = ResourceSet::from_names(encrypted.iter().map(String::as_str));
     let dir = dir.with_encryptor(Encryptor::from_archive(archive, ring, resources)?);
-    let applied = meta
-        .applied
-        .ok_or_else(|| Error::damaged(archive, "the state has no applied entry"))?;
+    let applied =
+        meta.applied.ok_or_else(|| Error::damaged(archive, "the state has no applied entry"))?;
     let revision = meta.position.revision + restore.revision_step;
     let meta = Meta {
-        position: StatePosition {
-            revision,
-            compacted: revision,
-            ..meta.position
-        },
+        position: StatePosition { revision, compacted: revision, ..meta.position },
         applied: Some(applied),
         membership: membership(applied),
     };
@@ -191,11 +172,7 @@ pub fn init_data_dir(
 /// Creates a log that continues after `applied`, with a vote in the next term.
 fn begin_log(dir: &DataDir, applied: LogId, replica_id: u64) -> Result<(), Error> {
     let log = LogStore::open(dir)?;
-    let vote = Vote {
-        term: applied.term + 1,
-        voted_for: replica_id,
-        committed: false,
-    };
+    let vote = Vote { term: applied.term + 1, voted_for: replica_id, committed: false };
     log.purge(applied, Box::new(|| {}));
     log.save_vote(vote, Box::new(|| {}));
     log.close();
@@ -234,17 +211,8 @@ fn summary(header: &Header, manifest: &Manifest) -> Summary {
 impl Header {
     fn decode(bytes: &[u8], has_keys: bool) -> Result<Self, postcard::Error> {
         let ((cluster_id, created_unix_ms, manifest), rest) = postcard::take_from_bytes(bytes)?;
-        let keys = if has_keys {
-            postcard::from_bytes(rest)?
-        } else {
-            Keys::new()
-        };
-        Ok(Self {
-            cluster_id,
-            created_unix_ms,
-            manifest,
-            keys,
-        })
+        let keys = if has_keys { postcard::from_bytes(rest)? } else { Keys::new() };
+        Ok(Self { cluster_id, created_unix_ms, manifest, keys })
     }
 }
 
@@ -257,11 +225,7 @@ struct Reader {
 impl Reader {
     fn open(path: &Path) -> Result<Self, Error> {
         let file = std::io::BufReader::new(std::fs::File::open(path).map_err(Error::io(path))?);
-        Ok(Self {
-            path: path.to_owned(),
-            file,
-            checksum_of_checksums: crc32fast::Hasher::new(),
-        })
+        Ok(Self { path: path.to_owned(), file, checksum_of_checksums: crc32fast::Hasher::new() })
     }
 
     fn header(&mut self) -> Result<(Header, Manifest), Error> {
@@ -306,10 +270,7 @@ impl Reader {
 
     fn at_end(&mut self) -> Result<bool, Error> {
         let mut byte = [0];
-        self.file
-            .read(&mut byte)
-            .map(|n| n == 0)
-            .map_err(Error::io(&self.path))
+        self.file.read(&mut byte).map(|n| n == 0).map_err(Error::io(&self.path))
     }
 
     fn number(&mut self) -> Result<u32, Error> {
@@ -343,11 +304,7 @@ struct FileVerifier<'a> {
 
 impl<'a> FileVerifier<'a> {
     fn new(path: &'a Path, manifest: &'a Manifest) -> Self {
-        Self {
-            path,
-            files: manifest.files.iter(),
-            current: None,
-        }
+        Self { path, files: manifest.files.iter(), current: None }
     }
 
     fn take(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
@@ -362,9 +319,7 @@ impl<'a> FileVerifier<'a> {
             let Some((file, left, sum)) = &mut self.current else {
                 return Ok(());
             };
-            let n = bytes
-                .len()
-                .min(usize::try_from(*left).unwrap_or(usize::MAX));
+            let n = bytes.len().min(usize::try_from(*left).unwrap_or(usize::MAX));
             sum.update(&bytes[..n]);
             bytes = &bytes[n..];
             *left -= n as u64;

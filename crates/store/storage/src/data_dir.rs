@@ -168,14 +168,9 @@ impl DataDir {
         let text = String::from_utf8_lossy(&content);
         let parsed = text.trim().split_once(' ').and_then(|(replica, cluster)| {
             let replica_id = replica.parse().ok()?;
-            Some(Identity {
-                cluster_id: cluster.to_owned(),
-                replica_id,
-            })
+            Some(Identity { cluster_id: cluster.to_owned(), replica_id })
         });
-        parsed
-            .map(Some)
-            .ok_or_else(|| Error::damaged(&path, "expected `REPLICA CLUSTER`"))
+        parsed.map(Some).ok_or_else(|| Error::damaged(&path, "expected `REPLICA CLUSTER`"))
     }
 
     /// Writes the identity of a new directory. Fails if it contains a log, which must belong to some replica.
@@ -197,10 +192,7 @@ mod tests {
     #[test]
     fn newer_format_is_rejected() {
         let temp = tempfile::tempdir().unwrap();
-        let one = Identity {
-            cluster_id: "c".into(),
-            replica_id: 1,
-        };
+        let one = Identity { cluster_id: "c".into(), replica_id: 1 };
         let dir = DataDir::open(temp.path(), &one).unwrap();
         let format = temp.path().join("format");
         assert_eq!(std::fs::read_to_string(&format).unwrap(), "1\n");
@@ -210,10 +202,7 @@ mod tests {
         assert_eq!(DataDir::open(temp.path(), &one).unwrap().format(), 2);
         std::fs::write(&format, "4\n").unwrap();
         let refused = DataDir::open(temp.path(), &one).unwrap_err().to_string();
-        assert!(
-            refused.contains("format 4, this build knows up to 3"),
-            "{refused}"
-        );
+        assert!(refused.contains("format 4, this build knows up to 3"), "{refused}");
         assert!(DataDir::open_existing(temp.path()).is_err());
         std::fs::remove_file(&format).unwrap();
         DataDir::open(temp.path(), &one).unwrap();
@@ -223,26 +212,14 @@ mod tests {
     fn directory_has_one_owner_and_private_permissions() {
         let temp = tempfile::tempdir().unwrap();
         let root = temp.path().join("data");
-        let one = Identity {
-            cluster_id: "c one".into(),
-            replica_id: 1,
-        };
+        let one = Identity { cluster_id: "c one".into(), replica_id: 1 };
         DataDir::open(&root, &one).unwrap();
         assert_eq!(DataDir::open_existing(&root).unwrap().1, one);
         DataDir::open(&root, &one).unwrap();
-        let other = Identity {
-            replica_id: 2,
-            ..one.clone()
-        };
+        let other = Identity { replica_id: 2, ..one.clone() };
         let error = DataDir::open(&root, &other).unwrap_err().to_string();
-        assert!(
-            error.contains("belongs to replica 1 of cluster c one"),
-            "{error}"
-        );
-        assert!(matches!(
-            DataDir::create(&root, &one),
-            Err(Error::NotEmpty(_))
-        ));
+        assert!(error.contains("belongs to replica 1 of cluster c one"), "{error}");
+        assert!(matches!(DataDir::create(&root, &one), Err(Error::NotEmpty(_))));
         let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
         assert_eq!(mode(&root), 0o700);
         assert_eq!(mode(&root.join("identity")), 0o600);

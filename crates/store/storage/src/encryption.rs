@@ -127,12 +127,7 @@ impl Encryptor {
             resources,
             file: file.to_owned(),
             is_persistent,
-            ring: RwLock::new(Ring {
-                keys,
-                is_migrated: settled,
-                epoch: 0,
-                n_incoming: 0,
-            }),
+            ring: RwLock::new(Ring { keys, is_migrated: settled, epoch: 0, n_incoming: 0 }),
         }))
     }
 
@@ -159,10 +154,7 @@ impl Encryptor {
     /// All keys, the current one first.
     pub fn keys(&self) -> Vec<KeyInfo> {
         let ring = self.0.ring.read();
-        let info = |key: &DataKey| KeyInfo {
-            id: key.id,
-            created_unix_ms: key.created_unix_ms,
-        };
+        let info = |key: &DataKey| KeyInfo { id: key.id, created_unix_ms: key.created_unix_ms };
         ring.keys.keys.iter().map(info).collect()
     }
 
@@ -226,9 +218,7 @@ impl Encryptor {
     /// Encrypts a record and appends it to `out`. It can only be decrypted with the same associated data, `aad`.
     pub(crate) fn encrypt(&self, aad: &[u8], plain: &[u8], out: &mut Vec<u8>) {
         let ring = self.0.ring.read();
-        ring.keys
-            .current_key()
-            .encrypt(&SystemRandom, aad, plain, out);
+        ring.keys.current_key().encrypt(&SystemRandom, aad, plain, out);
     }
 
     pub(crate) fn decrypt(&self, aad: &[u8], encrypted: &[u8]) -> Result<Vec<u8>, CryptoError> {
@@ -252,10 +242,9 @@ impl Encryptor {
                 key,
                 keyring: self.0.file.clone(),
             },
-            CryptoError::Damaged(key) => Error::damaged(
-                path,
-                format!("{what} cannot be decrypted with its key {key}"),
-            ),
+            CryptoError::Damaged(key) => {
+                Error::damaged(path, format!("{what} cannot be decrypted with its key {key}"))
+            }
             CryptoError::TooShort => Error::damaged(path, format!("{what} is too short")),
             CryptoError::TooManyKeys => {
                 Error::damaged(path, format!("more than {} keys in use", keyring::MAX_KEYS))
@@ -281,10 +270,7 @@ impl Encryptor {
             return Ok(());
         }
         let (path, content) = (&self.0.file, keys.encode());
-        assert!(
-            content.len() <= KEYRING_BYTES,
-            "the keyring exceeds its size limit"
-        );
+        assert!(content.len() <= KEYRING_BYTES, "the keyring exceeds its size limit");
         if let Some(folder) = path.parent() {
             files::make_dir(folder)?;
         }

@@ -8,10 +8,7 @@ use crate::KeyId;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{path}: {error}")]
-    Io {
-        path: PathBuf,
-        error: std::io::Error,
-    },
+    Io { path: PathBuf, error: std::io::Error },
     /// An error of RocksDB.
     #[error("{path}: {reason}")]
     Database { path: PathBuf, reason: String },
@@ -35,18 +32,10 @@ pub enum Error {
         "{path}: the log ends at {found} but entries up to {acknowledged} were acknowledged; \
          remove this member, empty its data directory and add it again under a new id"
     )]
-    LogLost {
-        path: PathBuf,
-        found: String,
-        acknowledged: String,
-    },
+    LogLost { path: PathBuf, found: String, acknowledged: String },
     /// The directory belongs to another replica or cluster.
     #[error("{path} belongs to replica {found}, not to {expected}")]
-    OtherOwner {
-        path: PathBuf,
-        found: String,
-        expected: String,
-    },
+    OtherOwner { path: PathBuf, found: String, expected: String },
     /// A newer version has used this directory, and may have written data that this version cannot read.
     #[error(
         "{path} is of format {found}, this build knows up to {known}: \
@@ -67,24 +56,15 @@ pub enum Error {
 
 impl Error {
     pub(crate) fn io(path: &Path) -> impl FnOnce(std::io::Error) -> Error + '_ {
-        move |error| Error::Io {
-            path: path.to_owned(),
-            error,
-        }
+        move |error| Error::Io { path: path.to_owned(), error }
     }
 
     pub(crate) fn database(path: &Path) -> impl FnOnce(rocksdb::Error) -> Error + '_ {
-        move |error| Error::Database {
-            path: path.to_owned(),
-            reason: error.to_string(),
-        }
+        move |error| Error::Database { path: path.to_owned(), reason: error.to_string() }
     }
 
     pub(crate) fn damaged(path: &Path, reason: impl Into<String>) -> Error {
-        Error::Damaged {
-            path: path.to_owned(),
-            reason: reason.into(),
-        }
+        Error::Damaged { path: path.to_owned(), reason: reason.into() }
     }
 }
 

@@ -9,11 +9,7 @@ use crate::Error;
 
 /// Creates a directory and its parents with mode 0700. If the directory exists, its mode is set.
 pub fn make_dir(path: &Path) -> Result<(), Error> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(path)
-        .map_err(Error::io(path))?;
+    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(Error::io(path))?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o700)).map_err(Error::io(path))
 }
 
@@ -30,18 +26,14 @@ pub(crate) fn create(path: &Path) -> Result<File, Error> {
 
 /// Syncs a directory, which makes new and renamed entries durable.
 pub(crate) fn sync_dir(path: &Path) -> Result<(), Error> {
-    File::open(path)
-        .and_then(|dir| dir.sync_all())
-        .map_err(Error::io(path))
+    File::open(path).and_then(|dir| dir.sync_all()).map_err(Error::io(path))
 }
 
 /// Replaces a file atomically: after a crash it has either the old or the new content.
 pub(crate) fn replace(path: &Path, content: &[u8]) -> Result<(), Error> {
     let temporary = path.with_extension("tmp");
     let mut file = create(&temporary)?;
-    file.write_all(content)
-        .and_then(|()| file.sync_all())
-        .map_err(Error::io(&temporary))?;
+    file.write_all(content).and_then(|()| file.sync_all()).map_err(Error::io(&temporary))?;
     fs::rename(&temporary, path).map_err(Error::io(path))?;
     sync_dir(path.parent().unwrap_or(Path::new("/")))
 }
@@ -113,9 +105,7 @@ pub(crate) fn restrict_permissions(dir: &Path) -> Result<(), Error> {
 
 /// Bytes that this process may still write to the file system of `path`.
 pub fn free_bytes(path: &Path) -> Result<u64, Error> {
-    let stat = nix::sys::statvfs::statvfs(path).map_err(|errno| Error::Io {
-        path: path.to_owned(),
-        error: errno.into(),
-    })?;
+    let stat = nix::sys::statvfs::statvfs(path)
+        .map_err(|errno| Error::Io { path: path.to_owned(), error: errno.into() })?;
     Ok(stat.blocks_available() as u64 * stat.fragment_size() as u64)
 }

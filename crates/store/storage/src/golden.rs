@@ -30,29 +30,18 @@ fn golden_plain_and_encrypted_records_decode() {
     let temp = tempfile::tempdir().unwrap();
     let path = temp.path().join("ring");
     std::fs::write(&path, keyring).unwrap();
-    let encryptor = Encryptor::open(&EncryptionConfig {
-        keyring: path,
-        resources: ResourceSet::default(),
-    })
-    .unwrap();
+    let encryptor =
+        Encryptor::open(&EncryptionConfig { keyring: path, resources: ResourceSet::default() })
+            .unwrap();
     let here = Path::new("golden");
 
-    let header = Header {
-        uid: "0b8c".into(),
-        ..Header::default()
-    };
+    let header = Header { uid: "0b8c".into(), ..Header::default() };
     let bytes = Bytes::from_static(br#"{"metadata":{"name":"web"}}"#);
     let object = Object::new(Key::new(SECRETS, "default", "web"), 300, 12, header, bytes);
     let key = state::record::key(&object.key);
-    for (name, by) in [
-        ("v1-object.bin", &fresh),
-        ("v1-object-sealed.bin", &encryptor),
-    ] {
+    for (name, by) in [("v1-object.bin", &fresh), ("v1-object-sealed.bin", &encryptor)] {
         let record = golden(name, || state::record::encode(by, &key, &object));
-        assert_eq!(
-            state::record::decode(&encryptor, here, &key, &record).unwrap(),
-            object
-        );
+        assert_eq!(state::record::decode(&encryptor, here, &key, &record).unwrap(), object);
     }
 
     let entry = Entry {
@@ -60,14 +49,8 @@ fn golden_plain_and_encrypted_records_decode() {
         payload: Bytes::from_static(b"payload \x07secrets"),
     };
     let key = log::record::key(42);
-    for (name, by) in [
-        ("v1-entry.bin", &fresh),
-        ("v2-entry-sealed.bin", &encryptor),
-    ] {
+    for (name, by) in [("v1-entry.bin", &fresh), ("v2-entry-sealed.bin", &encryptor)] {
         let record = golden(name, || log::record::encode(by, &entry));
-        assert_eq!(
-            log::record::decode(&encryptor, here, &key, &record).unwrap(),
-            entry
-        );
+        assert_eq!(log::record::decode(&encryptor, here, &key, &record).unwrap(), entry);
     }
 }

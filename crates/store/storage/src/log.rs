@@ -226,10 +226,7 @@ impl LogStore {
     }
 
     pub fn id_at(&self, index: u64) -> Result<Option<LogId>, Error> {
-        Ok(self
-            .entries(index..index + 1, usize::MAX)?
-            .first()
-            .map(|entry| entry.id))
+        Ok(self.entries(index..index + 1, usize::MAX)?.first().map(|entry| entry.id))
     }
 
     /// Waits until all previous requests are durable, then closes the files. The callbacks of later requests are never called.
@@ -253,9 +250,7 @@ impl Shared {
         let mode = IteratorMode::From(&key, Direction::Forward);
         let (mut entries, mut bytes) = (Vec::<Entry>::new(), 0);
         let db = self.db.read();
-        let db = db
-            .as_ref()
-            .ok_or_else(|| Error::Closed(self.path.clone()))?;
+        let db = db.as_ref().ok_or_else(|| Error::Closed(self.path.clone()))?;
         for (item, index) in db.iterator_opt(mode, read).zip(range) {
             let (key, value) = item.map_err(Error::database(&self.path))?;
             let entry = record::decode(&self.encryptor, &self.path, &key, &value)?;
@@ -276,15 +271,9 @@ impl Shared {
 fn recover(db: &DB, path: &Path, encryptor: &Encryptor) -> Result<Memory, Error> {
     let get = |key| db.get(key).map_err(Error::database(path));
     let mut memory = Memory {
-        vote: get(VOTE)?
-            .map(|v| record::decode_meta(path, &v))
-            .transpose()?,
-        committed: get(COMMITTED)?
-            .map(|v| record::decode_meta(path, &v))
-            .transpose()?,
-        purged: get(PURGED)?
-            .map(|v| record::decode_meta(path, &v))
-            .transpose()?,
+        vote: get(VOTE)?.map(|v| record::decode_meta(path, &v)).transpose()?,
+        committed: get(COMMITTED)?.map(|v| record::decode_meta(path, &v)).transpose()?,
+        purged: get(PURGED)?.map(|v| record::decode_meta(path, &v)).transpose()?,
         ..Memory::default()
     };
     memory.last = memory.purged;
@@ -293,15 +282,10 @@ fn recover(db: &DB, path: &Path, encryptor: &Encryptor) -> Result<Memory, Error>
         let (key, value) = item.map_err(Error::database(path))?;
         let entry = record::decode(encryptor, path, &key, &value)?;
         is_up_to_date = is_up_to_date && record::is_up_to_date(encryptor, &entry, &value);
-        if memory
-            .purged
-            .is_some_and(|purged| entry.id.index <= purged.index)
-        {
+        if memory.purged.is_some_and(|purged| entry.id.index <= purged.index) {
             continue;
         }
-        let (expected, term) = memory
-            .last
-            .map_or((0, 0), |last| (last.index + 1, last.term));
+        let (expected, term) = memory.last.map_or((0, 0), |last| (last.index + 1, last.term));
         if entry.id.index != expected || entry.id.term < term {
             let found = format!("entry {:?} follows {:?}", entry.id, memory.last);
             return Err(Error::damaged(path, found));

@@ -162,11 +162,7 @@ impl SnapshotDir {
     }
 
     fn new(path: PathBuf, manifest: Manifest) -> Self {
-        Self(Arc::new(SnapshotFiles {
-            path,
-            manifest,
-            kept: false.into(),
-        }))
+        Self(Arc::new(SnapshotFiles { path, manifest, kept: false.into() }))
     }
 
     pub fn manifest(&self) -> &Manifest {
@@ -235,9 +231,7 @@ impl SnapshotDir {
                 fs::hard_link(&source, &target).map_err(Error::io(&target))?;
             } else {
                 fs::copy(&source, &target).map_err(Error::io(&target))?;
-                File::open(&target)
-                    .and_then(|f| f.sync_all())
-                    .map_err(Error::io(&target))?;
+                File::open(&target).and_then(|f| f.sync_all()).map_err(Error::io(&target))?;
             }
         }
         files::sync_dir(to)
@@ -253,11 +247,7 @@ fn describe(path: &Path, meta: &Meta, previous: Option<&SnapshotDir>) -> Result<
             Some(sum) => sum,
             None => {
                 let (size_bytes, sum) = files::checksum(&path)?;
-                FileChecksum {
-                    name,
-                    size_bytes,
-                    sum,
-                }
+                FileChecksum { name, size_bytes, sum }
             }
         };
         sums.push(sum);
@@ -276,17 +266,12 @@ fn finish(dir: &DataDir, incoming: &Path, manifest: Manifest) -> Result<Snapshot
     let id = manifest.applied.unwrap_or_default();
     // There may be another snapshot of the same entry that is still being read.
     let path = (0u32..)
-        .map(|n| {
-            dir.snapshots()
-                .join(format!("{:016x}-{:016x}-{n}", id.term, id.index))
-        })
+        .map(|n| dir.snapshots().join(format!("{:016x}-{:016x}-{n}", id.term, id.index)))
         .find(|path| !path.exists())
         .ok_or_else(|| Error::damaged(incoming, "no free name"))?;
     for file in &manifest.files {
         let file = incoming.join(&file.name);
-        File::open(&file)
-            .and_then(|f| f.sync_all())
-            .map_err(Error::io(&file))?;
+        File::open(&file).and_then(|f| f.sync_all()).map_err(Error::io(&file))?;
     }
     files::replace(&incoming.join(MANIFEST), &manifest.encode())?;
     fs::rename(incoming, &path).map_err(Error::io(&path))?;

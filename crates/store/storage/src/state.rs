@@ -88,9 +88,7 @@ impl StateStore {
             None => {
                 let name = "g1".to_owned();
                 files::remove(&root.join(&name))?;
-                open_db(&root.join(&name))?
-                    .flush()
-                    .map_err(Error::database(&root))?;
+                open_db(&root.join(&name))?.flush().map_err(Error::database(&root))?;
                 files::replace(&root.join(POINTER), name.as_bytes())?;
                 name
             }
@@ -206,9 +204,7 @@ impl StateStore {
         let (_flushing, open) = self.flushed()?;
         let db = self.0.db(&open)?;
         let checkpoint = Checkpoint::new(db).map_err(Error::database(&self.0.root))?;
-        checkpoint
-            .create_checkpoint(to)
-            .map_err(Error::database(to))?;
+        checkpoint.create_checkpoint(to).map_err(Error::database(to))?;
         Ok(open.meta.clone())
     }
 
@@ -219,12 +215,7 @@ impl StateStore {
         let mut open = self.0.open.lock();
         // Fails if the database is closed.
         self.0.db(&open)?;
-        let number = open
-            .name
-            .trim_start_matches('g')
-            .parse::<u64>()
-            .unwrap_or(0)
-            + 1;
+        let number = open.name.trim_start_matches('g').parse::<u64>().unwrap_or(0) + 1;
         let name = format!("g{number}");
         let path = self.0.root.join(&name);
         files::remove(&path)?;
@@ -234,9 +225,7 @@ impl StateStore {
         files::replace(&self.0.root.join(POINTER), next.name.as_bytes())?;
         let meta = next.meta.clone();
         let old = std::mem::replace(&mut *open, next);
-        self.0
-            .durable
-            .store(next_index(meta.applied), Ordering::SeqCst);
+        self.0.durable.store(next_index(meta.applied), Ordering::SeqCst);
         let old_path = self.0.root.join(&old.name);
         drop(old);
         files::remove(&old_path)?;
@@ -256,9 +245,7 @@ impl StateStore {
 
 impl Inner {
     fn db<'a>(&self, open: &'a Generation) -> Result<&'a Arc<DB>, Error> {
-        open.db
-            .as_ref()
-            .ok_or_else(|| Error::Closed(self.root.clone()))
+        open.db.as_ref().ok_or_else(|| Error::Closed(self.root.clone()))
     }
 
     /// Writes and syncs pending changes and re-encrypted records.
@@ -280,12 +267,7 @@ impl Generation {
             Some(bytes) => decode_meta(&path, &bytes)?,
             None => Meta::default(),
         };
-        Ok(Self {
-            name,
-            db: Some(Arc::new(db)),
-            meta,
-            pending: Pending::default(),
-        })
+        Ok(Self { name, db: Some(Arc::new(db)), meta, pending: Pending::default() })
     }
 }
 
@@ -329,21 +311,9 @@ fn next_index(applied: Option<LogId>) -> u64 {
 }
 
 fn encode_meta(meta: &Meta) -> Vec<u8> {
-    let StatePosition {
-        revision,
-        compacted,
-        index,
-        term,
-    } = meta.position;
+    let StatePosition { revision, compacted, index, term } = meta.position;
     let membership = meta.membership.to_vec();
-    let stored = StoredMeta {
-        revision,
-        compacted,
-        index,
-        term,
-        applied: meta.applied,
-        membership,
-    };
+    let stored = StoredMeta { revision, compacted, index, term, applied: meta.applied, membership };
     let mut bytes = vec![1];
     bytes.extend(postcard::to_stdvec(&stored).expect("writing to memory cannot fail"));
     bytes
@@ -355,25 +325,9 @@ fn decode_meta(path: &Path, bytes: &[u8]) -> Result<Meta, Error> {
     };
     let stored: StoredMeta =
         postcard::from_bytes(body).map_err(|error| Error::damaged(path, error.to_string()))?;
-    let StoredMeta {
-        revision,
-        compacted,
-        index,
-        term,
-        applied,
-        membership,
-    } = stored;
-    let position = StatePosition {
-        revision,
-        compacted,
-        index,
-        term,
-    };
-    Ok(Meta {
-        position,
-        applied,
-        membership: membership.into(),
-    })
+    let StoredMeta { revision, compacted, index, term, applied, membership } = stored;
+    let position = StatePosition { revision, compacted, index, term };
+    Ok(Meta { position, applied, membership: membership.into() })
 }
 
 #[cfg(test)]

@@ -62,10 +62,7 @@ pub async fn apply(
             return Err(with_reason(Reason::Conflict, message));
         }
     }
-    let mut applier = Applier {
-        objects,
-        n_polls: 0,
-    };
+    let mut applier = Applier { objects, n_polls: 0 };
     for (target, planned_state) in targets.iter().zip(planned_states) {
         report(applier.apply(target, planned_state).await?);
     }
@@ -123,9 +120,7 @@ impl Applier<'_> {
                 Err(it) => return Ok(applied(Err(it.into()), warnings)),
             }
         }
-        failed(anyhow!(
-            "the object kept changing during {MAX_ATTEMPTS} attempts to apply it"
-        ))
+        failed(anyhow!("the object kept changing during {MAX_ATTEMPTS} attempts to apply it"))
     }
 }
 

@@ -74,11 +74,7 @@ impl Explanation {
 
     /// The explanation of an object that has no pods.
     fn of_state(state: String, causes: Vec<Cause>) -> Self {
-        Self {
-            causes,
-            workload: vec![state],
-            ..Self::default()
-        }
+        Self { causes, workload: vec![state], ..Self::default() }
     }
 
     /// Whether there is a pod that has no node yet.

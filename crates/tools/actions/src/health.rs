@@ -104,10 +104,8 @@ mod tests {
 
     #[test]
     fn lag_is_counted_from_the_most_advanced_member() {
-        let members = [Some(90), Some(83), None].map(|matched_index| Member {
-            matched_index,
-            ..Member::default()
-        });
+        let members = [Some(90), Some(83), None]
+            .map(|matched_index| Member { matched_index, ..Member::default() });
         let lags = members.each_ref().map(|member| lag(member, &members));
         assert_eq!(lags, [Some(0), Some(7), None]);
     }
@@ -116,10 +114,7 @@ mod tests {
     fn expired_certificate_comes_first_with_negative_days() {
         let replica = |replica_id, expires_unix_s| ReplicaCertificates {
             replica_id,
-            certificates: vec![Certificate {
-                name: "server".into(),
-                expires_unix_s,
-            }],
+            certificates: vec![Certificate { name: "server".into(), expires_unix_s }],
             ..ReplicaCertificates::default()
         };
         let status = GetCertificatesResponse {

@@ -77,11 +77,11 @@ pub async fn undo(
     };
     let contents_revision = deletion.map_or(0, |it| it.revision);
     let contents = match deletion {
-        Some(deletion) => contents::restore(objects, &path, deletion, is_dry_run)
-            .await
-            .with_context(|| {
+        Some(deletion) => {
+            contents::restore(objects, &path, deletion, is_dry_run).await.with_context(|| {
                 format!("failed to restore the contents; `--to {contents_revision}` continues")
-            })?,
+            })?
+        }
         None => Contents::default(),
     };
     let is_namespace = recreate::is_kind(&written, "v1", "Namespace");
@@ -146,21 +146,14 @@ fn before_last_change(versions: &[Version]) -> Result<(&Version, Value)> {
 /// Sets the fields in which `before` and `after` differ to their values before. A list counts as one field.
 fn take_back(current: &mut Value, before: &Value, after: &Value) {
     let is_unchanged_since = current == after;
-    let (Some(old), Some(new), Some(fields), false) = (
-        before.as_object(),
-        after.as_object(),
-        current.as_object_mut(),
-        is_unchanged_since,
-    ) else {
+    let (Some(old), Some(new), Some(fields), false) =
+        (before.as_object(), after.as_object(), current.as_object_mut(), is_unchanged_since)
+    else {
         return current.clone_from(before);
     };
     fields.retain(|name, _| old.contains_key(name) || !new.contains_key(name));
     for (name, value) in old.iter().filter(|(name, it)| new.get(*name) != Some(it)) {
-        take_back(
-            fields.entry(name).or_insert(Value::Null),
-            value,
-            &after[name],
-        );
+        take_back(fields.entry(name).or_insert(Value::Null), value, &after[name]);
     }
 }
 
@@ -219,21 +212,12 @@ mod tests {
 
     #[test]
     fn later_changes_by_controllers_are_not_taken_back() {
-        let origin = Origin::User {
-            user: "ann".into(),
-            time: String::new(),
-        };
+        let origin = Origin::User { user: "ann".into(), time: String::new() };
         let by_user = json!({"spec": {"image": "new", "added": 1, "replicas": 1}});
         let versions = [
-            version(
-                1,
-                json!({"spec": {"image": "old", "removed": 1, "replicas": 1}}),
-            ),
+            version(1, json!({"spec": {"image": "old", "removed": 1, "replicas": 1}})),
             Version::new(2, ChangeType::Changed, by_user, origin),
-            version(
-                3,
-                json!({"spec": {"image": "new", "added": 1, "replicas": 5}}),
-            ),
+            version(3, json!({"spec": {"image": "new", "added": 1, "replicas": 5}})),
         ];
         let (restored, content) = before_last_change(&versions).unwrap();
         assert_eq!(restored.revision, 1);

@@ -79,10 +79,7 @@ impl<'a> Cluster<'a> {
         let layout = layout
             .context("the cluster benchmark needs the --data-dir of a `kontiki up` cluster")?;
         let replicas = Replicas::discover(&load.client).await?;
-        ensure!(
-            replicas.all().len() >= 3,
-            "the cluster benchmark needs at least 3 replicas"
-        );
+        ensure!(replicas.all().len() >= 3, "the cluster benchmark needs at least 3 replicas");
         let (scale, n_pods) = (load.scale, load.count);
         let n_nodes = scale.nodes.unwrap_or(NODES);
         simulated::raise_file_limit(n_nodes)?;
@@ -179,11 +176,7 @@ impl<'a> Cluster<'a> {
 
     /// A quota with room for all objects, and for the Events that have not yet expired.
     fn quota_bytes(&self, starts_per_second: u32) -> usize {
-        let lifetime = self
-            .load
-            .event_ttl
-            .unwrap_or(Duration::MAX)
-            .min(self.duration);
+        let lifetime = self.load.event_ttl.unwrap_or(Duration::MAX).min(self.duration);
         let n_starts = (lifetime * starts_per_second).as_secs() as usize;
         self.workloads.n_pods * QUOTA_BYTES_PER_POD + n_starts * QUOTA_BYTES_PER_START
     }
@@ -228,9 +221,7 @@ impl<'a> Cluster<'a> {
         let before = self.memory();
         let starting = async {
             workloads.create_namespaces(load).await?;
-            workloads
-                .create_deployments(load, 0..workloads.n_apps)
-                .await?;
+            workloads.create_deployments(load, 0..workloads.n_apps).await?;
             wait_until_running(load, &self.fleet, workloads.n_pods).await
         };
         progress.phase("starting pods", starting).await?;
@@ -258,20 +249,13 @@ impl<'a> Cluster<'a> {
         let on_leader = growth.remove(&leader).unwrap_or_default();
         let on_follower = growth.values().sum::<f64>() / growth.len().max(1) as f64;
         let n_pods = workloads.n_pods as f64;
-        Ok(vec![
-            ("leaderBytes", on_leader / n_pods),
-            ("followerBytes", on_follower / n_pods),
-        ])
+        Ok(vec![("leaderBytes", on_leader / n_pods), ("followerBytes", on_follower / n_pods)])
     }
 
     async fn create_network(&self) -> Result<()> {
         let (load, workloads) = (self.load, &self.workloads);
-        workloads
-            .create_services(load, 0..workloads.n_services)
-            .await?;
-        workloads
-            .create_policies(load, 0..workloads.n_policies)
-            .await?;
+        workloads.create_services(load, 0..workloads.n_services).await?;
+        workloads.create_policies(load, 0..workloads.n_policies).await?;
         load.processes.wait_until_quiet().await;
         Ok(())
     }
@@ -293,9 +277,7 @@ impl<'a> Cluster<'a> {
             self.fleet.attach(0..self.n_nodes, Link::Shared).await?;
             Ok(before)
         };
-        let before = progress
-            .phase("measuring without sessions", detaching)
-            .await?;
+        let before = progress.phase("measuring without sessions", detaching).await?;
         self.connect_nodes(progress).await?;
         let after = self.settled_memory().await;
         let growth: f64 = memory::growth(&before, &after).values().sum();
@@ -317,10 +299,8 @@ impl<'a> Cluster<'a> {
         };
         let n_in_time = n_starts();
         let mut results = meter.finish(n_in_time as usize);
-        let n_unfinished = drain(PATIENCE, || {
-            rollouts.n_requested().saturating_sub(n_starts())
-        })
-        .await;
+        let n_unfinished =
+            drain(PATIENCE, || rollouts.n_requested().saturating_sub(n_starts())).await;
         // The scheduler adds one Event for each start.
         let n_reported = || read(&nodes.n_events) + n_starts();
         let n_stored = || read(&self.n_stored_events);
@@ -335,10 +315,7 @@ impl<'a> Cluster<'a> {
         ];
         let mut disruptions = vec![
             ("relists", read(&self.informers.n_relists) as f64),
-            (
-                "lostSessions",
-                (read(&nodes.n_lost_sessions) - n_lost) as f64,
-            ),
+            ("lostSessions", (read(&nodes.n_lost_sessions) - n_lost) as f64),
             ("droppedEvents", n_dropped as f64),
         ];
         match self.term_and_shed_events().await {
@@ -378,8 +355,7 @@ impl<'a> Cluster<'a> {
             // A replica that is slow to respond must not prolong the rollouts.
             let due = started + self.duration * idx / n_samples;
             if let Ok(Ok(term)) = timeout_at(due, self.replicas.term()).await {
-                self.n_elections
-                    .store(term.saturating_sub(first_term), Ordering::Relaxed);
+                self.n_elections.store(term.saturating_sub(first_term), Ordering::Relaxed);
             }
             sleep_until(due).await;
             trend.record(started.elapsed(), self.memory());

@@ -37,17 +37,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 async fn run_bench(load: &BenchParams) -> Result<Results> {
     let replicas = Replicas::discover(&load.client).await?;
-    ensure!(
-        replicas.all().len() > 1,
-        "the election benchmark needs more than one replica"
-    );
+    ensure!(replicas.all().len() > 1, "the election benchmark needs more than one replica");
     if let Some(layout) = &load.processes.local {
         reconfigure::ensure_quota(layout, &replicas, load.count * QUOTA_BYTES_PER_POD).await?;
     }
-    let n_nodes = load
-        .scale
-        .nodes
-        .unwrap_or(load.count.div_ceil(PODS_PER_NODE));
+    let n_nodes = load.scale.nodes.unwrap_or(load.count.div_ceil(PODS_PER_NODE));
     let pods_per_node = load.count.div_ceil(n_nodes);
     let fleet = Fleet::new(load, &replicas, pods_per_node)?;
     // Starting the pods would double the time of the set-up, and changes nothing for the scheduler.
@@ -150,9 +144,7 @@ async fn change_leader(
     let pods = format!("/api/v1/namespaces/{namespace}/pods");
     let started = Instant::now();
     let transfer = cluster.transfer_leadership(TransferLeadershipRequest { id: next.id });
-    grpc::call(transfer)
-        .await
-        .context("failed to transfer leadership")?;
+    grpc::call(transfer).await.context("failed to transfer leadership")?;
     let created = send_with_retries(&mut worker, "POST", &pods, json_bytes(&pod(&name, 0))).await?;
     created.check_created()?;
     let path = format!("{pods}/{name}");

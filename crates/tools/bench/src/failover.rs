@@ -69,11 +69,7 @@ impl Cluster {
             bail!("the failover benchmark needs at least 3 replicas");
         }
         let client_config = kubeconfig::read(&layout.kubeconfig())?;
-        Ok(Self {
-            layout,
-            settings,
-            client_config,
-        })
+        Ok(Self { layout, settings, client_config })
     }
 
     fn ids(&self) -> impl Iterator<Item = u64> {

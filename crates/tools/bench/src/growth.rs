@@ -87,10 +87,7 @@ struct Growth<'a> {
 async fn run_bench(load: &BenchParams) -> Result<Results> {
     load.processes.check()?;
     let (scale, n_pods) = (load.scale, load.count);
-    let n_apps = scale
-        .deployments
-        .unwrap_or(n_pods / PODS_PER_DEPLOYMENT)
-        .clamp(1, n_pods);
+    let n_apps = scale.deployments.unwrap_or(n_pods / PODS_PER_DEPLOYMENT).clamp(1, n_pods);
     let n_nodes = scale.nodes.unwrap_or(n_pods.div_ceil(PODS_PER_NODE));
     let replicas = Replicas::discover(&load.client).await?;
     let growth = Growth {
@@ -110,10 +107,7 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
     let progress = Progress::new(|| growth.fleet.figures());
     let results = growth.run(&progress).await;
     let namespaces = growth.workloads.namespaces();
-    growth
-        .fleet
-        .finish(load, &progress, &namespaces, results)
-        .await
+    growth.fleet.finish(load, &progress, &namespaces, results).await
 }
 
 impl Growth<'_> {
@@ -123,13 +117,9 @@ impl Growth<'_> {
         let (small, large) = (self.size(FACTOR), self.size(1));
         let meter = self.load.processes.meter();
         let growing = self.grow(Size::default(), small);
-        progress
-            .phase("building the small cluster", growing)
-            .await?;
+        progress.phase("building the small cluster", growing).await?;
         let small_costs = self.measure_all(progress, 0).await?;
-        progress
-            .phase("building the large cluster", self.grow(small, large))
-            .await?;
+        progress.phase("building the large cluster", self.grow(small, large)).await?;
         let large_costs = self.measure_all(progress, self.n_samples).await?;
         let mut results = meter.finish(2 * OPERATIONS.len() * self.n_samples);
         for (label, size) in [("small", small), ("large", large)] {
@@ -173,26 +163,16 @@ impl Growth<'_> {
 
     async fn grow(&self, from: Size, to: Size) -> Result<()> {
         let (load, workloads) = (self.load, &self.workloads);
-        self.fleet
-            .attach(from.n_nodes..to.n_nodes, Link::Shared)
-            .await?;
+        self.fleet.attach(from.n_nodes..to.n_nodes, Link::Shared).await?;
         let probe = json!({
             "apiVersion": "v1", "kind": "Pod", "metadata": { "name": PROBE }, "spec": pod_spec(),
         });
         let mut connection = load.client.connect().await?;
-        connection
-            .create(&workloads.path(0, "pods"), json_bytes(&probe))
-            .await?;
-        workloads
-            .create_deployments(load, from.n_apps..to.n_apps)
-            .await?;
+        connection.create(&workloads.path(0, "pods"), json_bytes(&probe)).await?;
+        workloads.create_deployments(load, from.n_apps..to.n_apps).await?;
         wait_until_running(load, &self.fleet, workloads.pods_before(to.n_apps) + 1).await?;
-        workloads
-            .create_services(load, from.n_services..to.n_services)
-            .await?;
-        workloads
-            .create_policies(load, from.n_policies..to.n_policies)
-            .await?;
+        workloads.create_services(load, from.n_services..to.n_services).await?;
+        workloads.create_policies(load, from.n_policies..to.n_policies).await?;
         load.processes.wait_until_quiet().await;
         Ok(())
     }
@@ -203,9 +183,7 @@ impl Growth<'_> {
         let mut costs = Vec::new();
         for (label, operation) in OPERATIONS {
             let measuring = self.measure(operation, first, &mut idle_share);
-            let cost = progress
-                .phase(&format!("measuring: {label}"), measuring)
-                .await?;
+            let cost = progress.phase(&format!("measuring: {label}"), measuring).await?;
             progress.print(&format!(
                 "{label}: {:.3} ms of CPU time, p50 {:.3} ms",
                 cost.cpu_ms, cost.p50_ms
@@ -261,27 +239,15 @@ impl Growth<'_> {
         let (method, path, body) = match operation {
             Operation::AnnotatePod => {
                 let annotations = json!({ "kontiki.io/sample": idx.to_string() });
-                (
-                    "PATCH",
-                    probe,
-                    json!({ "metadata": { "annotations": annotations } }),
-                )
+                ("PATCH", probe, json!({ "metadata": { "annotations": annotations } }))
             }
             Operation::RelabelPod => {
-                let labels = if idx.is_multiple_of(2) {
-                    workloads::labels(0)
-                } else {
-                    Value::Null
-                };
+                let labels = if idx.is_multiple_of(2) { workloads::labels(0) } else { Value::Null };
                 ("PATCH", probe, json!({ "metadata": { "labels": labels } }))
             }
             Operation::ScaleDeployment => {
                 let replicas = workloads.replicas(0) + usize::from(idx.is_multiple_of(2));
-                (
-                    "PATCH",
-                    workloads.deployment_path(0),
-                    json!({ "spec": { "replicas": replicas } }),
-                )
+                ("PATCH", workloads.deployment_path(0), json!({ "spec": { "replicas": replicas } }))
             }
             Operation::CreateEvent => ("POST", workloads.path(0, "events"), self.event(idx)),
             Operation::CreateService => {

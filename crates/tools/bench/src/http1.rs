@@ -69,11 +69,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 "the response is longer than {MAX_BODY_BYTES} bytes"
             );
         }
-        Ok(Response {
-            code,
-            body: Bytes::from(body),
-            warnings: Vec::new(),
-        })
+        Ok(Response { code, body: Bytes::from(body), warnings: Vec::new() })
     }
 
     /// Sends a request and returns the status code. The caller has to read the body with [`Self::next_data`].

@@ -42,10 +42,8 @@ async fn lists(load: &BenchParams, media_type: &'static str) -> Result<Results> 
     // The first list finds nothing cached.
     let first = totals[0];
     totals.sort_unstable();
-    let mut per_pod = vec![
-        ("p50Us", us_per_pod(totals[LISTS / 2])),
-        ("firstListUs", us_per_pod(first)),
-    ];
+    let mut per_pod =
+        vec![("p50Us", us_per_pod(totals[LISTS / 2])), ("firstListUs", us_per_pod(first))];
     if load.processes.check().is_ok() {
         let cpu_ms = results.sum("cpuMsPerOperation", |name| name != CLIENT);
         per_pod.push(("serverCpuUs", cpu_ms * 1e3 / n_pods));

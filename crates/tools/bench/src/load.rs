@@ -133,10 +133,7 @@ pub async fn delete_namespace(load: &BenchParams, name: &str) -> Result<()> {
     let account = send_with_retries(&mut worker, "GET", account, Bytes::new()).await?;
     let namespace = format!("/api/v1/namespaces/{name}");
     let paths = if account.code == 404 {
-        vec![
-            format!("{namespace}/pods"),
-            format!("{namespace}/configmaps"),
-        ]
+        vec![format!("{namespace}/pods"), format!("{namespace}/configmaps")]
     } else {
         vec![namespace]
     };

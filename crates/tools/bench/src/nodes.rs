@@ -40,8 +40,7 @@ pub struct Health {
 pub async fn sample(client: &Client) -> Result<Nodes> {
     let mut nodes = Nodes::default();
     let api = ApiClient::new(client.config())?;
-    api.list("/api/v1/nodes", |node| nodes.record_node(node))
-        .await?;
+    api.list("/api/v1/nodes", |node| nodes.record_node(node)).await?;
     let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
     api.list(leases, |lease| nodes.record_lease(lease)).await?;
     Ok(nodes)
@@ -122,11 +121,7 @@ mod tests {
             ("silent", "Unknown", "3", "5"),
             ("new", "True", "2", "6"),
         ]);
-        let expected = Health {
-            n_ready: 3,
-            n_lapsed: 3,
-            n_silent: 1,
-        };
+        let expected = Health { n_ready: 3, n_lapsed: 3, n_silent: 1 };
         assert_eq!(after.since(&before), expected);
     }
 }

@@ -138,10 +138,7 @@ pub async fn run_open_loop(
             drop(permit);
         });
     }
-    let mut outcome = Outcome {
-        elapsed: started.elapsed(),
-        ..Outcome::default()
-    };
+    let mut outcome = Outcome { elapsed: started.elapsed(), ..Outcome::default() };
     while let Ok(one) = receiver.try_recv() {
         outcome.add(one);
     }
@@ -160,10 +157,7 @@ fn offset(idx: usize, rate: u32) -> Duration {
 impl Worker {
     /// Connects with its first request.
     pub fn new(client: Client) -> Self {
-        Self {
-            client,
-            connection: None,
-        }
+        Self { client, connection: None }
     }
 
     pub async fn open(client: Client) -> Result<Self> {
@@ -194,8 +188,7 @@ impl Outcome {
             Ok(false) => self.n_throttled += 1,
             Err(error) => {
                 self.n_failed += 1;
-                self.first_failure
-                    .get_or_insert_with(|| format!("{error:#}"));
+                self.first_failure.get_or_insert_with(|| format!("{error:#}"));
             }
         }
     }
@@ -225,10 +218,9 @@ impl Outcome {
     /// Fails if any operation failed or was throttled.
     pub fn check(&self) -> Result<()> {
         match &self.first_failure {
-            Some(failure) => bail!(
-                "{} operations failed; the first error: {failure}",
-                self.n_failed
-            ),
+            Some(failure) => {
+                bail!("{} operations failed; the first error: {failure}", self.n_failed)
+            }
             None if self.n_throttled > 0 => {
                 bail!("the server throttled {} operations", self.n_throttled)
             }
@@ -251,19 +243,10 @@ mod tests {
     fn throttling_is_counted_apart_from_failures() {
         let response = |code| {
             let body = Bytes::from_static(br#"{"message":"no"}"#);
-            Ok(Response {
-                code,
-                body,
-                warnings: Vec::new(),
-            })
+            Ok(Response { code, body, warnings: Vec::new() })
         };
         let (mut outcome, now) = (Outcome::default(), Instant::now());
-        let responses = [
-            response(201),
-            response(429),
-            response(403),
-            Err(anyhow!("cut")),
-        ];
+        let responses = [response(201), response(429), response(403), Err(anyhow!("cut"))];
         for (idx, response) in responses.into_iter().enumerate() {
             outcome.record(idx, now, response);
         }

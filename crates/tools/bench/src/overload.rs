@@ -62,10 +62,7 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
         "this run is invalid: the client offered {offered:.1} times the capacity, not {target:.1}; \
          it needs more CPU time or more --connections"
     );
-    let relative = vec![
-        ("offered", offered),
-        ("taken", overload.rate() / capacity.rate()),
-    ];
+    let relative = vec![("offered", offered), ("taken", overload.rate() / capacity.rate())];
     Ok(Results::default()
         .with_phase("capacity", at_capacity)
         .with_phase("overload", under_overload)
@@ -111,9 +108,7 @@ async fn account(load: &BenchParams) -> Result<Client> {
     let path = format!("{accounts}/{ACCOUNT}/token");
     let token_request = connection.send("POST", &path, json_bytes(&json!({ "spec": {} })));
     let token = token_request.await?.json()?["status"]["token"].take();
-    let token = token
-        .as_str()
-        .context("the TokenRequest returned no token")?;
+    let token = token.as_str().context("the TokenRequest returned no token")?;
     let client = Client::new(load.client.config().with_token(token))?;
     // The new account and its binding take a moment to become effective.
     let mut connection = client.connect().await?;

@@ -39,10 +39,7 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
     let ratios = zip(&pods, &engine)
         .map(|((key, pods), (_, engine))| (*key, pods / engine.max(1e-9)))
         .collect();
-    Ok(results
-        .with("pods", pods)
-        .with("engine alone", engine)
-        .with("ratio", ratios))
+    Ok(results.with("pods", pods).with("engine alone", engine).with("ratio", ratios))
 }
 
 fn image() -> String {
@@ -70,9 +67,8 @@ async fn pods(load: &BenchParams) -> Result<StartTimes> {
     }
     let mut times = StartTimes::default();
     for round in 0..load.count.div_ceil(load.connections) {
-        let names: Vec<String> = (0..load.connections)
-            .map(|idx| format!("start-{round}-{idx}"))
-            .collect();
+        let names: Vec<String> =
+            (0..load.connections).map(|idx| format!("start-{round}-{idx}")).collect();
         let started = Instant::now();
         let creates = zip(&mut connections, &names).map(|(connection, name)| {
             let (path, sent_at) = (&path, Instant::now());
@@ -86,9 +82,8 @@ async fn pods(load: &BenchParams) -> Result<StartTimes> {
         let running = wait_for_events(&mut events, names.len(), is_running);
         let (sent_at, seen) = tokio::try_join!(try_join_all(creates), running)?;
         times.all += started.elapsed();
-        let elapsed = sent_at
-            .iter()
-            .filter_map(|(name, sent_at)| Some(*seen.get(name)? - *sent_at));
+        let elapsed =
+            sent_at.iter().filter_map(|(name, sent_at)| Some(*seen.get(name)? - *sent_at));
         times.each.extend(elapsed);
         let deletes = zip(&mut connections, &names).map(|(connection, name)| {
             let path = format!("{path}/{name}?gracePeriodSeconds=0");

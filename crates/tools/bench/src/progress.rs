@@ -21,10 +21,7 @@ pub struct Progress<'a> {
 
 impl<'a> Progress<'a> {
     pub fn new(figures: impl Fn() -> String + Send + Sync + 'a) -> Self {
-        Self {
-            started: Instant::now(),
-            figures: Box::new(figures),
-        }
+        Self { started: Instant::now(), figures: Box::new(figures) }
     }
 
     pub fn print(&self, message: &str) {

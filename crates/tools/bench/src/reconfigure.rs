@@ -14,10 +14,7 @@ use crate::replicas::{Replica, Replicas};
 /// With a short `event-ttl`, a short run shows whether memory stays flat once Events expire.
 pub async fn set_event_ttl(layout: &Layout, replicas: &Replicas, ttl: Duration) -> Result<()> {
     let ttl = format!("{}s", ttl.as_secs());
-    restart_with(layout, replicas, |config| {
-        config.event_ttl = Some(ttl.clone())
-    })
-    .await
+    restart_with(layout, replicas, |config| config.event_ttl = Some(ttl.clone())).await
 }
 
 /// Raises the store's quota to `size_bytes` if it is smaller. The default allows for objects that
@@ -31,10 +28,7 @@ pub async fn ensure_quota(layout: &Layout, replicas: &Replicas, size_bytes: usiz
     }
     let quota_mib = size_bytes.div_ceil(1 << 20);
     eprintln!("restarting the replicas with store-quota = {quota_mib}");
-    restart_with(layout, replicas, |config| {
-        config.store_quota = Some(quota_mib)
-    })
-    .await
+    restart_with(layout, replicas, |config| config.store_quota = Some(quota_mib)).await
 }
 
 /// Restarts one replica at a time, so that the cluster keeps its quorum.

@@ -32,10 +32,7 @@ pub struct Report {
 
 impl Results {
     pub(super) fn from_processes(processes: Vec<(String, Row)>) -> Self {
-        Self {
-            processes,
-            ..Self::default()
-        }
+        Self { processes, ..Self::default() }
     }
 
     pub fn with(mut self, label: impl Into<String>, row: Row) -> Self {
@@ -153,10 +150,8 @@ impl Report {
 }
 
 pub(crate) fn line(label: &str, row: &[(&str, f64)]) -> String {
-    let cells: Vec<String> = row
-        .iter()
-        .map(|(key, value)| format!("{key} {}", format_number(*value)))
-        .collect();
+    let cells: Vec<String> =
+        row.iter().map(|(key, value)| format!("{key} {}", format_number(*value))).collect();
     format!("{label}: {}", cells.join(", "))
 }
 
@@ -200,12 +195,7 @@ pub(crate) fn percentile<T: Copy>(sorted: &[T], percent: usize) -> Option<T> {
 pub(crate) fn latency_stats(mut times: Vec<Duration>) -> Row {
     times.sort_unstable();
     let ms = |percent| percentile(&times, percent).map_or(0.0, |time| time.as_secs_f64() * 1e3);
-    vec![
-        ("count", times.len() as f64),
-        ("p50Ms", ms(50)),
-        ("p99Ms", ms(99)),
-        ("maxMs", ms(100)),
-    ]
+    vec![("count", times.len() as f64), ("p50Ms", ms(50)), ("p99Ms", ms(99)), ("maxMs", ms(100))]
 }
 
 #[cfg(test)]
@@ -259,9 +249,7 @@ mod tests {
     #[test]
     fn latencies_are_reported_in_milliseconds() {
         let all = [30, 10, 20].map(Duration::from_millis);
-        let values = latency_stats(all.into())
-            .into_iter()
-            .map(|(_, value)| value);
+        let values = latency_stats(all.into()).into_iter().map(|(_, value)| value);
         assert_eq!(values.collect::<Vec<_>>(), [3.0, 20.0, 30.0, 30.0]);
         assert_eq!(latency_stats(Vec::new())[1], ("p50Ms", 0.0));
     }

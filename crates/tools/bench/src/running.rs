@@ -101,11 +101,7 @@ struct Status<'a> {
 
 impl PodTimes {
     fn none(n_pods: usize) -> Self {
-        Self {
-            bound: vec![None; n_pods],
-            running: vec![None; n_pods],
-            n_running: 0,
-        }
+        Self { bound: vec![None; n_pods], running: vec![None; n_pods], n_running: 0 }
     }
 
     /// Records events until all pods run, or the watch goes idle.
@@ -146,9 +142,7 @@ impl PodTimes {
 fn summarize(instants: &[(Instant, Instant)]) -> Row {
     let first = instants.iter().map(|(due, _)| *due).min();
     let last = instants.iter().map(|(_, reached)| *reached).max();
-    let elapsed = first
-        .zip(last)
-        .map_or(0.0, |(first, last)| (last - first).as_secs_f64());
+    let elapsed = first.zip(last).map_or(0.0, |(first, last)| (last - first).as_secs_f64());
     let latencies = instants.iter().map(|(due, reached)| *reached - *due);
     let mut row = latency_stats(latencies.collect());
     row.push(("perSecond", instants.len() as f64 / elapsed.max(1e-9)));
@@ -172,8 +166,7 @@ mod tests {
             let event = json!({ "type": "MODIFIED", "object": {
                 "metadata": { "uid": "u", "name": name }, "status": { "phase": phase },
             }});
-            seen.note(event.to_string().as_bytes(), after_ms(ms))
-                .unwrap();
+            seen.note(event.to_string().as_bytes(), after_ms(ms)).unwrap();
         }
         assert_eq!(seen.bound, [None, Some(after_ms(1))]);
         assert_eq!(seen.running, [None, Some(after_ms(3))]);

@@ -12,11 +12,7 @@ use super::usage::Processes;
 const NODES: usize = 5_000;
 const EXISTING_PODS: usize = 1_000;
 
-pub const BENCH: InProcess = InProcess {
-    name: "schedule",
-    default_count: 4_000,
-    run: measure,
-};
+pub const BENCH: InProcess = InProcess { name: "schedule", default_count: 4_000, run: measure };
 
 fn measure(processes: &Processes, count: usize) -> Result<Results> {
     let mut results = Results::default();

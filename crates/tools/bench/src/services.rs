@@ -41,14 +41,10 @@ pub const BENCH: InProcess = InProcess {
 fn in_network_namespace(n_services: usize) -> Result<(Duration, Vec<Duration>)> {
     let thread = std::thread::spawn(move || {
         unshare(CloneFlags::CLONE_NEWNET).context("a network namespace needs root")?;
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(measure(n_services))
     });
-    thread
-        .join()
-        .map_err(|_panic| anyhow::anyhow!("the benchmark thread panicked"))?
+    thread.join().map_err(|_panic| anyhow::anyhow!("the benchmark thread panicked"))?
 }
 
 /// Returns the duration of the initial sync, and of each change.
@@ -74,9 +70,7 @@ async fn measure(n_services: usize) -> Result<(Duration, Vec<Duration>)> {
     for idx in 0..CHANGES {
         let change = service(idx * 7 % n_services, 1);
         let started = Instant::now();
-        network
-            .apply_services(false, vec![change], Vec::new())
-            .await?;
+        network.apply_services(false, vec![change], Vec::new()).await?;
         changes.push(started.elapsed());
     }
     Ok((first, changes))
@@ -84,10 +78,7 @@ async fn measure(n_services: usize) -> Result<(Duration, Vec<Duration>)> {
 
 /// Service number `idx`. Its first endpoint depends on `version`.
 fn service(idx: usize, version: usize) -> Change {
-    let name = ServiceName {
-        namespace: "bench".to_owned(),
-        name: format!("service-{idx}"),
-    };
+    let name = ServiceName { namespace: "bench".to_owned(), name: format!("service-{idx}") };
     let address = |base: [u8; 4], offset: usize| {
         Ipv4Addr::from(u32::from(Ipv4Addr::from(base)) + offset as u32)
     };
@@ -104,10 +95,7 @@ fn service(idx: usize, version: usize) -> Change {
         local: false,
         near: true,
     };
-    let host = |nth| Host {
-        ip: ip(nth),
-        name: None,
-    };
+    let host = |nth| Host { ip: ip(nth), name: None };
     let service = Service {
         name: name.clone(),
         target: Target::Virtual(address([10, 96, 1, 0], idx)),

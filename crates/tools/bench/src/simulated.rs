@@ -156,11 +156,7 @@ impl Fleet {
         let shared = Shared {
             owner: load.namespace.clone(),
             max_pods: pods_per_node.saturating_mul(2).max(MIN_POD_CAPACITY),
-            endpoints: replicas
-                .all()
-                .iter()
-                .map(|it| it.endpoint().to_owned())
-                .collect(),
+            endpoints: replicas.all().iter().map(|it| it.endpoint().to_owned()).collect(),
             tls,
             channels: Mutex::default(),
             behaviour: Mutex::new(Behaviour::Idle),
@@ -232,18 +228,13 @@ impl Fleet {
 
     async fn wait_for_first(&self, opening: &mut VecDeque<oneshot::Receiver<()>>) -> Result<()> {
         if let Some(synced) = opening.pop_front() {
-            timeout(SYNC_TIMEOUT, synced)
-                .await
-                .map_err(|_| self.not_synced())??;
+            timeout(SYNC_TIMEOUT, synced).await.map_err(|_| self.not_synced())??;
         }
         Ok(())
     }
 
     fn not_synced(&self) -> anyhow::Error {
-        anyhow!(
-            "some nodes have no session after {SYNC_TIMEOUT:?}: {}",
-            self.figures()
-        )
+        anyhow!("some nodes have no session after {SYNC_TIMEOUT:?}: {}", self.figures())
     }
 
     /// Stops all nodes, and returns their indexes.
@@ -267,11 +258,7 @@ impl Fleet {
             others.map(|(_, count)| count).sum::<usize>() == n_nodes
         });
         let has_moved = timeout(SYNC_TIMEOUT, moved).await.is_ok();
-        if has_moved {
-            Ok(())
-        } else {
-            Err(self.not_synced())
-        }
+        if has_moved { Ok(()) } else { Err(self.not_synced()) }
     }
 
     /// Removes the namespaces and the nodes, unless they are to be kept. A failure to do so does not discard the results.
@@ -320,9 +307,7 @@ impl Fleet {
             ("DELETE", path, Bytes::new())
         };
         let workers = workers(slice::from_ref(&load.client), load.connections.min(n_nodes)).await?;
-        run_closed_loop(workers, n_nodes, None, Arc::new(request))
-            .await?
-            .check()
+        run_closed_loop(workers, n_nodes, None, Arc::new(request)).await?.check()
     }
 }
 

@@ -93,9 +93,7 @@ impl Processes {
 
     /// The resident bytes of each process but this one.
     pub(crate) fn resident(&self) -> BTreeMap<String, f64> {
-        self.servers()
-            .map(|(name, usage)| (name, usage.resident_bytes as f64))
-            .collect()
+        self.servers().map(|(name, usage)| (name, usage.resident_bytes as f64)).collect()
     }
 
     /// The resident memory of the servers, for a progress message.
@@ -126,10 +124,7 @@ impl Processes {
     pub(crate) fn cpu_gauge(&self) -> CpuGauge<'_> {
         let sample = |(_, id): (String, i32)| Some((id, Usage::read(id)?.cpu));
         let used = self.all().into_iter().filter_map(sample).collect();
-        CpuGauge {
-            processes: self,
-            last: Mutex::new((Instant::now(), used)),
-        }
+        CpuGauge { processes: self, last: Mutex::new((Instant::now(), used)) }
     }
 
     pub fn meter(&self) -> Meter<'_> {
@@ -154,10 +149,7 @@ impl CpuGauge<'_> {
         let share = |(name, id): (String, i32)| {
             let now = Usage::read(id)?.cpu;
             let cpu = now.saturating_sub(used.insert(id, now).unwrap_or_default());
-            Some(format!(
-                "{name} {:.0}%",
-                100.0 * cpu.div_duration_f64(elapsed)
-            ))
+            Some(format!("{name} {:.0}%", 100.0 * cpu.div_duration_f64(elapsed)))
         };
         let shares: Vec<_> = self.processes.all().into_iter().filter_map(share).collect();
         format!("CPU: {}", shares.join(", "))

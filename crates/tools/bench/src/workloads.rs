@@ -152,11 +152,7 @@ impl Workloads {
     fn policy(&self, idx: usize) -> (String, Value) {
         // The offset varies the sizes of the chosen applications.
         let app = (idx * self.n_apps / self.n_policies + idx % WEIGHTS.len()) % self.n_apps;
-        let distance = if idx.is_multiple_of(2) {
-            1
-        } else {
-            self.apps_per_namespace
-        };
+        let distance = if idx.is_multiple_of(2) { 1 } else { self.apps_per_namespace };
         let caller = (app + distance) % self.n_apps;
         let namespace = json!({ "kubernetes.io/metadata.name": self.namespace(caller) });
         let policy = json!({

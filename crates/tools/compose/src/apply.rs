@@ -58,24 +58,13 @@ pub async fn up(cluster: &Cluster, project: &Project, options: &UpOptions) -> Re
     for service in &project.services {
         progress.begin(&service.name);
         for dependency in &service.after {
-            let other = project
-                .services
-                .iter()
-                .find(|it| it.runs(&dependency.service));
+            let other = project.services.iter().find(|it| it.runs(&dependency.service));
             let can_wait = has_nodes || dependency.condition != Condition::Started;
             let Some(other) = other.filter(|_| can_wait) else {
                 continue;
             };
             let other = (other.name.as_str(), &other.workload);
-            match wait(
-                cluster,
-                &mut progress,
-                other,
-                dependency.condition,
-                options.timeout,
-            )
-            .await
-            {
+            match wait(cluster, &mut progress, other, dependency.condition, options.timeout).await {
                 Err(error) if !dependency.is_required => progress.note(&format!("{error:#}")),
                 waited => waited?,
             }
@@ -85,9 +74,7 @@ pub async fn up(cluster: &Cluster, project: &Project, options: &UpOptions) -> Re
             let names = mounted(&service.workload, kind).into_iter();
             names.map(move |name| (kind, name))
         });
-        let files: Vec<&str> = files
-            .filter_map(|key| Some(versions.get(&key)?.as_str()))
-            .collect();
+        let files: Vec<&str> = files.filter_map(|key| Some(versions.get(&key)?.as_str())).collect();
         if !files.is_empty() {
             workload["spec"]["template"]["metadata"]["annotations"][FILE_VERSIONS] =
                 files.join(",").into();
@@ -123,17 +110,9 @@ async fn check_sources(cluster: &Cluster, project: &Project) -> Result<()> {
     }
     for (kind, name) in &project.external {
         let object = json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}});
-        let is_used = project
-            .services
-            .iter()
-            .any(|it| mounted(&it.workload, kind).contains(name.as_str()));
-        if is_used
-            && cluster
-                .objects
-                .get(&cluster.path(&object)?)
-                .await?
-                .is_none()
-        {
+        let is_used =
+            project.services.iter().any(|it| mounted(&it.workload, kind).contains(name.as_str()));
+        if is_used && cluster.objects.get(&cluster.path(&object)?).await?.is_none() {
             let namespace = &cluster.namespace;
             bail!(
                 "the external {kind} {name} does not exist in namespace {namespace}; create it, or remove `external`"
@@ -154,10 +133,7 @@ async fn apply(cluster: &Cluster, object: &Value, options: &UpOptions) -> Result
     let Some(found) = objects.get(&path).await? else {
         return objects.apply(&object, &cluster.namespace).await;
     };
-    if [PART_OF, MANAGED_BY]
-        .iter()
-        .any(|it| label_of(&found, it) != label_of(&object, it))
-    {
+    if [PART_OF, MANAGED_BY].iter().any(|it| label_of(&found, it) != label_of(&object, it)) {
         bail!(
             "{path} already exists and does not belong to this project; delete it, or choose another --namespace"
         );
@@ -187,20 +163,14 @@ async fn apply(cluster: &Cluster, object: &Value, options: &UpOptions) -> Result
 fn must_run_again(found: &Value, job: &Value) -> bool {
     let hash = |it: &Value| it["metadata"]["annotations"][SPEC_HASH].clone();
     hash(found) != hash(job)
-        || ["Complete", "Failed"]
-            .iter()
-            .any(|it| true_condition(found, it).is_some())
+        || ["Complete", "Failed"].iter().any(|it| true_condition(found, it).is_some())
 }
 
 /// Deletes an object that is about to be created again.
 async fn replace(cluster: &Cluster, object: &Value, timeout: Duration) -> Result<()> {
     remove::delete(cluster, object).await?;
     if !remove::is_gone_within(cluster, object, timeout).await? {
-        bail!(
-            "{} was not deleted within {} s",
-            cluster.path(object)?,
-            timeout.as_secs()
-        );
+        bail!("{} was not deleted within {} s", cluster.path(object)?, timeout.as_secs());
     }
     Ok(())
 }
@@ -211,28 +181,17 @@ async fn roll(cluster: &Cluster, workload: &Value) -> Result<()> {
     let patch =
         json!({"spec": {"template": {"metadata": {"annotations": {RESTARTED: generation}}}}});
     let path = cluster.path(workload)?;
-    cluster
-        .objects
-        .send("PATCH", &path, Some(&patch))
-        .await?
-        .check()
+    cluster.objects.send("PATCH", &path, Some(&patch)).await?.check()
 }
 
 /// Prints where a service is published. Fails if it did not get its ports.
 async fn report_ports(cluster: &Cluster, service: &Service) -> Result<()> {
     let mut found = Vec::new();
-    for object in service
-        .services
-        .iter()
-        .filter(|it| it["spec"]["ports"].is_array())
-    {
+    for object in service.services.iter().filter(|it| it["spec"]["ports"].is_array()) {
         found.extend(published(cluster, &service.name, object).await?);
     }
     let containers = items(&service.workload["spec"]["template"]["spec"]["containers"]);
-    let ports = containers
-        .first()
-        .map(|it| ps::ports(it, &found))
-        .unwrap_or_default();
+    let ports = containers.first().map(|it| ps::ports(it, &found)).unwrap_or_default();
     if !ports.is_empty() {
         println!("{} is published at {}", service.name, ps::summary(&ports));
     }
@@ -243,10 +202,7 @@ async fn report_ports(cluster: &Cluster, service: &Service) -> Result<()> {
 async fn published(cluster: &Cluster, name: &str, object: &Value) -> Result<Option<Value>> {
     let (objects, path) = (&cluster.objects, cluster.path(object)?);
     let ports = items(&object["spec"]["ports"]).iter();
-    let ports = ports
-        .map(|it| it["port"].to_string())
-        .collect::<Vec<_>>()
-        .join(", ");
+    let ports = ports.map(|it| it["port"].to_string()).collect::<Vec<_>>().join(", ");
     let mut found = Value::Null;
     for _ in 0..ADDRESS_POLLS {
         found = objects.get(&path).await?.unwrap_or_default();
@@ -280,26 +236,17 @@ pub async fn restart(
     timeout: Duration,
 ) -> Result<()> {
     cluster.check_services(services)?;
-    let mut workloads: Vec<_> = cluster
-        .existing
-        .workloads()
-        .map(|it| (Record::of(it), it))
-        .collect();
+    let mut workloads: Vec<_> =
+        cluster.existing.workloads().map(|it| (Record::of(it), it)).collect();
     if workloads.is_empty() {
-        bail!(
-            "project {} is not running in namespace {}",
-            cluster.project,
-            cluster.namespace
-        );
+        bail!("project {} is not running in namespace {}", cluster.project, cluster.namespace);
     }
     workloads.sort_by_key(|(record, _)| record.depth);
     let mut restarted: Vec<String> = Vec::new();
     let mut progress = Progress::default();
     for (record, workload) in workloads {
-        let is_named = record
-            .services
-            .values()
-            .any(|own| services.iter().any(|it| is_named(own, it)));
+        let is_named =
+            record.services.values().any(|own| services.iter().any(|it| is_named(own, it)));
         let follows =
             with_dependents && restarted.iter().any(|it| record.restarts_with.contains(it));
         if !(services.is_empty() || is_named || follows) {
@@ -310,21 +257,11 @@ pub async fn restart(
         progress.begin(&name);
         if workload["kind"] == "Job" {
             replace(cluster, workload, timeout).await?;
-            cluster
-                .objects
-                .apply(&job_to_repeat(workload), &cluster.namespace)
-                .await?;
+            cluster.objects.apply(&job_to_repeat(workload), &cluster.namespace).await?;
         } else {
             roll(cluster, workload).await?;
         }
-        wait(
-            cluster,
-            &mut progress,
-            (&name, workload),
-            Condition::Started,
-            timeout,
-        )
-        .await?;
+        wait(cluster, &mut progress, (&name, workload), Condition::Started, timeout).await?;
         progress.end("restarted");
         restarted.extend(names);
     }

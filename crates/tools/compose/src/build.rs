@@ -52,10 +52,7 @@ pub(crate) fn take(
         _ if dockerfile.is_some() => args.push("--file=-".to_owned()),
         // For a remote context, Docker resolves the Dockerfile relative to it.
         Some(file) if !context.starts_with('/') => args.push(format!("--file={file}")),
-        Some(file) => args.push(format!(
-            "--file={}",
-            Path::new(&context).join(file).display()
-        )),
+        Some(file) => args.push(format!("--file={}", Path::new(&context).join(file).display())),
         None => {}
     }
     for (key, flag) in [
@@ -65,23 +62,13 @@ pub(crate) fn take(
         ("tags", "tag"),
         ("cache_from", "cache-from"),
     ] {
-        args.extend(
-            build
-                .strings(key)?
-                .iter()
-                .map(|value| format!("--{flag}={value}")),
-        );
+        args.extend(build.strings(key)?.iter().map(|value| format!("--{flag}={value}")));
     }
-    for (key, flag) in [
-        ("args", "build-arg"),
-        ("labels", "label"),
-        ("additional_contexts", "build-context"),
-    ] {
+    for (key, flag) in
+        [("args", "build-arg"), ("labels", "label"), ("additional_contexts", "build-context")]
+    {
         args.extend(
-            build
-                .pairs(key)?
-                .iter()
-                .map(|(name, value)| format!("--{flag}={name}={value}")),
+            build.pairs(key)?.iter().map(|(name, value)| format!("--{flag}={name}={value}")),
         );
     }
     for (key, flag) in [("no_cache", "--no-cache"), ("pull", "--pull")] {
@@ -110,22 +97,13 @@ pub(crate) fn take(
     let path_in_file = build.path_in_file.clone();
     build.finish();
     args.extend(["--".to_owned(), context]);
-    Ok(Some(Build {
-        path_in_file,
-        image: image.to_owned(),
-        args,
-        dockerfile,
-        is_always,
-    }))
+    Ok(Some(Build { path_in_file, image: image.to_owned(), args, dockerfile, is_always }))
 }
 
 impl Build {
     fn run(&self) -> Result<()> {
         let (path_in_file, image) = (&self.path_in_file, &self.image);
-        let docker = Command::new("docker")
-            .args(&self.args)
-            .stdin(Stdio::piped())
-            .spawn();
+        let docker = Command::new("docker").args(&self.args).stdin(Stdio::piped()).spawn();
         let mut docker = docker.with_context(|| {
             format!("{path_in_file}: failed to run docker; install it, or build the image {image} yourself")
         })?;
@@ -172,9 +150,7 @@ pub async fn run(project: &mut Project, rebuild: bool, client: &ApiClient) -> Re
         let template = &mut service.workload["spec"]["template"];
         let id_of =
             |container: &Value| built.iter().rfind(|(name, _)| container["image"] == **name);
-        let ids = items(&template["spec"]["containers"])
-            .iter()
-            .filter_map(id_of);
+        let ids = items(&template["spec"]["containers"]).iter().filter_map(id_of);
         let ids: Vec<&str> = ids.map(|(_, id)| id.as_str()).collect();
         if !ids.is_empty() {
             template["metadata"]["annotations"][IMAGE_ID_ANNOTATION] = ids.join(",").into();

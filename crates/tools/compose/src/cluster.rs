@@ -13,12 +13,8 @@ use crate::names::{
 use crate::workload::Record;
 
 /// The resources whose names a service needs. All their objects are listed.
-const NAMED_AFTER_SERVICES: [&str; 4] = [
-    "deployments.apps",
-    "daemonsets.apps",
-    "jobs.batch",
-    "services",
-];
+const NAMED_AFTER_SERVICES: [&str; 4] =
+    ["deployments.apps", "daemonsets.apps", "jobs.batch", "services"];
 /// The other resources of projects.
 const SHARED: [&str; 3] = ["configmaps", "secrets", "persistentvolumeclaims"];
 
@@ -42,12 +38,7 @@ impl Existing {
         let is_managed = |object: &Value| label_of(object, MANAGED_BY) == MANAGER;
         let managed = objects.iter().filter(|it| is_managed(it));
         let owners: BTreeSet<(&str, &str)> = managed
-            .map(|it| {
-                (
-                    label_of(it, PART_OF),
-                    text(&it["metadata"]["annotations"][PROJECT]),
-                )
-            })
+            .map(|it| (label_of(it, PART_OF), text(&it["metadata"]["annotations"][PROJECT])))
             .collect();
         let is_claimed = |label: &str| owners.iter().any(|it| it.0 == label && !it.1.is_empty());
         let (plain, former) = (name(project), name(former_name));
@@ -57,15 +48,9 @@ impl Existing {
             None if is_claimed(&plain) => unique_name(project),
             None => plain,
         };
-        let mut existing = Self {
-            label,
-            ..Self::default()
-        };
+        let mut existing = Self { label, ..Self::default() };
         for object in objects {
-            let (kind, name) = (
-                text(&object["kind"]).to_owned(),
-                name_of(&object).to_owned(),
-            );
+            let (kind, name) = (text(&object["kind"]).to_owned(), name_of(&object).to_owned());
             if is_managed(&object) && label_of(&object, PART_OF) == existing.label {
                 existing.own.push(object);
                 continue;
@@ -81,14 +66,11 @@ impl Existing {
     }
 
     pub(crate) fn has(&self, kind: &str, name: &str) -> bool {
-        self.own
-            .iter()
-            .any(|it| it["kind"] == kind && name_of(it) == name)
+        self.own.iter().any(|it| it["kind"] == kind && name_of(it) == name)
     }
 
     pub(crate) fn is_of_other_project(&self, kind: &str, name: &str) -> bool {
-        self.of_other_projects
-            .contains(&(kind.to_owned(), name.to_owned()))
+        self.of_other_projects.contains(&(kind.to_owned(), name.to_owned()))
     }
 
     pub(crate) fn workloads(&self) -> impl Iterator<Item = &Value> {
@@ -208,19 +190,15 @@ impl Cluster {
         let list = self.objects.get(&path).await.ok().flatten();
         let list = list.unwrap_or_default();
         let events = items(&list["items"]).iter();
-        events
-            .filter(|it| it["type"] == "Warning")
-            .cloned()
-            .collect()
+        events.filter(|it| it["type"] == "Warning").cloned().collect()
     }
 
     /// Fails unless all these services are in the cluster.
     pub(crate) fn check_services(&self, services: &[String]) -> Result<()> {
         let records = self.existing.workloads().map(Record::of);
         let known: Vec<String> = records.flat_map(|it| it.services.into_values()).collect();
-        if let Some(service) = services
-            .iter()
-            .find(|it| !known.iter().any(|known| is_named(known, it)))
+        if let Some(service) =
+            services.iter().find(|it| !known.iter().any(|known| is_named(known, it)))
         {
             bail!(
                 "project {} has no service {service:?} in namespace {}; see `kontiki compose ps`",

@@ -34,9 +34,7 @@ pub fn take(
     health_check(service, container)?;
     container.options.init = service.flag("init")?;
     container.options.stop_signal = service.text("stop_signal")?;
-    let grace = service
-        .seconds("stop_grace_period")?
-        .unwrap_or(GRACE_SECONDS);
+    let grace = service.seconds("stop_grace_period")?.unwrap_or(GRACE_SECONDS);
     let of_pod = &mut pod.spec["terminationGracePeriodSeconds"];
     *of_pod = grace.max(of_pod.as_i64().unwrap_or(0)).into();
     Ok(())
@@ -130,10 +128,7 @@ fn hook(service: &mut Mapping<'_>, key: &str) -> Result<Option<Vec<String>>> {
 
 /// Takes a number of CPUs, in thousandths.
 fn millicores(keys: &mut Mapping<'_>) -> Result<Option<i64>> {
-    let cpus = keys
-        .text("cpus")?
-        .map(|text| text.parse::<f64>())
-        .transpose();
+    let cpus = keys.text("cpus")?.map(|text| text.parse::<f64>()).transpose();
     let cpus = cpus.with_context(|| format!("{}: expected a number", keys.path("cpus")))?;
     let cpus = cpus.filter(|cpus| *cpus > 0.0);
     Ok(cpus.map(|cpus| ((cpus * 1000.0).round() as i64).max(1)))
@@ -144,15 +139,10 @@ fn resources(service: &mut Mapping<'_>, deploy: &mut Mapping<'_>) -> Result<Valu
     let mut resources = deploy.nested("resources")?;
     let mut limits = resources.nested("limits")?;
     let mut reserved = resources.nested("reservations")?;
-    let cpu = (
-        millicores(&mut limits)?.or(millicores(service)?),
-        millicores(&mut reserved)?,
-    );
+    let cpu = (millicores(&mut limits)?.or(millicores(service)?), millicores(&mut reserved)?);
     let memory = (
         limits.size("memory")?.or(service.size("mem_limit")?),
-        reserved
-            .size("memory")?
-            .or(service.size("mem_reservation")?),
+        reserved.size("memory")?.or(service.size("mem_reservation")?),
     );
     let mut fields = Value::Null;
     for (name, unit, (limit, request)) in [("cpu", "m", cpu), ("memory", "", memory)] {
@@ -160,10 +150,7 @@ fn resources(service: &mut Mapping<'_>, deploy: &mut Mapping<'_>) -> Result<Valu
             fields["limits"][name] = format!("{limit}{unit}").into();
         }
         if limit.is_some_and(|limit| request > Some(limit)) {
-            resources.note(
-                "reservations",
-                format!("only as much {name} as the limit is reserved"),
-            );
+            resources.note("reservations", format!("only as much {name} as the limit is reserved"));
         }
         // Without a request, Kubernetes would reserve the whole limit, and projects would not fit on a node that Docker runs them on.
         if let Some(request) = request.or(limit.map(|_| 0)) {
@@ -180,11 +167,8 @@ fn resources(service: &mut Mapping<'_>, deploy: &mut Mapping<'_>) -> Result<Valu
 /// Declares a port, unless it is declared already: server-side apply identifies ports by number and protocol. Returns whether
 /// the container now has this entry.
 pub fn declare_port(container: &mut Container, port: Value) -> bool {
-    let is_same = |it: &&Value| {
-        ["containerPort", "protocol"]
-            .iter()
-            .all(|key| it[key] == port[key])
-    };
+    let is_same =
+        |it: &&Value| ["containerPort", "protocol"].iter().all(|key| it[key] == port[key]);
     if let Some(found) = items(&container.spec["ports"]).iter().find(is_same) {
         return *found == port;
     }

@@ -61,15 +61,10 @@ pub async fn run(
     options: &Options,
 ) -> Result<i32> {
     let replicas = cluster.replicas(&[service.to_owned()]).await?;
-    let mut running = replicas
-        .iter()
-        .filter(|it| it.status()["state"]["running"].is_object());
+    let mut running = replicas.iter().filter(|it| it.status()["state"]["running"].is_object());
     let Some(replica) = running.find(|it| options.index.is_none_or(|index| it.index == index))
     else {
-        let which = options
-            .index
-            .map(|index| format!(" {index}"))
-            .unwrap_or_default();
+        let which = options.index.map(|index| format!(" {index}")).unwrap_or_default();
         bail!("service {service} has no running container{which}; see `kontiki compose ps --all`");
     };
     let tty = options.tty;
@@ -144,9 +139,9 @@ async fn receive(mut reader: impl AsyncRead + Unpin, sender: mpsc::Sender<Messag
         };
         // The output is the program's own, as with `docker exec`, so it is not escaped.
         let written = match data.split_first() {
-            Some((&STDOUT, output)) => io::stdout()
-                .write_all(output)
-                .and_then(|()| io::stdout().flush()),
+            Some((&STDOUT, output)) => {
+                io::stdout().write_all(output).and_then(|()| io::stdout().flush())
+            }
             Some((&STDERR, output)) => io::stderr().write_all(output),
             Some((&STATUS, status)) if !status.is_empty() => return exit_code(status),
             _ => Ok(()),
@@ -166,9 +161,7 @@ fn exit_code(status: &[u8]) -> Result<i32> {
     if status["status"] == "Success" {
         return Ok(0);
     }
-    let cause = items(&status["details"]["causes"])
-        .iter()
-        .find(|it| it["reason"] == "ExitCode");
+    let cause = items(&status["details"]["causes"]).iter().find(|it| it["reason"] == "ExitCode");
     let code = cause.and_then(|it| text(&it["message"]).parse().ok());
     code.with_context(|| text(&status["message"]).to_owned())
 }

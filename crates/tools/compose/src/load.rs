@@ -95,10 +95,7 @@ impl std::error::Error for NoFile {}
 
 /// Reads a project's files.
 pub fn load(options: &Options, warnings: &Warnings) -> Result<Loaded> {
-    let mut variables = options
-        .environment
-        .clone()
-        .unwrap_or_else(process_environment);
+    let mut variables = options.environment.clone().unwrap_or_else(process_environment);
     let reader = Reader::new(warnings, variables.get("HOME").map(PathBuf::from));
     let (paths, folder) = discover::files(options, &mut variables, &reader)?;
     let files = paths.iter().map(|path| model::File::read(path, &reader));
@@ -106,11 +103,7 @@ pub fn load(options: &Options, warnings: &Warnings) -> Result<Loaded> {
     let (name, former_name) = discover::names(options, &files, &folder, &variables, &reader)?;
     variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
 
-    let scope = Scope {
-        folder: &folder,
-        variables: &variables,
-        reader: &reader,
-    };
+    let scope = Scope { folder: &folder, variables: &variables, reader: &reader };
     let mut document = model::build(files, scope, &[])?;
     if document.as_object().is_none_or(Map::is_empty) {
         bail!("the Compose file is empty");
@@ -122,23 +115,13 @@ pub fn load(options: &Options, warnings: &Warnings) -> Result<Loaded> {
     let volumes = document["volumes"].clone();
     consistency::drop_unused(&mut document);
     environment::resolve(&mut document, &variables, &reader)?;
-    Ok(Loaded {
-        name,
-        former_name,
-        folder,
-        document,
-        disabled,
-        volumes,
-        variables,
-    })
+    Ok(Loaded { name, former_name, folder, document, disabled, volumes, variables })
 }
 
 /// The variables of this process, except for those that are not UTF-8.
 fn process_environment() -> Variables {
     let text = |text: std::ffi::OsString| text.into_string().ok();
-    std::env::vars_os()
-        .filter_map(|(name, value)| text(name).zip(text(value)))
-        .collect()
+    std::env::vars_os().filter_map(|(name, value)| text(name).zip(text(value))).collect()
 }
 
 /// Removes and returns the services that no active profile enables.
@@ -165,9 +148,7 @@ fn take_disabled(
         }
     }
     active.extend(implied);
-    let (enabled, disabled) = services
-        .into_iter()
-        .partition(|(_, it)| is_enabled(it, &active));
+    let (enabled, disabled) = services.into_iter().partition(|(_, it)| is_enabled(it, &active));
     document["services"] = Value::Object(enabled);
     Ok(disabled)
 }

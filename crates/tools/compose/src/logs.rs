@@ -42,10 +42,7 @@ pub async fn run(
     services: &[String],
     options: &Options,
 ) -> Result<()> {
-    let mut query = format!(
-        "&follow={}&timestamps={}",
-        options.follow, options.timestamps
-    );
+    let mut query = format!("&follow={}&timestamps={}", options.follow, options.timestamps);
     if let Some(since) = &options.since {
         query += &match kontiki_apimachinery::time::parse(since) {
             Some(ms) => format!("&sinceTime={}", kontiki_apimachinery::time::rfc3339(ms)),
@@ -75,19 +72,13 @@ pub async fn run(
             if before.contains(id) {
                 continue;
             }
-            let prefix = options
-                .has_prefix
-                .then(|| format!("{:<width$}  | ", replica.name()));
+            let prefix = options.has_prefix.then(|| format!("{:<width$}  | ", replica.name()));
             let path = replica.path("log") + &query + &tail;
             let stream = print(api, replica.name(), path, prefix.unwrap_or_default());
             if options.follow {
                 streams.push(stream);
             } else if let Err(error) = stream.await {
-                return if is_closed(&error) {
-                    Ok(())
-                } else {
-                    Err(error)
-                };
+                return if is_closed(&error) { Ok(()) } else { Err(error) };
             }
         }
         if !options.follow {
@@ -125,9 +116,7 @@ fn is_closed(error: &anyhow::Error) -> bool {
 
 async fn print(api: &ApiClient, name: String, path: String, prefix: String) -> Result<()> {
     let failed = || format!("failed to read the log of {name}");
-    let response = api
-        .forward(http::Request::get(path).body(Bytes::new())?)
-        .await?;
+    let response = api.forward(http::Request::get(path).body(Bytes::new())?).await?;
     if !response.status().is_success() {
         return Err(refusal(response).await.context(failed()));
     }
@@ -151,17 +140,9 @@ where
     B: hyper::body::Body<Error: Into<Box<dyn std::error::Error + Send + Sync>>>,
 {
     let code = response.status().as_u16();
-    let body = Limited::new(response.into_body(), MAX_ERROR_BYTES)
-        .collect()
-        .await;
+    let body = Limited::new(response.into_body(), MAX_ERROR_BYTES).collect().await;
     let body = body.map(|body| body.to_bytes()).unwrap_or_default();
-    let error = Response {
-        code,
-        body,
-        warnings: Vec::new(),
-    }
-    .check()
-    .err();
+    let error = Response { code, body, warnings: Vec::new() }.check().err();
     error.unwrap_or_else(|| anyhow::anyhow!("unexpected response with status {code}"))
 }
 

@@ -48,11 +48,7 @@ impl<'a> Mapping<'a> {
             Value::Null => Map::new(),
             other => bail!("{path_in_file}: expected a mapping, got {other}"),
         };
-        Ok(Self {
-            path_in_file,
-            fields,
-            warnings,
-        })
+        Ok(Self { path_in_file, fields, warnings })
     }
 
     /// Takes a key. `null` counts as absent.
@@ -72,9 +68,7 @@ impl<'a> Mapping<'a> {
 
     pub fn number(&mut self, key: &str) -> Result<Option<i64>> {
         let number = self.text(key)?.map(|text| text.parse());
-        number
-            .transpose()
-            .with_context(|| format!("{}: expected an integer", self.path(key)))
+        number.transpose().with_context(|| format!("{}: expected an integer", self.path(key)))
     }
 
     /// Takes a boolean. An absent one is false.
@@ -117,9 +111,7 @@ impl<'a> Mapping<'a> {
     /// Takes a size in bytes. Zero and less mean no limit, and count as absent.
     pub fn size(&mut self, key: &str) -> Result<Option<i64>> {
         let size = self.text(key)?.map(|text| units::bytes(&text)).transpose();
-        Ok(size
-            .with_context(|| self.path(key))?
-            .filter(|size| *size > 0))
+        Ok(size.with_context(|| self.path(key))?.filter(|size| *size > 0))
     }
 
     /// Takes a duration in seconds, rounded up.
@@ -162,8 +154,7 @@ impl<'a> Mapping<'a> {
             if !key.starts_with("x-") && !is_empty(value) {
                 let path = self.path(key);
                 let consequence = unsupported::consequence(&path);
-                self.warnings
-                    .push(format!("{path} is ignored: {consequence}"));
+                self.warnings.push(format!("{path} is ignored: {consequence}"));
             }
         }
     }

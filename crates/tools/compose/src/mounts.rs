@@ -41,10 +41,7 @@ pub fn clean(path: &str) -> String {
 /// Resolves `volumes_from` of a service. It has to be resolved in the services that it names.
 pub fn inherit(services: &mut Value, name: &str) {
     let mut all = Vec::new();
-    for entry in items(&services[name]["volumes_from"])
-        .iter()
-        .filter_map(Value::as_str)
-    {
+    for entry in items(&services[name]["volumes_from"]).iter().filter_map(Value::as_str) {
         let (other, mode) = entry.split_once(':').unwrap_or((entry, ""));
         for mut mount in items(&services[other]["volumes"]).iter().cloned() {
             if mount[OWNER].is_null() {
@@ -57,15 +54,9 @@ pub fn inherit(services: &mut Value, name: &str) {
     all.extend_from_slice(items(&services[name]["volumes"]));
     // Of two mounts at one path, the later wins.
     let target = |mount: &Value| mount["target"].as_str().map(clean);
-    let is_last = |idx: &usize| {
-        all[idx + 1..]
-            .iter()
-            .all(|later| target(later) != target(&all[*idx]))
-    };
-    let kept: Vec<Value> = (0..all.len())
-        .filter(is_last)
-        .map(|idx| all[idx].clone())
-        .collect();
+    let is_last =
+        |idx: &usize| all[idx + 1..].iter().all(|later| target(later) != target(&all[*idx]));
+    let kept: Vec<Value> = (0..all.len()).filter(is_last).map(|idx| all[idx].clone()).collect();
     set(&mut services[name], "volumes", kept);
 }
 
@@ -82,20 +73,15 @@ impl Mounts<'_> {
         }
         let mut host_paths = Vec::new();
         for mount in service.mappings("volumes")? {
-            host_paths.extend(
-                self.volume(mount)
-                    .with_context(|| service.path("volumes"))?,
-            );
+            host_paths.extend(self.volume(mount).with_context(|| service.path("volumes"))?);
         }
         if host_paths.iter().any(|path| path.ends_with("/docker.sock")) {
             service.note("volumes", "through the node's docker.sock, containers have the names and labels of pods, not those in this file");
         }
         if !host_paths.is_empty() {
             let paths = host_paths.join(", ");
-            service.note(
-                "volumes",
-                format!("the node that runs the service mounts its own {paths}"),
-            );
+            service
+                .note("volumes", format!("the node that runs the service mounts its own {paths}"));
         }
         for entry in service.strings("tmpfs")? {
             let (target, options) = entry.split_once(':').unwrap_or((&entry, ""));
@@ -114,8 +100,7 @@ impl Mounts<'_> {
         }
         for (section, folder) in [("configs", ""), ("secrets", "/run/secrets")] {
             for grant in service.mappings(section)? {
-                self.file(grant, section, folder)
-                    .with_context(|| service.path(section))?;
+                self.file(grant, section, folder).with_context(|| service.path(section))?;
             }
         }
         Ok(())
@@ -124,10 +109,7 @@ impl Mounts<'_> {
     /// Adds a mount, unless its path has one.
     fn add(&mut self, source: Value, mut mount: Value) {
         let mounts = &mut self.container.spec["volumeMounts"];
-        if items(mounts)
-            .iter()
-            .all(|it| it["mountPath"] != mount["mountPath"])
-        {
+        if items(mounts).iter().all(|it| it["mountPath"] != mount["mountPath"]) {
             mount["name"] = self.pod.add_volume(source).into();
             append(mounts, mount);
         }
@@ -136,10 +118,7 @@ impl Mounts<'_> {
     fn add_memory(&mut self, target: &str, size: Option<i64>) {
         let mut memory = json!({"medium": "Memory"});
         set(&mut memory, "sizeLimit", size.map(|size| size.to_string()));
-        self.add(
-            json!({"emptyDir": memory}),
-            json!({"mountPath": clean(target)}),
-        );
+        self.add(json!({"emptyDir": memory}), json!({"mountPath": clean(target)}));
     }
 
     /// Adds an item of `volumes`. Returns its source if that is a path of the node.
@@ -159,11 +138,7 @@ impl Mounts<'_> {
         set(&mut mount, "readOnly", is_read_only.then_some(true));
         let mut options = keys.nested(&kind)?;
         let sub_path = options.text("subpath")?;
-        set(
-            &mut mount,
-            "subPath",
-            sub_path.as_deref().map(|it| it.trim_start_matches('/')),
-        );
+        set(&mut mount, "subPath", sub_path.as_deref().map(|it| it.trim_start_matches('/')));
         let mut host_path = None;
         match (kind.as_str(), source) {
             ("volume", source) => {
@@ -190,10 +165,8 @@ impl Mounts<'_> {
             }
             ("tmpfs", _) => {
                 if options.take("mode").is_some() {
-                    options.note(
-                        "mode",
-                        format!("this is ignored: all users can write to {target}"),
-                    );
+                    options
+                        .note("mode", format!("this is ignored: all users can write to {target}"));
                 }
                 self.add_memory(&target, options.size("size")?);
             }
@@ -263,14 +236,11 @@ impl Mounts<'_> {
         let source = match found.with_context(|| format!("{key:?} is not defined"))? {
             File::HostPath(path) => json!({"hostPath": {"path": path}}),
             File::Object { name, mode } => {
-                let given = keys
-                    .text("mode")?
-                    .map(|text| u32::from_str_radix(&text, 8))
-                    .transpose();
-                let mut mode = given
-                    .context("invalid mode: expected an octal number")?
-                    .unwrap_or(*mode)
-                    & 0o777;
+                let given =
+                    keys.text("mode")?.map(|text| u32::from_str_radix(&text, 8)).transpose();
+                let mut mode =
+                    given.context("invalid mode: expected an octal number")?.unwrap_or(*mode)
+                        & 0o777;
                 let ids = [keys.text("uid")?, keys.text("gid")?];
                 if ids.iter().flatten().any(|id| id != "0") {
                     mode |= 0o444;

@@ -28,15 +28,9 @@ const MAX_LABEL_BYTES: usize = 63;
 /// Converts text to a DNS label: at most 63 lower-case letters, digits and dashes.
 pub fn name(text: &str) -> String {
     let lower = text.to_ascii_lowercase();
-    let dashed: String = lower
-        .chars()
-        .map(|c| if c.is_ascii_alphanumeric() { c } else { '-' })
-        .collect();
-    let cut: String = dashed
-        .trim_matches('-')
-        .chars()
-        .take(MAX_LABEL_BYTES)
-        .collect();
+    let dashed: String =
+        lower.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
+    let cut: String = dashed.trim_matches('-').chars().take(MAX_LABEL_BYTES).collect();
     cut.trim_end_matches('-').to_owned()
 }
 
@@ -113,9 +107,7 @@ impl Names<'_> {
                 && ["", PUBLISHED, EPHEMERAL].into_iter().all(is_free)
         };
         let is_of_other_service = |name: &str| {
-            let stem = name
-                .strip_suffix(PUBLISHED)
-                .or(name.strip_suffix(EPHEMERAL));
+            let stem = name.strip_suffix(PUBLISHED).or(name.strip_suffix(EPHEMERAL));
             let mut others = self.services.values().filter(|other| *other != label);
             others.any(|other| other == name || Some(other.as_str()) == stem)
         };

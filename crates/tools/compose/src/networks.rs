@@ -29,15 +29,10 @@ pub fn declared(file: &mut Mapping<'_>) -> Result<BTreeMap<String, String>> {
         if network.flag("internal")? {
             network.note("internal", "this is not enforced, so its services can reach the outside; restrict them with a NetworkPolicy");
         }
-        if network
-            .text("driver")?
-            .is_some_and(|it| it != "bridge" && it != "overlay")
-        {
+        if network.text("driver")?.is_some_and(|it| it != "bridge" && it != "overlay") {
             network.note("driver", "its services are on the pod network instead, and other machines only reach their published ports");
         }
-        let has_subnet = network
-            .take("ipam")
-            .is_some_and(|ipam| !ipam["config"].is_null());
+        let has_subnet = network.take("ipam").is_some_and(|ipam| !ipam["config"].is_null());
         if has_subnet | network.flag("enable_ipv6")? {
             network.warnings.push(format!(
                 "{}: its addresses are ignored: services get those of the pod network",
@@ -80,23 +75,14 @@ pub fn take(
     let first = pod.is_single.then(|| format!("{project}-{service_name}-1"));
     let container_name = service.text("container_name")?.or(first);
     // Docker's default is the container's id, which others can resolve too.
-    let default = container_name
-        .as_deref()
-        .map(name)
-        .filter(|it| !it.is_empty());
+    let default = container_name.as_deref().map(name).filter(|it| !it.is_empty());
     let hostname = set_hostname(service, default, pod)?;
     let own = [Some(service_name.to_owned()), container_name, hostname];
     let mut networks = Networks::default();
     for (key, mut keys) in attached {
-        let names = own
-            .iter()
-            .flatten()
-            .cloned()
-            .chain(keys.strings("aliases")?);
-        let names: BTreeSet<String> = names
-            .map(|it| it.to_ascii_lowercase())
-            .filter(|it| is_word(it))
-            .collect();
+        let names = own.iter().flatten().cloned().chain(keys.strings("aliases")?);
+        let names: BTreeSet<String> =
+            names.map(|it| it.to_ascii_lowercase()).filter(|it| is_word(it)).collect();
         if pod.is_single {
             pod.options.own_names.extend(names.iter().cloned());
         }
@@ -105,12 +91,7 @@ pub fn take(
         networks.names.entry(network).or_default().extend(names);
         keys.finish();
     }
-    for link in [
-        service.strings("links")?,
-        service.strings("external_links")?,
-    ]
-    .concat()
-    {
+    for link in [service.strings("links")?, service.strings("external_links")?].concat() {
         if let Some((other, alias)) = link.to_ascii_lowercase().split_once(':') {
             networks.links.insert(alias.to_owned(), other.to_owned());
         }
@@ -137,10 +118,8 @@ fn set_hostname(
     let given = service.text("hostname")?;
     if pod.is_on_host_network() {
         if given.is_some() {
-            service.note(
-                "hostname",
-                "a service on the host's network has the host name of its node",
-            );
+            service
+                .note("hostname", "a service on the host's network has the host name of its node");
         }
         return Ok(None);
     }
@@ -149,10 +128,8 @@ fn set_hostname(
     };
     if hostname.len() > MAX_HOSTNAME_BYTES || !is_word(&hostname) || hostname.ends_with(['-', '.'])
     {
-        service.note(
-            "hostname",
-            "it is not a valid host name, so the container has that of its pod",
-        );
+        service
+            .note("hostname", "it is not a valid host name, so the container has that of its pod");
     } else if dns1123_label(&hostname).is_empty() {
         pod.spec["hostname"] = hostname.as_str().into();
     } else if dns1123_subdomain(&hostname).is_empty() {
@@ -169,21 +146,15 @@ fn extra_hosts(service: &mut Mapping<'_>, pod: &mut Pod) -> Result<BTreeSet<Stri
     let mut aliases: BTreeMap<IpAddr, Vec<String>> = BTreeMap::new();
     let mut names = BTreeSet::new();
     for entry in service.strings("extra_hosts")? {
-        let expected = || {
-            format!(
-                "{}: expected NAME=ADDRESS, got {entry:?}",
-                service.path("extra_hosts")
-            )
-        };
+        let expected =
+            || format!("{}: expected NAME=ADDRESS, got {entry:?}", service.path("extra_hosts"));
         let (name, address) = entry.split_once('=').with_context(expected)?;
         match address.parse::<IpAddr>().map(|ip| ip.to_canonical()) {
             Ok(ip) if dns1123_subdomain(name).is_empty() => {
                 aliases.entry(ip).or_default().push(name.to_owned())
             }
             parsed if is_word(name) && (parsed.is_ok() || address == HOST_GATEWAY) => {
-                pod.options
-                    .hosts
-                    .push((name.to_owned(), address.to_owned()));
+                pod.options.hosts.push((name.to_owned(), address.to_owned()));
             }
             _ => service.note(
                 "extra_hosts",
@@ -193,10 +164,7 @@ fn extra_hosts(service: &mut Mapping<'_>, pod: &mut Pod) -> Result<BTreeSet<Stri
         names.insert(name.to_ascii_lowercase());
     }
     for (ip, hostnames) in aliases {
-        append(
-            &mut pod.spec["hostAliases"],
-            json!({"ip": ip, "hostnames": hostnames}),
-        );
+        append(&mut pod.spec["hostAliases"], json!({"ip": ip, "hostnames": hostnames}));
     }
     Ok(names)
 }
@@ -205,29 +173,17 @@ fn resolver(service: &mut Mapping<'_>) -> Result<Value> {
     let mut config = json!({});
     let servers = service.strings("dns")?;
     if !servers.is_empty() {
-        service.note(
-            "dns",
-            "these servers are only asked if the node's resolvers do not respond",
-        );
+        service.note("dns", "these servers are only asked if the node's resolvers do not respond");
     }
-    let servers = servers
-        .into_iter()
-        .filter(|it| it.parse::<IpAddr>().is_ok());
-    set(
-        &mut config,
-        "nameservers",
-        servers.take(MAX_NAMESERVERS).collect::<Vec<_>>(),
-    );
+    let servers = servers.into_iter().filter(|it| it.parse::<IpAddr>().is_ok());
+    set(&mut config, "nameservers", servers.take(MAX_NAMESERVERS).collect::<Vec<_>>());
     for domain in service.strings("dns_search")? {
         let domain = domain.to_ascii_lowercase();
         let plain = domain.trim_end_matches('.').replace('_', "x");
         if domain == "." || dns1123_subdomain(&plain).is_empty() {
             append(&mut config["searches"], domain.into());
         } else {
-            service.note(
-                "dns_search",
-                format!("{domain:?} is not a domain, and is not searched"),
-            );
+            service.note("dns_search", format!("{domain:?} is not a domain, and is not searched"));
         }
     }
     for option in service.strings("dns_opt")? {

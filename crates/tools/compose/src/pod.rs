@@ -65,9 +65,7 @@ impl Pod {
     pub fn add(&mut self, container: Container) {
         append(&mut self.spec["containers"], container.spec);
         if container.options != ContainerOptions::default() {
-            self.options
-                .containers
-                .insert(container.name, container.options);
+            self.options.containers.insert(container.name, container.options);
         }
     }
 

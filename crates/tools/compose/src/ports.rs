@@ -63,25 +63,15 @@ pub fn take(
     if are_many {
         service.note("ports", format!("with more than {MAX_SERVICE_PORTS}, they are only open on the node that runs the service"));
     }
-    let (on_host, in_services): (Vec<_>, Vec<_>) = ports
-        .iter()
-        .partition(|port| are_many || port.address.is_some());
+    let (on_host, in_services): (Vec<_>, Vec<_>) =
+        ports.iter().partition(|port| are_many || port.address.is_some());
     for port in on_host {
         pod.is_exclusive = true;
         publish_on_host(service, seed, port, container);
     }
     let mut found = ServicePorts::default();
-    for Port {
-        target,
-        protocol,
-        published,
-        ..
-    } in in_services
-    {
-        declare_port(
-            container,
-            json!({"containerPort": target, "protocol": protocol}),
-        );
+    for Port { target, protocol, published, .. } in in_services {
+        declare_port(container, json!({"containerPort": target, "protocol": protocol}));
         let (ports, port) = match published {
             Some(port) => (&mut found.published, port),
             None => (&mut found.ephemeral, target),
@@ -89,10 +79,8 @@ pub fn take(
         let name = format!("{}-{port}", protocol.to_ascii_lowercase());
         let entry = json!({"name": name, "port": port, "protocol": protocol, "targetPort": target});
         if *ports.entry(name).or_insert_with(|| entry.clone()) != entry {
-            service.note(
-                "ports",
-                format!("{port} is published twice, and does not lead to {target}"),
-            );
+            service
+                .note("ports", format!("{port} is published twice, and does not lead to {target}"));
         }
     }
     // These only document ports: other services can connect to any.
@@ -101,19 +89,14 @@ pub fn take(
         if let (Ok(number @ 1..), Ok(protocol)) = (number.parse::<u16>(), parse_protocol(protocol))
             && !pod.is_on_host_network()
         {
-            declare_port(
-                container,
-                json!({"containerPort": number, "protocol": protocol}),
-            );
+            declare_port(container, json!({"containerPort": number, "protocol": protocol}));
         }
     }
     Ok(found)
 }
 
 fn publish_on_host(service: &Mapping<'_>, seed: &str, port: &Port, container: &mut Container) {
-    let Port {
-        target, protocol, ..
-    } = port;
+    let Port { target, protocol, .. } = port;
     let number = port.published.unwrap_or_else(|| {
         let offset = hash(&format!("{seed}/{target}")) % FREE_PORTS.len() as u64;
         FREE_PORTS.start() + offset as u16
@@ -121,10 +104,8 @@ fn publish_on_host(service: &Mapping<'_>, seed: &str, port: &Port, container: &m
     let mut entry = json!({"containerPort": target, "protocol": protocol, "hostPort": number});
     match port.address {
         Some(ip) if ip.is_ipv6() && ip.is_loopback() => {
-            return service.note(
-                "ports",
-                format!("[{ip}]:{number} is not published; use 127.0.0.1"),
-            );
+            return service
+                .note("ports", format!("[{ip}]:{number} is not published; use 127.0.0.1"));
         }
         Some(ip) => {
             if !ip.is_loopback() {
@@ -135,10 +116,7 @@ fn publish_on_host(service: &Mapping<'_>, seed: &str, port: &Port, container: &m
         None => {}
     }
     if !declare_port(container, entry) {
-        let at = port
-            .address
-            .map(|ip| format!(" on {ip}"))
-            .unwrap_or_default();
+        let at = port.address.map(|ip| format!(" on {ip}")).unwrap_or_default();
         service.note(
             "ports",
             format!(
@@ -149,10 +127,7 @@ fn publish_on_host(service: &Mapping<'_>, seed: &str, port: &Port, container: &m
 }
 
 fn parse(mut keys: Mapping<'_>) -> Result<Port> {
-    let number = |text: &str| {
-        text.parse::<u16>()
-            .with_context(|| format!("invalid port {text:?}"))
-    };
+    let number = |text: &str| text.parse::<u16>().with_context(|| format!("invalid port {text:?}"));
     let target = number(&keys.text("target")?.context("target is missing")?)?;
     if target == 0 {
         bail!("invalid port 0");
@@ -160,17 +135,11 @@ fn parse(mut keys: Mapping<'_>) -> Result<Port> {
     // Of a range, Docker takes the first free number.
     let published = keys.text("published")?;
     let published = published.as_deref().and_then(|text| text.split('-').next());
-    let published = published
-        .filter(|text| !text.is_empty())
-        .map(number)
-        .transpose()?;
-    let address = keys
-        .text("host_ip")?
-        .filter(|text| !text.is_empty())
-        .map(|text| {
-            let ip = text.trim_matches(['[', ']']).parse::<IpAddr>();
-            ip.with_context(|| format!("invalid address {text:?}"))
-        });
+    let published = published.filter(|text| !text.is_empty()).map(number).transpose()?;
+    let address = keys.text("host_ip")?.filter(|text| !text.is_empty()).map(|text| {
+        let ip = text.trim_matches(['[', ']']).parse::<IpAddr>();
+        ip.with_context(|| format!("invalid address {text:?}"))
+    });
     let protocol = parse_protocol(keys.text("protocol")?.as_deref().unwrap_or("tcp"))?;
     keys.skip(&["mode", "name", "app_protocol"]);
     keys.finish();

@@ -149,11 +149,8 @@ pub fn why_unscheduled(pod: &Value) -> Option<&str> {
 fn has_started(pod: &Value) -> bool {
     let statuses = items(&pod["status"]["containerStatuses"]);
     let has_run = |it: &Value| {
-        let states = [
-            &it["state"]["running"],
-            &it["state"]["terminated"],
-            &it["lastState"]["terminated"],
-        ];
+        let states =
+            [&it["state"]["running"], &it["state"]["terminated"], &it["lastState"]["terminated"]];
         states.into_iter().any(Value::is_object)
     };
     !statuses.is_empty() && statuses.iter().all(has_run)
@@ -186,11 +183,7 @@ fn has_reached(object: &Value, pods: &[Value], condition: Condition) -> bool {
         ),
     };
     let is_observed = status["observedGeneration"] == object["metadata"]["generation"];
-    let reached = if condition == Condition::Started {
-        started
-    } else {
-        available
-    };
+    let reached = if condition == Condition::Started { started } else { available };
     // While old pods remain, they may be the ones that run.
     is_observed && all == updated && updated.min(reached) >= desired
 }

@@ -207,9 +207,7 @@ fn keep_together(services: &mut [Service], shared: &[Value], label: &str) {
     const CLAIM: &str = "PersistentVolumeClaim";
     let own = shared.iter().filter(|it| it["kind"] == CLAIM).map(name_of);
     let own: BTreeSet<&str> = own.collect();
-    let claims = services
-        .iter()
-        .map(|it| &mounted(&it.workload, CLAIM) & &own);
+    let claims = services.iter().map(|it| &mounted(&it.workload, CLAIM) & &own);
     let claims: Vec<BTreeSet<&str>> = claims.collect();
     let mut together = BTreeSet::new();
     for (idx, several) in claims.iter().enumerate().filter(|(_, it)| it.len() > 1) {

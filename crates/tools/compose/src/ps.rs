@@ -51,22 +51,12 @@ pub async fn list(cluster: &Cluster, services: &[String], all: bool) -> Result<V
         }
     };
     let replicas = cluster.replicas(services).await?;
-    Ok(replicas
-        .iter()
-        .map(row)
-        .filter(|it| all || it.state != "exited")
-        .collect())
+    Ok(replicas.iter().map(row).filter(|it| all || it.state != "exited").collect())
 }
 
 pub fn print(rows: &[Row]) {
     let cells = |row: &Row| {
-        let cells = [
-            &row.service,
-            &row.pod,
-            &row.image,
-            &row.status,
-            &summary(&row.ports),
-        ];
+        let cells = [&row.service, &row.pod, &row.image, &row.status, &summary(&row.ports)];
         cells.map(String::clone).to_vec()
     };
     let rows: Vec<_> = rows.iter().map(cells).collect();
@@ -88,39 +78,19 @@ fn state(replica: &Replica, now_ms: u64) -> (&'static str, String) {
             // Without a probe in the pod, this is the result of the image's health check.
             (_, false) => " (not healthy)",
         };
-        (
-            "running",
-            format!("Up {}{health}", age(&running["startedAt"])),
-        )
+        ("running", format!("Up {}{health}", age(&running["startedAt"])))
     } else if let Some(ended) = state.get("terminated").filter(|_| has_ended) {
-        (
-            "exited",
-            format!(
-                "Exited ({}) {} ago",
-                ended["exitCode"],
-                age(&ended["finishedAt"])
-            ),
-        )
+        ("exited", format!("Exited ({}) {} ago", ended["exitCode"], age(&ended["finishedAt"])))
     } else if has_ended {
-        (
-            "exited",
-            format!("Failed: {}", text(&pod["status"]["message"])),
-        )
+        ("exited", format!("Failed: {}", text(&pod["status"]["message"])))
     } else if let Some(ended) = state.get("terminated").or(last.is_object().then_some(last)) {
         (
             "restarting",
-            format!(
-                "Restarting ({}) {} ago",
-                ended["exitCode"],
-                age(&ended["finishedAt"])
-            ),
+            format!("Restarting ({}) {} ago", ended["exitCode"], age(&ended["finishedAt"])),
         )
     } else {
         let reason = why_unscheduled(pod).or(state["waiting"]["reason"].as_str());
-        (
-            "pending",
-            format!("Pending: {}", reason.unwrap_or("starting")),
-        )
+        ("pending", format!("Pending: {}", reason.unwrap_or("starting")))
     }
 }
 
@@ -147,19 +117,12 @@ pub(crate) fn ports<'a>(
             ip => format!("{ip}:{number}->{target}/{protocol}"),
         }
     };
-    let on_host = items(&container["ports"])
-        .iter()
-        .filter(|it| it["hostPort"].is_number());
-    let mut lines: Vec<String> = on_host
-        .map(|it| line(&it["hostIP"], &it["hostPort"], &it["containerPort"], it))
-        .collect();
+    let on_host = items(&container["ports"]).iter().filter(|it| it["hostPort"].is_number());
+    let mut lines: Vec<String> =
+        on_host.map(|it| line(&it["hostIP"], &it["hostPort"], &it["containerPort"], it)).collect();
     for service in services.into_iter().filter(|it| is_open(it)) {
         let address = &service["status"]["loadBalancer"]["ingress"][0]["ip"];
-        let field = if service["spec"]["type"] == "NodePort" {
-            "nodePort"
-        } else {
-            "port"
-        };
+        let field = if service["spec"]["type"] == "NodePort" { "nodePort" } else { "port" };
         let ports = items(&service["spec"]["ports"]).iter();
         lines.extend(ports.map(|it| line(address, &it[field], &it["targetPort"], it)));
     }

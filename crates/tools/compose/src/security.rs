@@ -31,11 +31,7 @@ pub fn take(service: &mut Mapping<'_>, container: &mut Container, pod: &mut Pod)
     let is_privileged = service.flag("privileged")?;
     set(&mut context, "privileged", is_privileged.then_some(true));
     let is_read_only = service.flag("read_only")?;
-    set(
-        &mut context,
-        "readOnlyRootFilesystem",
-        is_read_only.then_some(true),
-    );
+    set(&mut context, "readOnlyRootFilesystem", is_read_only.then_some(true));
     if !is_privileged {
         // Docker confines containers by default, and Kubernetes does not.
         context["seccompProfile"] = json!({"type": "RuntimeDefault"});
@@ -48,10 +44,7 @@ pub fn take(service: &mut Mapping<'_>, container: &mut Container, pod: &mut Pod)
     devices(service, container, pod)?;
     for (name, value) in service.pairs("sysctls")? {
         if !is_sysctl(&name) {
-            service.note(
-                "sysctls",
-                format!("{name:?} is not a valid name, and is not set"),
-            );
+            service.note("sysctls", format!("{name:?} is not a valid name, and is not set"));
             continue;
         }
         if !SAFE_SYSCTLS.iter().any(|safe| name.starts_with(safe)) {
@@ -87,9 +80,7 @@ fn users(service: &mut Mapping<'_>, container: &mut Container, pod: &mut Pod) ->
     if let Some(user) = service.text("user")? {
         let parts = user.splitn(2, ':').zip(["runAsUser", "runAsGroup"]);
         let parts = parts.filter(|(id, _)| !id.is_empty());
-        let ids: Option<Vec<_>> = parts
-            .map(|(id, field)| Some((field, numeric_id(id)?)))
-            .collect();
+        let ids: Option<Vec<_>> = parts.map(|(id, field)| Some((field, numeric_id(id)?))).collect();
         for (field, id) in ids.iter().flatten() {
             container.spec["securityContext"][field] = (*id).into();
         }
@@ -98,10 +89,7 @@ fn users(service: &mut Mapping<'_>, container: &mut Container, pod: &mut Pod) ->
     let is_first = pod.spec["containers"].is_null();
     for group in service.strings("group_add")? {
         match numeric_id(&group).filter(|_| is_first) {
-            Some(id) => append(
-                &mut pod.spec["securityContext"]["supplementalGroups"],
-                id.into(),
-            ),
+            Some(id) => append(&mut pod.spec["securityContext"]["supplementalGroups"], id.into()),
             None => container.options.groups.push(group),
         }
     }
@@ -112,9 +100,7 @@ fn capabilities(service: &mut Mapping<'_>, context: &mut Value) -> Result<()> {
     let mut take = |key: &str| -> Result<Vec<String>> {
         let names = service.strings(key)?.into_iter();
         let names = names.map(|name| name.to_ascii_uppercase());
-        Ok(names
-            .map(|name| name.trim_start_matches("CAP_").to_owned())
-            .collect())
+        Ok(names.map(|name| name.trim_start_matches("CAP_").to_owned()).collect())
     };
     let (added, mut dropped) = (take("cap_add")?, take("cap_drop")?);
     // Docker lets an addition win, and Kubernetes a removal.
@@ -151,10 +137,8 @@ fn profiles(service: &mut Mapping<'_>, context: &mut Value) -> Result<()> {
             (("label", _), Some((field @ ("user" | "role" | "type" | "level"), value))) => {
                 context["seLinuxOptions"][field] = value.into();
             }
-            _ => service.note(
-                "security_opt",
-                format!("{option} is ignored: Docker's default applies"),
-            ),
+            _ => service
+                .note("security_opt", format!("{option} is ignored: Docker's default applies")),
         }
     }
     Ok(())
@@ -183,11 +167,7 @@ fn ulimits(service: &mut Mapping<'_>, container: &mut Container) -> Result<()> {
 /// Nodes only raise `memlock` for a container with this capability, which Pod Security can see.
 fn allow_locking(service: &mut Mapping<'_>, container: &mut Container) {
     let capabilities = &container.spec["securityContext"]["capabilities"];
-    let is_listed = |list: &str| {
-        items(&capabilities[list])
-            .iter()
-            .any(|it| *it == "IPC_LOCK")
-    };
+    let is_listed = |list: &str| items(&capabilities[list]).iter().any(|it| *it == "IPC_LOCK");
     if container.is_privileged() || is_listed("add") {
         return;
     }
@@ -198,10 +178,7 @@ fn allow_locking(service: &mut Mapping<'_>, container: &mut Container) {
         );
         return;
     }
-    append(
-        &mut container.spec["securityContext"]["capabilities"]["add"],
-        "IPC_LOCK".into(),
-    );
+    append(&mut container.spec["securityContext"]["capabilities"]["add"], "IPC_LOCK".into());
     service.note("ulimits", "memlock adds the capability IPC_LOCK, which the Pod Security levels baseline and restricted forbid");
 }
 
@@ -217,20 +194,11 @@ fn devices(service: &mut Mapping<'_>, container: &mut Container, pod: &mut Pod) 
         let volume = pod.add_volume(json!({"hostPath": {"path": source}}));
         let target = clean(&device.text("target")?.unwrap_or(source));
         // Nodes only grant a device that the container mounts. Of two at one path, the first stays.
-        if container
-            .options
-            .devices
-            .iter()
-            .all(|it| it.target != target)
-        {
+        if container.options.devices.iter().all(|it| it.target != target) {
             let mut mount = json!({"name": volume, "mountPath": target});
             set(&mut mount, "readOnly", read_only.then_some(true));
             append(&mut container.spec["volumeMounts"], mount);
-            container.options.devices.push(HostDevice {
-                volume,
-                target,
-                read_only,
-            });
+            container.options.devices.push(HostDevice { volume, target, read_only });
         }
         pod.is_exclusive = true;
         device.finish();

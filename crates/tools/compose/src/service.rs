@@ -113,9 +113,7 @@ impl Converter<'_> {
             keys.finish();
         }
         let members = &service.record.services;
-        service
-            .after
-            .retain(|it| members.values().all(|member| *member != it.service));
+        service.after.retain(|it| members.values().all(|member| *member != it.service));
         for claim in std::mem::take(&mut pod.claims) {
             self.shared.add(claim);
         }
@@ -128,27 +126,20 @@ impl Converter<'_> {
         };
         let object = |suffix: &str, mut spec: Value, ignores_health: bool| {
             spec["selector"] = labels.clone();
-            set(
-                &mut spec,
-                "publishNotReadyAddresses",
-                ignores_health.then_some(true),
-            );
+            set(&mut spec, "publishNotReadyAddresses", ignores_health.then_some(true));
             json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata(suffix), "spec": spec})
         };
         let mut headless = object("", json!({"clusterIP": "None"}), true);
         headless["metadata"]["annotations"][NETWORKS_ANNOTATION] =
             json!(networks).to_string().into();
         service.services.push(headless);
-        for (suffix, kind, ports) in [
-            (PUBLISHED, "LoadBalancer", ports.published),
-            (EPHEMERAL, "NodePort", ports.ephemeral),
-        ] {
+        for (suffix, kind, ports) in
+            [(PUBLISHED, "LoadBalancer", ports.published), (EPHEMERAL, "NodePort", ports.ephemeral)]
+        {
             if !ports.is_empty() {
                 let spec = json!({"type": kind, "ports": Vec::from_iter(ports.into_values())});
                 // Only a service with other pods to take over keeps clients away from an unhealthy one.
-                service
-                    .services
-                    .push(object(suffix, spec, !workload.rolls(&pod)));
+                service.services.push(object(suffix, spec, !workload.rolls(&pod)));
             }
         }
         service.workload = workload.into_object(pod, &labels);
@@ -187,9 +178,7 @@ impl Converter<'_> {
             }
         }
         .into();
-        service
-            .builds
-            .extend(build::take(keys, &image, policy == "build", &self.secrets)?);
+        service.builds.extend(build::take(keys, &image, policy == "build", &self.secrets)?);
         container::take(keys, &mut deploy, &mut container, pod)?;
         security::take(keys, &mut container, pod)?;
         let mut mounts = Mounts {
@@ -202,10 +191,7 @@ impl Converter<'_> {
         mounts.take(keys)?;
         pod.take_labels(keys)?;
         dependencies(keys, service)?;
-        service
-            .record
-            .services
-            .insert(container.name.clone(), name.to_owned());
+        service.record.services.insert(container.name.clone(), name.to_owned());
         // `develop` is only for `docker compose watch`, and `attach` for the output of `up`.
         keys.skip(&["profiles", "develop", "attach"]);
         deploy.finish();

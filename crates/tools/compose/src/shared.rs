@@ -59,15 +59,12 @@ pub fn claim_source(name: &str) -> Value {
 /// Consumes the top-level `volumes`, `configs` and `secrets`.
 pub fn take(file: &mut Mapping<'_>, names: &Names<'_>) -> Result<Shared> {
     let mut shared = Shared::default();
-    for (section, kind) in [
-        ("volumes", "PersistentVolumeClaim"),
-        ("configs", "ConfigMap"),
-        ("secrets", "Secret"),
-    ] {
+    for (section, kind) in
+        [("volumes", "PersistentVolumeClaim"), ("configs", "ConfigMap"), ("secrets", "Secret")]
+    {
         let entries = file.entries(section)?;
-        let defaults = distinct(entries.iter().map(|(key, _)| key), |key| {
-            format!("{}-{key}", names.label)
-        });
+        let defaults =
+            distinct(entries.iter().map(|(key, _)| key), |key| format!("{}-{key}", names.label));
         for (key, mut entry) in entries {
             let is_external = entry.flag("external")?;
             let explicit = entry.text("name")?;
@@ -160,16 +157,13 @@ impl Shared {
             _ if !is_own => None,
             (Some(content), ..) => Some(content.into_bytes()),
             (_, Some(variable), _) => {
-                self.missing.push(format!(
-                    "{}: the variable {variable} is not set",
-                    entry.path_in_file
-                ));
+                self.missing
+                    .push(format!("{}: the variable {variable} is not set", entry.path_in_file));
                 None
             }
             (.., Some(path)) => match fs::metadata(&path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {
-                    self.missing
-                        .push(format!("{}: {path} does not exist", entry.path_in_file));
+                    self.missing.push(format!("{}: {path} does not exist", entry.path_in_file));
                     None
                 }
                 Ok(found) if !found.is_file() || found.len() > MAX_FILE_BYTES => {
@@ -201,11 +195,7 @@ impl Shared {
 /// The source for the options of Docker's `local` driver, if they name a folder or an NFS export.
 fn mounted_source(options: &BTreeMap<String, String>) -> Option<Value> {
     let device = options.get("device")?;
-    let flags: Vec<&str> = options
-        .get("o")
-        .map_or("", String::as_str)
-        .split(',')
-        .collect();
+    let flags: Vec<&str> = options.get("o").map_or("", String::as_str).split(',').collect();
     if flags.contains(&"bind") && device.starts_with('/') {
         return Some(
             json!({"hostPath": {"path": crate::mounts::clean(device), "type": "Directory"}}),

@@ -19,10 +19,7 @@ fn convert_file(file: &Path, namespace: Vec<Value>) -> (Project, Vec<String>) {
     let warnings = Warnings::default();
     let loaded = load(&options, &warnings).unwrap();
     let existing = Existing::new(&loaded.name, &loaded.former_name, namespace);
-    (
-        convert(loaded, &existing, &warnings).unwrap(),
-        warnings.into_vec(),
-    )
+    (convert(loaded, &existing, &warnings).unwrap(), warnings.into_vec())
 }
 
 /// Converts a file in a folder of this name, for a namespace with these objects.
@@ -95,10 +92,7 @@ fn two_projects_each_have_a_db_and_keep_its_name() {
     let (again, _) = converted_in("wiki", file, objects(&wiki));
     assert_eq!(objects(&again), objects(&wiki));
     let (similar, _) = converted_in("my-blog", file, objects(&blog));
-    assert_ne!(
-        template(&similar)["metadata"]["labels"],
-        template(&blog)["metadata"]["labels"]
-    );
+    assert_ne!(template(&similar)["metadata"]["labels"], template(&blog)["metadata"]["labels"]);
 }
 
 #[test]
@@ -111,15 +105,9 @@ volumes: {db_data: {driver_opts: {type: none, o: bind, device: /srv}}}";
         let (project, _) = converted_in("My.App", file, vec![claim.clone()]);
         template(&project)["spec"]["volumes"][0].clone()
     };
-    assert_eq!(
-        source(&claim)["persistentVolumeClaim"]["claimName"],
-        "my-app-db-data"
-    );
+    assert_eq!(source(&claim)["persistentVolumeClaim"]["claimName"], "my-app-db-data");
     claim["metadata"]["annotations"][PROJECT] = "myapp".into();
-    assert_eq!(
-        source(&claim)["persistentVolumeClaim"]["claimName"],
-        "my-app-db-data"
-    );
+    assert_eq!(source(&claim)["persistentVolumeClaim"]["claimName"], "my-app-db-data");
     claim["metadata"]["annotations"][PROJECT] = "my-app".into();
     assert_eq!(source(&claim)["hostPath"]["path"], "/srv");
 }
@@ -144,19 +132,12 @@ fn ports_are_open_only_where_the_file_says() {
     );
     let ports = |idx: usize| {
         let ports = project.services[0].services[idx]["spec"]["ports"].as_array();
-        ports
-            .unwrap()
-            .iter()
-            .map(|it| it["port"].clone())
-            .collect::<Vec<_>>()
+        ports.unwrap().iter().map(|it| it["port"].clone()).collect::<Vec<_>>()
     };
     assert_eq!(ports(1), [80, 8080]);
     assert_eq!(ports(2), [9000]);
     assert_eq!(project.services[0].services[2]["spec"]["type"], "NodePort");
-    assert_eq!(
-        notes,
-        ["services.web.ports: [::1]:5432 is not published; use 127.0.0.1"]
-    );
+    assert_eq!(notes, ["services.web.ports: [::1]:5432 is not published; use 127.0.0.1"]);
 }
 
 #[test]
@@ -174,10 +155,7 @@ fn values_arrive_as_under_compose() {
     secrets: [{source: s, mode: 0440}]
 secrets: {s: {environment: HOME}}",
     );
-    let (template, options) = (
-        template(&project),
-        annotation(template(&project), POD_ANNOTATION),
-    );
+    let (template, options) = (template(&project), annotation(template(&project), POD_ANNOTATION));
     let container = &template["spec"]["containers"][0];
     assert_eq!(container["command"], json!(["echo", "$$(date)"]));
     assert_eq!(
@@ -185,23 +163,14 @@ secrets: {s: {environment: HOME}}",
         json!({"limits": {"memory": "1048576"}, "requests": {"memory": "0"}})
     );
     assert_eq!(options["containers"]["app"], json!({"user": "www-data"}));
-    assert_eq!(
-        options["hosts"],
-        json!([["host.docker.internal", "host-gateway"]])
-    );
+    assert_eq!(options["hosts"], json!([["host.docker.internal", "host-gateway"]]));
     assert_eq!(
         template["spec"]["hostAliases"],
         json!([{"ip": "192.0.2.1", "hostnames": ["a", "b"]}])
     );
-    assert_eq!(
-        template["spec"]["volumes"][0]["secret"]["items"][0]["mode"],
-        288
-    );
+    assert_eq!(template["spec"]["volumes"][0]["secret"]["items"][0]["mode"], 288);
     assert_eq!(template["metadata"]["annotations"]["plain"], "d");
-    assert_eq!(
-        annotation(template, "kontiki.io/compose-labels"),
-        json!({"a[0].b": "c"})
-    );
+    assert_eq!(annotation(template, "kontiki.io/compose-labels"), json!({"a[0].b": "c"}));
 }
 
 #[test]

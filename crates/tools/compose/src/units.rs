@@ -7,9 +7,8 @@ pub fn seconds(text: &str) -> Result<i64> {
     let (mut total_ms, mut rest) = (0.0, text);
     while !rest.is_empty() {
         let end = rest.find(|c: char| c.is_alphabetic()).unwrap_or(rest.len());
-        let number: f64 = rest[..end]
-            .parse()
-            .with_context(|| format!("invalid duration {text:?}"))?;
+        let number: f64 =
+            rest[..end].parse().with_context(|| format!("invalid duration {text:?}"))?;
         rest = &rest[end..];
         let units = [
             ("ms", 1.0),
@@ -33,14 +32,9 @@ pub fn seconds(text: &str) -> Result<i64> {
 /// Parses a size such as `1.5gb`, `512m` or `1024` into bytes.
 pub fn bytes(text: &str) -> Result<i64> {
     let lower = text.trim().to_ascii_lowercase();
-    let end = lower
-        .find(|c: char| c.is_ascii_alphabetic())
-        .unwrap_or(lower.len());
+    let end = lower.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(lower.len());
     let (number, unit) = lower.split_at(end);
-    let number: f64 = number
-        .trim()
-        .parse()
-        .with_context(|| format!("invalid size {text:?}"))?;
+    let number: f64 = number.trim().parse().with_context(|| format!("invalid size {text:?}"))?;
     let power = match unit.trim_end_matches('b').trim_end_matches('i') {
         "" => 0,
         "k" => 1,
@@ -70,30 +64,19 @@ mod tests {
 
     #[test]
     fn only_what_kubernetes_would_expand_is_escaped() {
-        assert_eq!(
-            literal("$HOME $(date) $$ $$(x)"),
-            "$HOME $$(date) $$$ $$$$(x)"
-        );
+        assert_eq!(literal("$HOME $(date) $$ $$(x)"), "$HOME $$(date) $$$ $$$$(x)");
     }
 
     #[test]
     fn parses_durations_and_sizes() {
-        for (text, expected) in [
-            ("1m30s", 90),
-            ("500ms", 1),
-            ("2h", 7200),
-            ("0s", 0),
-            ("10µs", 1),
-        ] {
+        for (text, expected) in [("1m30s", 90), ("500ms", 1), ("2h", 7200), ("0s", 0), ("10µs", 1)]
+        {
             assert_eq!(seconds(text).unwrap(), expected, "{text}");
         }
         assert!(seconds("10").is_err());
-        for (text, expected) in [
-            ("1.5g", 1_610_612_736),
-            ("512MB", 536_870_912),
-            ("7", 7),
-            ("2kib", 2048),
-        ] {
+        for (text, expected) in
+            [("1.5g", 1_610_612_736), ("512MB", 536_870_912), ("7", 7), ("2kib", 2048)]
+        {
             assert_eq!(bytes(text).unwrap(), expected, "{text}");
         }
         assert!(bytes("1 parsec").is_err());

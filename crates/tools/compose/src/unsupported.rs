@@ -3,75 +3,30 @@
 /// The ends of paths, separated by spaces, and what follows from ignoring them.
 const CONSEQUENCES: [(&str, &str); 30] = [
     ("blkio_config", "disk I/O is not limited"),
-    (
-        "cgroup cgroup_parent",
-        "the container is in the cgroup of its pod",
-    ),
+    ("cgroup cgroup_parent", "the container is in the cgroup of its pod"),
     (
         "cpu_count cpu_percent cpu_period cpu_quota cpuset",
         "the container may use all CPUs; limit it with `cpus`",
     ),
-    (
-        "cpu_rt_period cpu_rt_runtime",
-        "the container gets no real-time scheduling",
-    ),
-    (
-        "cpu_shares",
-        "busy containers share CPUs according to `deploy.resources.reservations.cpus`",
-    ),
-    (
-        "credential_spec isolation",
-        "nodes only run Linux containers",
-    ),
-    (
-        "device_cgroup_rules",
-        "the container can only open the devices in `devices`",
-    ),
-    (
-        "domainname",
-        "the host name has no domain; write it into `hostname`",
-    ),
+    ("cpu_rt_period cpu_rt_runtime", "the container gets no real-time scheduling"),
+    ("cpu_shares", "busy containers share CPUs according to `deploy.resources.reservations.cpus`"),
+    ("credential_spec isolation", "nodes only run Linux containers"),
+    ("device_cgroup_rules", "the container can only open the devices in `devices`"),
+    ("domainname", "the host name has no domain; write it into `hostname`"),
     (
         "gpus reservations.devices generic_resources",
         "the container gets no GPU or other such device; request it from a device plugin in the converted objects",
     ),
-    (
-        "logging",
-        "output goes to the node's rotated log, which `kontiki compose logs` shows",
-    ),
+    ("logging", "output goes to the node's rotated log, which `kontiki compose logs` shows"),
     ("mac_address", "the container gets a random MAC address"),
-    (
-        "mem_swappiness memswap_limit",
-        "a container with a memory limit uses no swap",
-    ),
-    (
-        "models",
-        "no model is run, and the variables that name it are not set",
-    ),
-    (
-        "oom_kill_disable oom_score_adj",
-        "the node decides what is killed when memory runs out",
-    ),
-    (
-        "pids_limit pids",
-        "only the node limits the number of processes",
-    ),
-    (
-        "platform platforms",
-        "the image has to exist for the architecture of the node",
-    ),
-    (
-        "pull_refresh_after",
-        "the image is only pulled if the node lacks it",
-    ),
-    (
-        "runtime",
-        "the container runs with the node's default runtime",
-    ),
-    (
-        "storage_opt",
-        "the size of the container's file system is not limited",
-    ),
+    ("mem_swappiness memswap_limit", "a container with a memory limit uses no swap"),
+    ("models", "no model is run, and the variables that name it are not set"),
+    ("oom_kill_disable oom_score_adj", "the node decides what is killed when memory runs out"),
+    ("pids_limit pids", "only the node limits the number of processes"),
+    ("platform platforms", "the image has to exist for the architecture of the node"),
+    ("pull_refresh_after", "the image is only pulled if the node lacks it"),
+    ("runtime", "the container runs with the node's default runtime"),
+    ("storage_opt", "the size of the container's file system is not limited"),
     ("use_api_socket", "the container cannot reach Docker Engine"),
     ("userns_mode", "the container's users are those of the node"),
     ("uts", "the container has a host name of its own"),
@@ -79,10 +34,7 @@ const CONSEQUENCES: [(&str, &str); 30] = [
         "ipv4_address ipv6_address link_local_ips",
         "the container gets a new address at each start; refer to it by its name",
     ),
-    (
-        "interface_name priority gw_priority",
-        "the container has one interface, eth0",
-    ),
+    ("interface_name priority gw_priority", "the container has one interface, eth0"),
     (
         "restart_policy.delay restart_policy.window",
         "restarts are delayed by up to five minutes, more after each failure",
@@ -91,19 +43,10 @@ const CONSEQUENCES: [(&str, &str); 30] = [
         "rollback_config failure_action max_failure_ratio",
         "a failed update stops and is not rolled back; use `kontiki undo`",
     ),
-    (
-        "update_config.delay",
-        "an update goes on as soon as the new containers are healthy",
-    ),
-    (
-        "preferences max_replicas_per_node",
-        "the scheduler spreads the containers over the nodes",
-    ),
+    ("update_config.delay", "an update goes on as soon as the new containers are healthy"),
+    ("preferences max_replicas_per_node", "the scheduler spreads the containers over the nodes"),
     ("template_driver", "the content is used as it is"),
-    (
-        "entitlements privileged provenance sbom cache_to",
-        "the image is built without it",
-    ),
+    ("entitlements privileged provenance sbom cache_to", "the image is built without it"),
 ];
 
 /// What it means for the project that the key at this path is ignored.

@@ -34,10 +34,7 @@ impl Record {
             // Earlier versions wrote no record.
             let containers = items(&workload["spec"]["template"]["spec"]["containers"]);
             let names = containers.iter().map(|it| text(&it["name"]).to_owned());
-            Self {
-                services: names.map(|name| (name.clone(), name)).collect(),
-                ..Self::default()
-            }
+            Self { services: names.map(|name| (name.clone(), name)).collect(), ..Self::default() }
         })
     }
 }
@@ -84,10 +81,7 @@ impl Workload {
             restart: if is_global { Restart::Always } else { restart },
             restarts_unasked: asked != Some(Restart::Always)
                 && (is_global || restart == Restart::Always),
-            replicas: deploy
-                .number("replicas")?
-                .or(service.number("scale")?)
-                .unwrap_or(1),
+            replicas: deploy.number("replicas")?.or(service.number("scale")?).unwrap_or(1),
             is_global,
             update: update(deploy)?,
             affinity: placement(deploy)?,
@@ -131,11 +125,7 @@ impl Workload {
                 ("batch/v1", "Job")
             }
         };
-        set(
-            &mut spec,
-            "selector",
-            (kind != "Job").then(|| json!({"matchLabels": labels})),
-        );
+        set(&mut spec, "selector", (kind != "Job").then(|| json!({"matchLabels": labels})));
         json!({"apiVersion": version, "kind": kind, "spec": spec})
     }
 }
@@ -224,7 +214,5 @@ pub fn mounted<'a>(workload: &'a Value, kind: &str) -> BTreeSet<&'a str> {
         _ => "/persistentVolumeClaim/claimName",
     };
     let volumes = items(&workload["spec"]["template"]["spec"]["volumes"]).iter();
-    volumes
-        .filter_map(|it| it.pointer(pointer)?.as_str())
-        .collect()
+    volumes.filter_map(|it| it.pointer(pointer)?.as_str()).collect()
 }

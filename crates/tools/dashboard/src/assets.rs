@@ -31,14 +31,7 @@ struct Asset {
 static ASSETS: LazyLock<HashMap<&str, Asset>> = LazyLock::new(|| {
     let assets = FILES.iter().map(|&(path, content_type, content)| {
         let etag = format!("\"{}\"", hex::encode(&Sha256::digest(content)[..16]));
-        (
-            path,
-            Asset {
-                content_type,
-                content,
-                etag,
-            },
-        )
+        (path, Asset { content_type, content, etag })
     });
     assets.collect()
 });
@@ -54,10 +47,7 @@ pub fn serve(request: &Request) -> Response {
         Some(path) => path,
     };
     let Some(asset) = ASSETS.get(path) else {
-        return respond::error(&Status::new(
-            Reason::NotFound,
-            "the dashboard has no such file",
-        ));
+        return respond::error(&Status::new(Reason::NotFound, "the dashboard has no such file"));
     };
     // The header is a list, and a proxy that compresses may have marked the tag as weak.
     let cached = request.headers().get(IF_NONE_MATCH);

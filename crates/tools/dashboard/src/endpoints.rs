@@ -73,11 +73,7 @@ impl Endpoints {
         match work.await {
             Ok(Some(outcome)) => outcome.map_err(to_status),
             Ok(None) => {
-                let caveat = if is_write {
-                    "; some changes may have been made"
-                } else {
-                    ""
-                };
+                let caveat = if is_write { "; some changes may have been made" } else { "" };
                 let message = format!("the request took longer than {TIMEOUT:?}{caveat}");
                 Err(Status::new(Reason::Timeout, message))
             }
@@ -96,10 +92,7 @@ impl Call {
             "undo" => read_json(request).await.map(Self::Undo),
             "plan" => read_json(request).await.map(Self::Plan),
             "apply" => read_json(request).await.map(Self::Apply),
-            _ => Err(Status::new(
-                Reason::NotFound,
-                "the dashboard has no such endpoint",
-            )),
+            _ => Err(Status::new(Reason::NotFound, "the dashboard has no such endpoint")),
         }
     }
 
@@ -121,18 +114,11 @@ fn abridge(mut differences: Vec<Difference>) -> Vec<Difference> {
     if differences.len() > MAX_DIFFERENCES {
         let path = format!("… and {} more", differences.len() - MAX_DIFFERENCES);
         differences.truncate(MAX_DIFFERENCES);
-        differences.push(Difference {
-            path,
-            old: None,
-            new: None,
-        });
+        differences.push(Difference { path, old: None, new: None });
     }
     differences
 }
 
 fn differences_json(differences: Vec<Difference>) -> Value {
-    abridge(differences)
-        .iter()
-        .map(Difference::to_json)
-        .collect()
+    abridge(differences).iter().map(Difference::to_json).collect()
 }

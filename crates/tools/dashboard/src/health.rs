@@ -32,12 +32,8 @@ pub async fn read(channel: Channel, origin: Uri) -> Result<Value, Status> {
         authorities.get_certificates(GetCertificatesRequest {}),
         backups.get_backup_status(GetBackupStatusRequest {}),
     );
-    let timed_out = |_| {
-        Status::new(
-            Reason::Timeout,
-            "the replica did not report its status in time",
-        )
-    };
+    let timed_out =
+        |_| Status::new(Reason::Timeout, "the replica did not report its status in time");
     let outcomes = tokio::time::timeout(TIMEOUT, calls).await;
     let (status, certificates, backup) = outcomes.map_err(timed_out)?;
     let status = status.map_err(|status| from_grpc(&status))?.into_inner();

@@ -100,11 +100,7 @@ impl LocalDashboard {
             upstream,
             endpoints: Endpoints::default(),
         });
-        Ok(Self {
-            listener,
-            state,
-            user: viewer.username,
-        })
+        Ok(Self { listener, state, user: viewer.username })
     }
 
     /// The name by which the cluster knows the viewer.
@@ -113,10 +109,7 @@ impl LocalDashboard {
     }
 
     pub fn links(&self) -> Links {
-        Links {
-            address: self.state.address,
-            code: self.state.login.codes(),
-        }
+        Links { address: self.state.address, code: self.state.login.codes() }
     }
 
     /// Serves until it is dropped.
@@ -171,10 +164,8 @@ impl State {
         let token = take_token(request.headers_mut());
         let is_logged_in = token.is_some_and(|token| self.login.accepts(&token));
         let endpoint = crate::endpoint_of(&request).map(str::to_owned);
-        let is_api = matches!(
-            request.uri().path().split('/').nth(1),
-            Some("api" | "apis" | "version")
-        );
+        let is_api =
+            matches!(request.uri().path().split('/').nth(1), Some("api" | "apis" | "version"));
         let answer = match endpoint.as_deref() {
             None if !is_api => return Ok(assets::serve(&request)),
             Some("login") => {
@@ -204,9 +195,7 @@ impl State {
             }
             Some(_) => {
                 let (transport, namespace) = (Box::new(self.upstream.clone()), &self.namespace);
-                self.endpoints
-                    .serve(request, transport, Some(namespace))
-                    .await?
+                self.endpoints.serve(request, transport, Some(namespace)).await?
             }
         };
         Ok(respond::json(Ok(answer)))
@@ -268,11 +257,7 @@ mod tests {
             let mut headers = HeaderMap::new();
             headers.insert(HOST, host.parse().unwrap());
             headers.extend(origin.map(|origin| (ORIGIN, origin.parse().unwrap())));
-            assert_eq!(
-                check_origin(&headers).is_ok(),
-                is_allowed,
-                "{host} {origin:?}"
-            );
+            assert_eq!(check_origin(&headers).is_ok(), is_allowed, "{host} {origin:?}");
         }
     }
 }

@@ -39,11 +39,8 @@ struct Dashboard {
 
 /// Adds the dashboard to a replica's REST router. `grpc` has the services that report the cluster's health.
 pub fn mount(rest: Router, grpc: Router, is_enabled: bool) -> Router {
-    let dashboard = Arc::new(Dashboard {
-        rest: rest.clone(),
-        grpc,
-        endpoints: Endpoints::default(),
-    });
+    let dashboard =
+        Arc::new(Dashboard { rest: rest.clone(), grpc, endpoints: Endpoints::default() });
     let handle = move |request: Request| async move { dashboard.serve(request).await };
     crate::mount(rest, is_enabled.then(|| any(handle)))
 }
@@ -62,16 +59,10 @@ impl Dashboard {
             respond::require_method(&request, &Method::GET)?;
             return health::read(caller.channel(self.grpc.clone()), Uri::default()).await;
         }
-        let transport = InProcess {
-            rest: self.rest.clone(),
-            caller,
-            n_bytes_read: AtomicUsize::new(0),
-        };
+        let transport =
+            InProcess { rest: self.rest.clone(), caller, n_bytes_read: AtomicUsize::new(0) };
         if name != "session" {
-            return self
-                .endpoints
-                .serve(request, Box::new(transport), None)
-                .await;
+            return self.endpoints.serve(request, Box::new(transport), None).await;
         }
         respond::require_method(&request, &Method::GET)?;
         let viewer = match Viewer::identify(&transport).await {
@@ -169,11 +160,7 @@ impl Transport for InProcess {
                 with_reason(Reason::ServiceUnavailable, message)
             })?;
             self.n_bytes_read.fetch_add(body.len(), Ordering::Relaxed);
-            Ok(https::Response {
-                code,
-                body,
-                warnings,
-            })
+            Ok(https::Response { code, body, warnings })
         })
     }
 }

@@ -14,10 +14,7 @@ const JSON: &str = "application/json";
 
 /// The headers of all responses. Assets replace the first two.
 const HEADERS: [(&str, &str); 6] = [
-    (
-        "content-security-policy",
-        "default-src 'none'; frame-ancestors 'none'; sandbox",
-    ),
+    ("content-security-policy", "default-src 'none'; frame-ancestors 'none'; sandbox"),
     ("cache-control", "no-store"),
     ("x-content-type-options", "nosniff"),
     ("referrer-policy", "same-origin"),
@@ -39,11 +36,7 @@ pub fn error(status: &Status) -> Response {
 
 pub fn json(outcome: Result<Value, Status>) -> Response {
     match outcome {
-        Ok(value) => harden(pages::with_body(
-            StatusCode::OK,
-            JSON,
-            value.to_string().into(),
-        )),
+        Ok(value) => harden(pages::with_body(StatusCode::OK, JSON, value.to_string().into())),
         Err(status) => error(&status),
     }
 }

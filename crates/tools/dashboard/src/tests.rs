@@ -87,10 +87,7 @@ fn pod() -> Value {
 
 #[tokio::test]
 async fn assets_have_a_strict_policy_and_an_etag() {
-    for page in [
-        Page::new(true).await,
-        Page(mount_on_gateway(Router::new(), true)),
-    ] {
+    for page in [Page::new(true).await, Page(mount_on_gateway(Router::new(), true))] {
         let get = |path| Request::get(path);
         let (code, headers, body) = page.send(get("/dashboard/"), String::new()).await;
         assert_eq!(code, 200);
@@ -98,11 +95,9 @@ async fn assets_have_a_strict_policy_and_an_etag() {
         assert_eq!(headers["content-type"], "text/html; charset=utf-8");
         assert_eq!(headers["x-content-type-options"], "nosniff");
         let policy = headers["content-security-policy"].to_str().unwrap();
-        for directive in [
-            "default-src 'none'",
-            "frame-ancestors 'none'",
-            "require-trusted-types-for 'script'",
-        ] {
+        for directive in
+            ["default-src 'none'", "frame-ancestors 'none'", "require-trusted-types-for 'script'"]
+        {
             assert!(policy.contains(directive), "{policy}");
         }
         assert!(!policy.contains("unsafe"), "{policy}");
@@ -111,12 +106,7 @@ async fn assets_have_a_strict_policy_and_an_etag() {
         assert_eq!(page.send(again, String::new()).await.0, 304);
         let (_, headers, _) = page.send(get("/dashboard"), String::new()).await;
         assert_eq!(headers["location"], "/dashboard/");
-        assert_eq!(
-            page.send(get("/dashboard/../Cargo.toml"), String::new())
-                .await
-                .0,
-            404
-        );
+        assert_eq!(page.send(get("/dashboard/../Cargo.toml"), String::new()).await.0, 404);
     }
 }
 
@@ -130,10 +120,7 @@ async fn dashboard_can_be_turned_off() {
             assert_eq!(code, 404);
             assert!(status["message"].as_str().unwrap().contains("turned off"));
         }
-        assert_eq!(
-            page.send(Request::get("/livez"), String::new()).await.0,
-            200
-        );
+        assert_eq!(page.send(Request::get("/livez"), String::new()).await.0, 200);
     }
 }
 
@@ -156,30 +143,16 @@ async fn endpoints_have_only_the_viewers_rights() {
         ("undo", json!({"kind": "cm", "name": "a"})),
         ("plan", json!({"text": settings.to_string()})),
     ] {
-        assert_eq!(
-            page.call("wrong", endpoint, body.clone()).await.0,
-            401,
-            "{endpoint}"
-        );
-        assert_eq!(
-            page.call(PLAIN_TOKEN, endpoint, body).await.0,
-            403,
-            "{endpoint}"
-        );
+        assert_eq!(page.call("wrong", endpoint, body.clone()).await.0, 401, "{endpoint}");
+        assert_eq!(page.call(PLAIN_TOKEN, endpoint, body).await.0, 403, "{endpoint}");
     }
     let request = json!({"text": settings.to_string(), "index": ""});
     let refused = page.ok(PLAIN_TOKEN, "apply", request).await;
     assert!(refused["error"].as_str().unwrap().contains("forbidden"));
 
-    let explained = page
-        .ok(PLAIN_TOKEN, "explain?kind=pod&name=web", Value::Null)
-        .await;
+    let explained = page.ok(PLAIN_TOKEN, "explain?kind=pod&name=web", Value::Null).await;
     assert_eq!(explained["summary"], "default/web is waiting for a node.");
-    assert!(
-        explained["notes"]
-            .to_string()
-            .contains("needed to predict scheduling")
-    );
+    assert!(explained["notes"].to_string().contains("needed to predict scheduling"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -189,9 +162,7 @@ async fn pod_with_a_node_is_explained_without_listing_the_cluster() {
     let mut placed = pod();
     placed["spec"]["nodeName"] = json!("one");
     page.apply(&placed).await;
-    let explained = page
-        .ok(PLAIN_TOKEN, "explain?kind=pod&name=web", Value::Null)
-        .await;
+    let explained = page.ok(PLAIN_TOKEN, "explain?kind=pod&name=web", Value::Null).await;
     assert_eq!(explained["summary"], "default/web is on one.");
     // This user may not list nodes, so an attempt would leave a note.
     assert_eq!(explained["notes"], json!([]));
@@ -206,23 +177,16 @@ async fn stale_plans_and_undos_change_nothing() {
     let request = json!({"text": settings("three").to_string(), "index": stale["index"]});
     assert_eq!(page.call(ADMIN_TOKEN, "apply", request).await.0, 409);
 
-    let history = page
-        .ok(ADMIN_TOKEN, "history?kind=cm&name=a", Value::Null)
-        .await;
+    let history = page.ok(ADMIN_TOKEN, "history?kind=cm&name=a", Value::Null).await;
     let [first, second] = &history["versions"].as_array().unwrap()[..] else {
         panic!("{history}");
     };
-    assert_eq!(
-        second["differences"],
-        json!([{"path": "data.key", "old": "one", "new": "two"}])
-    );
+    assert_eq!(second["differences"], json!([{"path": "data.key", "old": "one", "new": "two"}]));
     let undo = |seen: &Value| json!({"kind": "cm", "name": "a", "current": seen["revision"]});
     assert_eq!(page.call(ADMIN_TOKEN, "undo", undo(first)).await.0, 409);
     let undone = page.ok(ADMIN_TOKEN, "undo", undo(second)).await;
     assert_eq!(undone["from"], first["revision"]);
-    let diff = page
-        .ok(ADMIN_TOKEN, "diff?kind=cm&name=a", Value::Null)
-        .await;
+    let diff = page.ok(ADMIN_TOKEN, "diff?kind=cm&name=a", Value::Null).await;
     assert_eq!(diff["differences"][0]["new"], "one");
 }
 
@@ -239,27 +203,16 @@ async fn dashboard_never_shows_secret_values() {
     }
     // A new object is shown as its file has it.
     assert!(answers[0].to_string().contains("stringData.key"));
-    assert!(
-        answers[1..]
-            .iter()
-            .all(|it| it.to_string().contains("data.key"))
-    );
+    assert!(answers[1..].iter().all(|it| it.to_string().contains("data.key")));
     for text in [
         with_data("Secret", "data", "canary-3").to_string(),
         "kind: Secret\ndata: {key: canary-4".to_owned(),
     ] {
-        answers.push(
-            page.call(ADMIN_TOKEN, "plan", json!({"text": text}))
-                .await
-                .1,
-        );
+        answers.push(page.call(ADMIN_TOKEN, "plan", json!({"text": text})).await.1);
     }
     let shown = json!(answers).to_string();
     // The second is `canary` in base64.
-    assert!(
-        !shown.contains("canary") && !shown.contains("Y2FuYXJ5"),
-        "{shown}"
-    );
+    assert!(!shown.contains("canary") && !shown.contains("Y2FuYXJ5"), "{shown}");
 }
 
 /// The definition of a kind in `example.com/v1` that may have any fields.

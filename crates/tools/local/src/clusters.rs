@@ -34,14 +34,8 @@ pub(crate) fn home() -> PathBuf {
 fn default_dir() -> PathBuf {
     let usual = files::default_data_dir();
     // Earlier versions created the directory in the caller's home under `sudo -E`.
-    let is_roots = usual
-        .symlink_metadata()
-        .is_ok_and(|it| it.is_dir() && it.uid() == 0);
-    if is_roots {
-        usual
-    } else {
-        home().join(".kontiki")
-    }
+    let is_roots = usual.symlink_metadata().is_ok_and(|it| it.is_dir() && it.uid() == 0);
+    if is_roots { usual } else { home().join(".kontiki") }
 }
 
 /// The cluster of this name, whether it exists or not.
@@ -147,10 +141,9 @@ mod tests {
 
     #[test]
     fn names_select_directories_and_contexts() {
-        for (name, expected, option) in [
-            (DEFAULT, "kontiki", ""),
-            ("dev", "kontiki-dev", " --name dev"),
-        ] {
+        for (name, expected, option) in
+            [(DEFAULT, "kontiki", ""), ("dev", "kontiki-dev", " --name dev")]
+        {
             let layout = named(name).unwrap();
             assert_eq!(context(&layout).unwrap(), expected);
             assert_eq!(flag(&layout), option);

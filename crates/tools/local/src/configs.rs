@@ -109,9 +109,8 @@ pub fn reissue_node(layout: &Layout, api: &Authority, name: &str, revision: u64)
 fn follow_rotation(layout: &Layout, settings: &Settings) -> Result<()> {
     let folders =
         (1..=settings.servers).map(|idx| layout.data(&Settings::server_name(idx)).join("pki"));
-    let folders: Vec<PathBuf> = folders
-        .filter(|pki| pki.join(kontiki_pki::TOKEN_KEY).exists())
-        .collect();
+    let folders: Vec<PathBuf> =
+        folders.filter(|pki| pki.join(kontiki_pki::TOKEN_KEY).exists()).collect();
     let last_write = |pki: &&PathBuf| {
         let written = |name| pki.join(name).metadata().ok()?.modified().ok();
         kontiki_pki::SERVER_FILES.iter().filter_map(written).max()
@@ -129,11 +128,7 @@ fn follow_rotation(layout: &Layout, settings: &Settings) -> Result<()> {
     };
     let admin = |dir: &std::path::Path| kontiki_pki::CertKeyPair::load(dir, "admin").ok().flatten();
     let own = admin(&layout.pki()).and_then(|own| revision(&own));
-    match folders
-        .iter()
-        .filter_map(|pki| admin(pki))
-        .max_by_key(revision)
-    {
+    match folders.iter().filter_map(|pki| admin(pki)).max_by_key(revision) {
         Some(replica_admin) if revision(&replica_admin).unwrap_or(0) > own.unwrap_or(0) => {
             replica_admin.save(&layout.pki(), "admin")
         }
@@ -144,14 +139,12 @@ fn follow_rotation(layout: &Layout, settings: &Settings) -> Result<()> {
 fn server_config(layout: &Layout, settings: &Settings, idx: u32, tokens: PathBuf) -> ServerConfig {
     let (api_port, peer_port) = settings.server_ports[idx as usize - 1];
     let name = Settings::server_name(idx);
-    let members = (1u64..)
-        .zip(&settings.server_ports)
-        .map(|(id, (api, peer))| MemberConfig {
-            id,
-            name: Settings::server_name(id as u32),
-            peer_endpoint: loopback(*peer).to_string(),
-            api_endpoint: loopback(*api).to_string(),
-        });
+    let members = (1u64..).zip(&settings.server_ports).map(|(id, (api, peer))| MemberConfig {
+        id,
+        name: Settings::server_name(id as u32),
+        peer_endpoint: loopback(*peer).to_string(),
+        api_endpoint: loopback(*api).to_string(),
+    });
     ServerConfig {
         replica_id: u64::from(idx),
         data_dir: layout.data(&name),
@@ -172,10 +165,7 @@ fn server_config(layout: &Layout, settings: &Settings, idx: u32, tokens: PathBuf
 
 fn agent_config(layout: &Layout, settings: &Settings, idx: u32) -> AgentConfig {
     let node_name = Settings::node_name(idx);
-    let servers = settings
-        .server_ports
-        .iter()
-        .map(|(api, _)| loopback(*api).to_string());
+    let servers = settings.server_ports.iter().map(|(api, _)| loopback(*api).to_string());
     AgentConfig {
         servers: servers.collect(),
         data_dir: layout.data(&node_name),

@@ -37,11 +37,7 @@ impl Containers {
     /// `None` if the cluster's nodes do not run in containers.
     pub fn of(settings: &Settings) -> Option<Self> {
         let own = settings.containers.clone()?;
-        Some(Self {
-            engine: Docker::new(&own.docker_host),
-            settings: settings.clone(),
-            own,
-        })
+        Some(Self { engine: Docker::new(&own.docker_host), settings: settings.clone(), own })
     }
 
     pub fn docker_host(&self) -> &str {
@@ -105,10 +101,7 @@ impl Containers {
 
     /// Creates the nodes' network, and returns their address.
     pub async fn start_network(&self, image: &str) -> Result<Ipv4Addr> {
-        let network = self
-            .engine
-            .ensure_network(&self.name(), self.labels())
-            .await;
+        let network = self.engine.ensure_network(&self.name(), self.labels()).await;
         network.context("failed to create a Docker network")?;
         let mut holder = self.container(self.holder(), image, &["idle"]);
         // While a container uses the volume, `docker volume prune` leaves it alone.
@@ -117,9 +110,7 @@ impl Containers {
             let setting = "net.ipv6.conf.all.disable_ipv6";
             holder.sysctls.insert(setting.into(), "0".into());
         }
-        self.engine
-            .ensure_volume(&self.name(), self.labels())
-            .await?;
+        self.engine.ensure_volume(&self.name(), self.labels()).await?;
         let started = self.replace(&holder).await;
         started.context("failed to start the container of the nodes' network")?;
         let address = self.address().await?;

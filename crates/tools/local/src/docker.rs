@@ -42,9 +42,7 @@ pub(crate) fn read_json(path: &Path) -> Option<Value> {
 fn context_host(dir: &Path, name: Option<String>) -> Option<String> {
     let name = match name {
         Some(name) => Value::from(name),
-        None => read_json(&dir.join("config.json"))?
-            .get("currentContext")?
-            .clone(),
+        None => read_json(&dir.join("config.json"))?.get("currentContext")?.clone(),
     };
     let folders = std::fs::read_dir(dir.join("contexts/meta")).ok()?.flatten();
     let mut contexts = folders.filter_map(|it| read_json(&it.path().join("meta.json")));
@@ -104,10 +102,7 @@ async fn get(host: &str, path: &str) -> Result<String> {
         let request = format!("GET {path} HTTP/1.0\r\nHost: docker\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
         let mut response = Vec::new();
-        stream
-            .take(MAX_RESPONSE_BYTES)
-            .read_to_end(&mut response)
-            .await?;
+        stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut response).await?;
         anyhow::Ok(String::from_utf8_lossy(&response).into_owned())
     };
     tokio::time::timeout(TIMEOUT, request).await?

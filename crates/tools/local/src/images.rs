@@ -101,11 +101,7 @@ async fn send(
 /// Whether a node's image list has this image id under this name.
 fn has_image(list: &Value, reference: &str, id: &str) -> bool {
     let last_segment = reference.rsplit('/').next().unwrap_or(reference);
-    let default_tag = if last_segment.contains(':') {
-        ""
-    } else {
-        ":latest"
-    };
+    let default_tag = if last_segment.contains(':') { "" } else { ":latest" };
     let tag = Value::from(format!("{reference}{default_tag}"));
     let mut images = items(&list["images"]).iter();
     images.any(|image| image["id"] == id && items(&image["tags"]).contains(&tag))

@@ -26,11 +26,7 @@ pub struct Delivery {
 
 /// Adds the cluster to `~/.kube/config`, unless it has no name, or the user has set `KUBECONFIG` and so does not use that file.
 pub fn deliver(layout: &Layout) -> Delivery {
-    let mut delivery = Delivery {
-        own: layout.kubeconfig(),
-        shared: None,
-        problem: None,
-    };
+    let mut delivery = Delivery { own: layout.kubeconfig(), shared: None, problem: None };
     let has_own_config = std::env::var_os("KUBECONFIG").is_some_and(|paths| !paths.is_empty());
     let context = clusters::context(layout);
     if context.is_none() && has_own_config {
@@ -60,10 +56,7 @@ impl Delivery {
     }
 
     fn copy_for(&mut self, caller: &Caller, layout: &Layout, context: Option<&str>) -> Result<()> {
-        let (content, copy) = (
-            files::read(&layout.kubeconfig())?,
-            copy_path(caller, layout)?,
-        );
+        let (content, copy) = (files::read(&layout.kubeconfig())?, copy_path(caller, layout)?);
         let copied = caller.act(|| {
             files::create_private_dir(&caller.home.join(".kube"))?;
             files::write_private(&copy, content.as_bytes())
@@ -89,20 +82,16 @@ pub fn added_context(layout: &Layout) -> Option<String> {
 /// sudo, that is the caller's context.
 pub fn other_current_context(layout: &Layout) -> Option<String> {
     let (name, current) = match Caller::find() {
-        Some(caller) => caller
-            .act(|| Ok(kubeconfig::current_kontiki_context(&caller.home)))
-            .ok()?,
+        Some(caller) => {
+            caller.act(|| Ok(kubeconfig::current_kontiki_context(&caller.home))).ok()?
+        }
         None => kubeconfig::current_kontiki_context(&clusters::home()),
     }?;
     // Stopped clusters may have the same port, and a restored copy has the same authority.
     let is_same = || {
         let settings: Settings = kontiki_config::load(&layout.settings()).ok()?;
         let own = kubeconfig::read(&layout.kubeconfig()).ok()?;
-        let mut ports = settings
-            .server_ports
-            .iter()
-            .map(|(api, _)| *api)
-            .chain([settings.port]);
+        let mut ports = settings.server_ports.iter().map(|(api, _)| *api).chain([settings.port]);
         let has_port = ports.any(|port| loopback(port).to_string() == current.endpoint());
         let has_authority =
             kontiki_pki::each_pem(&own.ca_pem).any(|it| current.ca_pem.contains(it.trim()));
@@ -116,9 +105,9 @@ pub fn other_current_context(layout: &Layout) -> Option<String> {
 /// Undoes [`deliver`].
 pub fn withdraw(layout: &Layout) -> Result<()> {
     let context = clusters::context(layout);
-    let own = context.as_deref().map_or(Ok(()), |context| {
-        remove(&clusters::home(), &layout.kubeconfig(), context)
-    });
+    let own = context
+        .as_deref()
+        .map_or(Ok(()), |context| remove(&clusters::home(), &layout.kubeconfig(), context));
     match Caller::find() {
         Some(caller) => withdraw_from(&caller, layout, context.as_deref()).and(own),
         None => own,
@@ -195,19 +184,11 @@ mod tests {
         let layout = Layout::new(&dir.path().join("cluster"));
         let settings = Settings::choose("c".into(), 1, 0, 0).unwrap();
         configs::write(&layout, &settings, None).unwrap();
-        let caller = Caller {
-            uid: USER.into(),
-            gid: USER.into(),
-            home: dir.path().join("home"),
-        };
+        let caller = Caller { uid: USER.into(), gid: USER.into(), home: dir.path().join("home") };
         fs::create_dir(&caller.home).unwrap();
         chown(&caller.home, Some(USER), Some(USER)).unwrap();
         let deliver = || {
-            let mut delivery = Delivery {
-                own: layout.kubeconfig(),
-                shared: None,
-                problem: None,
-            };
+            let mut delivery = Delivery { own: layout.kubeconfig(), shared: None, problem: None };
             let result = delivery.copy_for(&caller, &layout, Some("kontiki"));
             result.map(|()| delivery)
         };
@@ -216,10 +197,7 @@ mod tests {
         let (_, shared) = delivery.shared.unwrap();
         for path in [&delivery.own, &shared] {
             let file = path.metadata().unwrap();
-            assert_eq!(
-                (file.uid(), file.gid(), file.mode() & 0o777),
-                (USER, USER, 0o600)
-            );
+            assert_eq!((file.uid(), file.gid(), file.mode() & 0o777), (USER, USER, 0o600));
         }
         let roots = dir.path().join("roots-file");
         fs::write(&roots, "{}").unwrap();

@@ -15,9 +15,7 @@ pub struct Layout {
 impl Layout {
     /// Makes `dir` absolute, so that it means the same to every process.
     pub fn new(dir: &Path) -> Self {
-        Self {
-            dir: std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()),
-        }
+        Self { dir: std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()) }
     }
 
     pub fn dir(&self) -> &Path {
@@ -61,10 +59,7 @@ impl Layout {
             self.run(),
             self.settings(),
         ];
-        let names: Vec<&str> = all
-            .iter()
-            .filter_map(|path| path.file_name()?.to_str())
-            .collect();
+        let names: Vec<&str> = all.iter().filter_map(|path| path.file_name()?.to_str()).collect();
         let mut entries = std::fs::read_dir(&self.dir)
             .into_iter()
             .flatten()

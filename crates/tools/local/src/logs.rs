@@ -80,19 +80,13 @@ impl Log {
             return Ok(());
         }
         let room = (MAX_LINE_BYTES - self.line.len()) as u64;
-        let n_read = (&mut self.file)
-            .take(room)
-            .read_until(b'\n', &mut self.line)?;
+        let n_read = (&mut self.file).take(room).read_until(b'\n', &mut self.line)?;
         // Somebody has emptied the file.
         if n_read == 0 && self.file.get_ref().metadata()?.len() < self.file.stream_position()? {
             self.file.rewind()?;
             self.line.clear();
         }
-        let word = self
-            .line
-            .split(|byte| *byte == b' ')
-            .next()
-            .unwrap_or_default();
+        let word = self.line.split(|byte| *byte == b' ').next().unwrap_or_default();
         // Times in the same format can be compared as strings.
         if word.first().is_some_and(u8::is_ascii_digit) && word.ends_with(b"Z") {
             self.time = word.to_vec();
@@ -108,12 +102,7 @@ fn start_of_tail(file: &File, n_lines: usize) -> io::Result<u64> {
         let start = end.saturating_sub(BLOCK_BYTES);
         let mut block = vec![0; (end - start) as usize];
         file.read_exact_at(&mut block, start)?;
-        for (idx, _) in block
-            .iter()
-            .enumerate()
-            .rev()
-            .filter(|(_, it)| **it == b'\n')
-        {
+        for (idx, _) in block.iter().enumerate().rev().filter(|(_, it)| **it == b'\n') {
             if n_breaks == n_lines {
                 return Ok(start + idx as u64 + 1);
             }
@@ -142,10 +131,7 @@ mod tests {
         write("node-1.log", "2Z b\nno time\n5Z e\n");
         write("server-1.log", "1Z a\n3Z c\n6Z unfin");
         let open = |tail| Logs::open(&layout, &names(&layout), tail).unwrap();
-        assert_eq!(
-            drain(&mut open(None)),
-            ["1Z a", "2Z b", "no time", "3Z c", "5Z e"]
-        );
+        assert_eq!(drain(&mut open(None)), ["1Z a", "2Z b", "no time", "3Z c", "5Z e"]);
         assert_eq!(drain(&mut open(Some(1))), ["3Z c", "5Z e"]);
 
         let mut logs = open(Some(0));

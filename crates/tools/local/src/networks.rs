@@ -75,9 +75,7 @@ impl UsedNetworks {
     }
 
     fn check(&self, flag: &str, cidrs: &str) -> Result<String> {
-        cidrs
-            .parse::<ClusterNetwork>()
-            .with_context(|| format!("invalid {flag}"))?;
+        cidrs.parse::<ClusterNetwork>().with_context(|| format!("invalid {flag}"))?;
         if let Some(conflict) = ipv4(cidrs).and_then(|network| self.conflict(network)) {
             bail!(
                 "{flag} {cidrs} contains {conflict}, which this machine uses; choose another network"

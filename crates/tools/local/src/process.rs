@@ -48,11 +48,7 @@ impl Process {
         Self {
             name: name.into(),
             pid_file: layout.run().join(format!("{name}.pid")),
-            config: if name == RELAY {
-                layout.settings()
-            } else {
-                layout.config(name)
-            },
+            config: if name == RELAY { layout.settings() } else { layout.config(name) },
             log: layout.logs().join(format!("{name}.log")),
         }
     }

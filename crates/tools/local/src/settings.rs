@@ -108,9 +108,7 @@ impl Settings {
         let (port, server_ports, ingress_ports) = if base == 0 {
             free_ports(servers)?
         } else {
-            let ports = (1..=servers as u16)
-                .map(|i| base + i * PORT_STEP)
-                .map(|p| (p, p + 1));
+            let ports = (1..=servers as u16).map(|i| base + i * PORT_STEP).map(|p| (p, p + 1));
             (base, ports.collect(), usual_ingress_ports())
         };
         let settings = Self {
@@ -132,15 +130,12 @@ impl Settings {
     /// Adds the IPv6 networks that are missing: unique local addresses (RFC 4193) that are derived from the cluster id.
     pub fn with_ipv6(mut self) -> Self {
         let id = format!("{:0>10}", self.cluster_id);
-        let id = id
-            .get(..10)
-            .filter(|id| id.bytes().all(|it| it.is_ascii_hexdigit()));
+        let id = id.get(..10).filter(|id| id.bytes().all(|it| it.is_ascii_hexdigit()));
         let id = id.unwrap_or("0000000000");
         let prefix = format!("fd{}:{}:{}", &id[..2], &id[2..6], &id[6..]);
-        for (cidrs, rest) in [
-            (&mut self.cluster_cidr, "::/56"),
-            (&mut self.service_cidr, ":ff00::/112"),
-        ] {
+        for (cidrs, rest) in
+            [(&mut self.cluster_cidr, "::/56"), (&mut self.service_cidr, ":ff00::/112")]
+        {
             if !cidrs.contains(',') {
                 *cidrs = format!("{cidrs},{prefix}{rest}");
             }
@@ -165,13 +160,8 @@ impl Settings {
 
     /// Fails with advice when one of the ports is taken.
     pub fn check_free(&self) -> Result<()> {
-        let own = self
-            .server_ports
-            .iter()
-            .flat_map(|(api, peer)| [*api, *peer]);
-        std::iter::once(self.port)
-            .chain(own)
-            .try_for_each(|port| check_free(loopback(port)))
+        let own = self.server_ports.iter().flat_map(|(api, peer)| [*api, *peer]);
+        std::iter::once(self.port).chain(own).try_for_each(|port| check_free(loopback(port)))
     }
 
     /// Name of a replica, counted from 1.
@@ -228,9 +218,7 @@ fn free_ports(servers: u32) -> Result<Ports> {
         Ok(port)
     };
     let port = next()?;
-    let ports = (0..servers)
-        .map(|_| Ok((next()?, next()?)))
-        .collect::<Result<_>>()?;
+    let ports = (0..servers).map(|_| Ok((next()?, next()?))).collect::<Result<_>>()?;
     Ok((port, ports, (next()?, next()?)))
 }
 
@@ -241,11 +229,8 @@ mod tests {
     #[test]
     fn ports_are_distinct_and_a_taken_one_is_named() {
         let settings = Settings::choose("c".into(), 3, 1, 0).unwrap();
-        let mut ports: Vec<u16> = settings
-            .server_ports
-            .iter()
-            .flat_map(|(api, peer)| [*api, *peer])
-            .collect();
+        let mut ports: Vec<u16> =
+            settings.server_ports.iter().flat_map(|(api, peer)| [*api, *peer]).collect();
         ports.push(settings.port);
         ports.sort_unstable();
         ports.dedup();

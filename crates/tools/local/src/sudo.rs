@@ -42,11 +42,7 @@ impl Caller {
             unistd::setfsuid(self.uid);
             // These calls report no errors, only the previous value.
             let ids = (unistd::setfsuid(self.uid), unistd::setfsgid(self.gid));
-            ensure!(
-                ids == (self.uid, self.gid),
-                "cannot act as user {}",
-                self.uid
-            );
+            ensure!(ids == (self.uid, self.gid), "cannot act as user {}", self.uid);
             work()
         };
         let result = std::thread::scope(|scope| scope.spawn(as_caller).join());

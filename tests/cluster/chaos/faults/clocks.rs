@@ -23,11 +23,7 @@ pub async fn jump(testbed: &mut Testbed) -> FaultResult {
     for (leader_skew, follower_skew) in [(HOUR, 0), (0, HOUR), (0, 0)] {
         for (idx, replica) in replicas.all.iter().enumerate() {
             let is_leader = idx == leader;
-            replica.clock.set(if is_leader {
-                leader_skew
-            } else {
-                follower_skew
-            });
+            replica.clock.set(if is_leader { leader_skew } else { follower_skew });
         }
         let skew = eventually("the replica's clock is read", || skew(&api)).await;
         if (skew - leader_skew).abs() > TOLERANCE {

@@ -24,11 +24,7 @@ pub async fn kill_hollow_agents(testbed: &mut Testbed) -> FaultResult {
     random_delay().await;
     testbed.hollow[idx].replace(&testbed.replicas.program, &testbed.replicas.kubeconfig());
     let mut pods = testbed.pods.values();
-    if pods.any(|pod| nodes.contains(&pod.node)) {
-        Ok(())
-    } else {
-        Err("the node had no pods")
-    }
+    if pods.any(|pod| nodes.contains(&pod.node)) { Ok(()) } else { Err("the node had no pods") }
 }
 
 /// The containers must keep running, which `Testbed::settle` checks.
@@ -45,9 +41,7 @@ pub async fn cut_off(testbed: &mut Testbed) -> FaultResult {
     let ips = replicas.all.iter().map(|replica| replica.machine.ip.into());
     let ips = ips.chain([replicas.virtual_ip()]);
     let links = ips.flat_map(|ip| [(node, ip), (ip, node)]).collect();
-    replicas
-        .partition(links, async || tokio::time::sleep(CUT_OFF).await)
-        .await
+    replicas.partition(links, async || tokio::time::sleep(CUT_OFF).await).await
 }
 
 /// The containers die with their engine, and must be restarted.
@@ -67,10 +61,7 @@ pub async fn power_loss(testbed: &mut Testbed) -> FaultResult {
 /// Waits until all pods of the node run in new containers.
 async fn wait_for_new_containers(testbed: &mut Testbed) -> FaultResult {
     let (clients, nodes) = (&testbed.replicas.shared_clients, testbed.nodes());
-    let before = testbed
-        .pods
-        .iter()
-        .filter(|(_, pod)| pod.node == node::NAME);
+    let before = testbed.pods.iter().filter(|(_, pod)| pod.node == node::NAME);
     let before: Vec<_> = before.collect();
     if before.is_empty() {
         return Err("the node had no pods");

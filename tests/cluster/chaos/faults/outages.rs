@@ -65,10 +65,7 @@ async fn inject_twice(testbed: &mut Testbed, outage: Outage) -> FaultResult {
 async fn inject(testbed: &mut Testbed, outage: Outage, victim: usize) {
     let conditions = ready_conditions(testbed).await;
     let probes = Probes::start(testbed).await;
-    eprintln!(
-        "           replica {} is hit",
-        testbed.replicas.all[victim].id
-    );
+    eprintln!("           replica {} is hit", testbed.replicas.all[victim].id);
     begin(testbed, outage, victim).await;
     probes.wait_for_success().await;
     wait_for_heartbeats(testbed).await;

@@ -24,10 +24,7 @@ pub async fn restart(testbed: &mut Testbed) -> FaultResult {
 
 /// Upgrades from the previous build to the one under test, rolls back if possible, and upgrades again.
 pub async fn upgrade(testbed: &mut Testbed) -> FaultResult {
-    let (old, new) = (
-        previous_binary().ok_or("KONTIKI_PREVIOUS is not set")?,
-        kontiki_binary(),
-    );
+    let (old, new) = (previous_binary().ok_or("KONTIKI_PREVIOUS is not set")?, kontiki_binary());
     if testbed.replicas.program == old {
         roll_forward(testbed, &new).await;
     }

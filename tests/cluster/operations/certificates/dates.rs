@@ -29,16 +29,10 @@ async fn replica_reissues_ca_and_certificates_that_are_not_yet_valid() {
     let key = rcgen::KeyPair::from_pem(&authority(&pki).pair().key_pem).unwrap();
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
-    params
-        .distinguished_name
-        .push(rcgen::DnType::CommonName, API_CA_NAME);
+    params.distinguished_name.push(rcgen::DnType::CommonName, API_CA_NAME);
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(0));
     params.not_before = start.into();
-    std::fs::write(
-        pki.join("api-ca.crt"),
-        params.self_signed(&key).unwrap().pem(),
-    )
-    .unwrap();
+    std::fs::write(pki.join("api-ca.crt"), params.self_signed(&key).unwrap().pem()).unwrap();
     for name in ["admin", "gateway"] {
         let old = CertKeyPair::load(&pki, name).unwrap().unwrap();
         let mut subject =
@@ -71,11 +65,7 @@ async fn gateway_replaces_a_certificate_that_has_expired_or_lacks_a_host() {
     // Adding the address that the gateway connects from needs no token.
     gateway.stop();
     std::fs::remove_file(gateway.dir.join("token")).unwrap();
-    authority
-        .issue(&subject)
-        .unwrap()
-        .save(&pki, "gateway")
-        .unwrap();
+    authority.issue(&subject).unwrap().save(&pki, "gateway").unwrap();
     gateway.restart(&["--host", "api.example.com"]);
     gateway.wait_until_serving().await;
     gateway.wait_for_log("api.example.com").await;

@@ -18,25 +18,17 @@ pub fn admin(cluster: &LocalCluster) -> ClientConfig {
 /// The status code and the body of a GET; `None` if the connection fails.
 pub async fn get(access: &ClientConfig, path: &str) -> Option<(u16, String)> {
     let response = Client::new(access.clone()).unwrap().get(path).await.ok()?;
-    Some((
-        response.code,
-        String::from_utf8_lossy(&response.body).into(),
-    ))
+    Some((response.code, String::from_utf8_lossy(&response.body).into()))
 }
 
 pub async fn is_accepted(access: &ClientConfig) -> bool {
-    get(access, "/api")
-        .await
-        .is_some_and(|(code, _)| code == 200)
+    get(access, "/api").await.is_some_and(|(code, _)| code == 200)
 }
 
 /// Asserts that a request is rejected with 401, and that the message contains `cause`.
 pub async fn assert_unauthorized(access: &ClientConfig, cause: &str) {
     let response = eventually("the server responds", || get(access, "/api")).await;
-    assert!(
-        response.0 == 401 && response.1.contains(cause),
-        "{response:?}"
-    );
+    assert!(response.0 == 401 && response.1.contains(cause), "{response:?}");
 }
 
 /// Joins a new machine as a node, without starting an agent.
@@ -51,11 +43,8 @@ pub async fn join_node(
         data_dir: dir.path().into(),
         ..AgentConfig::default()
     };
-    let join = JoinConfig {
-        endpoint: admin.endpoint().into(),
-        token: token.into(),
-        token_file: None,
-    };
+    let join =
+        JoinConfig { endpoint: admin.endpoint().into(), token: token.into(), token_file: None };
     kontiki_join::node(&config, &join).await?;
     let identity = CertKeyPair::load(&dir.path().join("pki"), "node")?;
     Ok(ClientConfig { identity, ..admin })
@@ -76,10 +65,7 @@ impl GatewayMachine {
         let mut gateway = Self {
             dir: cluster.scratch().join("east"),
             replica: admin.endpoint().into(),
-            access: ClientConfig {
-                server: format!("https://{}", free_address()),
-                ..admin
-            },
+            access: ClientConfig { server: format!("https://{}", free_address()), ..admin },
             process: None,
         };
         std::fs::create_dir(&gateway.dir).unwrap();

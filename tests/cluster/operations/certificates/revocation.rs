@@ -24,10 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 async fn watch(access: &ClientConfig) -> Lines {
     let client = Client::new(access.clone()).unwrap();
     let mut connection = client.connect().await.unwrap();
-    let mut lines = connection
-        .stream("/api/v1/namespaces?watch=1")
-        .await
-        .unwrap();
+    let mut lines = connection.stream("/api/v1/namespaces?watch=1").await.unwrap();
     assert!(lines.next_line().await.unwrap().is_some());
     lines
 }
@@ -60,23 +57,14 @@ async fn revoked_user_is_rejected_by_every_replica_and_gateway() {
     let gateway = GatewayMachine::join(&cluster).await;
     let leaked = admin(&cluster);
     let mut copies = vec![gateway.access.clone()];
-    copies.extend(
-        cluster
-            .settings()
-            .server_ports
-            .iter()
-            .map(|(api, _)| ClientConfig {
-                server: format!("https://{}", loopback(*api)),
-                ..leaked.clone()
-            }),
-    );
+    copies.extend(cluster.settings().server_ports.iter().map(|(api, _)| ClientConfig {
+        server: format!("https://{}", loopback(*api)),
+        ..leaked.clone()
+    }));
     let watches = futures::future::join_all(copies.iter().map(watch)).await;
 
     let mut revocations = RevocationServiceClient::new(grpc::channel(&leaked).await.unwrap());
-    let revoke_self = RevokeRequest {
-        name: "kubernetes-admin".into(),
-        keep_own_key: false,
-    };
+    let revoke_self = RevokeRequest { name: "kubernetes-admin".into(), keep_own_key: false };
     let error = revocations.revoke(revoke_self).await.unwrap_err();
     assert!(error.message().contains("lock out"), "{error}");
 

@@ -15,10 +15,7 @@ use super::machines::{admin, get, is_accepted};
 async fn retiring_the_old_ca_invalidates_its_tokens_and_connections() {
     let cluster = LocalCluster::up(1, 0);
     let kubectl = cluster.kubectl();
-    kubectl
-        .run(&["create", "serviceaccount", "ci"])
-        .await
-        .unwrap();
+    kubectl.run(&["create", "serviceaccount", "ci"]).await.unwrap();
     let secret = json!({
         "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/service-account-token",
         "metadata": {"name": "ci", "annotations": {"kubernetes.io/service-account.name": "ci"}},
@@ -28,10 +25,7 @@ async fn retiring_the_old_ca_invalidates_its_tokens_and_connections() {
         let secret = kubectl.json(&["get", "secret", "ci"]).await.unwrap();
         let stored = STANDARD.decode(secret["data"]["token"].as_str().unwrap());
         let bound = kubectl.run(&["create", "token", "ci"]).await.unwrap();
-        [
-            bound.trim().to_owned(),
-            String::from_utf8(stored.unwrap()).unwrap(),
-        ]
+        [bound.trim().to_owned(), String::from_utf8(stored.unwrap()).unwrap()]
     };
     let accepted = async |tokens: &[String; 2]| {
         let [bound, stored] = tokens.clone().map(|token| ClientConfig {
@@ -57,10 +51,7 @@ async fn retiring_the_old_ca_invalidates_its_tokens_and_connections() {
     assert_eq!(accepted(&old).await, [true; 2]);
     assert_eq!(accepted(&new).await, [true; 2]);
     let mut connection = Client::new(leaked).unwrap().connect().await.unwrap();
-    let mut watch = connection
-        .stream("/api/v1/namespaces?watch=1")
-        .await
-        .unwrap();
+    let mut watch = connection.stream("/api/v1/namespaces?watch=1").await.unwrap();
 
     cluster.run_ok(&["certificates", "rotate", "--retire"]);
     assert_eq!(key_count().await, 1);
@@ -68,7 +59,5 @@ async fn retiring_the_old_ca_invalidates_its_tokens_and_connections() {
     assert_eq!(accepted(&new).await, [true; 2]);
     assert_eq!(cluster.run_ok(&["token", "list", "--json"]).trim(), "[]");
     let end = async { while let Ok(Some(_)) = watch.next_line().await {} };
-    tokio::time::timeout(Duration::from_secs(30), end)
-        .await
-        .unwrap();
+    tokio::time::timeout(Duration::from_secs(30), end).await.unwrap();
 }

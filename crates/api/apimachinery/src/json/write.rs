@@ -58,9 +58,7 @@ fn needs_escape(text: &[u8]) -> bool {
     match text.last_chunk::<8>() {
         // The last word may overlap the one before it.
         Some(last) => is_special(last) || text.as_chunks::<8>().0.iter().any(is_special),
-        None => text
-            .iter()
-            .any(|byte| matches!(byte, ..0x20 | b'"' | b'\\')),
+        None => text.iter().any(|byte| matches!(byte, ..0x20 | b'"' | b'\\')),
     }
 }
 

@@ -22,33 +22,21 @@ pub fn validate(object: &Value, namespaced: bool, name_rule: NameRule) -> Vec<Fi
     let prefix = meta.generate_name();
     if !prefix.is_empty() {
         let messages = name_rule(prefix, true);
-        errors.extend(FieldError::invalid_each(
-            "metadata.generateName",
-            prefix,
-            messages,
-        ));
+        errors.extend(FieldError::invalid_each("metadata.generateName", prefix, messages));
     }
     if meta.name().is_empty() {
         let detail = "name or generateName is required";
         errors.push(FieldError::required("metadata.name", detail));
     } else {
         let messages = name_rule(meta.name(), false);
-        errors.extend(FieldError::invalid_each(
-            "metadata.name",
-            meta.name(),
-            messages,
-        ));
+        errors.extend(FieldError::invalid_each("metadata.name", meta.name(), messages));
     }
     let namespace = meta.namespace();
     match (namespaced, namespace.is_empty()) {
         (true, true) => errors.push(FieldError::required("metadata.namespace", "")),
         (true, false) => {
             let messages = names::name_is_dns_label(namespace, false);
-            errors.extend(FieldError::invalid_each(
-                "metadata.namespace",
-                namespace,
-                messages,
-            ));
+            errors.extend(FieldError::invalid_each("metadata.namespace", namespace, messages));
         }
         (false, false) => {
             let detail = "not allowed on this type";
@@ -69,11 +57,7 @@ pub fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
     }
     if meta.generation() < old.generation() {
         let detail = "must not be decremented";
-        errors.push(FieldError::invalid(
-            "metadata.generation",
-            meta.generation(),
-            detail,
-        ));
+        errors.push(FieldError::invalid("metadata.generation", meta.generation(), detail));
     }
     for field in [
         "name",
@@ -111,17 +95,10 @@ fn validate_common(meta: Meta<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if meta.generation() < 0 {
         let detail = "must be greater than or equal to 0";
-        errors.push(FieldError::invalid(
-            "metadata.generation",
-            meta.generation(),
-            detail,
-        ));
+        errors.push(FieldError::invalid("metadata.generation", meta.generation(), detail));
     }
     errors.extend(validate_labels(meta.labels(), "metadata.labels"));
-    errors.extend(validate_annotations(
-        meta.annotations(),
-        "metadata.annotations",
-    ));
+    errors.extend(validate_annotations(meta.annotations(), "metadata.annotations"));
     errors.extend(validate_owners(meta.owners(), "metadata.ownerReferences"));
     errors.extend(validate_managed_fields(meta));
     errors
@@ -148,10 +125,7 @@ pub(crate) fn validate_labels_map(
     path: &str,
 ) -> Vec<FieldError> {
     let labels = labels.into_iter().flatten();
-    validate_labels(
-        labels.map(|(key, value)| (key.as_str(), value.as_str())),
-        path,
-    )
+    validate_labels(labels.map(|(key, value)| (key.as_str(), value.as_str())), path)
 }
 
 /// Validates annotation keys and the total size of the annotations.
@@ -192,11 +166,7 @@ fn validate_owners(owners: &[Value], path: &str) -> Vec<FieldError> {
             ("uid", text("uid").is_empty(), "must not be empty"),
         ] {
             if is_invalid {
-                errors.push(FieldError::invalid(
-                    format!("{path}.{field}"),
-                    text(field),
-                    detail,
-                ));
+                errors.push(FieldError::invalid(format!("{path}.{field}"), text(field), detail));
             }
         }
         if version == "v1" && text("kind") == "Event" {
@@ -240,9 +210,8 @@ fn validate_finalizers(meta: Meta<'_>) -> Vec<FieldError> {
 /// Checks that each finalizer that a built-in object gains is a standard one or has a domain and a path. Custom resources accept
 /// any qualified name, such as `resources-finalizer.argocd.argoproj.io`.
 pub fn validate_finalizer_domains(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
-    let existing: BTreeSet<&str> = (old.into_iter())
-        .flat_map(|old| Meta::new(old).finalizers())
-        .collect();
+    let existing: BTreeSet<&str> =
+        (old.into_iter()).flat_map(|old| Meta::new(old).finalizers()).collect();
     let detail = "name is neither a standard finalizer name nor is it fully qualified";
     Meta::new(object)
         .finalizers()
@@ -260,9 +229,8 @@ fn lacks_domain(finalizer: &str) -> bool {
 
 /// Warnings for finalizers that are added to a custom resource and could collide with those of other controllers.
 pub fn finalizer_warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
-    let old_finalizers: BTreeSet<&str> = (old.into_iter())
-        .flat_map(|old| Meta::new(old).finalizers())
-        .collect();
+    let old_finalizers: BTreeSet<&str> =
+        (old.into_iter()).flat_map(|old| Meta::new(old).finalizers()).collect();
     let added: BTreeSet<&str> = Meta::new(new).finalizers().into_iter().collect();
     let unqualified =
         (added.into_iter()).filter(|name| lacks_domain(name) && !old_finalizers.contains(name));
@@ -310,11 +278,7 @@ fn validate_managed_fields(meta: Meta<'_>) -> Vec<FieldError> {
         }
         if !matches!(text("fieldsType"), "" | "FieldsV1") {
             let detail = "must be `FieldsV1`";
-            errors.push(FieldError::invalid(
-                path("fieldsType"),
-                text("fieldsType"),
-                detail,
-            ));
+            errors.push(FieldError::invalid(path("fieldsType"), text("fieldsType"), detail));
         }
         if text("manager").len() > FIELD_MANAGER_BYTES {
             errors.push(FieldError::too_long(path("manager"), FIELD_MANAGER_BYTES));
@@ -347,10 +311,7 @@ mod tests {
             ]
         );
         let object = json!({"metadata": {"generateName": "a-", "name": "a-x1", "namespace": "x"}});
-        assert_eq!(
-            messages_of(&validate(&object, true, names::name_is_dns_subdomain)),
-            [""; 0]
-        );
+        assert_eq!(messages_of(&validate(&object, true, names::name_is_dns_subdomain)), [""; 0]);
     }
 
     #[test]
@@ -372,10 +333,7 @@ mod tests {
     fn annotations_are_bounded() {
         let value = "x".repeat(limits::ANNOTATION_BYTES);
         let errors = validate_annotations([("a", value.as_str())].into_iter(), "p");
-        assert_eq!(
-            messages_of(&errors),
-            ["p: Too long: may not be more than 262144 bytes"]
-        );
+        assert_eq!(messages_of(&errors), ["p: Too long: may not be more than 262144 bytes"]);
         assert!(validate_annotations([("A.b/C", "")].into_iter(), "p").is_empty());
     }
 

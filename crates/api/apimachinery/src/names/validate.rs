@@ -20,9 +20,7 @@ pub fn validate_label_map(
     labels: Option<&BTreeMap<String, String>>,
 ) {
     if labels.is_some_and(|labels| !labels.is_empty()) {
-        errors
-            .0
-            .extend(meta::validate_labels_map(labels, &path.to_string()));
+        errors.0.extend(meta::validate_labels_map(labels, &path.to_string()));
     }
 }
 
@@ -31,13 +29,9 @@ pub fn validate_annotation_map(
     path: &Path<'_>,
     annotations: Option<&BTreeMap<String, String>>,
 ) {
-    let pairs = annotations
-        .into_iter()
-        .flatten()
-        .map(|(key, value)| (key.as_str(), value.as_str()));
-    errors
-        .0
-        .extend(meta::validate_annotations(pairs, &path.to_string()));
+    let pairs =
+        annotations.into_iter().flatten().map(|(key, value)| (key.as_str(), value.as_str()));
+    errors.0.extend(meta::validate_annotations(pairs, &path.to_string()));
 }
 
 /// Validates a required name that is used as a URL path segment.

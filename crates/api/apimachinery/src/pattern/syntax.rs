@@ -21,9 +21,8 @@ const POSIX_CLASSES: [&str; 14] = [
     "space", "upper", "word", "xdigit",
 ];
 /// Other script names of four letters are ISO 15924 codes, which Go does not know.
-const FOUR_LETTER_SCRIPTS: [&str; 9] = [
-    "ahom", "cham", "kawi", "lisu", "miao", "modi", "newa", "thai", "toto",
-];
+const FOUR_LETTER_SCRIPTS: [&str; 9] =
+    ["ahom", "cham", "kawi", "lisu", "miao", "modi", "newa", "thai", "toto"];
 
 pub(super) fn translate(pattern: &str) -> Result<String, Error> {
     let mut translator = Translator {
@@ -144,11 +143,7 @@ impl<'a> Translator<'a> {
 
     fn atom(&mut self, text: &str) {
         self.finish_atom();
-        self.last = Some(Atom {
-            start: self.out.len(),
-            n_copies: 1,
-            n_repetitions: 0,
-        });
+        self.last = Some(Atom { start: self.out.len(), n_copies: 1, n_repetitions: 0 });
         self.out.push_str(text);
     }
 
@@ -226,11 +221,7 @@ impl<'a> Translator<'a> {
     /// Nothing reads submatches, so no group captures.
     fn open_group(&mut self) {
         self.finish_atom();
-        self.groups.push(Group {
-            start: self.out.len(),
-            outer_flags: self.flags,
-            n_copies: 1,
-        });
+        self.groups.push(Group { start: self.out.len(), outer_flags: self.flags, n_copies: 1 });
         self.out.push_str("(?:");
     }
 
@@ -241,11 +232,7 @@ impl<'a> Translator<'a> {
         };
         self.out.push(')');
         self.flags = group.outer_flags;
-        self.last = Some(Atom {
-            start: group.start,
-            n_copies: group.n_copies,
-            n_repetitions: 0,
-        });
+        self.last = Some(Atom { start: group.start, n_copies: group.n_copies, n_repetitions: 0 });
         Ok(())
     }
 
@@ -379,10 +366,7 @@ impl<'a> Translator<'a> {
             Some(c) if c.is_ascii() && !c.is_ascii_alphanumeric() => Some(c.into()),
             Some(_) => None,
         };
-        code.map_or_else(
-            || invalid("invalid escape sequence", self.since(before)),
-            Ok,
-        )
+        code.map_or_else(|| invalid("invalid escape sequence", self.since(before)), Ok)
     }
 
     /// Reads two digits, or any number of them in braces.

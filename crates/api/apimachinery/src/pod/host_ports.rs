@@ -25,9 +25,7 @@ impl HostPort {
 
 pub fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
     let on_host = spec.host_network == Some(true);
-    long_running_ports(spec)
-        .filter_map(|port| host_port(port, on_host))
-        .collect()
+    long_running_ports(spec).filter_map(|port| host_port(port, on_host)).collect()
 }
 
 fn host_port(port: &ContainerPort, host_network: bool) -> Option<HostPort> {
@@ -38,10 +36,6 @@ fn host_port(port: &ContainerPort, host_network: bool) -> Option<HostPort> {
     Some(HostPort {
         port: number,
         protocol: port.protocol.clone().unwrap_or_else(|| "TCP".into()),
-        ip: port
-            .host_ip
-            .clone()
-            .filter(|ip| !ip.is_empty())
-            .unwrap_or_else(|| "0.0.0.0".into()),
+        ip: port.host_ip.clone().filter(|ip| !ip.is_empty()).unwrap_or_else(|| "0.0.0.0".into()),
     })
 }

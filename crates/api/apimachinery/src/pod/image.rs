@@ -40,12 +40,7 @@ impl<'a> Reference<'a> {
             && digest.is_none_or(is_digest)
             // 64 hex digits are an image id.
             && !is_hex(image, 64);
-        is_valid.then_some(Self {
-            registry,
-            path,
-            tag,
-            digest,
-        })
+        is_valid.then_some(Self { registry, path, tag, digest })
     }
 
     /// The full name of the repository: `nginx` is `docker.io/library/nginx`.
@@ -91,10 +86,7 @@ fn is_address(host: &str) -> bool {
 
 fn is_label(label: &str) -> bool {
     let has_valid_ends = !label.is_empty() && !label.starts_with('-') && !label.ends_with('-');
-    has_valid_ends
-        && label
-            .bytes()
-            .all(|b| b.is_ascii_alphanumeric() || b == b'-')
+    has_valid_ends && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
 }
 
 /// A path component: lowercase letters and digits, separated by a dot, one or two underscores, or hyphens.
@@ -117,16 +109,11 @@ fn is_tag(tag: &str) -> bool {
 
 fn is_digest(digest: &str) -> bool {
     let (algorithm, hex) = digest.split_once(':').unwrap_or_default();
-    DIGESTS
-        .iter()
-        .any(|(name, n_digits)| *name == algorithm && is_hex(hex, *n_digits))
+    DIGESTS.iter().any(|(name, n_digits)| *name == algorithm && is_hex(hex, *n_digits))
 }
 
 fn is_hex(text: &str, n_digits: usize) -> bool {
-    text.len() == n_digits
-        && text
-            .bytes()
-            .all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b))
+    text.len() == n_digits && text.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b))
 }
 
 #[cfg(test)]
@@ -152,10 +139,8 @@ mod tests {
     #[test]
     fn pull_policy_follows_the_tag() {
         let id = "859ab6768a6f26a79bc42b231664111317d095a4f04e4b6fe79ce37b3d199097";
-        let (digested, latest) = (
-            format!("nginx@sha256:{id}"),
-            format!("nginx:latest@sha256:{id}"),
-        );
+        let (digested, latest) =
+            (format!("nginx@sha256:{id}"), format!("nginx:latest@sha256:{id}"));
         let long = format!("x:{}", "a".repeat(MAX_TAG_BYTES + 1));
         for image in [
             "nginx",

@@ -66,9 +66,7 @@ impl HasPhase for PodStatus {
 
 impl HasPhase for Pod {
     fn phase(&self) -> PodPhase {
-        self.status
-            .as_ref()
-            .map_or(PodPhase::Pending, HasPhase::phase)
+        self.status.as_ref().map_or(PodPhase::Pending, HasPhase::phase)
     }
 }
 

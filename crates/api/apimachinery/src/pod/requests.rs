@@ -51,11 +51,7 @@ impl Resources {
 
     /// All amounts in a serializable form.
     pub fn to_serializable(&self) -> impl serde::Serialize + '_ {
-        let other: Vec<_> = self
-            .other
-            .iter()
-            .map(|(name, amount)| (&**name, amount))
-            .collect();
+        let other: Vec<_> = self.other.iter().map(|(name, amount)| (&**name, amount)).collect();
         (self.cpu_milli, self.memory, self.ephemeral_storage, other)
     }
 
@@ -78,11 +74,7 @@ impl Resources {
     /// be scheduled anyway.
     fn saturating_add(&mut self, more: &Self) {
         self.add(more, 1);
-        let amounts = [
-            &mut self.cpu_milli,
-            &mut self.memory,
-            &mut self.ephemeral_storage,
-        ];
+        let amounts = [&mut self.cpu_milli, &mut self.memory, &mut self.ephemeral_storage];
         for amount in amounts.into_iter().chain(self.other.values_mut()) {
             *amount = (*amount).min(MAX_AMOUNT);
         }
@@ -121,23 +113,12 @@ pub fn pod_requests(pod: &Pod) -> (Resources, Resources) {
     };
     let declared = total(pod, spec, None);
     // Containers get no default for a resource that has a pod-level request.
-    let pod_level = spec
-        .resources
-        .as_ref()
-        .and_then(|resources| resources.requests.as_ref());
+    let pod_level = spec.resources.as_ref().and_then(|resources| resources.requests.as_ref());
     let has_pod_level =
         pod_level.is_some_and(|pod_level| pod_level.keys().any(|name| is_pod_level(name)));
     let defaults = Resources {
-        cpu_milli: if has_pod_level && declared.cpu_milli > 0 {
-            0
-        } else {
-            DEFAULT_CPU_MILLI
-        },
-        memory: if has_pod_level && declared.memory > 0 {
-            0
-        } else {
-            DEFAULT_MEMORY
-        },
+        cpu_milli: if has_pod_level && declared.cpu_milli > 0 { 0 } else { DEFAULT_CPU_MILLI },
+        memory: if has_pod_level && declared.memory > 0 { 0 } else { DEFAULT_MEMORY },
         ..Resources::default()
     };
     let assumed = total(pod, spec, Some(&defaults));
@@ -146,10 +127,7 @@ pub fn pod_requests(pod: &Pod) -> (Resources, Resources) {
 
 fn total(pod: &Pod, spec: &PodSpec, defaults: Option<&Resources>) -> Resources {
     let mut total = sum(spec, |container| requests(pod, container, defaults));
-    let pod_level = spec
-        .resources
-        .as_ref()
-        .and_then(|resources| resources.requests.as_ref());
+    let pod_level = spec.resources.as_ref().and_then(|resources| resources.requests.as_ref());
     for (name, quantity) in pod_level.into_iter().flatten() {
         match name.as_str() {
             "cpu" => total.cpu_milli = cpu_milli(quantity),
@@ -166,10 +144,7 @@ fn total(pod: &Pod, spec: &PodSpec, defaults: Option<&Resources>) -> Resources {
 
 /// A container's requests. During a resize, this is the maximum of the desired, allocated and actual values.
 fn requests(pod: &Pod, container: &Container, defaults: Option<&Resources>) -> Resources {
-    let quantities = container
-        .resources
-        .as_ref()
-        .and_then(|resources| resources.requests.as_ref());
+    let quantities = container.resources.as_ref().and_then(|resources| resources.requests.as_ref());
     let mut resources = Resources::from_quantities(quantities);
     if let Some(defaults) = defaults {
         let names = |name: &str| quantities.is_some_and(|quantities| quantities.contains_key(name));
@@ -186,10 +161,7 @@ fn requests(pod: &Pod, container: &Container, defaults: Option<&Resources>) -> R
         containers.chain(status.init_container_statuses.iter().flatten())
     });
     for status in statuses.filter(|status| status.name == container.name) {
-        let actual = status
-            .resources
-            .as_ref()
-            .and_then(|resources| resources.requests.as_ref());
+        let actual = status.resources.as_ref().and_then(|resources| resources.requests.as_ref());
         let amounts = [actual, status.allocated_resources.as_ref()];
         if amounts.iter().all(Option::is_none) {
             continue;
@@ -206,13 +178,9 @@ fn requests(pod: &Pod, container: &Container, defaults: Option<&Resources>) -> R
 
 /// Whether the node has rejected a resize of the pod as infeasible.
 pub fn is_resize_infeasible(pod: &Pod) -> bool {
-    pod.status
-        .iter()
-        .flat_map(|status| status.conditions.iter().flatten())
-        .any(|condition| {
-            condition.type_ == "PodResizePending"
-                && condition.reason.as_deref() == Some("Infeasible")
-        })
+    pod.status.iter().flat_map(|status| status.conditions.iter().flatten()).any(|condition| {
+        condition.type_ == "PodResizePending" && condition.reason.as_deref() == Some("Infeasible")
+    })
 }
 
 fn sum(spec: &PodSpec, requests: impl Fn(&Container) -> Resources) -> Resources {
@@ -263,11 +231,7 @@ mod tests {
         })));
         assert_eq!(declared.cpu_milli, 1050, "sidecar + init + overhead");
         assert_eq!(declared.memory, 0);
-        assert_eq!(
-            assumed.memory,
-            3 * DEFAULT_MEMORY,
-            "two containers and the sidecar"
-        );
+        assert_eq!(assumed.memory, 3 * DEFAULT_MEMORY, "two containers and the sidecar");
     }
 
     #[test]
@@ -277,11 +241,7 @@ mod tests {
             "resources": {"requests": {"cpu": "1"}}, "overhead": {"cpu": "50m"},
         })));
         assert_eq!((declared.cpu_milli, assumed.cpu_milli), (1050, 1050));
-        assert_eq!(
-            assumed.memory,
-            2 * DEFAULT_MEMORY,
-            "memory has no pod-level request"
-        );
+        assert_eq!(assumed.memory, 2 * DEFAULT_MEMORY, "memory has no pod-level request");
     }
 
     #[test]

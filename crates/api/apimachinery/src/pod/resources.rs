@@ -27,12 +27,7 @@ pub fn validate(
     claims: &BTreeSet<&str>,
 ) {
     validate_lists(errors, path, requirements, validate_container_name);
-    validate_claims(
-        errors,
-        &path.child("claims"),
-        requirements.claims.or_empty(),
-        claims,
-    );
+    validate_claims(errors, &path.child("claims"), requirements.claims.or_empty(), claims);
 }
 
 /// Validates requests and limits; `name_rule` validates their names.
@@ -77,10 +72,7 @@ fn validate_hugepages(errors: &mut Errors, path: Path<'_>, name: &str, amount: &
         return;
     };
     let Some(amount) = parse(amount) else { return };
-    let size = size
-        .parse::<Quantity>()
-        .ok()
-        .filter(|size| size.sign() > 0 && size.is_integer());
+    let size = size.parse::<Quantity>().ok().filter(|size| size.sign() > 0 && size.is_integer());
     if size.is_none_or(|size| amount.value() % size.value() != 0) {
         let detail = format!("{amount} is not positive integer multiple of {name}");
         errors.invalid(path, amount.to_string(), detail);

@@ -10,11 +10,7 @@ pub fn should_restart(container: &Container, pod_policy: &str, exit_code: i32) -
         .flatten()
         .filter_map(|rule| rule.exit_codes.as_ref())
         .any(|codes| {
-            codes
-                .values
-                .iter()
-                .flatten()
-                .any(|value| *value == exit_code)
+            codes.values.iter().flatten().any(|value| *value == exit_code)
                 == (codes.operator == "In")
         });
     matches_rule

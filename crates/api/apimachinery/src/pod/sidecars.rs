@@ -33,9 +33,7 @@ mod tests {
             "initContainers": [container("setup", 81, Value::Null), container("proxy", 82, "Always".into())],
         });
         let spec: PodSpec = serde_json::from_value(spec).unwrap();
-        let ports: Vec<i32> = long_running_ports(&spec)
-            .map(|port| port.container_port)
-            .collect();
+        let ports: Vec<i32> = long_running_ports(&spec).map(|port| port.container_port).collect();
         assert_eq!(ports, [80, 82]);
     }
 }

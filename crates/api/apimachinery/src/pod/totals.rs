@@ -26,9 +26,7 @@ pub fn parse_list(texts: Option<&BTreeMap<String, RawQuantity>>) -> Amounts {
 
 pub fn add(total: &mut Amounts, more: &Amounts) {
     for (name, amount) in more {
-        let sum = total
-            .get(name)
-            .map_or(*amount, |current| current.saturating_add(*amount));
+        let sum = total.get(name).map_or(*amount, |current| current.saturating_add(*amount));
         total.insert(name.clone(), sum);
     }
 }
@@ -77,9 +75,7 @@ pub fn container_totals(spec: &PodSpec, select: Selector) -> Amounts {
         } else {
             // The sidecars' other resources are already covered by `total`.
             for (name, amount) in &mut init_requests {
-                *amount = sidecars
-                    .get(name)
-                    .map_or(*amount, |more| amount.saturating_add(*more));
+                *amount = sidecars.get(name).map_or(*amount, |more| amount.saturating_add(*more));
             }
             raise_to(&mut highest, init_requests);
         }
@@ -95,9 +91,7 @@ pub fn is_pod_level(name: &str) -> bool {
 
 fn raise_to(total: &mut Amounts, other: Amounts) {
     for (name, amount) in other {
-        let higher = total
-            .get(&name)
-            .map_or(amount, |current| amount.max(*current));
+        let higher = total.get(&name).map_or(amount, |current| amount.max(*current));
         total.insert(name, higher);
     }
 }
@@ -109,10 +103,7 @@ mod tests {
     use super::*;
 
     fn formatted(amounts: &Amounts) -> Vec<String> {
-        amounts
-            .iter()
-            .map(|(name, amount)| format!("{name}={amount}"))
-            .collect()
+        amounts.iter().map(|(name, amount)| format!("{name}={amount}")).collect()
     }
 
     fn container(cpu: &str, limit: &str) -> Value {

@@ -218,10 +218,7 @@ pub(super) fn descend(depth: usize) -> Result<usize, Error> {
 }
 
 fn is_packable(content: &Content) -> bool {
-    matches!(
-        content,
-        Content::Bool | Content::Int32 | Content::Int64 | Content::Double
-    )
+    matches!(content, Content::Bool | Content::Int32 | Content::Int64 | Content::Double)
 }
 
 fn is_zero(content: &Content, value: &Value) -> bool {

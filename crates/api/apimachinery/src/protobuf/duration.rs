@@ -35,11 +35,7 @@ fn print(nanos: i64) -> String {
         let digits = unit.ilog10() as usize;
         let fraction = format!("{:0digits$}", nanos % unit);
         let fraction = fraction.trim_end_matches('0');
-        let point = if digits == 0 || fraction.is_empty() {
-            ""
-        } else {
-            "."
-        };
+        let point = if digits == 0 || fraction.is_empty() { "" } else { "." };
         let fraction = if digits == 0 { "" } else { fraction };
         format!("{}{point}{fraction}{name}", nanos / unit)
     };
@@ -89,20 +85,14 @@ fn to_nanos(number: &str, unit: i64) -> Option<i64> {
     if whole.is_empty() && fraction.is_empty() {
         return None;
     }
-    let whole: i64 = if whole.is_empty() {
-        0
-    } else {
-        whole.parse().ok()?
-    };
+    let whole: i64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
     let mut part = i128::from(unit);
     let mut nanos = 0;
     for digit in fraction.chars() {
         part /= 10;
         nanos += i128::from(digit.to_digit(10)?) * part;
     }
-    whole
-        .checked_mul(unit)?
-        .checked_add(i64::try_from(nanos).ok()?)
+    whole.checked_mul(unit)?.checked_add(i64::try_from(nanos).ok()?)
 }
 
 #[cfg(test)]

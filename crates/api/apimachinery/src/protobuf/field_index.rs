@@ -22,11 +22,7 @@ pub(super) struct FieldIndex {
 
 impl FieldIndex {
     pub fn new(fields: &'static [Field]) -> Self {
-        let mut index = Self {
-            fields: Vec::new(),
-            slots: [FREE; N_SLOTS],
-            has_inlined: false,
-        };
+        let mut index = Self { fields: Vec::new(), slots: [FREE; N_SLOTS], has_inlined: false };
         index.add(fields);
         index
     }

@@ -153,9 +153,7 @@ pub(super) fn write(
     let invalid = || Error::new(format!("{name} cannot be {value}"));
     match content {
         Content::Quantity => {
-            let text = value
-                .as_str()
-                .map_or_else(|| value.to_string(), str::to_owned);
+            let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
             out.delimited(number, |out| out.bytes(1, text.as_bytes()));
         }
         Content::IntOrString => {

@@ -102,8 +102,7 @@ impl Message {
 
     /// The fields by their JSON names.
     pub fn index(&'static self) -> &'static FieldIndex {
-        self.index
-            .get_or_init(|| Box::new(FieldIndex::new(self.fields())))
+        self.index.get_or_init(|| Box::new(FieldIndex::new(self.fields())))
     }
 }
 
@@ -161,13 +160,7 @@ pub(super) fn all() -> &'static [Message] {
                 package = specs.next().unwrap_or_default();
                 return None;
             }
-            Some(Message {
-                package,
-                name,
-                text,
-                fields: OnceLock::new(),
-                index: OnceLock::new(),
-            })
+            Some(Message { package, name, text, fields: OnceLock::new(), index: OnceLock::new() })
         });
         let mut messages: Vec<Message> = messages.collect();
         messages.sort_by_key(|message| (message.package, message.name));
@@ -268,7 +261,5 @@ fn content(package: &'static str, kind: &'static str) -> Content {
 
 /// The apiVersion of each package, and the prefix of its definitions.
 pub(super) fn packages() -> impl Iterator<Item = (&'static str, &'static str)> {
-    TABLE
-        .lines()
-        .filter_map(|line| line.strip_prefix("package ")?.split_once(' '))
+    TABLE.lines().filter_map(|line| line.strip_prefix("package ")?.split_once(' '))
 }

@@ -93,10 +93,7 @@ fn kinds() -> impl Iterator<Item = &'static Message> {
 }
 
 fn has_metadata(message: &'static Message) -> bool {
-    message
-        .fields()
-        .iter()
-        .any(|field| field.name == "metadata")
+    message.fields().iter().any(|field| field.name == "metadata")
 }
 
 fn pod() -> (&'static str, &'static str) {
@@ -117,24 +114,10 @@ fn enveloped(kind: &str, raw: &[u8]) -> Vec<u8> {
 fn table_is_sorted_and_has_the_meta_types() {
     for message in table::all() {
         let fields = message.fields();
-        assert!(
-            fields.is_sorted_by(|a, b| a.number < b.number),
-            "{}",
-            message.name
-        );
-        assert!(
-            fields.iter().all(|field| field.number > 0),
-            "{}",
-            message.name
-        );
+        assert!(fields.is_sorted_by(|a, b| a.number < b.number), "{}", message.name);
+        assert!(fields.iter().all(|field| field.number > 0), "{}", message.name);
     }
-    for name in [
-        "ListMeta",
-        "CreateOptions",
-        "DeleteOptions",
-        "GetOptions",
-        "ListOptions",
-    ] {
+    for name in ["ListMeta", "CreateOptions", "DeleteOptions", "GetOptions", "ListOptions"] {
         assert!(supports("meta.k8s.io/v1", name) && !table::meta(name).fields().is_empty());
     }
     for name in ["PatchOptions", "Status", "UpdateOptions"] {
@@ -149,22 +132,15 @@ fn table_is_sorted_and_has_the_meta_types() {
 fn table_covers_every_kind_and_its_list() {
     for kind in KINDS {
         let schema = crate::schema::for_test(kind);
-        let Schema::Object(object) = schema else {
-            panic!("{kind:?}")
-        };
+        let Schema::Object(object) = schema else { panic!("{kind:?}") };
         let mut seen = BTreeSet::new();
         assert_covers(object, &mut seen);
         if kind.review().is_some() {
             continue; // never listed
         }
         let list = table::root(kind.api_version(), &kind.list_kind()).unwrap();
-        let [metadata, items] = list.fields() else {
-            panic!("{}", list.name)
-        };
-        assert_eq!(
-            (metadata.number, metadata.name),
-            (LIST_METADATA, "metadata")
-        );
+        let [metadata, items] = list.fields() else { panic!("{}", list.name) };
+        assert_eq!((metadata.number, metadata.name), (LIST_METADATA, "metadata"));
         assert_eq!((items.number, items.name), (LIST_ITEMS, "items"));
         assert!(matches!(items.content, Content::Message(item) if item.name == kind.kind()));
     }
@@ -261,18 +237,9 @@ fn every_kind_round_trips() {
         assert_eq!(decode(&encode(&empty).unwrap(), pod()).unwrap(), empty);
     }
     assert_eq!(n_kinds, KINDS.len());
-    for name in [
-        "DeleteOptions",
-        "Status",
-        "PartialObjectMetadata",
-        "PartialObjectMetadataList",
-    ] {
+    for name in ["DeleteOptions", "Status", "PartialObjectMetadata", "PartialObjectMetadataList"] {
         let object = sample_object(table::meta(name));
-        assert_eq!(
-            decode(&encode(&object).unwrap(), pod()).unwrap(),
-            object,
-            "{name}"
-        );
+        assert_eq!(decode(&encode(&object).unwrap(), pod()).unwrap(), object, "{name}");
     }
 }
 
@@ -332,11 +299,7 @@ fn kubectl_requests_decode_to_their_json() {
         let mut printed: Value = serde_json::from_str(text).unwrap();
         drop_nulls(&mut printed);
         assert_eq!(decode(bytes, pod()).unwrap(), printed, "{name}");
-        assert_eq!(
-            decode(&encode(&printed).unwrap(), pod()).unwrap(),
-            printed,
-            "{name}"
-        );
+        assert_eq!(decode(&encode(&printed).unwrap(), pod()).unwrap(), printed, "{name}");
     }
 }
 
@@ -411,10 +374,7 @@ fn missing_type_meta_uses_the_default_type() {
     let mut bytes = MAGIC.to_vec();
     bytes.bytes(RAW, b"\x0a\x03\x0a\x01a");
     let object = decode(&bytes, pod()).unwrap();
-    assert_eq!(
-        object,
-        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}})
-    );
+    assert_eq!(object, json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}}));
 }
 
 #[test]
@@ -423,10 +383,7 @@ fn malformed_input_gives_go_errors() {
     for (raw, why) in [
         (&b"\x0a"[..], "unexpected EOF"),
         (b"\x0a\x05\x0a", "unexpected EOF"),
-        (
-            b"\x0a\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01",
-            "proto: integer overflow",
-        ),
+        (b"\x0a\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01", "proto: integer overflow"),
         (b"\x08\x01", "proto: wrong wireType = 0 for field metadata"),
         (b"\x0b\x0c", "proto: illegal wireType 3"),
         (b"\x02\0", "proto: illegal tag 0 (wire type 2)"),
@@ -448,10 +405,7 @@ fn malformed_input_gives_go_errors() {
         assert_eq!((error.type_meta, &*error.message), (None, why));
     }
     let error = decode(&enveloped("Cow", b""), pod()).unwrap_err();
-    assert_eq!(
-        error.message,
-        "no kind \"Cow\" is registered for version \"v1\""
-    );
+    assert_eq!(error.message, "no kind \"Cow\" is registered for version \"v1\"");
     let error = encode(&json!({"apiVersion": "x.io/v1", "kind": "Cow"})).unwrap_err();
     assert!(error.message.contains("object Cow"), "{error}");
 }
@@ -470,10 +424,7 @@ fn depth_and_number_of_values_are_bounded() {
     let mut bytes = MAGIC.to_vec();
     bytes.bytes(RAW, &raw);
     let kind = ("apiextensions.k8s.io/v1", "CustomResourceDefinition");
-    assert_eq!(
-        decode(&bytes, kind).unwrap_err().message,
-        "nested deeper than 100"
-    );
+    assert_eq!(decode(&bytes, kind).unwrap_err().message, "nested deeper than 100");
 
     let deep = format!("{}{}", "[".repeat(100), "]".repeat(100));
     let mut raw = Vec::new();
@@ -484,18 +435,11 @@ fn depth_and_number_of_values_are_bounded() {
     assert!(decode(&bytes, revision).is_ok());
     let deep = format!("[{deep}]");
     let mut bytes = MAGIC.to_vec();
-    bytes.delimited(RAW, |out| {
-        out.delimited(2, |out| out.bytes(1, deep.as_bytes()))
-    });
-    assert_eq!(
-        decode(&bytes, revision).unwrap_err().message,
-        "nested deeper than 100"
-    );
+    bytes.delimited(RAW, |out| out.delimited(2, |out| out.bytes(1, deep.as_bytes())));
+    assert_eq!(decode(&bytes, revision).unwrap_err().message, "nested deeper than 100");
 
     let mut raw = Vec::new();
-    raw.delimited(2, |out| {
-        out.delimited(14, |out| out.bytes(4, &vec![1; 2 << 20]))
-    });
+    raw.delimited(2, |out| out.delimited(14, |out| out.bytes(4, &vec![1; 2 << 20])));
     let error = decode(&enveloped("Pod", &raw), pod()).unwrap_err();
     assert_eq!(error.message, "more than 1572864 values");
 }
@@ -536,9 +480,7 @@ fn watch_events_wrap_enveloped_objects() {
     let event = watch_event("ADDED", &object);
     let mut reader = Reader::new(&event);
     assert_eq!(reader.next().unwrap(), Some((1, Raw::Bytes(b"ADDED"))));
-    let Some((2, Raw::Bytes(extension))) = reader.next().unwrap() else {
-        panic!()
-    };
+    let Some((2, Raw::Bytes(extension))) = reader.next().unwrap() else { panic!() };
     let raw = Reader::new(extension).next().unwrap();
     assert_eq!(raw, Some((1, Raw::Bytes(&object))));
     assert!(reader.is_empty());

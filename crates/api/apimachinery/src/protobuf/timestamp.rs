@@ -57,9 +57,7 @@ pub(super) fn decode(bytes: &[u8], precision: Precision) -> Result<Value, Error>
 /// Parses an RFC 3339 time.
 pub(super) fn parse(text: &str) -> Result<WireTime, Error> {
     const SECOND: i128 = 1_000_000_000;
-    let time: Timestamp = text
-        .parse()
-        .map_err(|_| Error::new(format!("parsing time {text:?}")))?;
+    let time: Timestamp = text.parse().map_err(|_| Error::new(format!("parsing time {text:?}")))?;
     let nanos = time.as_nanosecond();
     Ok(WireTime {
         // Neither cast truncates, given the range of `Timestamp`.

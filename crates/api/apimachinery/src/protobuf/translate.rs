@@ -277,13 +277,7 @@ struct EncodedFields {
 
 impl EncodedFields {
     fn new(base: usize) -> Self {
-        Self {
-            base,
-            ranks: 0,
-            spans: [(0, 0); MAX_FIELDS],
-            is_sorted: true,
-            next_rank: 0,
-        }
+        Self { base, ranks: 0, spans: [(0, 0); MAX_FIELDS], is_sorted: true, next_rank: 0 }
     }
 
     fn add(&mut self, rank: usize, start: usize, end: usize) -> Result<(), Declined> {

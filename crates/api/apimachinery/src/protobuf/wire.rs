@@ -26,10 +26,7 @@ impl<'a> Raw<'a> {
     }
 
     fn wrong_type(self, field: &str) -> Error {
-        Error::new(format!(
-            "proto: wrong wireType = {} for field {field}",
-            self.wire_type()
-        ))
+        Error::new(format!("proto: wrong wireType = {} for field {field}", self.wire_type()))
     }
 
     pub fn bytes(self, field: &str) -> Result<&'a [u8], Error> {
@@ -81,9 +78,7 @@ impl<'a> Reader<'a> {
         let key = self.varint()?;
         let (number, wire_type) = (key >> 3, key & 7);
         if number == 0 || number > MAX_NUMBER {
-            return Err(Error::new(format!(
-                "proto: illegal tag {number} (wire type {key})"
-            )));
+            return Err(Error::new(format!("proto: illegal tag {number} (wire type {key})")));
         }
         let raw = match wire_type {
             0 => Raw::Varint(self.varint()?),
@@ -121,10 +116,7 @@ impl<'a> Reader<'a> {
 
     fn part(&mut self) -> Result<&'a [u8], Error> {
         let length = usize::try_from(self.varint()?).map_err(|_| unexpected_end())?;
-        let (part, rest) = self
-            .rest
-            .split_at_checked(length)
-            .ok_or_else(unexpected_end)?;
+        let (part, rest) = self.rest.split_at_checked(length).ok_or_else(unexpected_end)?;
         self.rest = rest;
         Ok(part)
     }

@@ -42,12 +42,7 @@ pub fn check_applied(schema: &Schema, value: &mut Value) -> Result<Checked, Erro
 }
 
 fn walk(schema: &Schema, value: &mut Value, keeps_zeros: bool) -> Result<Checked, Error> {
-    let mut walk = Walk {
-        keeps_zeros,
-        checked: Checked::default(),
-        path: Vec::new(),
-        owner: None,
-    };
+    let mut walk = Walk { keeps_zeros, checked: Checked::default(), path: Vec::new(), owner: None };
     if value.is_null() {
         *value = zero(schema);
     }
@@ -89,10 +84,7 @@ impl<'a> Walk<'a> {
                 } else {
                     i64::MIN..=i64::MAX
                 };
-                if number
-                    .as_i64()
-                    .is_some_and(|number| range.contains(&number))
-                {
+                if number.as_i64().is_some_and(|number| range.contains(&number)) {
                     Ok(())
                 } else {
                     Err(self.mismatch(schema, &format!("number {number}")))
@@ -100,17 +92,13 @@ impl<'a> Walk<'a> {
             }
             (Schema::IntOrString, Value::String(_)) => Ok(()),
             (Schema::IntOrString, value) => {
-                let fits = value
-                    .as_i64()
-                    .is_some_and(|number| i32::try_from(number).is_ok());
+                let fits = value.as_i64().is_some_and(|number| i32::try_from(number).is_ok());
                 let actual = match &*value {
                     Value::Number(number) => format!("number {number}"),
                     value => json_type(value).to_owned(),
                 };
                 let message = || {
-                    Error(format!(
-                        "json: cannot unmarshal {actual} into Go value of type int32"
-                    ))
+                    Error(format!("json: cannot unmarshal {actual} into Go value of type int32"))
                 };
                 fits.then_some(()).ok_or_else(message)
             }
@@ -168,9 +156,7 @@ impl<'a> Walk<'a> {
         }
         if !self.keeps_zeros {
             for (name, schema) in &object.times {
-                fields
-                    .entry(name.to_string())
-                    .or_insert_with(|| zero(schema));
+                fields.entry(name.to_string()).or_insert_with(|| zero(schema));
             }
         }
         self.owner = owner;
@@ -178,10 +164,7 @@ impl<'a> Walk<'a> {
     }
 
     fn map(&mut self, item: &'a Schema, entries: &mut Map<String, Value>) -> Result<(), Error> {
-        let is_device_struct = || {
-            self.owner
-                .is_some_and(|owner| DEVICE_STRUCTS.contains(&owner))
-        };
+        let is_device_struct = || self.owner.is_some_and(|owner| DEVICE_STRUCTS.contains(&owner));
         let is_resource_list = matches!(item, Schema::Quantity) && !is_device_struct();
         for (key, value) in entries.iter_mut() {
             if value.is_null() {
@@ -331,9 +314,7 @@ fn quantity(
 fn time(value: &mut Value, n_digits: usize) -> Result<(), Error> {
     let Value::String(text) = &*value else {
         let actual = json_type(value);
-        return Err(Error(format!(
-            "json: cannot unmarshal {actual} into Go value of type string"
-        )));
+        return Err(Error(format!("json: cannot unmarshal {actual} into Go value of type string")));
     };
     let malformed = || {
         let text = go_quote(text);
@@ -417,16 +398,8 @@ mod tests {
                 json!({"data": {"a": true}}),
                 "json: cannot unmarshal bool into Go struct field ConfigMap.data of type string",
             ),
-            (
-                "secrets",
-                json!({"data": {"a": "*"}}),
-                "illegal base64 data at input byte 0",
-            ),
-            (
-                "pods",
-                json!([]),
-                "json: cannot unmarshal array into Go value of type v1.Pod",
-            ),
+            ("secrets", json!({"data": {"a": "*"}}), "illegal base64 data at input byte 0"),
+            ("pods", json!([]), "json: cannot unmarshal array into Go value of type v1.Pod"),
         ] {
             assert_eq!(checked(resource, value).0.unwrap_err().0, message);
         }
@@ -439,10 +412,7 @@ mod tests {
             json!({"bogus": 1, "metadata": {"name": "a",
             "labels": null}, "spec": {"nodeName": null, "containers": [{"name": "a", "imagee": "x"}]}}),
         );
-        assert_eq!(
-            result.unwrap().unknown,
-            ["bogus", "spec.containers[0].imagee"]
-        );
+        assert_eq!(result.unwrap().unknown, ["bogus", "spec.containers[0].imagee"]);
         assert_eq!(
             value,
             json!({"metadata": {"name": "a"},
@@ -494,11 +464,8 @@ mod tests {
             })
         );
         let mut applied = key;
-        check_applied(
-            crate::schema::for_test(by_resource(DEPLOYMENTS).unwrap()),
-            &mut applied,
-        )
-        .unwrap();
+        check_applied(crate::schema::for_test(by_resource(DEPLOYMENTS).unwrap()), &mut applied)
+            .unwrap();
         assert_eq!(applied["spec"]["paused"], false);
         // Zero values behind a pointer or in a map are kept.
         let (_, map) = checked("configmaps", json!({"immutable": false, "data": {"a": ""}}));
@@ -514,29 +481,20 @@ mod tests {
             "spec": {"renewTime": "2026-01-02T03:00:45Z"}}),
         );
         result.unwrap();
-        assert_eq!(
-            value["metadata"]["creationTimestamp"],
-            "2026-01-02T03:00:45Z"
-        );
+        assert_eq!(value["metadata"]["creationTimestamp"], "2026-01-02T03:00:45Z");
         assert_eq!(value["spec"]["renewTime"], "2026-01-02T03:00:45.000000Z");
         // A required time is added, except to an applied configuration.
         let status = json!({"status": {"conditions": [{"type": "A", "lastTransitionTime": null}]}});
         let since = |value: &Value| value["status"]["conditions"][0]["lastTransitionTime"].clone();
         assert_eq!(since(&checked("services", status.clone()).1), UNSET);
         let mut applied = status;
-        check_applied(
-            crate::schema::for_test(by_resource(SERVICES).unwrap()),
-            &mut applied,
-        )
-        .unwrap();
+        check_applied(crate::schema::for_test(by_resource(SERVICES).unwrap()), &mut applied)
+            .unwrap();
         assert_eq!(since(&applied), Value::Null);
         let limits = json!({"spec": {"containers": [{"resources": {"limits": {"cpu": 2}}}]}});
         let (result, value) = checked("pods", limits);
         result.unwrap();
-        assert_eq!(
-            value["spec"]["containers"][0]["resources"]["limits"]["cpu"],
-            "2"
-        );
+        assert_eq!(value["spec"]["containers"][0]["resources"]["limits"]["cpu"], "2");
     }
 
     #[test]
@@ -566,14 +524,8 @@ mod tests {
             let schema = value["spec"]["versions"][0]["schema"]["openAPIV3Schema"].take();
             result.map(|checked| (checked.unknown.len(), schema))
         };
-        assert_eq!(
-            read(json!({"items": {"readOnly": true}})),
-            Ok((0, json!({"items": {}})))
-        );
-        assert_eq!(
-            read(json!({"not": {"readOnly": true}})),
-            Ok((1, json!({"not": {}})))
-        );
+        assert_eq!(read(json!({"items": {"readOnly": true}})), Ok((0, json!({"items": {}}))));
+        assert_eq!(read(json!({"not": {"readOnly": true}})), Ok((1, json!({"not": {}}))));
         assert_eq!(read(json!({"items": 1})), Ok((0, json!({}))));
         let error = read(json!({"additionalProperties": 1})).unwrap_err();
         assert_eq!(error.0, "boolean or JSON schema expected");

@@ -35,11 +35,8 @@ pub fn generate(root: Root) -> (Value, Map<String, Value>) {
 pub fn compile(root: Root) -> Schema {
     let (root, definitions) = generate(root);
     let mut objects = OBJECTS.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut compiler = Compiler {
-        definitions: &definitions,
-        objects: &mut objects,
-        in_progress: BTreeMap::new(),
-    };
+    let mut compiler =
+        Compiler { definitions: &definitions, objects: &mut objects, in_progress: BTreeMap::new() };
     compiler.schema(&root, super::rules::DEFAULT)
 }
 
@@ -60,12 +57,7 @@ impl Compiler<'_> {
         if let Some(definition) = reference(schema) {
             return self.definition(definition);
         }
-        let text = |field: &str| {
-            schema
-                .get(field)
-                .and_then(Value::as_str)
-                .unwrap_or_default()
-        };
+        let text = |field: &str| schema.get(field).and_then(Value::as_str).unwrap_or_default();
         match (text("type"), text("format")) {
             ("string", "byte") => Schema::Bytes,
             ("string", _) => Schema::String,
@@ -74,14 +66,8 @@ impl Compiler<'_> {
             ("integer", _) => Schema::Int64,
             ("number", _) => Schema::Double,
             ("array", _) => {
-                let item = schema
-                    .get("items")
-                    .map_or(Schema::Any, |item| self.item(item));
-                Schema::List(Arc::new(List {
-                    item,
-                    kind: list_kind(rule.list),
-                    merge: rule.merge,
-                }))
+                let item = schema.get("items").map_or(Schema::Any, |item| self.item(item));
+                Schema::List(Arc::new(List { item, kind: list_kind(rule.list), merge: rule.merge }))
             }
             ("object", _) => match schema.get("additionalProperties") {
                 Some(value @ Value::Object(_)) => Schema::Map(Arc::new(self.item(value))),
@@ -106,9 +92,7 @@ impl Compiler<'_> {
                 return Schema::Any;
             }
             "JSONSchemaPropsOrArray" | "JSONSchemaPropsOrBool" => {
-                let base = definition
-                    .trim_end_matches("OrArray")
-                    .trim_end_matches("OrBool");
+                let base = definition.trim_end_matches("OrArray").trim_end_matches("OrBool");
                 return (self.in_progress.get(base).cloned())
                     .map_or(Schema::Any, Schema::RecursiveOrAny);
             }
@@ -127,8 +111,7 @@ impl Compiler<'_> {
             return self.schema_or_empty(schema, definition, name);
         };
         let recursive = Recursive::default();
-        self.in_progress
-            .insert(definition.to_owned(), recursive.clone());
+        self.in_progress.insert(definition.to_owned(), recursive.clone());
         let required = schema.get("required").and_then(Value::as_array);
         let is_required = |field: &str| {
             super::rules::was_required(definition, field)
@@ -193,8 +176,7 @@ impl Compiler<'_> {
             times,
             completions,
         });
-        self.objects
-            .insert(definition.to_owned(), Arc::clone(&object));
+        self.objects.insert(definition.to_owned(), Arc::clone(&object));
         Schema::Object(object)
     }
 }
@@ -215,10 +197,8 @@ fn may_be_omitted(schema: &Schema) -> bool {
 }
 
 fn list_kind(rule: ListRule) -> ListKind {
-    let key = |name: &&str| Key {
-        name: (*name).into(),
-        default: key_default(name).map(Value::from),
-    };
+    let key =
+        |name: &&str| Key { name: (*name).into(), default: key_default(name).map(Value::from) };
     match rule {
         ListRule::Atomic => ListKind::Atomic,
         ListRule::Set => ListKind::Set,
@@ -237,9 +217,7 @@ mod tests {
     #[test]
     fn every_kind_compiles_to_a_struct_with_metadata() {
         for kind in KINDS {
-            let Schema::Object(object) = crate::schema::for_test(kind) else {
-                panic!("{kind:?}")
-            };
+            let Schema::Object(object) = crate::schema::for_test(kind) else { panic!("{kind:?}") };
             assert_eq!(&*object.name, kind.kind());
             assert!(object.fields.contains_key("metadata"), "{kind:?}");
         }
@@ -255,9 +233,7 @@ mod tests {
         let command = at(&["spec", "template", "spec", "containers", "[]", "command"]);
         assert_eq!((&command.kind, command.merge), (&ListKind::Atomic, None));
         assert_eq!(at(&["metadata", "finalizers"]).kind, ListKind::Set);
-        let Some(Schema::Object(spec)) = schema.at_path(&["spec"]) else {
-            panic!()
-        };
+        let Some(Schema::Object(spec)) = schema.at_path(&["spec"]) else { panic!() };
         assert!(spec.fields["strategy"].retain_keys);
         let Some(Schema::Object(selector)) = schema.at_path(&["spec", "selector"]) else {
             panic!()
@@ -272,9 +248,7 @@ mod tests {
         }
         let objects = OBJECTS.lock().unwrap();
         for (definition, field) in super::super::rules::all() {
-            let object = objects
-                .get(&definition)
-                .unwrap_or_else(|| panic!("no {definition}"));
+            let object = objects.get(&definition).unwrap_or_else(|| panic!("no {definition}"));
             assert!(object.fields.contains_key(field), "{definition}.{field}");
         }
     }

@@ -110,9 +110,8 @@ mod tests {
         };
         let name = |n: usize| format!("a{n:03}-----z");
         for n_fields in [0, 3, MAX_SCANNED_FIELDS, MAX_SCANNED_FIELDS + 1] {
-            let fields: BTreeMap<Box<str>, Field> = (0..n_fields)
-                .map(|n| (name(n).into(), field.clone()))
-                .collect();
+            let fields: BTreeMap<Box<str>, Field> =
+                (0..n_fields).map(|n| (name(n).into(), field.clone())).collect();
             let table = FieldTable::from(fields);
             for name in (0..n_fields).map(name) {
                 assert_eq!(table.get_key_value(&name).unwrap().0, name);

@@ -30,57 +30,29 @@ pub struct Rule {
 
 impl Rule {
     const fn retaining(self) -> Self {
-        Self {
-            retain_keys: true,
-            ..self
-        }
+        Self { retain_keys: true, ..self }
     }
 }
 
 /// The rule of fields that are not listed.
-pub const DEFAULT: Rule = Rule {
-    list: ListRule::Atomic,
-    merge: None,
-    retain_keys: false,
-    atomic: false,
-};
-const SET: Rule = Rule {
-    list: ListRule::Set,
-    ..DEFAULT
-};
-const MERGE_SET: Rule = Rule {
-    merge: Some(Merge::Set),
-    ..DEFAULT
-};
-const SET_MERGE: Rule = Rule {
-    list: ListRule::Set,
-    ..MERGE_SET
-};
+pub const DEFAULT: Rule =
+    Rule { list: ListRule::Atomic, merge: None, retain_keys: false, atomic: false };
+const SET: Rule = Rule { list: ListRule::Set, ..DEFAULT };
+const MERGE_SET: Rule = Rule { merge: Some(Merge::Set), ..DEFAULT };
+const SET_MERGE: Rule = Rule { list: ListRule::Set, ..MERGE_SET };
 const RETAIN: Rule = DEFAULT.retaining();
-const ATOMIC_MAP: Rule = Rule {
-    atomic: true,
-    ..DEFAULT
-};
+const ATOMIC_MAP: Rule = Rule { atomic: true, ..DEFAULT };
 
 const fn merge_only(key: &'static str) -> Rule {
-    Rule {
-        merge: Some(Merge::Key(key)),
-        ..DEFAULT
-    }
+    Rule { merge: Some(Merge::Key(key)), ..DEFAULT }
 }
 
 const fn map_only(keys: &'static [&'static str]) -> Rule {
-    Rule {
-        list: ListRule::Map(keys),
-        ..DEFAULT
-    }
+    Rule { list: ListRule::Map(keys), ..DEFAULT }
 }
 
 const fn map(keys: &'static [&'static str], merge_key: &'static str) -> Rule {
-    Rule {
-        list: ListRule::Map(keys),
-        ..merge_only(merge_key)
-    }
+    Rule { list: ListRule::Map(keys), ..merge_only(merge_key) }
 }
 
 type Row = (&'static str, &'static str, Rule);
@@ -308,7 +280,6 @@ pub(super) fn key_default(key: &str) -> Option<&'static str> {
 #[cfg(test)]
 pub(super) fn all() -> impl Iterator<Item = (String, &'static str)> {
     RULES.iter().flat_map(|(package, rows)| {
-        rows.iter()
-            .map(move |(name, field, _)| (format!("{package}.{name}"), *field))
+        rows.iter().map(move |(name, field, _)| (format!("{package}.{name}"), *field))
     })
 }

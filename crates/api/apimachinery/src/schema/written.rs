@@ -25,17 +25,13 @@ pub struct Completion {
 /// The fields of a definition that Go always writes, each with whether it is a pointer.
 pub(super) fn fields_of(definition: &str) -> Vec<(&'static str, bool)> {
     let (package, name) = definition.rsplit_once('.').unwrap_or_default();
-    let lines = TABLE
-        .lines()
-        .skip_while(|line| line.strip_prefix("package ") != Some(package));
+    let lines = TABLE.lines().skip_while(|line| line.strip_prefix("package ") != Some(package));
     let fields = lines
         .skip(1)
         .take_while(|line| !line.starts_with("package "))
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     let words = fields.unwrap_or_default().split_whitespace();
-    words
-        .map(|word| (word.trim_end_matches('*'), word.ends_with('*')))
-        .collect()
+    words.map(|word| (word.trim_end_matches('*'), word.ends_with('*'))).collect()
 }
 
 impl Completion {
@@ -47,13 +43,11 @@ impl Completion {
         is_pointer: Option<bool>,
         omits_zero: bool,
     ) -> Option<Self> {
-        let zero = is_pointer.map(|is_pointer| {
-            if is_pointer {
-                Value::Null
-            } else {
-                zero_of(&field.schema)
-            }
-        });
+        let zero = is_pointer.map(
+            |is_pointer| {
+                if is_pointer { Value::Null } else { zero_of(&field.schema) }
+            },
+        );
         let drops_empty = omits_zero
             && match field.schema {
                 // The Rust types always write a required string, such as the name of a LocalObjectReference.
@@ -122,10 +116,7 @@ fn complete_struct(object: &Object, fields: &mut Map<String, Value>) {
     let mut present = fields.iter_mut().peekable();
     for completion in &object.completions {
         let value = loop {
-            match present
-                .peek()
-                .map(|(key, _)| compare(key, &completion.name))
-            {
+            match present.peek().map(|(key, _)| compare(key, &completion.name)) {
                 Some(Ordering::Less) => _ = present.next(),
                 Some(Ordering::Equal) => break present.next().map(|(_, value)| value),
                 Some(Ordering::Greater) | None => break None,
@@ -168,19 +159,9 @@ mod tests {
     fn unset_fields_are_written_like_go() {
         let probe = |header: Value| json!({"httpGet": {"port": 80, "httpHeaders": [header]}});
         for (resource, mut object, pointer, expected) in [
-            (
-                "priorityclasses.scheduling.k8s.io",
-                json!({}),
-                "/value",
-                json!(0),
-            ),
+            ("priorityclasses.scheduling.k8s.io", json!({}), "/value", json!(0)),
             ("leases.coordination.k8s.io", json!({}), "/spec", json!({})),
-            (
-                "roles.rbac.authorization.k8s.io",
-                json!({"rules": []}),
-                "/rules",
-                Value::Null,
-            ),
+            ("roles.rbac.authorization.k8s.io", json!({"rules": []}), "/rules", Value::Null),
             (
                 "nodes",
                 json!({}),

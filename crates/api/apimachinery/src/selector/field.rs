@@ -30,18 +30,11 @@ impl FieldSelector {
             if part.is_empty() {
                 continue;
             }
-            let invalid = || {
-                Error(format!(
-                    "invalid selector: '{text}'; can't understand '{part}'"
-                ))
-            };
+            let invalid =
+                || Error(format!("invalid selector: '{text}'; can't understand '{part}'"));
             let (field, equal, value) = comparison(part).ok_or_else(invalid)?;
             let value = unescape(value)?;
-            terms.push(FieldTerm {
-                field: field.to_owned(),
-                value,
-                equal,
-            });
+            terms.push(FieldTerm { field: field.to_owned(), value, equal });
         }
         Ok(Self { terms })
     }
@@ -76,17 +69,10 @@ impl FieldSelector {
 impl fmt::Display for FieldSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (idx, term) in self.terms.iter().enumerate() {
-            let FieldTerm {
-                field,
-                value,
-                equal,
-            } = term;
+            let FieldTerm { field, value, equal } = term;
             let comma = if idx == 0 { "" } else { "," };
             let operator = if *equal { "=" } else { "!=" };
-            let value = value
-                .replace('\\', "\\\\")
-                .replace(',', "\\,")
-                .replace('=', "\\=");
+            let value = value.replace('\\', "\\\\").replace(',', "\\,").replace('=', "\\=");
             write!(f, "{comma}{field}{operator}{value}")?;
         }
         Ok(())
@@ -164,11 +150,7 @@ mod tests {
             ("absent=", true),
             ("absent!=x", true),
         ] {
-            assert_eq!(
-                FieldSelector::parse(text).unwrap().matches(&fields[..]),
-                matches,
-                "{text}"
-            );
+            assert_eq!(FieldSelector::parse(text).unwrap().matches(&fields[..]), matches, "{text}");
         }
     }
 

@@ -52,10 +52,7 @@ impl Requirement {
     }
 
     fn set_based(self) -> Self {
-        Self {
-            is_set_based: matches!(self.operator, Operator::In | Operator::NotIn),
-            ..self
-        }
+        Self { is_set_based: matches!(self.operator, Operator::In | Operator::NotIn), ..self }
     }
 
     fn matches(&self, labels: &(impl Lookup + ?Sized)) -> bool {
@@ -89,25 +86,16 @@ impl Requirement {
             names::qualified_name(&self.key),
         )?;
         if matches!(self.operator, Operator::Greater | Operator::Less) {
-            let integer = self
-                .values
-                .first()
-                .is_some_and(|value| value.parse::<i64>().is_ok());
+            let integer = self.values.first().is_some_and(|value| value.parse::<i64>().is_ok());
             if !integer {
                 let detail = "for 'Gt', 'Lt' operators, the value must be an integer";
                 let value = self.values.first().map(String::as_str).unwrap_or_default();
                 let value = go_quote(value);
-                return Err(Error(format!(
-                    "values[0]: Invalid value: {value}: {detail}"
-                )));
+                return Err(Error(format!("values[0]: Invalid value: {value}: {detail}")));
             }
         }
         for (idx, value) in self.values.iter().enumerate() {
-            let rule = format!(
-                "values[{idx}][{}]: Invalid value: {}",
-                self.key,
-                go_quote(value)
-            );
+            let rule = format!("values[{idx}][{}]: Invalid value: {}", self.key, go_quote(value));
             reject_if_any(&rule, names::label_value(value))?;
         }
         Ok(())
@@ -129,10 +117,7 @@ impl LabelSelector {
     }
 
     pub fn nothing() -> Self {
-        Self {
-            requirements: Vec::new(),
-            nothing: true,
-        }
+        Self { requirements: Vec::new(), nothing: true }
     }
 
     /// Parses a query parameter. An empty string matches everything.
@@ -141,14 +126,8 @@ impl LabelSelector {
         let mut parser = Parser { tokens: &tokens };
         let mut requirements = parser.requirements()?;
         requirements.sort_by(|left, right| left.key.cmp(&right.key));
-        requirements
-            .iter()
-            .try_for_each(Requirement::check)
-            .map_err(parse_error)?;
-        Ok(Self {
-            requirements,
-            nothing: false,
-        })
+        requirements.iter().try_for_each(Requirement::check).map_err(parse_error)?;
+        Ok(Self { requirements, nothing: false })
     }
 
     /// Requires each label of the map, like the selector of a Service or a `nodeSelector`.
@@ -157,20 +136,13 @@ impl LabelSelector {
             .iter()
             .map(|(key, value)| Requirement::new(key, Operator::In, [value.clone()]))
             .collect();
-        Self {
-            requirements,
-            nothing: false,
-        }
+        Self { requirements, nothing: false }
     }
 
     /// From a `LabelSelector` object; the empty one matches everything.
     pub fn from_object(selector: &types::LabelSelector) -> Result<Self, Error> {
-        let mut requirements = selector
-            .match_labels
-            .as_ref()
-            .map(Self::from_map)
-            .unwrap_or_default()
-            .requirements;
+        let mut requirements =
+            selector.match_labels.as_ref().map(Self::from_map).unwrap_or_default().requirements;
         for expression in selector.match_expressions.iter().flatten() {
             let operator = match expression.operator.as_str() {
                 "In" => Operator::In,
@@ -187,10 +159,7 @@ impl LabelSelector {
             requirements.push(Requirement::new(&expression.key, operator, values).set_based());
         }
         requirements.sort_by(|left, right| left.key.cmp(&right.key));
-        Ok(Self {
-            requirements,
-            nothing: false,
-        })
+        Ok(Self { requirements, nothing: false })
     }
 
     /// From the JSON of a `LabelSelector` object.
@@ -202,11 +171,7 @@ impl LabelSelector {
 
     /// Whether the labels meet all requirements.
     pub fn matches(&self, labels: &(impl Lookup + ?Sized)) -> bool {
-        !self.nothing
-            && self
-                .requirements
-                .iter()
-                .all(|requirement| requirement.matches(labels))
+        !self.nothing && self.requirements.iter().all(|requirement| requirement.matches(labels))
     }
 
     pub fn is_everything(&self) -> bool {
@@ -218,21 +183,10 @@ impl fmt::Display for LabelSelector {
     /// As a query string, the way kubectl prints selectors.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (idx, requirement) in self.requirements.iter().enumerate() {
-            let Requirement {
-                key,
-                operator,
-                values,
-                is_set_based,
-            } = requirement;
+            let Requirement { key, operator, values, is_set_based } = requirement;
             let comma = if idx == 0 { "" } else { "," };
             let first = values.first().map(String::as_str).unwrap_or_default();
-            let list = || {
-                values
-                    .iter()
-                    .map(String::as_str)
-                    .collect::<Vec<_>>()
-                    .join(",")
-            };
+            let list = || values.iter().map(String::as_str).collect::<Vec<_>>().join(",");
             match operator {
                 Operator::In if !is_set_based => write!(f, "{comma}{key}={first}")?,
                 Operator::In => write!(f, "{comma}{key} in ({})", list())?,
@@ -357,10 +311,8 @@ fn parse_error(Error(message): Error) -> Error {
 
 /// Validates a `LabelSelector` object (upstream's `ValidateLabelSelector`).
 pub fn validate(selector: &types::LabelSelector, path: &str) -> Vec<FieldError> {
-    let mut errors = meta::validate_labels_map(
-        selector.match_labels.as_ref(),
-        &format!("{path}.matchLabels"),
-    );
+    let mut errors =
+        meta::validate_labels_map(selector.match_labels.as_ref(), &format!("{path}.matchLabels"));
     for (idx, expression) in selector.match_expressions.iter().flatten().enumerate() {
         if errors.len() >= MAX_ERRORS {
             break;
@@ -431,9 +383,8 @@ mod tests {
 
     #[test]
     fn malformed_strings_are_rejected() {
-        for text in [
-            "a=b,", "a in b", "a in (b", "=b", "a b", "!a=b", "a=b c", "-a=b", "a>b", ",a",
-        ] {
+        for text in ["a=b,", "a in b", "a in (b", "=b", "a b", "!a=b", "a=b c", "-a=b", "a>b", ",a"]
+        {
             assert!(LabelSelector::parse(text).is_err(), "{text}");
         }
     }

@@ -51,9 +51,8 @@ pub(super) fn tokens(text: &str) -> Vec<Token<'_>> {
             '!' if rest.starts_with("!=") => (Token::NotEqual, 2),
             '!' => (Token::Not, 1),
             _ => {
-                let end = rest
-                    .find(|c: char| c.is_whitespace() || special(c))
-                    .unwrap_or(rest.len());
+                let end =
+                    rest.find(|c: char| c.is_whitespace() || special(c)).unwrap_or(rest.len());
                 (Token::Word(&rest[..end]), end)
             }
         };

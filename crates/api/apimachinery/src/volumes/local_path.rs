@@ -73,11 +73,7 @@ pub fn local_volume(
     handle: &str,
 ) -> Result<PersistentVolume, LocalVolumeError> {
     let spec = claim.spec.clone().unwrap_or_default();
-    let host = node
-        .metadata
-        .labels
-        .as_ref()
-        .and_then(|it| it.get(HOSTNAME));
+    let host = node.metadata.labels.as_ref().and_then(|it| it.get(HOSTNAME));
     let host = host.ok_or(LocalVolumeError::NoHostname)?;
     if spec.volume_mode.as_deref() == Some("Block") {
         return Err(LocalVolumeError::Block);

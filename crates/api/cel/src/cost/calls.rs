@@ -101,10 +101,7 @@ fn string_cost(call: &Call, operands: &Operands<'_, '_>) -> Option<CallCost> {
         "lowerAscii" | "upperAscii" | "substring" | "trim" | "url" | "jsonpatch.escapeKey" => {
             (read, Some(text))
         }
-        "replace" => (
-            text.cost(0.2),
-            Some(replaced_size(text, second, operands.size(2))),
-        ),
+        "replace" => (text.cost(0.2), Some(replaced_size(text, second, operands.size(2)))),
         "split" => {
             let n_parts = operands.integer(2).map_or(text.max, i64::cast_unsigned);
             (text.cost(0.2), Some(Size::up_to(n_parts)))
@@ -118,14 +115,8 @@ fn string_cost(call: &Call, operands: &Operands<'_, '_>) -> Option<CallCost> {
         | "isSemver" => (read, None),
         "ip" if !is_member => (read, None),
         "ip.isCanonical" => (text.cost(0.2), None),
-        "validate" => (
-            (second.traversal_cost()).saturating_mul(FORMAT_PATTERN_STATES),
-            None,
-        ),
-        "strings.quote" => (
-            read,
-            Some(text.plus(Size::up_to(text.max)).plus(Size::exactly(2))),
-        ),
+        "validate" => ((second.traversal_cost()).saturating_mul(FORMAT_PATTERN_STATES), None),
+        "strings.quote" => (read, Some(text.plus(Size::up_to(text.max)).plus(Size::exactly(2)))),
         "bytes" if operands.may_all_be(|ty| *ty == Type::String) => {
             let max = text.max.saturating_mul(4);
             (read.max(operands.floor()), Some(Size { max, ..text }))
@@ -142,15 +133,11 @@ fn replaced_size(text: Size, pattern: Size, replacement: Size) -> Size {
     let max_size = if pattern.min == 0 {
         // An empty string matches around every character.
         let times = text.max.saturating_add(1);
-        times
-            .saturating_mul(replacement.max)
-            .saturating_add(text.max)
+        times.saturating_mul(replacement.max).saturating_add(text.max)
     } else if replacement.max <= pattern.min {
         text.max
     } else {
-        text.max
-            .div_ceil(pattern.min)
-            .saturating_mul(replacement.max)
+        text.max.div_ceil(pattern.min).saturating_mul(replacement.max)
     };
     Size::up_to(max_size)
 }
@@ -232,9 +219,7 @@ fn other_cost(call: &Call, operands: &Operands<'_, '_>) -> CallCost {
         ("@in", _, Type::Dyn) => second.max.max(1),
         // Upstream knows the types of its libraries only for `==`. With `!=` their size is unknown.
         ("_==_", Type::Opaque(a), Type::Opaque(b)) if a == b => match *a {
-            "kubernetes.URL" => operands.estimates[1]
-                .known_size
-                .map_or(1, Size::traversal_cost),
+            "kubernetes.URL" => operands.estimates[1].known_size.map_or(1, Size::traversal_cost),
             "kubernetes.NamedFormat" => FORMAT_COMPARISON_COST,
             _ => 1,
         },

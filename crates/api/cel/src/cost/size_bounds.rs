@@ -32,10 +32,7 @@ impl SizeBounds {
 
     /// The bounds of a map's keys, which upstream takes to be empty strings.
     pub(super) fn key(&self) -> Option<&Self> {
-        static EMPTY: SizeBounds = SizeBounds {
-            max: 0,
-            children: ChildBounds::Nothing,
-        };
+        static EMPTY: SizeBounds = SizeBounds { max: 0, children: ChildBounds::Nothing };
         matches!(self.children, ChildBounds::Values(_)).then_some(&EMPTY)
     }
 

@@ -6,27 +6,16 @@ use crate::{Environment, ListSemantics};
 const REQUEST_BYTES: u64 = 3 * 1024 * 1024;
 
 fn string_bounds(max: u64) -> SizeBounds {
-    SizeBounds {
-        max,
-        children: ChildBounds::Nothing,
-    }
+    SizeBounds { max, children: ChildBounds::Nothing }
 }
 
 fn list_bounds(max: u64, item: SizeBounds) -> SizeBounds {
-    SizeBounds {
-        max,
-        children: ChildBounds::Items(Box::new(item)),
-    }
+    SizeBounds { max, children: ChildBounds::Items(Box::new(item)) }
 }
 
 fn object(fields: Vec<(&str, SizeBounds)>) -> SizeBounds {
-    let fields = fields
-        .into_iter()
-        .map(|(name, bounds)| (name.to_owned(), bounds));
-    SizeBounds {
-        max: 0,
-        children: ChildBounds::Fields(fields.collect()),
-    }
+    let fields = fields.into_iter().map(|(name, bounds)| (name.to_owned(), bounds));
+    SizeBounds { max: 0, children: ChildBounds::Fields(fields.collect()) }
 }
 
 fn cost(ty: Type, extent: &SizeBounds, source: &str) -> u64 {
@@ -43,10 +32,7 @@ fn loop_cost_scales_with_iterations() {
     // `self`: 1; each iteration: 3 plus the body; the result: 1.
     assert_eq!(cost_of("self.all(x, true)"), 2 + 10 * 3);
     assert_eq!(cost_of("self.exists(x, x > 1)"), 2 + 10 * (4 + 2));
-    assert_eq!(
-        cost_of("self.all(x, self.all(y, x == y))"),
-        2 + 10 * (3 + 2 + 10 * (3 + 2))
-    );
+    assert_eq!(cost_of("self.all(x, self.all(y, x == y))"), 2 + 10 * (3 + 2 + 10 * (3 + 2)));
     let unbounded = list_bounds(REQUEST_BYTES, SizeBounds::default());
     let twice = cost(numbers, &unbounded, "self.all(x, self.all(y, x != y))");
     assert!(twice > 1_000_000_000_000);
@@ -61,19 +47,13 @@ fn string_cost_scales_with_max_length() {
     assert_eq!(string_cost(99, "self.matches('12345678')"), 1 + 10 * 2);
     assert_eq!(string_cost(100, "self.contains('0123456789a')"), 1 + 10 * 2);
     assert_eq!(string_cost(100, "(self + self).size() > 3"), 2 + 20 + 1 + 1);
-    assert_eq!(
-        string_cost(100, "self.lowerAscii() == self"),
-        1 + 10 + 1 + 10
-    );
+    assert_eq!(string_cost(100, "self.lowerAscii() == self"), 1 + 10 + 1 + 10);
 }
 
 #[test]
 fn equality_of_library_types_is_cheap() {
     let string_cost = |source: &str| cost(Type::String, &string_bounds(100), source);
-    assert_eq!(
-        string_cost("cidr(self) == cidr(self).masked()"),
-        11 + 12 + 1
-    );
+    assert_eq!(string_cost("cidr(self) == cidr(self).masked()"), 11 + 12 + 1);
     assert_eq!(string_cost("quantity(self) == quantity('1')"), 11 + 1 + 1);
     assert_eq!(string_cost("type(self) == string"), 2 + 1 + 10);
     assert!(string_cost("ip(self) != ip(self)") > 1 << 60);
@@ -93,10 +73,7 @@ fn is_url_has_constant_cost() {
     let string_cost = |source: &str| cost(Type::String, &string_bounds(REQUEST_BYTES), source);
     // Traefik's CRDs call it on strings in lists, and a higher estimate would reject them.
     assert_eq!(string_cost("isURL(self)"), 1 + 1);
-    assert_eq!(
-        string_cost("isURL(self) && self.startsWith('https://')"),
-        2 + 2
-    );
+    assert_eq!(string_cost("isURL(self) && self.startsWith('https://')"), 2 + 2);
     assert!(string_cost("url(self).getHost() == 'a'") > 100_000);
 }
 
@@ -106,14 +83,8 @@ fn split_parts_are_bounded_by_the_string() {
     // self: 1, split: 20, the index: 1; a match: 10 for the text, 1 for the pattern.
     assert_eq!(string_cost("self.split('@')[0].matches('a')"), 22 + 10);
     // Each of 16 iterations: 3, the element: 1, the match: 10; the result: 1.
-    assert_eq!(
-        string_cost("self.split('.', 16).all(f, f.matches('a'))"),
-        21 + 16 * 14 + 1
-    );
-    assert_eq!(
-        string_cost("matches(url(self).getEscapedPath(), 'a')"),
-        1 + 10 + 1 + 1
-    );
+    assert_eq!(string_cost("self.split('.', 16).all(f, f.matches('a'))"), 21 + 16 * 14 + 1);
+    assert_eq!(string_cost("matches(url(self).getEscapedPath(), 'a')"), 1 + 10 + 1 + 1);
 }
 
 #[test]
@@ -121,10 +92,7 @@ fn a_bound_value_costs_once_and_keeps_its_size() {
     let string_cost = |source: &str| cost(Type::String, &string_bounds(100), source);
     // The binding: 10, the value, the body.
     assert_eq!(string_cost("cel.bind(s, self, s == s)"), 10 + 1 + 2 + 10);
-    assert_eq!(
-        string_cost("cel.bind(s, self + self, s.size() > 3)"),
-        10 + 2 + 20 + 3
-    );
+    assert_eq!(string_cost("cel.bind(s, self + self, s.size() > 3)"), 10 + 2 + 20 + 3);
 }
 
 #[test]
@@ -136,10 +104,7 @@ fn sizes_of_fields_and_elements_come_from_the_schema() {
     // self.list: 2; an iteration: 3, each x.name: 2, the comparison of 40 bytes: 4; the result: 1.
     let source = "self.list.all(x, x.name == x.name)";
     assert_eq!(cost(ty.clone(), &extent, source), 2 + 5 * (3 + 4 + 4) + 1);
-    assert_eq!(
-        cost(ty.clone(), &extent, "self.list[0].name == 'a'"),
-        2 + 1 + 1 + 1
-    );
+    assert_eq!(cost(ty.clone(), &extent, "self.list[0].name == 'a'"), 2 + 1 + 1 + 1);
     assert_eq!(cost(ty.clone(), &extent, "has(self.list)"), 1);
     assert_eq!(
         cost(ty, &extent, "self.list.map(x, x.name).exists(n, n == 'ab')"),
@@ -158,8 +123,5 @@ fn conditional_costs_its_most_expensive_branch() {
     let ty = Type::object("object", [("list".to_owned(), list)]);
     let source = "(has(self.list) ? self.list : []).exists(k, k.contains('/'))";
     let estimate = cost(ty, &extent, source);
-    assert!(
-        estimate < 100,
-        "the empty list must not make the size unknown: {estimate}"
-    );
+    assert!(estimate < 100, "the empty list must not make the size unknown: {estimate}");
 }

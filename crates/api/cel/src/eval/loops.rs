@@ -38,8 +38,7 @@ impl<'p, 'a> Evaluator<'p, 'a> {
         let Some(value) = value else {
             return Ok(Value::Optional(None));
         };
-        self.locals
-            .push((&comprehension.name, Ok((*value).clone())));
+        self.locals.push((&comprehension.name, Ok((*value).clone())));
         let body = self.evaluate(&comprehension.body)?;
         Ok(match comprehension.kind {
             Macro::OptMap => Value::some(body),
@@ -59,11 +58,7 @@ impl<'p, 'a> Evaluator<'p, 'a> {
             }
             (Value::List(list), Some(_)) => {
                 for (i, value) in list.iter().enumerate() {
-                    if self.step(
-                        comprehension,
-                        (Value::Int(i as i64), Some(value)),
-                        &mut result,
-                    )? {
+                    if self.step(comprehension, (Value::Int(i as i64), Some(value)), &mut result)? {
                         break;
                     }
                 }
@@ -127,9 +122,7 @@ impl<'p, 'a> Evaluator<'p, 'a> {
                     }
                     Ok(Value::Bool(_)) => {}
                     Ok(_) => {
-                        result
-                            .failed
-                            .get_or_insert_with(EvalError::no_such_overload);
+                        result.failed.get_or_insert_with(EvalError::no_such_overload);
                     }
                     Err(EvalError::CostExceeded) => return Err(EvalError::CostExceeded),
                     Err(error) => {

@@ -13,28 +13,17 @@ const CHECK_UNITS: u64 = 350_000;
 pub(super) fn table() -> Vec<Overload> {
     vec![
         member("path", "authorizer, string", "path", |args, _| {
-            step(args, Some(Stage::Path), |check, path| {
-                check.path = Some(path)
-            })
+            step(args, Some(Stage::Path), |check, path| check.path = Some(path))
         }),
         member("group", "authorizer, string", "group", |args, _| {
             step(args, Some(Stage::Group), |check, group| check.group = group)
         }),
-        member(
-            "serviceAccount",
-            "authorizer, string, string",
-            "authorizer",
-            service_account,
-        ),
+        member("serviceAccount", "authorizer, string, string", "authorizer", service_account),
         member("resource", "group, string", "resource", |args, _| {
-            step(args, Some(Stage::Resource), |check, resource| {
-                check.resource = resource
-            })
+            step(args, Some(Stage::Resource), |check, resource| check.resource = resource)
         }),
         member("subresource", "resource, string", "resource", |args, _| {
-            step(args, None, |check, subresource| {
-                check.subresource = subresource
-            })
+            step(args, None, |check, subresource| check.subresource = subresource)
         }),
         member("namespace", "resource, string", "resource", |args, _| {
             step(args, None, |check, namespace| check.namespace = namespace)
@@ -43,18 +32,12 @@ pub(super) fn table() -> Vec<Overload> {
             step(args, None, |check, name| check.name = name)
         }),
         // Selectors are ignored. They only narrow a check, so ignoring them never allows too much.
-        member(
-            "fieldSelector",
-            "resource, string",
-            "resource",
-            |args, _| step(args, None, |_, _| {}),
-        ),
-        member(
-            "labelSelector",
-            "resource, string",
-            "resource",
-            |args, _| step(args, None, |_, _| {}),
-        ),
+        member("fieldSelector", "resource, string", "resource", |args, _| {
+            step(args, None, |_, _| {})
+        }),
+        member("labelSelector", "resource, string", "resource", |args, _| {
+            step(args, None, |_, _| {})
+        }),
         member("check", "path, string", "decision", check),
         member("check", "resource, string", "decision", check),
         member("allowed", "decision", "bool", |args, _| {
@@ -88,23 +71,14 @@ fn step<'a>(
 }
 
 fn service_account<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a> {
-    let [
-        Value::Authz(authz),
-        Value::String(namespace),
-        Value::String(name),
-    ] = args
-    else {
+    let [Value::Authz(authz), Value::String(namespace), Value::String(name)] = args else {
         return no_such_overload();
     };
     if name.is_empty() || namespace.is_empty() {
-        return Err(EvalError::failed(
-            "Invalid service account name or namespace",
-        ));
+        return Err(EvalError::failed("Invalid service account name or namespace"));
     }
     let account = (namespace.to_string(), name.to_string());
-    let next = authz.next(Stage::Authorizer, |check| {
-        check.service_account = Some(account)
-    });
+    let next = authz.next(Stage::Authorizer, |check| check.service_account = Some(account));
     Ok(Value::Authz(next))
 }
 

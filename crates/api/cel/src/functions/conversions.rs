@@ -10,9 +10,7 @@ use crate::value::{EvalResult, Value};
 pub(super) fn table() -> Vec<Overload> {
     let mut table = vec![
         global("dyn", "A", "dyn", |args, _| Ok(args[0].clone())),
-        global("type", "A", "type", |args, _| {
-            Ok(Value::Type(args[0].type_name().into()))
-        }),
+        global("type", "A", "type", |args, _| Ok(Value::Type(args[0].type_name().into()))),
         global("bytes", "string", "bytes", |args, context| match args {
             [Value::String(text)] => {
                 charge_read(context, text)?;
@@ -30,18 +28,9 @@ pub(super) fn table() -> Vec<Overload> {
         table.push(global("uint", from, "uint", to_uint));
         table.push(global("double", from, "double", to_double));
     }
-    for from in [
-        "string",
-        "int",
-        "uint",
-        "double",
-        "bool",
-        "bytes",
-        "timestamp",
-        "duration",
-        "ip",
-        "cidr",
-    ] {
+    for from in
+        ["string", "int", "uint", "double", "bool", "bytes", "timestamp", "duration", "ip", "cidr"]
+    {
         table.push(global("string", from, "string", to_string));
     }
     for from in ["bool", "string"] {
@@ -72,14 +61,13 @@ fn to_int<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a> {
             Ok(Value::Int(*value as i64))
         }
         [Value::Double(_)] => range_error(),
-        [Value::String(text)] => text
-            .parse()
-            .map(Value::Int)
-            .map_err(|_| conversion_error(text, "int")),
+        [Value::String(text)] => {
+            text.parse().map(Value::Int).map_err(|_| conversion_error(text, "int"))
+        }
         [Value::Timestamp(time)] => Ok(Value::Int(time.timestamp())),
-        [Value::Duration(duration)] => duration
-            .num_nanoseconds()
-            .map_or_else(range_error, |nanos| Ok(Value::Int(nanos))),
+        [Value::Duration(duration)] => {
+            duration.num_nanoseconds().map_or_else(range_error, |nanos| Ok(Value::Int(nanos)))
+        }
         _ => no_such_overload(),
     }
 }
@@ -94,10 +82,9 @@ fn to_uint<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a> {
             Ok(Value::Uint(*value as u64))
         }
         [Value::Double(_)] => range_error(),
-        [Value::String(text)] => text
-            .parse()
-            .map(Value::Uint)
-            .map_err(|_| conversion_error(text, "uint")),
+        [Value::String(text)] => {
+            text.parse().map(Value::Uint).map_err(|_| conversion_error(text, "uint"))
+        }
         _ => no_such_overload(),
     }
 }
@@ -107,18 +94,15 @@ fn to_double<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a> 
         [Value::Double(value)] => Ok(Value::Double(*value)),
         [Value::Int(value)] => Ok(Value::Double(*value as f64)),
         [Value::Uint(value)] => Ok(Value::Double(*value as f64)),
-        [Value::String(text)] => text
-            .parse()
-            .map(Value::Double)
-            .map_err(|_| conversion_error(text, "double")),
+        [Value::String(text)] => {
+            text.parse().map(Value::Double).map_err(|_| conversion_error(text, "double"))
+        }
         _ => no_such_overload(),
     }
 }
 
 fn conversion_error(text: &str, target: &str) -> EvalError {
-    EvalError::failed(format!(
-        "type conversion error from 'string' to '{target}': {text:?}"
-    ))
+    EvalError::failed(format!("type conversion error from 'string' to '{target}': {text:?}"))
 }
 
 fn to_bool<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a> {

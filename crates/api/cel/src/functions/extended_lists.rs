@@ -40,9 +40,7 @@ fn slice<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a
         }
         _ => "negative indexes not supported".to_owned(),
     };
-    Err(EvalError::failed(format!(
-        "cannot slice({start}, {end}), {reason}"
-    )))
+    Err(EvalError::failed(format!("cannot slice({start}, {end}), {reason}")))
 }
 
 fn flatten<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {

@@ -29,19 +29,12 @@ pub(super) fn table() -> Vec<Overload> {
         member("split", "string, string, int", "list(string)", split),
         member("substring", "string, int", "string", substring),
         member("substring", "string, int, int", "string", substring),
-        member(
-            "format",
-            "string, list(dyn)",
-            "string",
-            super::format::format,
-        ),
+        member("format", "string, list(dyn)", "string", super::format::format),
         global("strings.quote", "string", "string", |args, context| {
             map_string(args, context, quoted)
         }),
         global(ESCAPE_KEY, "string", "string", |args, context| {
-            map_string(args, context, |key| {
-                key.replace('~', "~0").replace('/', "~1")
-            })
+            map_string(args, context, |key| key.replace('~', "~0").replace('/', "~1"))
         }),
     ]
 }
@@ -130,37 +123,27 @@ fn not_found_from<'a>(from: i64, text: &[char], part: &[char]) -> EvalResult<'a>
 fn index_of<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
     let (text, part, from) = search(args, context)?;
     let from = from.unwrap_or(0);
-    let Some(start) = usize::try_from(from)
-        .ok()
-        .filter(|start| *start <= text.len())
-    else {
+    let Some(start) = usize::try_from(from).ok().filter(|start| *start <= text.len()) else {
         return not_found_from(from, &text, &part);
     };
     if part.is_empty() {
         return Ok(Value::Int(from));
     }
-    let found = text[start..]
-        .windows(part.len())
-        .position(|window| window == part);
+    let found = text[start..].windows(part.len()).position(|window| window == part);
     Ok(Value::Int(found.map_or(-1, |i| (start + i) as i64)))
 }
 
 fn last_index_of<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
     let (text, part, from) = search(args, context)?;
     let from = from.unwrap_or(text.len() as i64);
-    let Some(start) = usize::try_from(from)
-        .ok()
-        .filter(|start| *start <= text.len())
-    else {
+    let Some(start) = usize::try_from(from).ok().filter(|start| *start <= text.len()) else {
         return not_found_from(from, &text, &part);
     };
     if part.is_empty() {
         return Ok(Value::Int(from));
     }
     let end = text.len().min(start.saturating_add(part.len()));
-    let found = text[..end]
-        .windows(part.len())
-        .rposition(|window| window == part);
+    let found = text[..end].windows(part.len()).rposition(|window| window == part);
     Ok(Value::Int(found.map_or(-1, |i| i as i64)))
 }
 
@@ -175,9 +158,7 @@ fn join<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a>
         let Value::String(part) = part else {
             return no_such_overload();
         };
-        context
-            .budget
-            .charge_tenths((part.len() + separator.len() + 1) as u64)?;
+        context.budget.charge_tenths((part.len() + separator.len() + 1) as u64)?;
         if i > 0 {
             joined.push_str(separator);
         }
@@ -189,21 +170,15 @@ fn join<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a>
 fn replace<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
     let (text, old, new, n) = match args {
         [Value::String(text), Value::String(old), Value::String(new)] => (text, old, new, -1),
-        [
-            Value::String(text),
-            Value::String(old),
-            Value::String(new),
-            Value::Int(n),
-        ] => (text, old, new, *n),
+        [Value::String(text), Value::String(old), Value::String(new), Value::Int(n)] => {
+            (text, old, new, *n)
+        }
         _ => return no_such_overload(),
     };
     charge_read(context, text)?;
     let n = usize::try_from(n).unwrap_or(usize::MAX);
-    let n_found = if old.is_empty() {
-        text.chars().count() + 1
-    } else {
-        text.matches(old.as_str()).count()
-    };
+    let n_found =
+        if old.is_empty() { text.chars().count() + 1 } else { text.matches(old.as_str()).count() };
     // Charge for the result before allocating it.
     let grown = (n_found.min(n) as u64).saturating_mul(new.len() as u64);
     context.budget.charge_tenths(grown)?;
@@ -258,10 +233,6 @@ fn substring<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResul
             "invalid substring range. start: {start}, end: {end}"
         )));
     }
-    let part: String = text
-        .chars()
-        .skip(start as usize)
-        .take((end - start) as usize)
-        .collect();
+    let part: String = text.chars().skip(start as usize).take((end - start) as usize).collect();
     Ok(Value::string(part))
 }

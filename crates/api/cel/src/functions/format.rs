@@ -50,9 +50,7 @@ fn clause(rest: &str) -> Result<(Option<usize>, char, &str), EvalError> {
     let (precision, rest) = match rest.strip_prefix('.') {
         None => (None, rest),
         Some(digits) => {
-            let end = digits
-                .find(|c: char| !c.is_ascii_digit())
-                .ok_or_else(unexpected)?;
+            let end = digits.find(|c: char| !c.is_ascii_digit()).ok_or_else(unexpected)?;
             let precision: usize = digits[..end]
                 .parse()
                 .map_err(|_| EvalError::failed("error while converting precision to integer"))?;
@@ -98,11 +96,7 @@ fn write_clause(
         ('o', Value::Int(value)) => write!(text, "{value:o}"),
         ('o', Value::Uint(value)) => write!(text, "{value:o}"),
         ('x' | 'X', Value::Int(value)) if *value < 0 => {
-            write!(
-                text,
-                "-{}",
-                with_case(verb, format!("{:x}", value.unsigned_abs()))
-            )
+            write!(text, "-{}", with_case(verb, format!("{:x}", value.unsigned_abs())))
         }
         ('x' | 'X', Value::Int(value)) => write!(text, "{}", with_case(verb, format!("{value:x}"))),
         ('x' | 'X', Value::Uint(value)) => {
@@ -135,9 +129,8 @@ fn grouped(number: &str) -> String {
 fn superscript(exponent: i32) -> String {
     let sign = if exponent < 0 { "⁻" } else { "" };
     let digits = format!("{:02}", exponent.unsigned_abs());
-    let raised = digits
-        .bytes()
-        .filter_map(|digit| "⁰¹²³⁴⁵⁶⁷⁸⁹".chars().nth(usize::from(digit - b'0')));
+    let raised =
+        digits.bytes().filter_map(|digit| "⁰¹²³⁴⁵⁶⁷⁸⁹".chars().nth(usize::from(digit - b'0')));
     sign.chars().chain(raised).collect()
 }
 
@@ -181,9 +174,7 @@ pub(crate) fn check_template(template: &str, arguments: &[&Type]) -> Result<(), 
 }
 
 fn wrong_type(verb: char, ty: &str) -> EvalError {
-    EvalError::failed(format!(
-        "error during formatting: clause '%{verb}' can't be used on {ty}"
-    ))
+    EvalError::failed(format!("error during formatting: clause '%{verb}' can't be used on {ty}"))
 }
 
 fn unrecognized(verb: char) -> EvalError {
@@ -193,11 +184,7 @@ fn unrecognized(verb: char) -> EvalError {
 }
 
 fn with_case(verb: char, digits: String) -> String {
-    if verb == 'X' {
-        digits.to_uppercase()
-    } else {
-        digits
-    }
+    if verb == 'X' { digits.to_uppercase() } else { digits }
 }
 
 /// Formats a value for `%s`. Values in lists and maps are written like literals, and entries are sorted by key.
@@ -209,9 +196,7 @@ fn write_value(
 ) -> Result<(), EvalError> {
     context.budget.charge_tenths(value.weight())?;
     if depth > MAX_DEPTH {
-        return Err(EvalError::failed(
-            "error during formatting: the value is nested too deeply",
-        ));
+        return Err(EvalError::failed("error during formatting: the value is nested too deeply"));
     }
     let is_nested = depth > 0;
     match value {

@@ -10,12 +10,8 @@ use crate::value::{EvalResult, List, Value};
 
 pub(super) fn table() -> Vec<Overload> {
     let mut table = vec![
-        member("indexOf", "list(A), A", "int", |args, context| {
-            index_of(args, context, false)
-        }),
-        member("lastIndexOf", "list(A), A", "int", |args, context| {
-            index_of(args, context, true)
-        }),
+        member("indexOf", "list(A), A", "int", |args, context| index_of(args, context, false)),
+        member("lastIndexOf", "list(A), A", "int", |args, context| index_of(args, context, true)),
     ];
     for (ty, _) in &ORDERED_TYPES {
         let list = format!("list({ty})");
@@ -53,9 +49,7 @@ fn is_sorted<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResul
     let mut previous: Option<Value<'a>> = None;
     for value in list.iter() {
         if let Some(previous) = &previous {
-            let order = previous
-                .compare(&value)
-                .ok_or_else(EvalError::no_such_overload)?;
+            let order = previous.compare(&value).ok_or_else(EvalError::no_such_overload)?;
             if order == Ordering::Greater {
                 return Ok(Value::Bool(false));
             }
@@ -76,12 +70,7 @@ fn extreme<'a>(
     for value in list.iter() {
         let is_better = match &best {
             None => true,
-            Some(best) => {
-                value
-                    .compare(best)
-                    .ok_or_else(EvalError::no_such_overload)?
-                    == target
-            }
+            Some(best) => value.compare(best).ok_or_else(EvalError::no_such_overload)? == target,
         };
         if is_better {
             best = Some(value);

@@ -10,22 +10,12 @@ pub(super) fn table() -> Vec<Overload> {
     // Function pointers have no captured variables, so there is an entry for each format.
     let runs: [(&'static str, Implementation); 13] = [
         ("format.dns1123Label", |_, _| Ok(Value::Format(&FORMATS[0]))),
-        ("format.dns1123Subdomain", |_, _| {
-            Ok(Value::Format(&FORMATS[1]))
-        }),
+        ("format.dns1123Subdomain", |_, _| Ok(Value::Format(&FORMATS[1]))),
         ("format.dns1035Label", |_, _| Ok(Value::Format(&FORMATS[2]))),
-        ("format.qualifiedName", |_, _| {
-            Ok(Value::Format(&FORMATS[3]))
-        }),
-        ("format.dns1123LabelPrefix", |_, _| {
-            Ok(Value::Format(&FORMATS[4]))
-        }),
-        ("format.dns1123SubdomainPrefix", |_, _| {
-            Ok(Value::Format(&FORMATS[5]))
-        }),
-        ("format.dns1035LabelPrefix", |_, _| {
-            Ok(Value::Format(&FORMATS[6]))
-        }),
+        ("format.qualifiedName", |_, _| Ok(Value::Format(&FORMATS[3]))),
+        ("format.dns1123LabelPrefix", |_, _| Ok(Value::Format(&FORMATS[4]))),
+        ("format.dns1123SubdomainPrefix", |_, _| Ok(Value::Format(&FORMATS[5]))),
+        ("format.dns1035LabelPrefix", |_, _| Ok(Value::Format(&FORMATS[6]))),
         ("format.labelValue", |_, _| Ok(Value::Format(&FORMATS[7]))),
         ("format.uri", |_, _| Ok(Value::Format(&FORMATS[8]))),
         ("format.uuid", |_, _| Ok(Value::Format(&FORMATS[9]))),
@@ -33,17 +23,10 @@ pub(super) fn table() -> Vec<Overload> {
         ("format.date", |_, _| Ok(Value::Format(&FORMATS[11]))),
         ("format.datetime", |_, _| Ok(Value::Format(&FORMATS[12]))),
     ];
-    let mut table: Vec<Overload> = runs
-        .into_iter()
-        .map(|(name, run)| global(name, "", "format", run))
-        .collect();
+    let mut table: Vec<Overload> =
+        runs.into_iter().map(|(name, run)| global(name, "", "format", run)).collect();
     table.push(global("format.named", "string", "optional(format)", named));
-    table.push(member(
-        "validate",
-        "format, string",
-        "optional(list(string))",
-        validate,
-    ));
+    table.push(member("validate", "format, string", "optional(list(string))", validate));
     table
 }
 

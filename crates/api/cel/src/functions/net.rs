@@ -49,29 +49,15 @@ pub(super) fn table() -> Vec<Overload> {
         }),
     ];
     for ty in ["ip", "string"] {
-        table.push(member(
-            "containsIP",
-            &format!("cidr, {ty}"),
-            "bool",
-            contains_ip,
-        ));
+        table.push(member("containsIP", &format!("cidr, {ty}"), "bool", contains_ip));
     }
     for ty in ["cidr", "string"] {
-        table.push(member(
-            "containsCIDR",
-            &format!("cidr, {ty}"),
-            "bool",
-            contains_cidr,
-        ));
+        table.push(member("containsCIDR", &format!("cidr, {ty}"), "bool", contains_cidr));
     }
     let properties: [(&'static str, Implementation); 5] = [
-        ("isUnspecified", |args, _| {
-            test_ip(args, |ip| ip.is_unspecified())
-        }),
+        ("isUnspecified", |args, _| test_ip(args, |ip| ip.is_unspecified())),
         ("isLoopback", |args, _| test_ip(args, |ip| ip.is_loopback())),
-        ("isLinkLocalMulticast", |args, _| {
-            test_ip(args, is_link_local_multicast)
-        }),
+        ("isLinkLocalMulticast", |args, _| test_ip(args, is_link_local_multicast)),
         ("isLinkLocalUnicast", |args, _| test_ip(args, is_link_local)),
         ("isGlobalUnicast", |args, _| test_ip(args, is_global)),
     ];
@@ -124,9 +110,9 @@ fn parse_ip(text: &str) -> Result<IpAddr, EvalError> {
         ))
     })?;
     match ip {
-        IpAddr::V6(ip) if ip.to_ipv4_mapped().is_some() => Err(EvalError::failed(format!(
-            "IPv4-mapped IPv6 address {text:?} is not allowed"
-        ))),
+        IpAddr::V6(ip) if ip.to_ipv4_mapped().is_some() => {
+            Err(EvalError::failed(format!("IPv4-mapped IPv6 address {text:?} is not allowed")))
+        }
         ip => Ok(ip),
     }
 }
@@ -154,7 +140,5 @@ fn contains_cidr<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<
         [Value::Cidr(cidr), Value::String(text)] => (cidr, parse_cidr(text)?),
         _ => return no_such_overload(),
     };
-    Ok(Value::Bool(
-        cidr.contains(other.ip) && cidr.prefix <= other.prefix,
-    ))
+    Ok(Value::Bool(cidr.contains(other.ip) && cidr.prefix <= other.prefix))
 }

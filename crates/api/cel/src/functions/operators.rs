@@ -43,9 +43,7 @@ pub(super) fn table() -> Vec<Overload> {
         table.push(global("_*_", &pair, ty, multiply));
         table.push(global("_/_", &pair, ty, divide));
     }
-    for ty in [
-        "int", "uint", "double", "string", "bytes", "duration", "list(A)",
-    ] {
+    for ty in ["int", "uint", "double", "string", "bytes", "duration", "list(A)"] {
         table.push(global("_+_", &format!("{ty}, {ty}"), ty, add));
     }
     comparisons(&mut table);
@@ -141,10 +139,9 @@ pub(super) fn add<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> Eval
             Ok(Value::Bytes([&**a, &**b].concat().into()))
         }
         (Value::List(a), Value::List(b)) => join_lists(a, b, context),
-        (Value::Duration(a), Value::Duration(b)) => a
-            .checked_add(b)
-            .map(Value::Duration)
-            .ok_or_else(duration_overflow),
+        (Value::Duration(a), Value::Duration(b)) => {
+            a.checked_add(b).map(Value::Duration).ok_or_else(duration_overflow)
+        }
         (Value::Timestamp(time), Value::Duration(duration))
         | (Value::Duration(duration), Value::Timestamp(time)) => time
             .checked_add_signed(*duration)
@@ -215,10 +212,9 @@ fn subtract<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a> {
         [Value::Int(a), Value::Int(b)] => a.checked_sub(*b).map(Value::Int).ok_or_else(overflow),
         [Value::Uint(a), Value::Uint(b)] => a.checked_sub(*b).map(Value::Uint).ok_or_else(overflow),
         [Value::Double(a), Value::Double(b)] => Ok(Value::Double(a - b)),
-        [Value::Duration(a), Value::Duration(b)] => a
-            .checked_sub(b)
-            .map(Value::Duration)
-            .ok_or_else(duration_overflow),
+        [Value::Duration(a), Value::Duration(b)] => {
+            a.checked_sub(b).map(Value::Duration).ok_or_else(duration_overflow)
+        }
         [Value::Timestamp(a), Value::Timestamp(b)] => Ok(Value::Duration(*a - *b)),
         [Value::Timestamp(time), Value::Duration(duration)] => time
             .checked_sub_signed(*duration)

@@ -6,16 +6,10 @@ use crate::value::{EvalResult, Value};
 
 pub(super) fn table() -> Vec<Overload> {
     vec![
-        global("optional.of", "A", "optional(A)", |args, _| {
-            Ok(Value::some(args[0].clone()))
-        }),
-        global("optional.none", "", "optional(A)", |_, _| {
-            Ok(Value::Optional(None))
-        }),
+        global("optional.of", "A", "optional(A)", |args, _| Ok(Value::some(args[0].clone()))),
+        global("optional.none", "", "optional(A)", |_, _| Ok(Value::Optional(None))),
         global("optional.ofNonZeroValue", "A", "optional(A)", |args, _| {
-            Ok(Value::optional(
-                (!is_zero(&args[0])).then(|| args[0].clone()),
-            ))
+            Ok(Value::optional((!is_zero(&args[0])).then(|| args[0].clone())))
         }),
         member("hasValue", "optional(A)", "bool", |args, _| match args {
             [Value::Optional(value)] => Ok(Value::Bool(value.is_some())),
@@ -25,16 +19,11 @@ pub(super) fn table() -> Vec<Overload> {
             [Value::Optional(Some(value))] => Ok((**value).clone()),
             _ => Err(EvalError::failed("optional.none() dereference")),
         }),
-        member(
-            "or",
-            "optional(A), optional(A)",
-            "optional(A)",
-            |args, _| match args {
-                [Value::Optional(None), other] => Ok(other.clone()),
-                [found, _] => Ok(found.clone()),
-                _ => no_such_overload(),
-            },
-        ),
+        member("or", "optional(A), optional(A)", "optional(A)", |args, _| match args {
+            [Value::Optional(None), other] => Ok(other.clone()),
+            [found, _] => Ok(found.clone()),
+            _ => no_such_overload(),
+        }),
         member("orValue", "optional(A), A", "A", |args, _| match args {
             [Value::Optional(Some(value)), _] => Ok((**value).clone()),
             [_, other] => Ok(other.clone()),

@@ -28,10 +28,7 @@ pub(crate) struct Overload {
 
 impl Overload {
     pub(super) fn legacy(self) -> Self {
-        Self {
-            is_legacy: true,
-            ..self
-        }
+        Self { is_legacy: true, ..self }
     }
 }
 
@@ -59,10 +56,7 @@ pub(super) fn member(
     result: &str,
     run: Implementation,
 ) -> Overload {
-    Overload {
-        is_member: true,
-        ..global(name, parameters, result, run)
-    }
+    Overload { is_member: true, ..global(name, parameters, result, run) }
 }
 
 /// Parses a comma-separated list of types, in the notation of the tables.
@@ -82,10 +76,7 @@ fn parse_types(text: &str) -> Vec<Type> {
     if !text.is_empty() {
         parts.push(&text[start..]);
     }
-    parts
-        .into_iter()
-        .map(|part| parse_type(part.trim()))
-        .collect()
+    parts.into_iter().map(|part| parse_type(part.trim())).collect()
 }
 
 fn parse_type(text: &str) -> Type {

@@ -33,15 +33,10 @@ pub(super) fn table() -> Vec<Overload> {
                 .ok_or_else(|| EvalError::failed("cannot convert value to integer")),
             _ => no_such_overload(),
         }),
-        member(
-            "asApproximateFloat",
-            "quantity",
-            "double",
-            |args, _| match args {
-                [Value::Quantity(value)] => Ok(Value::Double(value.to_f64())),
-                _ => no_such_overload(),
-            },
-        ),
+        member("asApproximateFloat", "quantity", "double", |args, _| match args {
+            [Value::Quantity(value)] => Ok(Value::Double(value.to_f64())),
+            _ => no_such_overload(),
+        }),
         member("compareTo", "quantity, quantity", "int", |args, _| {
             let order = order(args)?;
             Ok(Value::Int(order as i64))
@@ -73,9 +68,7 @@ fn sign<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
 }
 
 fn integer(value: Quantity) -> Option<i64> {
-    i64::try_from(value.value())
-        .ok()
-        .filter(|_| value.is_integer())
+    i64::try_from(value.value()).ok().filter(|_| value.is_integer())
 }
 
 fn order(args: &[Value<'_>]) -> Result<Ordering, EvalError> {
@@ -91,10 +84,9 @@ fn combine<'a>(
 ) -> EvalResult<'a> {
     match args {
         [Value::Quantity(a), Value::Quantity(b)] => Ok(Value::Quantity(operation(*a, *b))),
-        [Value::Quantity(a), Value::Int(b)] => Ok(Value::Quantity(operation(
-            *a,
-            Quantity::from_units(*b, Format::DecimalSi),
-        ))),
+        [Value::Quantity(a), Value::Int(b)] => {
+            Ok(Value::Quantity(operation(*a, Quantity::from_units(*b, Format::DecimalSi))))
+        }
         _ => no_such_overload(),
     }
 }

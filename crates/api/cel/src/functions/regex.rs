@@ -32,9 +32,7 @@ pub(super) fn with_regex<T>(
 ) -> Result<T, EvalError> {
     let text_units = (text.len() as u64 + 1).div_ceil(10);
     let pattern_units = (pattern.len() as u64).div_ceil(4);
-    context
-        .budget
-        .charge(text_units.saturating_mul(pattern_units))?;
+    context.budget.charge(text_units.saturating_mul(pattern_units))?;
     if let Some(pattern) = context.pattern {
         return Ok(work(pattern));
     }
@@ -61,11 +59,7 @@ fn find<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a>
 fn find_all<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
     let (text, pattern, limit) = match args {
         [Value::String(text), Value::String(pattern)] => (text, pattern, -1),
-        [
-            Value::String(text),
-            Value::String(pattern),
-            Value::Int(limit),
-        ] => (text, pattern, *limit),
+        [Value::String(text), Value::String(pattern), Value::Int(limit)] => (text, pattern, *limit),
         _ => return no_such_overload(),
     };
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);

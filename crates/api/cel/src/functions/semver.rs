@@ -24,9 +24,7 @@ pub(super) fn table() -> Vec<Overload> {
         member("major", "semver", "int", |args, _| number(args, 0)),
         member("minor", "semver", "int", |args, _| number(args, 1)),
         member("patch", "semver", "int", |args, _| number(args, 2)),
-        member("compareTo", "semver, semver", "int", |args, _| {
-            Ok(Value::Int(order(args)? as i64))
-        }),
+        member("compareTo", "semver, semver", "int", |args, _| Ok(Value::Int(order(args)? as i64))),
         member("isLessThan", "semver, semver", "bool", |args, _| {
             Ok(Value::Bool(order(args)? == Ordering::Less))
         }),

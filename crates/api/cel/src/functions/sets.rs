@@ -6,42 +6,25 @@ use crate::value::{List, Value};
 
 pub(super) fn table() -> Vec<Overload> {
     vec![
-        global(
-            "sets.contains",
-            "list(A), list(A)",
-            "bool",
-            |args, context| {
-                let (a, b) = two_lists(args)?;
-                Ok(Value::Bool(contains_all(a, b, context)?))
-            },
-        ),
-        global(
-            "sets.equivalent",
-            "list(A), list(A)",
-            "bool",
-            |args, context| {
-                let (a, b) = two_lists(args)?;
-                Ok(Value::Bool(
-                    contains_all(a, b, context)? && contains_all(b, a, context)?,
-                ))
-            },
-        ),
-        global(
-            "sets.intersects",
-            "list(A), list(A)",
-            "bool",
-            |args, context| {
-                let [Value::List(a), Value::List(b)] = args else {
-                    return no_such_overload();
-                };
-                for value in b.iter() {
-                    if a.contains(&value, context.budget)? {
-                        return Ok(Value::Bool(true));
-                    }
+        global("sets.contains", "list(A), list(A)", "bool", |args, context| {
+            let (a, b) = two_lists(args)?;
+            Ok(Value::Bool(contains_all(a, b, context)?))
+        }),
+        global("sets.equivalent", "list(A), list(A)", "bool", |args, context| {
+            let (a, b) = two_lists(args)?;
+            Ok(Value::Bool(contains_all(a, b, context)? && contains_all(b, a, context)?))
+        }),
+        global("sets.intersects", "list(A), list(A)", "bool", |args, context| {
+            let [Value::List(a), Value::List(b)] = args else {
+                return no_such_overload();
+            };
+            for value in b.iter() {
+                if a.contains(&value, context.budget)? {
+                    return Ok(Value::Bool(true));
                 }
-                Ok(Value::Bool(false))
-            },
-        ),
+            }
+            Ok(Value::Bool(false))
+        }),
     ]
 }
 

@@ -15,23 +15,17 @@ const PARTS: &[(&str, Part)] = &[
     ("getMonth", |time| i64::from(time.month0())),
     ("getDayOfMonth", |time| i64::from(time.day0())),
     ("getDate", |time| i64::from(time.day())),
-    ("getDayOfWeek", |time| {
-        i64::from(time.weekday().num_days_from_sunday())
-    }),
+    ("getDayOfWeek", |time| i64::from(time.weekday().num_days_from_sunday())),
     ("getDayOfYear", |time| i64::from(time.ordinal0())),
     ("getHours", |time| i64::from(time.hour())),
     ("getMinutes", |time| i64::from(time.minute())),
     ("getSeconds", |time| i64::from(time.second())),
-    ("getMilliseconds", |time| {
-        i64::from(time.nanosecond() / 1_000_000)
-    }),
+    ("getMilliseconds", |time| i64::from(time.nanosecond() / 1_000_000)),
 ];
 
 pub(super) fn table() -> Vec<Overload> {
     let mut table = vec![
-        member("getHours", "duration", "int", |args, _| {
-            duration_part(args, TimeDelta::num_hours)
-        }),
+        member("getHours", "duration", "int", |args, _| duration_part(args, TimeDelta::num_hours)),
         member("getMinutes", "duration", "int", |args, _| {
             duration_part(args, TimeDelta::num_minutes)
         }),
@@ -86,10 +80,7 @@ fn in_zone(time: &DateTime<Utc>, zone: &str) -> Result<DateTime<FixedOffset>, Ev
         return Ok(time.with_timezone(&zone).fixed_offset());
     };
     let is_west = hours.starts_with('-');
-    let hours: i32 = hours
-        .trim_start_matches(['+', '-'])
-        .parse()
-        .map_err(|_| unknown())?;
+    let hours: i32 = hours.trim_start_matches(['+', '-']).parse().map_err(|_| unknown())?;
     let minutes: i32 = minutes.parse().map_err(|_| unknown())?;
     if !(0..24).contains(&hours) || !(0..60).contains(&minutes) {
         return Err(unknown());

@@ -81,11 +81,7 @@ fn double_order(double: f64, number: i128) -> Option<Ordering> {
     }
     // Outside the range of 64-bit integers, the sign decides.
     if double.abs() >= 2f64.powi(65) {
-        return Some(if double > 0.0 {
-            Ordering::Greater
-        } else {
-            Ordering::Less
-        });
+        return Some(if double > 0.0 { Ordering::Greater } else { Ordering::Less });
     }
     let whole = double.trunc();
     let order = (whole as i128).cmp(&number);

@@ -28,10 +28,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     columns: &[
         Column::NAME,
         Column::integer("Mutations", "The number of mutations in this policy"),
-        Column::text(
-            "ParamKind",
-            "The kind of the objects that parameterize this policy",
-        ),
+        Column::text("ParamKind", "The kind of the objects that parameterize this policy"),
         Column::AGE,
     ],
     has_generation: true,
@@ -40,10 +37,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         default: default_policy,
         validate,
         row: |policy, _| {
-            vec![
-                table::count(policy, "/spec/mutations").into(),
-                params::kind_cell(policy),
-            ]
+            vec![table::count(policy, "/spec/mutations").into(), params::kind_cell(policy)]
         },
         ..Hooks::NONE
     },
@@ -71,11 +65,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         validate_mutation(&mut errors, &path, mutation, environment.as_ref());
     }
     let reinvocation = spec.reinvocation_policy.or_empty();
-    errors.one_of(
-        SPEC.child("reinvocationPolicy"),
-        reinvocation,
-        &["IfNeeded", "Never"],
-    );
+    errors.one_of(SPEC.child("reinvocationPolicy"), reinvocation, &["IfNeeded", "Never"]);
     errors.0
 }
 
@@ -99,16 +89,10 @@ fn validate_mutation(
         let supported = PatchType::ALL.map(PatchType::name);
         return errors.one_of(path.child("patchType"), name, &supported);
     };
-    let (own_path, own) = (
-        path.child(patch_type.field()),
-        &mutation[patch_type.field()],
-    );
+    let (own_path, own) = (path.child(patch_type.field()), &mutation[patch_type.field()]);
     let source = text(own, "/expression").trim();
     if own.is_null() {
-        errors.required(
-            own_path,
-            format!("must be specified when patchType is {name}"),
-        );
+        errors.required(own_path, format!("must be specified when patchType is {name}"));
     } else if source.is_empty() {
         errors.required(own_path.child("expression"), "");
     } else if let Some(environment) = environment {

@@ -20,12 +20,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     columns: COLUMNS,
     has_generation: true,
     unconditional_update: false,
-    hooks: Hooks {
-        default: policy::default_binding,
-        validate,
-        row,
-        ..Hooks::NONE
-    },
+    hooks: Hooks { default: policy::default_binding, validate, row, ..Hooks::NONE },
     ..BuiltIn::new::<MutatingAdmissionPolicyBinding>()
 });
 

@@ -44,8 +44,5 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 });
 
 fn row(policy: &Value, _: u64) -> Vec<Value> {
-    vec![
-        table::count(policy, "/spec/validations").into(),
-        params::kind_cell(policy),
-    ]
+    vec![table::count(policy, "/spec/validations").into(), params::kind_cell(policy)]
 }

@@ -16,17 +16,10 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     columns: &[
         Column::NAME,
         Column::text("Controller", "The controller that owns the revision."),
-        Column::text(
-            "Revision",
-            "The revision number. Later revisions have higher numbers.",
-        ),
+        Column::text("Revision", "The revision number. Later revisions have higher numbers."),
         Column::AGE,
     ],
-    hooks: Hooks {
-        validate,
-        row,
-        ..Hooks::NONE
-    },
+    hooks: Hooks { validate, row, ..Hooks::NONE },
     ..BuiltIn::new::<ControllerRevision>()
 });
 
@@ -35,9 +28,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let data = |object: &Value| object.get("data").cloned().unwrap_or_default();
     if old.is_some() {
         // Upstream also runs the create validation on an update.
-        errors
-            .0
-            .extend(meta::validate(new, true, names::name_is_dns_subdomain));
+        errors.0.extend(meta::validate(new, true, names::name_is_dns_subdomain));
     }
     match &new["data"] {
         _ if old.is_some() => {}
@@ -54,17 +45,15 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 fn row(object: &Value, _: u64) -> Vec<Value> {
     let owners = Meta::new(object).owners();
-    let controller = owners
-        .iter()
-        .find(|owner| owner["controller"] == true)
-        .map_or("<none>".to_owned(), |owner| {
+    let controller = owners.iter().find(|owner| owner["controller"] == true).map_or(
+        "<none>".to_owned(),
+        |owner| {
             let text = |field: &str| owner[field].as_str().unwrap_or_default();
-            let group = text("apiVersion")
-                .split_once('/')
-                .map_or("", |(group, _)| group);
+            let group = text("apiVersion").split_once('/').map_or("", |(group, _)| group);
             let kind = kontiki_base::status::qualified(group, text("kind"));
             format!("{}/{}", kind.to_lowercase(), text("name"))
-        });
+        },
+    );
     vec![controller.into(), int(object, "/revision").into()]
 }
 
@@ -114,10 +103,7 @@ mod tests {
 
     #[test]
     fn rows_name_the_controller() {
-        assert_eq!(
-            KIND.row(&revision(), 0)[1..3],
-            [json!("statefulset.apps/web"), json!(1)]
-        );
+        assert_eq!(KIND.row(&revision(), 0)[1..3], [json!("statefulset.apps/web"), json!(1)]);
         assert_eq!(KIND.row(&json!({}), 0)[1], "<none>");
     }
 }

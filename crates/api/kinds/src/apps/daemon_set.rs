@@ -48,14 +48,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 
 const COLUMNS: &[Column] = &[
     Column::NAME,
-    Column::integer(
-        "Desired",
-        "The number of nodes that should run the daemon pod.",
-    ),
-    Column::integer(
-        "Current",
-        "The number of nodes that run at least one daemon pod and should.",
-    ),
+    Column::integer("Desired", "The number of nodes that should run the daemon pod."),
+    Column::integer("Current", "The number of nodes that run at least one daemon pod and should."),
     Column::integer("Ready", "The number of nodes whose daemon pod is ready."),
     Column::integer(
         "Up-to-date",
@@ -89,17 +83,12 @@ fn default(object: &mut Value) {
 
 fn template_generation(object: &Value) -> i64 {
     let annotation = Meta::new(object).annotation(TEMPLATE_GENERATION);
-    annotation
-        .and_then(|text| text.parse().ok())
-        .unwrap_or_default()
+    annotation.and_then(|text| text.parse().ok()).unwrap_or_default()
 }
 
 fn set_template_generation(object: &mut Value, generation: i64) {
     let annotations = ensure_object(metadata_mut(object), "annotations");
-    annotations.insert(
-        TEMPLATE_GENERATION.to_owned(),
-        generation.to_string().into(),
-    );
+    annotations.insert(TEMPLATE_GENERATION.to_owned(), generation.to_string().into());
 }
 
 fn prepare_update(new: &mut Value, old: &Value) {
@@ -114,9 +103,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     };
     let (selector_path, template_path) = (SPEC.child("selector"), SPEC.child("template"));
     let specified = new.pointer("/spec/selector");
-    let selector = specified
-        .filter(|selector| !selector.is_null())
-        .map(|_| &spec.selector);
+    let selector = specified.filter(|selector| !selector.is_null()).map(|_| &spec.selector);
     label_selector::validate(&mut errors, &selector_path, selector);
     workload::validate_template_matches(&mut errors, &template_path, &spec.template, selector);
     if let Some(selector) = selector.filter(|selector| label_selector::is_empty(selector)) {
@@ -265,10 +252,7 @@ mod tests {
         KIND.prepare_create(&mut old);
         let generation = |object: &Value| {
             let annotations = &object["metadata"]["annotations"];
-            annotations[TEMPLATE_GENERATION]
-                .as_str()
-                .unwrap()
-                .to_owned()
+            annotations[TEMPLATE_GENERATION].as_str().unwrap().to_owned()
         };
         assert_eq!(generation(&old), "1");
         let mut new = old.clone();

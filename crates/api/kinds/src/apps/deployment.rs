@@ -40,14 +40,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 const COLUMNS: &[Column] = &[
     Column::NAME,
     Column::text("Ready", "Number of the pod with ready state"),
-    Column::text(
-        "Up-to-date",
-        "Number of pods that run the current template.",
-    ),
-    Column::text(
-        "Available",
-        "Number of pods that have been ready for minReadySeconds.",
-    ),
+    Column::text("Up-to-date", "Number of pods that run the current template."),
+    Column::text("Available", "Number of pods that have been ready for minReadySeconds."),
     Column::AGE,
     print::CONTAINERS,
     print::IMAGES,
@@ -147,12 +141,7 @@ fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
         &mut errors,
         new,
         &["updatedReplicas", "readyReplicas", "availableReplicas"],
-        &[
-            "unavailableReplicas",
-            "observedGeneration",
-            "terminatingReplicas",
-            "collisionCount",
-        ],
+        &["unavailableReplicas", "observedGeneration", "terminatingReplicas", "collisionCount"],
     );
     workload::validate_collision_count(&mut errors, new, old);
     errors.0
@@ -162,12 +151,7 @@ fn row(object: &Value, _: u64) -> Vec<Value> {
     let count = |pointer: &str| int(object, pointer);
     let [names, images] = print::container_cells(object, "/spec/template");
     vec![
-        format!(
-            "{}/{}",
-            count("/status/readyReplicas"),
-            count("/spec/replicas")
-        )
-        .into(),
+        format!("{}/{}", count("/status/readyReplicas"), count("/spec/replicas")).into(),
         count("/status/updatedReplicas").into(),
         count("/status/availableReplicas").into(),
         names,
@@ -209,10 +193,7 @@ mod tests {
             }})
         );
         assert_eq!(object["spec"]["progressDeadlineSeconds"], 600);
-        assert_eq!(
-            object["spec"]["template"]["spec"]["restartPolicy"],
-            "Always"
-        );
+        assert_eq!(object["spec"]["template"]["spec"]["restartPolicy"], "Always");
         assert!(validate(&object, None).is_empty());
     }
 

@@ -29,14 +29,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     columns: COLUMNS,
     name_rule: names::name_is_dns_label,
     has_generation: true,
-    hooks: Hooks {
-        default,
-        validate,
-        validate_status,
-        warnings,
-        row,
-        ..Hooks::NONE
-    },
+    hooks: Hooks { default, validate, validate_status, warnings, row, ..Hooks::NONE },
     ..BuiltIn::new::<StatefulSet>()
 });
 
@@ -156,11 +149,7 @@ fn validate_selector(errors: &mut Errors, object: &Value, spec: &StatefulSetSpec
     match selector {
         None => errors.required(path, ""),
         Some(selector) if label_selector::is_empty(selector) => {
-            errors.invalid(
-                path,
-                to_value(selector),
-                "empty selector is invalid for statefulset",
-            );
+            errors.invalid(path, to_value(selector), "empty selector is invalid for statefulset");
         }
         Some(selector) if workload::is_malformed(selector) => {
             errors.invalid(path, to_value(selector), "");
@@ -294,11 +283,8 @@ fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
 
 fn row(object: &Value, _: u64) -> Vec<Value> {
     let [names, images] = print::container_cells(object, "/spec/template");
-    let ready = format!(
-        "{}/{}",
-        int(object, "/status/readyReplicas"),
-        int(object, "/spec/replicas")
-    );
+    let ready =
+        format!("{}/{}", int(object, "/status/readyReplicas"), int(object, "/spec/replicas"));
     vec![ready.into(), names, images]
 }
 
@@ -416,11 +402,9 @@ mod tests {
         new["spec"]["serviceName"] = json!("other");
         assert_eq!(
             errors_for(&new, Some(&old)),
-            [
-                "spec: Forbidden: updates to statefulset spec for fields other than 'replicas', \
+            ["spec: Forbidden: updates to statefulset spec for fields other than 'replicas', \
               'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', \
-              'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden"
-            ]
+              'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden"]
         );
     }
 

@@ -59,12 +59,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         validate_status: validate::validate_status,
         validate_approval: validate::validate_approval,
         row,
-        fields: |request| {
-            vec![(
-                "spec.signerName",
-                text(request, "/spec/signerName").to_owned(),
-            )]
-        },
+        fields: |request| vec![("spec.signerName", text(request, "/spec/signerName").to_owned())],
         ..Hooks::NONE
     },
     ..BuiltIn::new::<CertificateSigningRequest>()
@@ -116,13 +111,10 @@ fn restrict_subject(request: &Value) -> Result<(), Denied> {
         // Validation rejects a request that does not parse.
         return Ok(());
     };
-    match organizations
-        .iter()
-        .find(|group| [MASTERS, GATEWAYS].contains(&group.as_str()))
-    {
-        Some(group) => Err(Denied(format!(
-            "use of {CLIENT_SIGNER} signer with {group} group is not allowed"
-        ))),
+    match organizations.iter().find(|group| [MASTERS, GATEWAYS].contains(&group.as_str())) {
+        Some(group) => {
+            Err(Denied(format!("use of {CLIENT_SIGNER} signer with {group} group is not allowed")))
+        }
         None => Ok(()),
     }
 }
@@ -134,9 +126,7 @@ fn set_condition_timestamps(new: &mut Value, old: &Value, now: &str) {
         .rev()
         .map(|old| ((text(old, "/type"), text(old, "/status")), old))
         .collect();
-    let conditions = new
-        .pointer_mut("/status/conditions")
-        .and_then(Value::as_array_mut);
+    let conditions = new.pointer_mut("/status/conditions").and_then(Value::as_array_mut);
     for condition in conditions.into_iter().flatten().map(object_mut) {
         if is_unset(condition, "lastUpdateTime") {
             condition.insert("lastUpdateTime".to_owned(), now.into());
@@ -173,16 +163,9 @@ fn prepare_status(new: &mut Value, old: &Value) {
         if previous.len() != conditions_of_type(new, kind).len() {
             continue;
         }
-        let conditions = new
-            .pointer_mut("/status/conditions")
-            .and_then(Value::as_array_mut);
+        let conditions = new.pointer_mut("/status/conditions").and_then(Value::as_array_mut);
         let same_type = |condition: &&mut Value| condition["type"] == kind;
-        for (condition, old) in conditions
-            .into_iter()
-            .flatten()
-            .filter(same_type)
-            .zip(previous)
-        {
+        for (condition, old) in conditions.into_iter().flatten().filter(same_type).zip(previous) {
             *condition = old;
         }
     }
@@ -200,13 +183,10 @@ fn prepare_approval(new: &mut Value, old: &Value) {
 }
 
 fn row(request: &Value, _: u64) -> Vec<Value> {
-    let duration = request
-        .pointer("/spec/expirationSeconds")
-        .and_then(Value::as_i64)
-        .map_or_else(
-            || "<none>".to_owned(),
-            |seconds| time::human_duration_ms(seconds.saturating_mul(1000)),
-        );
+    let duration = request.pointer("/spec/expirationSeconds").and_then(Value::as_i64).map_or_else(
+        || "<none>".to_owned(),
+        |seconds| time::human_duration_ms(seconds.saturating_mul(1000)),
+    );
     vec![
         table::text(request, "/spec/signerName", "<none>"),
         text(request, "/spec/username").into(),
@@ -255,12 +235,7 @@ pub(crate) mod tests {
         let groups = ["dev".to_owned()];
         let extra = BTreeMap::from([("from".to_owned(), vec!["token".to_owned()])]);
         let admission = AdmissionContext {
-            requester: Requester {
-                name: "jane",
-                uid: "u1",
-                groups: &groups,
-                extra: Some(&extra),
-            },
+            requester: Requester { name: "jane", uid: "u1", groups: &groups, extra: Some(&extra) },
             ..no_objects.admission()
         };
         let mut new = request();
@@ -268,10 +243,7 @@ pub(crate) mod tests {
         new["spec"]["extra"] = json!({"x": ["y"]});
         admit(&mut new, None, &admission).unwrap();
         let spec = &new["spec"];
-        assert_eq!(
-            (&spec["username"], &spec["uid"]),
-            (&json!("jane"), &json!("u1"))
-        );
+        assert_eq!((&spec["username"], &spec["uid"]), (&json!("jane"), &json!("u1")));
         assert_eq!(spec["groups"], json!(["dev"]));
         assert_eq!(spec["extra"], json!({"from": ["token"]}));
         let new = created(&KIND, &new);
@@ -303,20 +275,15 @@ pub(crate) mod tests {
         new["status"]["conditions"] = json!([
             {"type": "Approved", "status": "True"}, {"type": "Failed", "status": "True"},
         ]);
-        let admission = AdmissionContext {
-            subresource: Some(Subresource::Status),
-            ..no_objects.admission()
-        };
+        let admission =
+            AdmissionContext { subresource: Some(Subresource::Status), ..no_objects.admission() };
         admit(&mut new, Some(&old), &admission).unwrap();
         let conditions = &new["status"]["conditions"];
         assert_eq!(conditions[0]["lastTransitionTime"], "2025-01-01T00:00:00Z");
         assert_eq!(conditions[0]["lastUpdateTime"], admission.now);
         assert_eq!(conditions[1]["lastTransitionTime"], admission.now);
         KIND.prepare_status(&mut new, &old);
-        assert_eq!(
-            new["status"]["conditions"][0],
-            old["status"]["conditions"][0]
-        );
+        assert_eq!(new["status"]["conditions"][0], old["status"]["conditions"][0]);
         assert_eq!(state(&new), "Approved,Failed");
     }
 

@@ -24,10 +24,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     namespaced: false,
     columns: &[
         Column::NAME,
-        Column::text(
-            "SignerName",
-            "The signer that the bundle belongs to, if any.",
-        ),
+        Column::text("SignerName", "The signer that the bundle belongs to, if any."),
     ],
     selectable: &["spec.signerName"],
     // The whole rule depends on the signer, so it is in `validate`.
@@ -77,11 +74,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let name = Meta::new(new).name();
     if !name.is_empty() {
-        errors.invalid_each(
-            Path::root("metadata.name"),
-            name,
-            name_errors(name, signer(new)),
-        );
+        errors.invalid_each(Path::root("metadata.name"), name, name_errors(name, signer(new)));
     }
     if !signer(new).is_empty() {
         validate_signer_name(&mut errors, SPEC.child("signerName"), signer(new));
@@ -145,10 +138,7 @@ mod tests {
     fn certificate(is_ca: IsCa) -> String {
         let mut params = CertificateParams::default();
         params.is_ca = is_ca;
-        params
-            .self_signed(&KeyPair::generate().unwrap())
-            .unwrap()
-            .pem()
+        params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem()
     }
 
     #[test]

@@ -27,11 +27,7 @@ pub fn parse(text: &str) -> Vec<Block<'_>> {
             if label.take() == Some(ended)
                 && let Ok(der) = STANDARD.decode(&content)
             {
-                blocks.push(Block {
-                    label: ended,
-                    has_headers,
-                    der,
-                });
+                blocks.push(Block { label: ended, has_headers, der });
             }
         } else if content.is_empty() && line.contains(':') {
             has_headers = true;
@@ -70,9 +66,6 @@ mod tests {
         );
         let found = parse(&text).into_iter();
         let found: Vec<_> = found.map(|it| (it.label, it.has_headers, it.der)).collect();
-        assert_eq!(
-            found,
-            [(CERTIFICATE, false, vec![7; 100]), ("B", true, vec![1])]
-        );
+        assert_eq!(found, [(CERTIFICATE, false, vec![7; 100]), ("B", true, vec![1])]);
     }
 }

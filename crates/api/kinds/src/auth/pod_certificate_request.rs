@@ -89,11 +89,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     };
     validate_signer_name(&mut errors, SPEC.child("signerName"), &spec.signer_name);
     let annotations = spec.unverified_user_annotations.as_ref();
-    validate_user_annotations(
-        &mut errors,
-        SPEC.child("unverifiedUserAnnotations"),
-        annotations,
-    );
+    validate_user_annotations(&mut errors, SPEC.child("unverifiedUserAnnotations"), annotations);
     for (name_field, uid_field) in [
         ("podName", "podUID"),
         ("serviceAccountName", "serviceAccountUID"),
@@ -176,11 +172,7 @@ fn validate_stub(errors: &mut Errors, der: &[u8]) {
 }
 
 fn key_fault(key: &SubjectPublicKeyInfo<'_>) -> Option<&'static str> {
-    let curve = key
-        .algorithm
-        .parameters
-        .as_ref()
-        .and_then(|it| it.as_oid().ok());
+    let curve = key.algorithm.parameters.as_ref().and_then(|it| it.as_oid().ok());
     match key.parsed() {
         _ if key.algorithm.algorithm == OID_SIG_ED25519 => None,
         Ok(PublicKey::EC(_))

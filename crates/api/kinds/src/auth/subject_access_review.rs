@@ -24,10 +24,7 @@ pub fn validate_selectors(spec: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     for field in SELECTORS {
         let (path, selector) = (ATTRIBUTES.child(field), &spec["resourceAttributes"][field]);
-        let (raw, requirements) = (
-            text(selector, "/rawSelector"),
-            list(selector, "/requirements"),
-        );
+        let (raw, requirements) = (text(selector, "/rawSelector"), list(selector, "/requirements"));
         if !raw.is_empty() && !requirements.is_empty() {
             let detail = "may not specified at the same time as requirements";
             errors.invalid(path.child("rawSelector"), raw, detail);
@@ -77,17 +74,12 @@ fn validate_requirement(
 pub fn evaluation_error(spec: &Value) -> Option<String> {
     let is_usable = |field: &str| {
         let selector = &spec["resourceAttributes"][field];
-        let (raw, mut requirements) = (
-            text(selector, "/rawSelector"),
-            list(selector, "/requirements").iter(),
-        );
+        let (raw, mut requirements) =
+            (text(selector, "/rawSelector"), list(selector, "/requirements").iter());
         if field == "labelSelector" {
             LabelSelector::parse(raw).is_ok()
                 && requirements.all(|item| {
-                    matches!(
-                        text(item, "/operator"),
-                        "In" | "NotIn" | "Exists" | "DoesNotExist"
-                    )
+                    matches!(text(item, "/operator"), "In" | "NotIn" | "Exists" | "DoesNotExist")
                 })
         } else {
             FieldSelector::parse(raw).is_ok()

@@ -86,8 +86,7 @@ fn row(object: &Value, _: u64) -> Vec<Value> {
     vec![
         reference.into(),
         cell::targets(object).into(),
-        min.map_or("<unset>".to_owned(), |min| min.to_string())
-            .into(),
+        min.map_or("<unset>".to_owned(), |min| min.to_string()).into(),
         int(object, "/spec/maxReplicas").into(),
         int(object, "/status/currentReplicas").into(),
     ]

@@ -40,36 +40,15 @@ struct Bounds {
     names: &'static [&'static str],
 }
 
-const MONTHS: &[&str] = &[
-    "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
-];
+const MONTHS: &[&str] =
+    &["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 const DAYS: &[&str] = &["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 const FIELDS: [Bounds; 5] = [
-    Bounds {
-        min: 0,
-        max: 59,
-        names: &[],
-    },
-    Bounds {
-        min: 0,
-        max: 23,
-        names: &[],
-    },
-    Bounds {
-        min: 1,
-        max: 31,
-        names: &[],
-    },
-    Bounds {
-        min: 1,
-        max: 12,
-        names: MONTHS,
-    },
-    Bounds {
-        min: 0,
-        max: 6,
-        names: DAYS,
-    },
+    Bounds { min: 0, max: 59, names: &[] },
+    Bounds { min: 0, max: 23, names: &[] },
+    Bounds { min: 1, max: 31, names: &[] },
+    Bounds { min: 1, max: 12, names: MONTHS },
+    Bounds { min: 0, max: 6, names: DAYS },
 ];
 
 impl Schedule {
@@ -92,10 +71,8 @@ impl Schedule {
             Recurrence::Never => None,
             Recurrence::Every(period_ms) => (second * 1000).checked_add(*period_ms),
             Recurrence::Cron(cron) => {
-                let start: DateTime<Tz> = self
-                    .tz
-                    .timestamp_opt(i64::try_from(second).ok()?, 0)
-                    .single()?;
+                let start: DateTime<Tz> =
+                    self.tz.timestamp_opt(i64::try_from(second).ok()?, 0).single()?;
                 let next = cron.find_next_occurrence(&start, false).ok()?;
                 u64::try_from(next.with_timezone(&Utc).timestamp_millis()).ok()
             }
@@ -157,10 +134,7 @@ fn parse_recurrence(schedule: &str) -> Result<Recurrence, String> {
 fn never_fires(sets: &[u64; 5], any_weekday: bool) -> bool {
     const LENGTHS: [u32; 12] = [31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
     let first_day = sets[2].trailing_zeros();
-    any_weekday
-        && (1..=12)
-            .filter(|m| sets[3] >> m & 1 == 1)
-            .all(|m| first_day > LENGTHS[m - 1])
+    any_weekday && (1..=12).filter(|m| sets[3] >> m & 1 == 1).all(|m| first_day > LENGTHS[m - 1])
 }
 
 /// Returns a field's values as a bit set, and whether the field is a bare `*`.
@@ -197,36 +171,24 @@ fn parse_range(part: &str, bounds: &Bounds) -> Result<(u64, bool), String> {
     };
     let Bounds { min, max, .. } = bounds;
     if start < *min {
-        return Err(format!(
-            "beginning of range ({start}) below minimum ({min}): {part}"
-        ));
+        return Err(format!("beginning of range ({start}) below minimum ({min}): {part}"));
     }
     if end > *max {
-        return Err(format!(
-            "end of range ({end}) above maximum ({max}): {part}"
-        ));
+        return Err(format!("end of range ({end}) above maximum ({max}): {part}"));
     }
     if start > end {
-        return Err(format!(
-            "beginning of range ({start}) beyond end of range ({end}): {part}"
-        ));
+        return Err(format!("beginning of range ({start}) beyond end of range ({end}): {part}"));
     }
     let step = step.unwrap_or(1);
     if step == 0 {
         return Err(format!("step of range should be a positive number: {part}"));
     }
-    let bits = (start..=end)
-        .step_by(step as usize)
-        .fold(0u64, |bits, value| bits | 1 << value);
+    let bits = (start..=end).step_by(step as usize).fold(0u64, |bits, value| bits | 1 << value);
     Ok((bits, star))
 }
 
 fn parse_value(text: &str, bounds: &Bounds) -> Result<u32, String> {
-    match bounds
-        .names
-        .iter()
-        .position(|name| text.eq_ignore_ascii_case(name))
-    {
+    match bounds.names.iter().position(|name| text.eq_ignore_ascii_case(name)) {
         Some(position) => Ok(bounds.min + position as u32),
         None => parse_number(text),
     }
@@ -254,16 +216,10 @@ fn parse_every(descriptor: &str) -> Result<Recurrence, String> {
     let mut rest = text;
     let mut total_ms = 0f64;
     while !rest.is_empty() {
-        let digits = rest
-            .find(|c: char| !c.is_ascii_digit() && c != '.')
-            .unwrap_or(rest.len());
-        let number: f64 = rest[..digits]
-            .parse()
-            .map_err(|_error| failed("invalid duration"))?;
+        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
+        let number: f64 = rest[..digits].parse().map_err(|_error| failed("invalid duration"))?;
         rest = &rest[digits..];
-        let letters = rest
-            .find(|c: char| c.is_ascii_digit())
-            .unwrap_or(rest.len());
+        let letters = rest.find(|c: char| c.is_ascii_digit()).unwrap_or(rest.len());
         total_ms += number
             * match &rest[..letters] {
                 "h" => 3_600_000.0,
@@ -280,9 +236,7 @@ fn parse_every(descriptor: &str) -> Result<Recurrence, String> {
     if text.is_empty() || total_ms.is_nan() || total_ms > MAX_EVERY_MS {
         return Err(failed("invalid duration"));
     }
-    Ok(Recurrence::Every(
-        ((total_ms / 1000.0) as u64).max(1) * 1000,
-    ))
+    Ok(Recurrence::Every(((total_ms / 1000.0) as u64).max(1) * 1000))
 }
 
 #[cfg(test)]
@@ -290,9 +244,7 @@ mod tests {
     use super::*;
 
     fn ms(text: &str) -> u64 {
-        DateTime::parse_from_rfc3339(text)
-            .unwrap()
-            .timestamp_millis() as u64
+        DateTime::parse_from_rfc3339(text).unwrap().timestamp_millis() as u64
     }
 
     #[test]
@@ -323,10 +275,9 @@ mod tests {
 
     #[test]
     fn times_are_formatted_in_the_schedule_time_zone() {
-        for (tz, written) in [
-            (None, "2026-07-02T01:00:00Z"),
-            (Some("Europe/Berlin"), "2026-07-02T03:00:00+02:00"),
-        ] {
+        for (tz, written) in
+            [(None, "2026-07-02T01:00:00Z"), (Some("Europe/Berlin"), "2026-07-02T03:00:00+02:00")]
+        {
             let schedule = Schedule::parse("0 3 * * *", tz).unwrap();
             let time = schedule.format_rfc3339(ms("2026-07-02T01:00:00.1Z"));
             assert_eq!(time.as_deref(), Some(written));

@@ -50,17 +50,11 @@ const COLUMNS: &[Column] = &[
     Column::text("Timezone", "The time zone name for the given schedule."),
     Column::boolean("Suspend", "Whether subsequent executions are suspended."),
     Column::integer("Active", "How many jobs are running."),
-    Column::text(
-        "Last Schedule",
-        "When the job was last successfully scheduled.",
-    ),
+    Column::text("Last Schedule", "When the job was last successfully scheduled."),
     Column::AGE,
     print::CONTAINERS,
     print::IMAGES,
-    Column::wide_text(
-        "Selector",
-        "Label query over pods that should match the pod count.",
-    ),
+    Column::wide_text("Selector", "Label query over pods that should match the pod count."),
 ];
 
 fn default(object: &mut Value) {
@@ -111,9 +105,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     validate_schedule(&mut errors, SPEC.child("schedule"), &spec.schedule);
     let path = SPEC.child("startingDeadlineSeconds");
     errors.nonnegative_if_set(path, spec.starting_deadline_seconds);
-    let old_zone = old
-        .and_then(|old| old.pointer("/spec/timeZone"))
-        .and_then(Value::as_str);
+    let old_zone = old.and_then(|old| old.pointer("/spec/timeZone")).and_then(Value::as_str);
     if let Some(zone) = spec.time_zone.as_deref()
         && old_zone != Some(zone)
     {
@@ -125,10 +117,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let job_spec = spec.job_template.spec.unwrap_or_default();
     job::validate_template_spec(&mut errors, &SPEC.child("jobTemplate"), &job_spec);
     for (field, limit) in [
-        (
-            "successfulJobsHistoryLimit",
-            spec.successful_jobs_history_limit,
-        ),
+        ("successfulJobsHistoryLimit", spec.successful_jobs_history_limit),
         ("failedJobsHistoryLimit", spec.failed_jobs_history_limit),
     ] {
         errors.nonnegative_if_set(SPEC.child(field), limit);
@@ -237,8 +226,7 @@ mod tests {
         // An update that omits the annotation does not remove it.
         let mut resubmitted = new.clone();
         resubmitted["metadata"]["annotations"] = Value::Null;
-        KIND.admit(&mut resubmitted, Some(&new), &admission)
-            .unwrap();
+        KIND.admit(&mut resubmitted, Some(&new), &admission).unwrap();
         assert_eq!(resubmitted, new);
     }
 

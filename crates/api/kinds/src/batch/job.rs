@@ -52,12 +52,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         validate_status: status::validate,
         warnings,
         row,
-        fields: |job| {
-            vec![(
-                "status.successful",
-                int(job, "/status/succeeded").to_string(),
-            )]
-        },
+        fields: |job| vec![("status.successful", int(job, "/status/succeeded").to_string())],
         ..Hooks::NONE
     },
     ..BuiltIn::new::<Job>()
@@ -71,10 +66,7 @@ const COLUMNS: &[Column] = &[
     Column::AGE,
     print::CONTAINERS,
     print::IMAGES,
-    Column::wide_text(
-        "Selector",
-        "Label query over pods that should match the pod count.",
-    ),
+    Column::wide_text("Selector", "Label query over pods that should match the pod count."),
 ];
 
 fn default(job: &mut Value) {
@@ -86,26 +78,16 @@ fn default(job: &mut Value) {
         default_if_null(spec, "completions", 1);
     }
     default_if_null(spec, "parallelism", 1);
-    let per_index = spec
-        .get("backoffLimitPerIndex")
-        .is_some_and(|limit| !limit.is_null());
+    let per_index = spec.get("backoffLimitPerIndex").is_some_and(|limit| !limit.is_null());
     default_if_null(spec, "backoffLimit", if per_index { i32::MAX } else { 6 });
     default_if_null(spec, "completionMode", "NonIndexed");
     default_if_null(spec, "suspend", false);
     default_if_null(spec, "manualSelector", false);
-    let has_failure_policy = spec
-        .get("podFailurePolicy")
-        .is_some_and(|policy| !policy.is_null());
-    let replacement = if has_failure_policy {
-        "Failed"
-    } else {
-        "TerminatingOrFailed"
-    };
+    let has_failure_policy = spec.get("podFailurePolicy").is_some_and(|policy| !policy.is_null());
+    let replacement = if has_failure_policy { "Failed" } else { "TerminatingOrFailed" };
     default_if_null(spec, "podReplacementPolicy", replacement);
     default_pod_failure_policy(spec);
-    let template = spec
-        .get("template")
-        .and_then(|template| template.pointer("/metadata/labels"));
+    let template = spec.get("template").and_then(|template| template.pointer("/metadata/labels"));
     let labels = template.cloned().unwrap_or_default();
     // Such a Job inherits the labels in `prepare_create`, together with the generated ones.
     let awaits_selector = spec.get("manualSelector") != Some(&Value::Bool(true))
@@ -145,10 +127,8 @@ fn prepare_create(job: &mut Value) {
     let (uid, name) = (meta.uid().to_owned(), meta.name().to_owned());
     let unlabelled = meta.labels().next().is_none();
     let spec = ensure_object(object_mut(job), "spec");
-    let labels = ensure_object(
-        ensure_object(ensure_object(spec, "template"), "metadata"),
-        "labels",
-    );
+    let labels =
+        ensure_object(ensure_object(ensure_object(spec, "template"), "metadata"), "labels");
     let has_own_labels = !labels.is_empty();
     for (label, value) in [
         (LEGACY_JOB_NAME_LABEL, &name),
@@ -161,9 +141,7 @@ fn prepare_create(job: &mut Value) {
     }
     let labels = Value::Object(labels.clone());
     let match_labels = ensure_object(ensure_object(spec, "selector"), "matchLabels");
-    match_labels
-        .entry(CONTROLLER_UID_LABEL)
-        .or_insert_with(|| json!(uid));
+    match_labels.entry(CONTROLLER_UID_LABEL).or_insert_with(|| json!(uid));
     // A Job without labels inherits those of its pods, so that one selector finds both.
     // Upstream adds labels that are all generated only after validation, so it reports no invalid name in them.
     if unlabelled && (has_own_labels || names::label_value(&name).is_empty()) {
@@ -200,10 +178,7 @@ fn row(job: &Value, now_unix_ms: u64) -> Vec<Value> {
         },
     };
     let start = status.start_time.as_ref().map(time::unix_ms);
-    let end = status
-        .completion_time
-        .as_ref()
-        .map_or(now_unix_ms, time::unix_ms);
+    let end = status.completion_time.as_ref().map_or(now_unix_ms, time::unix_ms);
     let duration = start.map_or_else(String::new, |start| time::human_since(start, end));
     vec![
         state(job, &status).into(),
@@ -259,17 +234,11 @@ mod tests {
             ("suspend", json!(false)),
             ("manualSelector", json!(false)),
             ("podReplacementPolicy", json!("TerminatingOrFailed")),
-            (
-                "selector",
-                json!({"matchLabels": {"batch.kubernetes.io/controller-uid": "u1"}}),
-            ),
+            ("selector", json!({"matchLabels": {"batch.kubernetes.io/controller-uid": "u1"}})),
         ] {
             assert_eq!(spec[field], value, "{field}");
         }
-        assert_eq!(
-            job["metadata"]["labels"],
-            spec["template"]["metadata"]["labels"]
-        );
+        assert_eq!(job["metadata"]["labels"], spec["template"]["metadata"]["labels"]);
         assert_eq!(
             spec["template"]["metadata"]["labels"],
             json!({

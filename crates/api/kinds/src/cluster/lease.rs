@@ -44,19 +44,11 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if let Some(seconds) = number("leaseDurationSeconds").filter(|seconds| *seconds <= 0) {
         let detail = "must be greater than 0";
-        errors.push(FieldError::invalid(
-            "spec.leaseDurationSeconds",
-            seconds,
-            detail,
-        ));
+        errors.push(FieldError::invalid("spec.leaseDurationSeconds", seconds, detail));
     }
     if let Some(transitions) = number("leaseTransitions").filter(|transitions| *transitions < 0) {
         let detail = "must be greater than or equal to 0";
-        errors.push(FieldError::invalid(
-            "spec.leaseTransitions",
-            transitions,
-            detail,
-        ));
+        errors.push(FieldError::invalid("spec.leaseTransitions", transitions, detail));
     }
     if text("preferredHolder").is_some_and(|holder| !holder.is_empty())
         && text("strategy").unwrap_or_default().is_empty()

@@ -20,29 +20,15 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     subresources: &[Subresource::Status],
     columns: &[
         Column::NAME,
-        Column::text(
-            "Min Available",
-            "The number of pods that must stay available.",
-        ),
-        Column::text(
-            "Max Unavailable",
-            "The number of pods that may be unavailable.",
-        ),
-        Column::integer(
-            "Allowed Disruptions",
-            "The number of pods that may be evicted now.",
-        ),
+        Column::text("Min Available", "The number of pods that must stay available."),
+        Column::text("Max Unavailable", "The number of pods that may be unavailable."),
+        Column::integer("Allowed Disruptions", "The number of pods that may be evicted now."),
         Column::AGE,
     ],
     name_rule: names::path_segment,
     has_generation: true,
     unconditional_update: false,
-    hooks: Hooks {
-        validate,
-        validate_status,
-        row,
-        ..Hooks::NONE
-    },
+    hooks: Hooks { validate, validate_status, row, ..Hooks::NONE },
     ..BuiltIn::new::<PodDisruptionBudget>()
 });
 
@@ -55,10 +41,9 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let detail = "minAvailable and maxUnavailable cannot be both set";
         errors.invalid(SPEC, to_value(&spec), detail);
     }
-    for (field, threshold) in [
-        ("minAvailable", &spec.min_available),
-        ("maxUnavailable", &spec.max_unavailable),
-    ] {
+    for (field, threshold) in
+        [("minAvailable", &spec.min_available), ("maxUnavailable", &spec.max_unavailable)]
+    {
         if let Some(threshold) = threshold {
             validate_int_or_percent(&mut errors, SPEC.child(field), threshold);
             validate_at_most_100_percent(&mut errors, SPEC.child(field), threshold);
@@ -76,18 +61,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let path = Path::root("status");
-    conditions::validate(
-        &mut errors,
-        &path.child("conditions"),
-        new,
-        "/status/conditions",
-    );
-    for field in [
-        "disruptionsAllowed",
-        "currentHealthy",
-        "desiredHealthy",
-        "expectedPods",
-    ] {
+    conditions::validate(&mut errors, &path.child("conditions"), new, "/status/conditions");
+    for field in ["disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"] {
         errors.nonnegative(path.child(field), int(new, &format!("/status/{field}")));
     }
     errors.0
@@ -118,10 +93,7 @@ pub fn set_condition(budget: &mut Value, status: &str, reason: &str, message: &s
         "lastTransitionTime": now,
     });
     let mut conditions = list(budget, "/status/conditions").to_vec();
-    match conditions
-        .iter_mut()
-        .find(|existing| existing["type"] == DISRUPTION_ALLOWED)
-    {
+    match conditions.iter_mut().find(|existing| existing["type"] == DISRUPTION_ALLOWED) {
         Some(existing) => {
             if existing["status"] == *status {
                 condition["lastTransitionTime"] = existing["lastTransitionTime"].clone();
@@ -179,9 +151,6 @@ mod tests {
             "status": {"disruptionsAllowed": -1, "conditions": [{"type": "X"}]}});
         let errors = validate_status(&budget, &budget);
         assert_eq!(errors.len(), 4, "{errors:?}");
-        assert_eq!(
-            KIND.row(&budget, 0)[1..4],
-            [json!("N/A"), json!("30%"), json!(-1)]
-        );
+        assert_eq!(KIND.row(&budget, 0)[1..4], [json!("N/A"), json!("30%"), json!(-1)]);
     }
 }

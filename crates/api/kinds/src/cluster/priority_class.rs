@@ -59,11 +59,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ],
     hooks: Hooks {
         default: |class| {
-            default_if_null(
-                object_mut(class),
-                "preemptionPolicy",
-                "PreemptLowerPriority",
-            )
+            default_if_null(object_mut(class), "preemptionPolicy", "PreemptLowerPriority")
         },
         admit,
         admit_delete,
@@ -174,9 +170,7 @@ fn check_system_class(class: &Value) -> Result<(), String> {
         return Err(format!("value of {name} PriorityClass must be {value}"));
     }
     if is_default(class) {
-        Err(format!(
-            "globalDefault of {name} PriorityClass must be false"
-        ))
+        Err(format!("globalDefault of {name} PriorityClass must be false"))
     } else {
         Ok(())
     }

@@ -30,12 +30,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ],
     create_on_update: true,
     unconditional_update: false,
-    hooks: Hooks {
-        validate,
-        warnings,
-        row,
-        ..Hooks::NONE
-    },
+    hooks: Hooks { validate, warnings, row, ..Hooks::NONE },
     ..BuiltIn::new::<RuntimeClass>()
 });
 
@@ -47,16 +42,9 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let path = Path::root("handler");
     errors.check(path, &class.handler, names::dns1123_label);
     if let Some(overhead) = class.overhead {
-        let requirements = ResourceRequirements {
-            limits: overhead.pod_fixed,
-            ..ResourceRequirements::default()
-        };
-        resources::validate(
-            &mut errors,
-            &Path::root("overhead"),
-            &requirements,
-            &BTreeSet::new(),
-        );
+        let requirements =
+            ResourceRequirements { limits: overhead.pod_fixed, ..ResourceRequirements::default() };
+        resources::validate(&mut errors, &Path::root("overhead"), &requirements, &BTreeSet::new());
     }
     if let Some(scheduling) = class.scheduling {
         let scheduling_path = Path::root("scheduling");
@@ -65,10 +53,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             &scheduling_path.child("nodeSelector"),
             scheduling.node_selector.as_ref(),
         );
-        let (path, tolerations) = (
-            scheduling_path.child("tolerations"),
-            scheduling.tolerations.or_empty(),
-        );
+        let (path, tolerations) =
+            (scheduling_path.child("tolerations"), scheduling.tolerations.or_empty());
         placement::validate_tolerations(&mut errors, &path, tolerations);
         let mut seen = BTreeSet::new();
         for (path, item) in path.items(tolerations) {

@@ -39,11 +39,8 @@ fn row(object: &Value, _: u64) -> Vec<Value> {
         .into_iter()
         .flatten()
         .rfind(|condition| condition["type"] == "Healthy");
-    let text = |field: &str| {
-        healthy
-            .and_then(|condition| condition[field].as_str())
-            .unwrap_or_default()
-    };
+    let text =
+        |field: &str| healthy.and_then(|condition| condition[field].as_str()).unwrap_or_default();
     let status = match healthy {
         None => "",
         Some(_) if text("status") == "True" => "Healthy",
@@ -60,9 +57,6 @@ mod tests {
     fn row_shows_health() {
         let cells = |health| KIND.row(&from_health("scheduler", &health), 0);
         assert_eq!(cells(Ok("ok".into())), ["scheduler", "Healthy", "ok", ""]);
-        assert_eq!(
-            cells(Err("gone".into())),
-            ["scheduler", "Unhealthy", "", "gone"]
-        );
+        assert_eq!(cells(Err("gone".into())), ["scheduler", "Unhealthy", "", "gone"]);
     }
 }

@@ -20,18 +20,13 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         Column::text("Data", "Data contains the configuration data."),
         Column::AGE,
     ],
-    hooks: Hooks {
-        validate,
-        row,
-        ..Hooks::NONE
-    },
+    hooks: Hooks { validate, row, ..Hooks::NONE },
     ..BuiltIn::new::<ConfigMap>()
 });
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-    let mut errors = old.map_or_else(Vec::new, |old| {
-        immutable_errors(new, old, &["data", "binaryData"])
-    });
+    let mut errors =
+        old.map_or_else(Vec::new, |old| immutable_errors(new, old, &["data", "binaryData"]));
     let mut size_bytes = 0;
     for field in ["data", "binaryData"] {
         for (key, value) in entries(new, field) {
@@ -58,11 +53,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 /// The number of bytes that a base64 string decodes to.
 pub(crate) fn decoded_len(base64: &str) -> usize {
-    let padding = base64
-        .bytes()
-        .rev()
-        .take_while(|byte| *byte == b'=')
-        .count();
+    let padding = base64.bytes().rev().take_while(|byte| *byte == b'=').count();
     (base64.len() / 4 * 3).saturating_sub(padding)
 }
 

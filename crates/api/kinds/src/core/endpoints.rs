@@ -22,21 +22,12 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     short_names: &["ep"],
     columns: &[
         Column::NAME,
-        Column::text(
-            "Endpoints",
-            "The set of all endpoints is the union of all subsets.",
-        ),
+        Column::text("Endpoints", "The set of all endpoints is the union of all subsets."),
         Column::AGE,
     ],
     create_on_update: true,
     deprecation: Some(DEPRECATED),
-    hooks: Hooks {
-        default,
-        validate,
-        warnings,
-        row,
-        ..Hooks::NONE
-    },
+    hooks: Hooks { default, validate, warnings, row, ..Hooks::NONE },
     ..BuiltIn::new::<Endpoints>()
 });
 
@@ -54,9 +45,7 @@ fn default(object: &mut Value) {
     for subset in subsets.into_iter().flatten() {
         let ports = subset.get_mut("ports").and_then(Value::as_array_mut);
         for port in ports.into_iter().flatten() {
-            object_mut(port)
-                .entry("protocol")
-                .or_insert_with(|| "TCP".into());
+            object_mut(port).entry("protocol").or_insert_with(|| "TCP".into());
         }
     }
 }
@@ -100,11 +89,7 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
 
 fn validate_address(address: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    validate_endpoint_ip(
-        &mut errors,
-        Path::root(path).child("ip"),
-        text(address, "ip"),
-    );
+    validate_endpoint_ip(&mut errors, Path::root(path).child("ip"), text(address, "ip"));
     let mut errors = errors.0;
     let host = text(address, "hostname");
     if !host.is_empty() {
@@ -161,11 +146,7 @@ fn warnings(endpoints: &Value, _: Option<&Value>) -> Vec<String> {
 fn row(object: &Value, _: u64) -> Vec<Value> {
     let mut endpoints = Vec::new();
     for subset in items(object, "subsets") {
-        let addresses = || {
-            items(subset, "addresses")
-                .iter()
-                .map(|address| text(address, "ip"))
-        };
+        let addresses = || items(subset, "addresses").iter().map(|address| text(address, "ip"));
         let ports = items(subset, "ports");
         if ports.is_empty() {
             endpoints.extend(addresses().map(str::to_owned));
@@ -173,11 +154,7 @@ fn row(object: &Value, _: u64) -> Vec<Value> {
         for port in ports {
             let port = port.get("port").and_then(Value::as_i64).unwrap_or_default();
             endpoints.extend(addresses().map(|ip| {
-                if ip.contains(':') {
-                    format!("[{ip}]:{port}")
-                } else {
-                    format!("{ip}:{port}")
-                }
+                if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") }
             }));
         }
     }
@@ -193,14 +170,9 @@ mod tests {
 
     #[test]
     fn row_shows_three_endpoints_and_counts_the_rest() {
-        let addresses: Vec<Value> = (1..=5)
-            .map(|n| json!({"ip": format!("10.0.0.{n}")}))
-            .collect();
+        let addresses: Vec<Value> = (1..=5).map(|n| json!({"ip": format!("10.0.0.{n}")})).collect();
         let object = json!({"subsets": [{"addresses": addresses, "ports": [{"port": 80}]}]});
-        assert_eq!(
-            KIND.row(&object, 0)[1],
-            "10.0.0.1:80,10.0.0.2:80,10.0.0.3:80 + 2 more..."
-        );
+        assert_eq!(KIND.row(&object, 0)[1], "10.0.0.1:80,10.0.0.2:80,10.0.0.3:80 + 2 more...");
         assert_eq!(KIND.row(&json!({}), 0)[1], "<none>");
     }
 

@@ -40,34 +40,17 @@ const SELECTABLE: &[&str] = &[
     "type",
 ];
 
-const HOOKS: Hooks = Hooks {
-    validate,
-    row,
-    fields,
-    ..Hooks::NONE
-};
+const HOOKS: Hooks = Hooks { validate, row, fields, ..Hooks::NONE };
 
 const COLUMNS: &[Column] = &[
-    Column::text(
-        "Last Seen",
-        "The time at which the most recent occurrence was recorded.",
-    ),
+    Column::text("Last Seen", "The time at which the most recent occurrence was recorded."),
     Column::text("Type", "Type of this event (Normal, Warning)."),
-    Column::text(
-        "Reason",
-        "The reason for the transition into the object's current status.",
-    ),
+    Column::text("Reason", "The reason for the transition into the object's current status."),
     Column::text("Object", "The object that this event is about."),
-    Column::wide_text(
-        "Subobject",
-        "The part of the object that this event is about.",
-    ),
+    Column::wide_text("Subobject", "The part of the object that this event is about."),
     Column::wide_text("Source", "The component reporting this event."),
     Column::text("Message", "A human-readable description of the status."),
-    Column::wide_text(
-        "First Seen",
-        "The time at which the event was first recorded.",
-    ),
+    Column::wide_text("First Seen", "The time at which the event was first recorded."),
     Column::wide_text("Count", "The number of times this event has occurred."),
     Column::NAME.wide(),
 ];
@@ -86,20 +69,12 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     };
     if !namespaces_match {
         let detail = "does not match event.namespace";
-        errors.push(FieldError::invalid(
-            "involvedObject.namespace",
-            involved_namespace,
-            detail,
-        ));
+        errors.push(FieldError::invalid("involvedObject.namespace", involved_namespace, detail));
     }
     if has_time {
         errors.extend(validate_new_style(new));
     }
-    errors.extend(FieldError::check(
-        "namespace",
-        namespace,
-        names::dns1123_subdomain,
-    ));
+    errors.extend(FieldError::check("namespace", namespace, names::dns1123_subdomain));
     errors
 }
 
@@ -110,11 +85,7 @@ fn validate_new_style(event: &Value) -> Vec<FieldError> {
     if reporter.is_empty() {
         errors.push(FieldError::required("reportingComponent", ""));
     }
-    errors.extend(FieldError::check(
-        "reportingComponent",
-        reporter,
-        names::qualified_name,
-    ));
+    errors.extend(FieldError::check("reportingComponent", reporter, names::qualified_name));
     for (field, max_bytes) in [
         ("reportingInstance", MAX_REPORTER_BYTES),
         ("action", MAX_REASON_BYTES),
@@ -142,19 +113,9 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
         time::age(first_set, now_unix_ms)
     };
     let first = ["/firstTimestamp", "/eventTime"];
-    let last = [
-        "/series/lastObservedTime",
-        "/lastTimestamp",
-        "/firstTimestamp",
-        "/eventTime",
-    ];
-    let count = object
-        .pointer("/series/count")
-        .or_else(|| object.get("count"));
-    let count = count
-        .and_then(Value::as_i64)
-        .filter(|count| *count != 0)
-        .unwrap_or(1);
+    let last = ["/series/lastObservedTime", "/lastTimestamp", "/firstTimestamp", "/eventTime"];
+    let count = object.pointer("/series/count").or_else(|| object.get("count"));
+    let count = count.and_then(Value::as_i64).filter(|count| *count != 0).unwrap_or(1);
     let kind = text(object, "/involvedObject/kind").to_lowercase();
     let target = match text(object, "/involvedObject/name") {
         "" => kind,
@@ -233,10 +194,7 @@ mod tests {
         let new = json!({"eventTime": "1970-01-01T00:00:10.000000Z",
             "series": {"count": 7, "lastObservedTime": "1970-01-01T00:00:50.000000Z"}});
         let cells = KIND.row(&new, 60_000);
-        assert_eq!(
-            (&cells[0], &cells[7], &cells[8]),
-            (&json!("10s"), &json!("50s"), &json!(7))
-        );
+        assert_eq!((&cells[0], &cells[7], &cells[8]), (&json!("10s"), &json!("50s"), &json!(7)));
     }
 
     #[test]

@@ -27,13 +27,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     short_names: &["limits"],
     columns: role::COLUMNS,
     create_on_update: true,
-    hooks: Hooks {
-        default,
-        prepare_create,
-        validate,
-        row: role::row,
-        ..Hooks::NONE
-    },
+    hooks: Hooks { default, prepare_create, validate, row: role::row, ..Hooks::NONE },
     ..BuiltIn::new::<LimitRange>()
 });
 
@@ -44,11 +38,9 @@ fn default(object: &mut Value) {
         if item.get("type").is_none_or(|kind| kind != "Container") {
             continue;
         }
-        for (from, to) in [
-            ("max", "default"),
-            ("default", "defaultRequest"),
-            ("min", "defaultRequest"),
-        ] {
+        for (from, to) in
+            [("max", "default"), ("default", "defaultRequest"), ("min", "defaultRequest")]
+        {
             let amounts = item.get(from).and_then(Value::as_object).cloned();
             let target = ensure_object(item, to);
             for (name, amount) in amounts.into_iter().flatten() {
@@ -127,9 +119,7 @@ fn validate_resource_names(errors: &mut Errors, path: &Path<'_>, item: &LimitRan
         }
     }
     let limits_storage = |amounts: &Option<ResourceList>| {
-        amounts
-            .as_ref()
-            .is_some_and(|amounts| amounts.contains_key("storage"))
+        amounts.as_ref().is_some_and(|amounts| amounts.contains_key("storage"))
     };
     if item.type_ == "PersistentVolumeClaim"
         && !limits_storage(&item.min)
@@ -151,18 +141,9 @@ struct Bounds {
 }
 
 fn validate_amounts(errors: &mut Errors, path: &Path<'_>, item: &LimitRangeItem) {
-    let lists = [
-        &item.max,
-        &item.min,
-        &item.default,
-        &item.default_request,
-        &item.max_limit_request_ratio,
-    ];
-    let names: BTreeSet<&String> = lists
-        .into_iter()
-        .flatten()
-        .flat_map(BTreeMap::keys)
-        .collect();
+    let lists =
+        [&item.max, &item.min, &item.default, &item.default_request, &item.max_limit_request_ratio];
+    let names: BTreeSet<&String> = lists.into_iter().flatten().flat_map(BTreeMap::keys).collect();
     let is_pod = item.type_ == "Pod";
     for name in names {
         let get = |amounts: &Option<ResourceList>| parse(amounts.as_ref()?.get(name)?);
@@ -250,10 +231,7 @@ mod tests {
         default(&mut object);
         let limits = &object["spec"]["limits"];
         assert_eq!(limits[0]["default"], json!({"cpu": "2"}));
-        assert_eq!(
-            limits[0]["defaultRequest"],
-            json!({"cpu": "2", "memory": "1Gi"})
-        );
+        assert_eq!(limits[0]["defaultRequest"], json!({"cpu": "2", "memory": "1Gi"}));
         assert_eq!(limits[1].get("default"), None);
     }
 

@@ -21,11 +21,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     short_names: &["ns"],
     namespaced: false,
     subresources: &[Subresource::Finalize, Subresource::Status],
-    columns: &[
-        Column::NAME,
-        Column::text("Status", "The status of the namespace"),
-        Column::AGE,
-    ],
+    columns: &[Column::NAME, Column::text("Status", "The status of the namespace"), Column::AGE],
     selectable: &["status.phase"],
     name_rule: names::name_is_dns_label,
     hooks: Hooks {
@@ -46,15 +42,11 @@ fn default(object: &mut Value) {
     let name = Meta::new(object).name().to_owned();
     let deleting = Meta::new(object).is_deleting();
     if !name.is_empty() {
-        let labels = metadata_mut(object)
-            .entry("labels")
-            .or_insert_with(|| json!({}));
+        let labels = metadata_mut(object).entry("labels").or_insert_with(|| json!({}));
         object_mut(labels).insert(NAME_LABEL.to_owned(), name.into());
     }
     if !deleting && let Some(status) = object.get_mut("status") {
-        object_mut(status)
-            .entry("phase")
-            .or_insert_with(|| "Active".into());
+        object_mut(status).entry("phase").or_insert_with(|| "Active".into());
     }
 }
 
@@ -103,15 +95,9 @@ fn finalizer_errors(finalizer: &str) -> Vec<FieldError> {
 fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
     let phase = text(new, "/status/phase");
     let (expected, detail) = if !Meta::new(new).is_deleting() {
-        (
-            "Active",
-            "may only be 'Active' if `deletionTimestamp` is empty",
-        )
+        ("Active", "may only be 'Active' if `deletionTimestamp` is empty")
     } else {
-        (
-            "Terminating",
-            "may only be 'Terminating' if `deletionTimestamp` is not empty",
-        )
+        ("Terminating", "may only be 'Terminating' if `deletionTimestamp` is not empty")
     };
     if phase == expected {
         return Vec::new();

@@ -20,10 +20,8 @@ use crate::validation::{SPEC, decode_new};
 const STATUS: Path<'static> = Path::root("status");
 const EFFECTS: &[&str] = &["NoSchedule", "PreferNoSchedule", "NoExecute"];
 /// Node labels that are copied to pods when they are bound (upstream plugin `PodTopologyLabels`).
-pub const TOPOLOGY_LABELS: [&str; 2] = [
-    "topology.kubernetes.io/zone",
-    "topology.kubernetes.io/region",
-];
+pub const TOPOLOGY_LABELS: [&str; 2] =
+    ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
 const ROLE_LABEL: &str = "kubernetes.io/role";
@@ -43,10 +41,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         Column::wide_text("External-IP", "List of addresses reachable to the node."),
         Column::wide_text("OS-Image", "OS Image reported by the node."),
         Column::wide_text("Kernel-Version", "Kernel Version reported by the node."),
-        Column::wide_text(
-            "Container-Runtime",
-            "ContainerRuntime Version reported by the node.",
-        ),
+        Column::wide_text("Container-Runtime", "ContainerRuntime Version reported by the node."),
     ],
     selectable: &["spec.unschedulable"],
     status_on_create: true,
@@ -128,9 +123,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     for (field, supported) in [("podCIDRs", "podCIDR"), ("providerID", "providerID")] {
         let value = |node: &Value| node.get("spec").and_then(|spec| spec.get(field)).cloned();
         let old_value = value(old);
-        let is_set = old_value
-            .as_ref()
-            .is_some_and(|value| *value != json!([]) && *value != json!(""));
+        let is_set =
+            old_value.as_ref().is_some_and(|value| *value != json!([]) && *value != json!(""));
         if is_set && old_value != value(new) {
             let detail =
                 format!("node updates may not change {supported} except from \"\" to valid");
@@ -150,10 +144,7 @@ fn validate_status(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let Some(status) = decode_new::<NodeStatus>(&mut errors, new, old, "/status") else {
         return errors.0;
     };
-    for (list, amounts) in [
-        ("capacity", &status.capacity),
-        ("allocatable", &status.allocatable),
-    ] {
+    for (list, amounts) in [("capacity", &status.capacity), ("allocatable", &status.allocatable)] {
         let path = STATUS.child(list);
         for (name, amount) in amounts.iter().flatten() {
             resources::validate_amount(&mut errors, path.child(name), name, amount);
@@ -177,11 +168,7 @@ fn validate_taints(node: &Value) -> Vec<FieldError> {
         let path = format!("metadata.taints[{idx}]");
         let text = |field: &str| taint.get(field).and_then(Value::as_str).unwrap_or_default();
         let (key, value, effect) = (text("key"), text("value"), text("effect"));
-        errors.extend(FieldError::check(
-            &format!("{path}.key"),
-            key,
-            names::qualified_name,
-        ));
+        errors.extend(FieldError::check(&format!("{path}.key"), key, names::qualified_name));
         let messages = names::label_value(value);
         if !messages.is_empty() {
             let field = format!("{path}.value");
@@ -203,10 +190,7 @@ fn validate_taints(node: &Value) -> Vec<FieldError> {
 }
 
 fn validate_pod_cidrs(node: &Value) -> Vec<FieldError> {
-    let cidrs: Vec<&str> = list(node, "/spec/podCIDRs")
-        .iter()
-        .filter_map(Value::as_str)
-        .collect();
+    let cidrs: Vec<&str> = list(node, "/spec/podCIDRs").iter().filter_map(Value::as_str).collect();
     let mut errors = Errors::default();
     for (path, cidr) in SPEC.child("podCIDRs").items(&cidrs) {
         validate_cidr(&mut errors, path, cidr);
@@ -246,9 +230,8 @@ fn row(object: &Value, _: u64) -> Vec<Value> {
 }
 
 fn status(node: &Value) -> String {
-    let ready = list(node, "/status/conditions")
-        .iter()
-        .find(|condition| condition["type"] == "Ready");
+    let ready =
+        list(node, "/status/conditions").iter().find(|condition| condition["type"] == "Ready");
     let readiness = match ready.and_then(|condition| condition.get("status")?.as_str()) {
         Some("True") => "Ready",
         Some(_) => "NotReady",
@@ -310,10 +293,7 @@ mod tests {
         let cells = KIND.row(&node, 0);
         assert_eq!(cells[1], "NotReady,SchedulingDisabled");
         assert_eq!(cells[2], "edge,worker");
-        assert_eq!(
-            (&cells[5], &cells[6]),
-            (&json!("10.0.0.1"), &json!("<none>"))
-        );
+        assert_eq!((&cells[5], &cells[6]), (&json!("10.0.0.1"), &json!("<none>")));
         assert_eq!(KIND.row(&json!({}), 0)[1], "Unknown");
     }
 
@@ -345,10 +325,7 @@ mod tests {
             validate(&new, Some(&old))[0].to_string(),
             "spec.podCIDRs: Forbidden: node updates may not change podCIDR except from \"\" to valid"
         );
-        assert_eq!(
-            validate(&json!({"spec": {"podCIDRs": ["x"]}}), None).len(),
-            1
-        );
+        assert_eq!(validate(&json!({"spec": {"podCIDRs": ["x"]}}), None).len(), 1);
     }
 
     #[test]

@@ -45,23 +45,14 @@ const COLUMNS: &[Column] = &[
     Column::NAME,
     Column::text("Capacity", "The size of the volume."),
     Column::text("Access Modes", "How the volume can be mounted."),
-    Column::text(
-        "Reclaim Policy",
-        "What happens to the volume when its claim is deleted.",
-    ),
+    Column::text("Reclaim Policy", "What happens to the volume when its claim is deleted."),
     Column::text("Status", "The phase of the volume."),
     Column::text("Claim", "The claim that the volume is bound to."),
     Column::text("StorageClass", "The volume's StorageClass."),
-    Column::text(
-        "VolumeAttributesClass",
-        "The volume's VolumeAttributesClass.",
-    ),
+    Column::text("VolumeAttributesClass", "The volume's VolumeAttributesClass."),
     Column::text("Reason", "Why the volume is in its phase."),
     Column::AGE,
-    Column::wide_text(
-        "VolumeMode",
-        "Whether the volume is a file system or a device.",
-    ),
+    Column::wide_text("VolumeMode", "Whether the volume is a file system or a device."),
 ];
 
 /// The deprecated predecessor of `spec.mountOptions`.
@@ -140,9 +131,7 @@ fn warnings(new: &Value, _: Option<&Value>) -> Vec<String> {
 /// Makes local volumes selectable by `spec.nodeName`, like pods, so that a node can watch its own.
 fn fields(volume: &Value) -> Vec<(&'static str, String)> {
     let node = kontiki_apimachinery::volumes::local_node(volume);
-    node.map(|node| ("spec.nodeName", node.to_owned()))
-        .into_iter()
-        .collect()
+    node.map(|node| ("spec.nodeName", node.to_owned())).into_iter().collect()
 }
 
 fn row(object: &Value, _: u64) -> Vec<Value> {
@@ -206,15 +195,7 @@ mod tests {
         });
         assert_eq!(
             KIND.row(&volume, 0)[1..8],
-            [
-                "5Gi",
-                "ROX",
-                "Delete",
-                "Terminating",
-                "default/data",
-                "",
-                "<unset>",
-            ]
+            ["5Gi", "ROX", "Delete", "Terminating", "default/data", "", "<unset>",]
         );
     }
 
@@ -223,10 +204,7 @@ mod tests {
         let volume = json!({"spec": {"persistentVolumeReclaimPolicy": "Recycle", "rbd": {}}});
         let warnings = warnings(&volume, None);
         assert_eq!(warnings.len(), 2);
-        assert_eq!(
-            warnings[1],
-            "spec.rbd: deprecated in v1.28, non-functional in v1.31+"
-        );
+        assert_eq!(warnings[1], "spec.rbd: deprecated in v1.28, non-functional in v1.31+");
     }
 
     #[test]

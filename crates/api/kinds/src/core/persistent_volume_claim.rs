@@ -50,15 +50,9 @@ const COLUMNS: &[Column] = &[
     Column::text("Capacity", "The size of the bound volume."),
     Column::text("Access Modes", "How the bound volume can be mounted."),
     Column::text("StorageClass", "The requested StorageClass."),
-    Column::text(
-        "VolumeAttributesClass",
-        "The requested VolumeAttributesClass.",
-    ),
+    Column::text("VolumeAttributesClass", "The requested VolumeAttributesClass."),
     Column::AGE,
-    Column::wide_text(
-        "VolumeMode",
-        "Whether the volume is a file system or a device.",
-    ),
+    Column::wide_text("VolumeMode", "Whether the volume is a file system or a device."),
 ];
 
 /// Sets the defaults of a claim, or of a StatefulSet's claim template.
@@ -73,9 +67,7 @@ fn admit(
     old: Option<&Value>,
     admission: &AdmissionContext<'_>,
 ) -> Result<(), Denied> {
-    let has_no_class = claim
-        .pointer("/spec/storageClassName")
-        .is_none_or(Value::is_null)
+    let has_no_class = claim.pointer("/spec/storageClassName").is_none_or(Value::is_null)
         && Meta::new(claim).annotation(CLASS_ANNOTATION).is_none();
     if old.is_some() || admission.subresource.is_some() || !has_no_class {
         return Ok(());
@@ -93,11 +85,8 @@ pub fn admit_resize(
     old: &Value,
     get_class: impl FnOnce(&str) -> Option<Arc<Value>>,
 ) -> Result<(), Denied> {
-    let size = |claim: &Value| {
-        text(claim, "/spec/resources/requests/storage")
-            .parse::<Quantity>()
-            .ok()
-    };
+    let size =
+        |claim: &Value| text(claim, "/spec/resources/requests/storage").parse::<Quantity>().ok();
     // Validation rejects a missing or malformed size. An old one counts as smaller than any other.
     if size(claim) <= size(old) {
         return Ok(());
@@ -140,9 +129,8 @@ fn sync_data_sources(new: &mut Value, old: Option<&Value>) {
     let is_set = |value: Option<&Value>| value.is_some_and(|value| !value.is_null());
     let had = |field: &str| old.is_some_and(|old| !old["spec"][field].is_null());
     let spec = ensure_object(object_mut(new), "spec");
-    let is_cross_namespace = spec
-        .get("dataSourceRef")
-        .is_some_and(|source| !text(source, "/namespace").is_empty());
+    let is_cross_namespace =
+        spec.get("dataSourceRef").is_some_and(|source| !text(source, "/namespace").is_empty());
     // Cross-namespace sources are behind a feature gate that is off by default.
     if is_cross_namespace && !had("dataSourceRef") {
         spec.remove("dataSourceRef");
@@ -157,10 +145,7 @@ fn sync_data_sources(new: &mut Value, old: Option<&Value>) {
     if old.is_some() && !had("dataSourceRef") {
         return;
     }
-    match (
-        is_set(spec.get("dataSource")),
-        is_set(spec.get("dataSourceRef")),
-    ) {
+    match (is_set(spec.get("dataSource")), is_set(spec.get("dataSourceRef"))) {
         (true, false) => {
             let source = spec["dataSource"].clone();
             spec.insert("dataSourceRef".to_owned(), source);
@@ -267,12 +252,7 @@ mod tests {
             ("grows", "2Gi", "Bound", ""),
             ("grows", "1Gi", "Pending", ""),
             ("stays", "500Mi", "Bound", ""),
-            (
-                "grows",
-                "2Gi",
-                "Pending",
-                "Only bound persistent volume claims can be expanded",
-            ),
+            ("grows", "2Gi", "Pending", "Only bound persistent volume claims can be expanded"),
             ("stays", "2Gi", "Bound", unsupported),
             ("none", "2Gi", "Bound", unsupported),
             ("", "2Gi", "Bound", unsupported),
@@ -309,10 +289,7 @@ mod tests {
             "status": {"phase": "Pending", "accessModes": ["ReadWriteMany", "ReadWriteOnce"],
                 "capacity": {"storage": "5Gi"}},
         });
-        assert_eq!(
-            KIND.row(&claim, 0)[1..7],
-            ["Pending", "", "", "", "fast", "<unset>"]
-        );
+        assert_eq!(KIND.row(&claim, 0)[1..7], ["Pending", "", "", "", "fast", "<unset>"]);
         claim["spec"]["volumeName"] = json!("pv1");
         assert_eq!(KIND.row(&claim, 0)[2..5], ["pv1", "5Gi", "RWO,RWX"]);
     }

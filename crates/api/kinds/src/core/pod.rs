@@ -80,28 +80,16 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 
 const COLUMNS: &[Column] = &[
     Column::NAME,
-    Column::text(
-        "Ready",
-        "The aggregate readiness state of this pod for accepting traffic.",
-    ),
-    Column::text(
-        "Status",
-        "The aggregate status of the containers in this pod.",
-    ),
+    Column::text("Ready", "The aggregate readiness state of this pod for accepting traffic."),
+    Column::text("Status", "The aggregate status of the containers in this pod."),
     Column::text(
         "Restarts",
         "The number of times the containers in this pod have been restarted and when the last \
          container in this pod has restarted.",
     ),
     Column::AGE,
-    Column::wide_text(
-        "IP",
-        "podIP address allocated to the pod. Empty if not yet allocated.",
-    ),
-    Column::wide_text(
-        "Node",
-        "The node on which this pod runs. Empty before it is scheduled.",
-    ),
+    Column::wide_text("IP", "podIP address allocated to the pod. Empty if not yet allocated."),
+    Column::wide_text("Node", "The node on which this pod runs. Empty before it is scheduled."),
     Column::wide_text(
         "Nominated Node",
         "The node on which preemption makes room for this pod. Empty when none.",
@@ -159,15 +147,9 @@ fn fields(pod: &Value) -> Vec<(&'static str, String)> {
         ("spec.restartPolicy", text(&spec["restartPolicy"])),
         ("spec.schedulerName", text(&spec["schedulerName"])),
         ("spec.serviceAccountName", text(&spec["serviceAccountName"])),
-        (
-            "spec.hostNetwork",
-            (spec["hostNetwork"] == true).to_string(),
-        ),
+        ("spec.hostNetwork", (spec["hostNetwork"] == true).to_string()),
         ("status.phase", text(&status["phase"])),
         ("status.podIP", address),
-        (
-            "status.nominatedNodeName",
-            text(&status["nominatedNodeName"]),
-        ),
+        ("status.nominatedNodeName", text(&status["nominatedNodeName"])),
     ]
 }

@@ -16,10 +16,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         Column::NAME,
         Column::text("Containers", print::CONTAINERS.description),
         Column::text("Images", print::IMAGES.description),
-        Column::text(
-            "Pod Labels",
-            "The labels of pods created from the template.",
-        ),
+        Column::text("Pod Labels", "The labels of pods created from the template."),
     ],
     has_generation: true,
     returns_deleted: true,

@@ -22,20 +22,12 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     subresources: &[Subresource::Status],
     columns: &[
         Column::NAME,
-        Column::text(
-            "Request",
-            "Used and hard amounts of all resources except limits.",
-        ),
+        Column::text("Request", "Used and hard amounts of all resources except limits."),
         Column::text("Limit", "Used and hard amounts of limits."),
         Column::AGE,
     ],
     returns_deleted: true,
-    hooks: Hooks {
-        validate,
-        validate_status,
-        row,
-        ..Hooks::NONE
-    },
+    hooks: Hooks { validate, validate_status, row, ..Hooks::NONE },
     ..BuiltIn::new::<ResourceQuota>()
 });
 
@@ -149,20 +141,15 @@ fn unsupported_resource_counter<'a>(spec: &'a ResourceQuotaSpec) -> impl FnMut(&
         }
         *counts.entry(scope).or_insert_with(|| {
             let names = spec.hard.iter().flatten().map(|(name, _)| name);
-            names
-                .filter(|name| is_standard(name) && !applies(scope, name))
-                .count()
+            names.filter(|name| is_standard(name) && !applies(scope, name)).count()
         })
     }
 }
 
 fn has_conflict(scopes: &BTreeSet<&str>) -> bool {
-    [
-        (BEST_EFFORT, NOT_BEST_EFFORT),
-        (TERMINATING, NOT_TERMINATING),
-    ]
-    .iter()
-    .any(|(one, other)| scopes.contains(one) && scopes.contains(other))
+    [(BEST_EFFORT, NOT_BEST_EFFORT), (TERMINATING, NOT_TERMINATING)]
+        .iter()
+        .any(|(one, other)| scopes.contains(one) && scopes.contains(other))
 }
 
 fn validate_scopes(errors: &mut Errors, spec: &ResourceQuotaSpec) {
@@ -226,16 +213,10 @@ fn validate_scope_selector(errors: &mut Errors, spec: &ResourceQuotaSpec) {
                 errors.invalid(path.child("values"), values, detail);
             }
             "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
-            _ => errors.invalid(
-                path.child("operator"),
-                operator,
-                "not a valid selector operator",
-            ),
+            _ => errors.invalid(path.child("operator"), operator, "not a valid selector operator"),
         }
     }
-    let scopes = requirements
-        .iter()
-        .map(|requirement| requirement.scope_name.as_str());
+    let scopes = requirements.iter().map(|requirement| requirement.scope_name.as_str());
     if has_conflict(&scopes.collect()) {
         errors.invalid(path, spec.scopes.or_empty(), "conflicting scopes");
     }
@@ -248,17 +229,11 @@ fn row(object: &Value, _: u64) -> Vec<Value> {
     let used = status.used.unwrap_or_default();
     let (mut requests, mut limits) = (Vec::new(), Vec::new());
     let text = |amount: Option<&RawQuantity>| {
-        amount
-            .and_then(parse)
-            .map_or("0".to_owned(), |amount| amount.to_string())
+        amount.and_then(parse).map_or("0".to_owned(), |amount| amount.to_string())
     };
     for (name, hard) in status.hard.iter().flatten() {
         let cell = format!("{name}: {}/{}", text(used.get(name)), text(Some(hard)));
-        if name.starts_with("limits.") {
-            limits.push(cell)
-        } else {
-            requests.push(cell)
-        }
+        if name.starts_with("limits.") { limits.push(cell) } else { requests.push(cell) }
     }
     vec![requests.join(", ").into(), limits.join(", ").into()]
 }

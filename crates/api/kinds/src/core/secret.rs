@@ -31,10 +31,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "secret",
     columns: &[
         Column::NAME,
-        Column::text(
-            "Type",
-            "Used to facilitate programmatic handling of secret data.",
-        ),
+        Column::text("Type", "Used to facilitate programmatic handling of secret data."),
         Column::text("Data", "Data contains the secret data."),
         Column::AGE,
     ],
@@ -98,21 +95,13 @@ fn validate_type(secret: &Value, kind: &str) -> Vec<FieldError> {
     let data = |key: &str| secret.get("data").and_then(|data| data.get(key)?.as_str());
     let required = |key: &str| FieldError::required(format!("data[{key}]"), "");
     let absent = |keys: &[&str]| -> Vec<FieldError> {
-        keys.iter()
-            .filter(|key| data(key).is_none())
-            .map(|key| required(key))
-            .collect()
+        keys.iter().filter(|key| data(key).is_none()).map(|key| required(key)).collect()
     };
     match kind {
         SERVICE_ACCOUNT_TOKEN => {
-            let name = Meta::new(secret)
-                .annotation(SERVICE_ACCOUNT_NAME)
-                .unwrap_or_default();
+            let name = Meta::new(secret).annotation(SERVICE_ACCOUNT_NAME).unwrap_or_default();
             let path = format!("metadata.annotations[{SERVICE_ACCOUNT_NAME}]");
-            name.is_empty()
-                .then(|| FieldError::required(path, ""))
-                .into_iter()
-                .collect()
+            name.is_empty().then(|| FieldError::required(path, "")).into_iter().collect()
         }
         "kubernetes.io/dockercfg" => json_errors(data(".dockercfg"), ".dockercfg"),
         "kubernetes.io/dockerconfigjson" => {
@@ -136,20 +125,13 @@ fn json_errors(base64: Option<&str>, key: &str) -> Vec<FieldError> {
     let Some(base64) = base64 else {
         return vec![FieldError::required(path, "")];
     };
-    let parsed = STANDARD
-        .decode(base64)
-        .map_err(|error| error.to_string())
-        .and_then(|bytes| {
-            serde_json::from_slice::<Option<Map<String, Value>>>(&bytes)
-                .map_err(|error| error.to_string())
-        });
+    let parsed = STANDARD.decode(base64).map_err(|error| error.to_string()).and_then(|bytes| {
+        serde_json::from_slice::<Option<Map<String, Value>>>(&bytes)
+            .map_err(|error| error.to_string())
+    });
     match parsed {
         Ok(_) => Vec::new(),
-        Err(detail) => vec![FieldError::invalid(
-            path,
-            "<secret contents redacted>",
-            detail,
-        )],
+        Err(detail) => vec![FieldError::invalid(path, "<secret contents redacted>", detail)],
     }
 }
 
@@ -164,15 +146,11 @@ pub(crate) fn immutable_errors(new: &Value, old: &Value, data_fields: &[&str]) -
         object[name].as_object().cloned().unwrap_or_default()
     };
     let immutable = (!is_immutable(new)).then_some("immutable").into_iter();
-    let changed = data_fields
-        .iter()
-        .copied()
-        .filter(|name| data_field(new, name) != data_field(old, name));
+    let changed =
+        data_fields.iter().copied().filter(|name| data_field(new, name) != data_field(old, name));
     let fields = immutable.chain(changed);
     let detail = "field is immutable when `immutable` is set";
-    fields
-        .map(|field| FieldError::forbidden(field, detail))
-        .collect()
+    fields.map(|field| FieldError::forbidden(field, detail)).collect()
 }
 
 /// The entries of the string map at `data_field`. Shared with ConfigMap.
@@ -189,10 +167,7 @@ pub(crate) fn entries<'a>(
 }
 
 fn row(object: &Value, _: u64) -> Vec<Value> {
-    vec![
-        text(object, "type").into(),
-        table::count(object, "/data").into(),
-    ]
+    vec![text(object, "type").into(), table::count(object, "/data").into()]
 }
 
 fn fields(object: &Value) -> Vec<(&'static str, String)> {
@@ -243,10 +218,7 @@ mod tests {
     fn string_data_overwrites_data() {
         let mut secret = json!({"data": {"a": "AA==", "b": "AA=="}, "stringData": {"a": "x"}});
         default(&mut secret);
-        assert_eq!(
-            secret,
-            json!({"type": "Opaque", "data": {"a": "eA==", "b": "AA=="}})
-        );
+        assert_eq!(secret, json!({"type": "Opaque", "data": {"a": "eA==", "b": "AA=="}}));
     }
 
     #[test]
@@ -274,14 +246,9 @@ mod tests {
         let invalid = |value: &str| FieldError::invalid("type", value, "field is immutable");
         let reported_value = |kind: &Kind, value: &str| {
             let errors = [invalid(value)];
-            (kind.hooks().redact_errors)(&object, &errors)[0]
-                .bad_value
-                .clone()
+            (kind.hooks().redact_errors)(&object, &errors)[0].bad_value.clone()
         };
-        assert_eq!(
-            reported_value(&KIND, "c2VjcmV0"),
-            Some(json!("(content of the Secret)"))
-        );
+        assert_eq!(reported_value(&KIND, "c2VjcmV0"), Some(json!("(content of the Secret)")));
         assert_eq!(reported_value(&KIND, "Opaque"), Some(json!("Opaque")));
         let other = &crate::core::config_map::KIND;
         assert_eq!(reported_value(other, "c2VjcmV0"), Some(json!("c2VjcmV0")));

@@ -41,10 +41,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         fields: |service| {
             vec![
-                (
-                    "spec.clusterIP",
-                    text(service, "/spec/clusterIP").to_owned(),
-                ),
+                ("spec.clusterIP", text(service, "/spec/clusterIP").to_owned()),
                 ("spec.type", text(service, "/spec/type").to_owned()),
             ]
         },
@@ -56,28 +53,16 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 const COLUMNS: &[Column] = &[
     Column::NAME,
     Column::text("Type", "How the Service is exposed."),
-    Column::text(
-        "Cluster-IP",
-        "The IP address of the service within the cluster.",
-    ),
-    Column::text(
-        "External-IP",
-        "IP addresses at which nodes accept traffic for this service.",
-    ),
+    Column::text("Cluster-IP", "The IP address of the service within the cluster."),
+    Column::text("External-IP", "IP addresses at which nodes accept traffic for this service."),
     Column::text("Port(s)", "The ports that are exposed by this service."),
     Column::AGE,
-    Column::wide_text(
-        "Selector",
-        "Route service traffic to pods with these labels.",
-    ),
+    Column::wide_text("Selector", "Route service traffic to pods with these labels."),
 ];
 
 /// Whether a Service has a `clusterIP`, which is `None` if it is headless. All types but ExternalName do.
 pub fn needs_cluster_ip(service: &Value) -> bool {
-    matches!(
-        text(service, "/spec/type"),
-        "ClusterIP" | "NodePort" | "LoadBalancer"
-    )
+    matches!(text(service, "/spec/type"), "ClusterIP" | "NodePort" | "LoadBalancer")
 }
 
 /// Whether a Service is headless: its `clusterIP` is `None`.
@@ -126,11 +111,7 @@ fn row(object: &Value, _: u64) -> Vec<Value> {
     let Ok(spec) = decode::<ServiceSpec>(object.get("spec")) else {
         return invalid_row(&KIND);
     };
-    let cluster_ip = spec
-        .cluster_ips
-        .or_empty()
-        .first()
-        .map_or("<none>", String::as_str);
+    let cluster_ip = spec.cluster_ips.or_empty().first().map_or("<none>", String::as_str);
     vec![
         spec.type_.or_empty().into(),
         cluster_ip.into(),
@@ -158,11 +139,7 @@ fn external_ip(object: &Value, spec: &ServiceSpec) -> String {
             addresses.sort_unstable();
             addresses.dedup();
             addresses.extend_from_slice(external);
-            if addresses.is_empty() {
-                "<pending>".to_owned()
-            } else {
-                addresses.join(",")
-            }
+            if addresses.is_empty() { "<pending>".to_owned() } else { addresses.join(",") }
         }
         "ExternalName" => spec.external_name.or_empty().to_owned(),
         _ => "<unknown>".to_owned(),
@@ -177,11 +154,7 @@ fn ports(ports: &[ServicePort]) -> String {
             node_port => format!("{}:{node_port}/{}", port.port, port.protocol.or_empty()),
         })
         .collect();
-    if pieces.is_empty() {
-        "<none>".to_owned()
-    } else {
-        pieces.join(",")
-    }
+    if pieces.is_empty() { "<none>".to_owned() } else { pieces.join(",") }
 }
 
 #[cfg(test)]

@@ -28,19 +28,15 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     status_metadata: StatusMetadata::Unchanged,
     columns: &[
         Column::NAME,
-        Column::text(
-            "Service",
-            "The reference to the service that hosts this API endpoint.",
-        ),
+        Column::text("Service", "The reference to the service that hosts this API endpoint."),
         Column::text("Available", "Whether this service is available."),
         Column::AGE,
     ],
     name_rule: names::path_segment,
     hooks: Hooks {
         default: |service| {
-            let service = object_mut(service)
-                .get_mut("spec")
-                .and_then(|spec| spec.get_mut("service"));
+            let service =
+                object_mut(service).get_mut("spec").and_then(|spec| spec.get_mut("service"));
             if let Some(reference) = service.and_then(Value::as_object_mut) {
                 kontiki_apimachinery::json::default_if_null(reference, "port", DEFAULT_PORT);
             }
@@ -70,16 +66,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors.check_if_set(SPEC.child("group"), group, names::dns1123_subdomain);
     errors.check(SPEC.child("version"), version, names::dns1035_label);
     for (field, value, max) in [
-        (
-            "groupPriorityMinimum",
-            spec.group_priority_minimum,
-            MAX_GROUP_PRIORITY,
-        ),
-        (
-            "versionPriority",
-            spec.version_priority,
-            MAX_VERSION_PRIORITY,
-        ),
+        ("groupPriorityMinimum", spec.group_priority_minimum, MAX_GROUP_PRIORITY),
+        ("versionPriority", spec.version_priority, MAX_VERSION_PRIORITY),
     ] {
         if value <= 0 || value > max {
             let detail = format!("must be positive and less than {max}");
@@ -126,28 +114,20 @@ fn validate_service_and_tls(errors: &mut Errors, spec: &APIServiceSpec) {
 
 /// The `Available` condition.
 pub fn available_condition(service: &Value) -> Option<&Value> {
-    list(service, "/status/conditions")
-        .iter()
-        .find(|condition| condition["type"] == "Available")
+    list(service, "/status/conditions").iter().find(|condition| condition["type"] == "Available")
 }
 
 fn row(service: &Value, _: u64) -> Vec<Value> {
     let backend = match &service["spec"]["service"] {
         Value::Null => "Local".to_owned(),
-        reference => format!(
-            "{}/{}",
-            text(reference, "/namespace"),
-            text(reference, "/name")
-        ),
+        reference => format!("{}/{}", text(reference, "/namespace"), text(reference, "/name")),
     };
     let available = match available_condition(service) {
         None => "Unknown".to_owned(),
         Some(condition) if condition["status"] == "True" => "True".to_owned(),
-        Some(condition) => format!(
-            "{} ({})",
-            text(condition, "/status"),
-            text(condition, "/reason")
-        ),
+        Some(condition) => {
+            format!("{} ({})", text(condition, "/status"), text(condition, "/reason"))
+        }
     };
     vec![backend.into(), available.into()]
 }
@@ -194,10 +174,7 @@ mod tests {
     #[test]
     fn row_shows_backend_and_availability() {
         let mut service = service();
-        assert_eq!(
-            KIND.row(&service, 0)[1..3],
-            ["kube-system/metrics", "Unknown"]
-        );
+        assert_eq!(KIND.row(&service, 0)[1..3], ["kube-system/metrics", "Unknown"]);
         service["spec"]["service"] = Value::Null;
         service["status"]["conditions"] =
             json!([{"type": "Available", "status": "False", "reason": "Gone"}]);

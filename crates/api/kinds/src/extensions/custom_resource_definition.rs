@@ -58,9 +58,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 });
 
 fn storage_version(definition: &Value) -> Option<&str> {
-    let stored = versions_of(definition)
-        .iter()
-        .find(|version| version["storage"] == true);
+    let stored = versions_of(definition).iter().find(|version| version["storage"] == true);
     Some(text(stored?, "name"))
 }
 
@@ -85,9 +83,7 @@ fn default(object: &mut Value) {
             schema::drop_empty_keywords(root, has_status);
         }
     }
-    let conversion = spec
-        .entry("conversion")
-        .or_insert_with(|| json!({"strategy": "None"}));
+    let conversion = spec.entry("conversion").or_insert_with(|| json!({"strategy": "None"}));
     if let Some(Value::Object(service)) = conversion.pointer_mut("/webhook/clientConfig/service") {
         service.entry("port").or_insert_with(|| 443.into());
     }
@@ -103,9 +99,7 @@ fn default(object: &mut Value) {
 fn default_status(object: &mut Value) {
     let storage = storage_version(object).map(str::to_owned);
     let status = object_mut(&mut object["status"]);
-    status
-        .entry("acceptedNames")
-        .or_insert_with(|| json!({"kind": "", "plural": ""}));
+    status.entry("acceptedNames").or_insert_with(|| json!({"kind": "", "plural": ""}));
     status.entry("conditions").or_insert(Value::Null);
     let stored = status.entry("storedVersions").or_insert(Value::Null);
     if let Some(storage) = storage.filter(|_| stored.as_array().is_none_or(Vec::is_empty)) {
@@ -144,11 +138,7 @@ fn row(object: &Value, _: u64) -> Vec<Value> {
     let mut versions: Vec<String> = (versions_of(object).iter())
         .filter(|version| version["served"] == true)
         .map(|version| {
-            let mark = if version["storage"] == true {
-                "(storage)"
-            } else {
-                ""
-            };
+            let mark = if version["storage"] == true { "(storage)" } else { "" };
             format!("{}{mark}", text(version, "name"))
         })
         .collect();

@@ -53,20 +53,8 @@ fn queuing(shares: i32, lendable_percent: i32, queues: i32, hand_size: i32) -> V
 /// All flow schemas, the mandatory ones first.
 pub fn flow_schemas() -> Vec<NamedSpec> {
     let mut schemas = vec![
-        schema(
-            EXEMPT,
-            EXEMPT,
-            1,
-            "",
-            match_all(groups(&["system:masters"])),
-        ),
-        schema(
-            CATCH_ALL,
-            CATCH_ALL,
-            10_000,
-            "ByUser",
-            match_all(groups(&ALL_USER_GROUPS)),
-        ),
+        schema(EXEMPT, EXEMPT, 1, "", match_all(groups(&["system:masters"]))),
+        schema(CATCH_ALL, CATCH_ALL, 10_000, "ByUser", match_all(groups(&ALL_USER_GROUPS))),
     ];
     schemas.extend(node_and_probe_schemas());
     schemas.extend(leader_election_schemas());
@@ -79,13 +67,7 @@ fn node_and_probe_schemas() -> [NamedSpec; 3] {
     let nodes = rule(&["*"], "", &["nodes", "nodes/status"], true);
     let probes = json!([{"verbs": ["get"], "nonResourceURLs": ["/healthz", "/readyz", "/livez"]}]);
     [
-        schema(
-            "system-nodes",
-            "system",
-            500,
-            "ByUser",
-            match_all(groups(&[NODES])),
-        ),
+        schema("system-nodes", "system", 500, "ByUser", match_all(groups(&[NODES]))),
         schema(
             "system-node-high",
             "node-high",
@@ -205,9 +187,7 @@ fn accounts(names: &[&str]) -> Value {
 
 fn concat(one: Value, other: Value) -> Value {
     let lists = [one, other].into_iter();
-    lists
-        .flat_map(|list| list.as_array().cloned().unwrap_or_default())
-        .collect()
+    lists.flat_map(|list| list.as_array().cloned().unwrap_or_default()).collect()
 }
 
 fn rule(verbs: &[&str], group: &str, resources: &[&str], cluster_scope: bool) -> Value {
@@ -233,10 +213,7 @@ fn mandatory(name: &str, all: fn() -> Vec<NamedSpec>) -> Option<Value> {
     if !matches!(name, EXEMPT | CATCH_ALL) {
         return None;
     }
-    all()
-        .into_iter()
-        .find(|(candidate, _)| *candidate == name)
-        .map(|(_, spec)| spec)
+    all().into_iter().find(|(candidate, _)| *candidate == name).map(|(_, spec)| spec)
 }
 
 /// The fixed spec of a mandatory FlowSchema.

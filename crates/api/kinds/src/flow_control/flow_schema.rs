@@ -23,17 +23,8 @@ use crate::validation::{SPEC, decode_new};
 
 const DEFAULT_PRECEDENCE: i64 = 1000;
 const MAX_PRECEDENCE: i32 = 10_000;
-const VERBS: &[&str] = &[
-    "create",
-    "delete",
-    "deletecollection",
-    "get",
-    "list",
-    "patch",
-    "proxy",
-    "update",
-    "watch",
-];
+const VERBS: &[&str] =
+    &["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "flowschema",
@@ -55,10 +46,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
             "`distinguisherMethod` defines how to compute the flow distinguisher for requests that match this schema.",
         ),
         Column::AGE,
-        Column::text(
-            "MissingPL",
-            "references a broken or non-existent PriorityLevelConfiguration",
-        ),
+        Column::text("MissingPL", "references a broken or non-existent PriorityLevelConfiguration"),
     ],
     has_generation: true,
     hooks: Hooks {
@@ -131,10 +119,8 @@ fn validate_policy_rule(errors: &mut Errors, path: &Path<'_>, rule: &PolicyRules
     for (i, item) in rule.subjects.iter().enumerate() {
         validate_subject(errors, &subjects_path.index(i), item);
     }
-    let (resources, non_resources) = (
-        rule.resource_rules.or_empty(),
-        rule.non_resource_rules.or_empty(),
-    );
+    let (resources, non_resources) =
+        (rule.resource_rules.or_empty(), rule.non_resource_rules.or_empty());
     if resources.is_empty() && non_resources.is_empty() {
         let detail = "at least one of resourceRules and nonResourceRules has to be non-empty";
         errors.required(*path, detail);
@@ -149,11 +135,7 @@ fn validate_policy_rule(errors: &mut Errors, path: &Path<'_>, rule: &PolicyRules
 
 fn validate_subject(errors: &mut Errors, path: &Path<'_>, subject: &Subject) {
     let specified = [
-        (
-            "ServiceAccount",
-            "serviceAccount",
-            subject.service_account.is_some(),
-        ),
+        ("ServiceAccount", "serviceAccount", subject.service_account.is_some()),
         ("User", "user", subject.user.is_some()),
         ("Group", "group", subject.group.is_some()),
     ];

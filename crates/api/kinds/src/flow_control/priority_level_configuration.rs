@@ -37,10 +37,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
             "NominalConcurrencyShares",
             "The number of execution seats nominally reserved for this priority level, as shares.",
         ),
-        Column::text(
-            "Queues",
-            "`queues` is the number of queues for this priority level.",
-        ),
+        Column::text("Queues", "`queues` is the number of queues for this priority level."),
         Column::text(
             "HandSize",
             "`handSize` is a small positive number that configures the shuffle sharding of requests into queues.",
@@ -53,13 +50,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         Column::AGE,
     ],
     has_generation: true,
-    hooks: Hooks {
-        default,
-        validate,
-        validate_status,
-        row,
-        ..Hooks::NONE
-    },
+    hooks: Hooks { default, validate, validate_status, row, ..Hooks::NONE },
     ..BuiltIn::new::<PriorityLevelConfiguration>()
 });
 
@@ -167,10 +158,7 @@ fn validate_limited(
     let response = &limited.limit_response;
     validate_limit_response(errors, &path.child("limitResponse"), response);
     validate_lendable_percent(errors, path, limited.lendable_percent);
-    if let Some(percent) = limited
-        .borrowing_limit_percent
-        .filter(|percent| *percent < 0)
-    {
+    if let Some(percent) = limited.borrowing_limit_percent.filter(|percent| *percent < 0) {
         let detail = "if specified, must be a non-negative integer";
         errors.invalid(path.child("borrowingLimitPercent"), percent, detail);
     }
@@ -279,10 +267,8 @@ mod tests {
 
     #[test]
     fn the_mandatory_levels_are_fixed() {
-        let mut exempt = created(
-            &KIND,
-            &json!({"metadata": {"name": "exempt"}, "spec": {"type": "Exempt"}}),
-        );
+        let mut exempt =
+            created(&KIND, &json!({"metadata": {"name": "exempt"}, "spec": {"type": "Exempt"}}));
         assert_eq!(KIND.validate(&exempt, None), []);
         exempt["spec"]["exempt"]["lendablePercent"] = json!(50);
         assert_eq!(KIND.validate(&exempt, None), []);
@@ -290,10 +276,7 @@ mod tests {
         other["metadata"] = json!({"name": "catch-all"});
         let errors = KIND.validate(&created(&KIND, &other), None);
         let text = errors[0].to_string();
-        assert!(
-            text.ends_with("spec of 'catch-all' must equal the fixed value"),
-            "{text}"
-        );
+        assert!(text.ends_with("spec of 'catch-all' must equal the fixed value"), "{text}");
     }
 
     #[test]

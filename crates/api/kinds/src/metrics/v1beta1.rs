@@ -30,12 +30,7 @@ pub static POD_METRICS: Kind = Kind::BuiltIn(&BuiltIn {
 });
 
 const fn same_as(stored: &'static Kind) -> Conversion {
-    Conversion {
-        stored,
-        from_stored: |_| (),
-        to_stored: |_| (),
-        fields: &[],
-    }
+    Conversion { stored, from_stored: |_| (), to_stored: |_| (), fields: &[] }
 }
 
 /// The schema of a type of `v1`, with the names of this version's definitions.
@@ -46,9 +41,7 @@ fn renamed<T: JsonSchema>(generator: &mut SchemaGenerator) -> Schema {
         rename_references(&mut schema);
         definitions.insert(name.replace(V1_PREFIX, V1BETA1_PREFIX), schema);
     }
-    root.ensure_object()
-        .values_mut()
-        .for_each(rename_references);
+    root.ensure_object().values_mut().for_each(rename_references);
     root
 }
 

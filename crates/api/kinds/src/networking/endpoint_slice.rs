@@ -28,26 +28,13 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
             "AddressType",
             "addressType specifies the type of address carried by this EndpointSlice.",
         ),
-        Column::text(
-            "Ports",
-            "ports specifies the list of network ports exposed.",
-        ),
-        Column::text(
-            "Endpoints",
-            "endpoints is a list of unique endpoints in this slice.",
-        ),
+        Column::text("Ports", "ports specifies the list of network ports exposed."),
+        Column::text("Endpoints", "endpoints is a list of unique endpoints in this slice."),
         Column::AGE,
     ],
     has_generation: true,
     create_on_update: true,
-    hooks: Hooks {
-        default,
-        prepare_update,
-        validate,
-        warnings,
-        row,
-        ..Hooks::NONE
-    },
+    hooks: Hooks { default, prepare_update, validate, warnings, row, ..Hooks::NONE },
     ..BuiltIn::new::<EndpointSlice>()
 });
 
@@ -87,11 +74,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     if address_type.is_empty() {
         errors.push(FieldError::required("addressType", ""));
     } else if !ADDRESS_TYPES.contains(&address_type) {
-        errors.push(FieldError::not_supported(
-            "addressType",
-            address_type,
-            ADDRESS_TYPES,
-        ));
+        errors.push(FieldError::not_supported("addressType", address_type, ADDRESS_TYPES));
     }
     errors.extend(validate_endpoints(items(new, "endpoints"), address_type));
     errors.extend(validate_ports(items(new, "ports")));
@@ -100,11 +83,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 fn validate_endpoints(endpoints: &[Value], address_type: &str) -> Vec<FieldError> {
     if endpoints.len() > MAX_ENDPOINTS {
-        return vec![FieldError::too_many(
-            "endpoints",
-            endpoints.len(),
-            MAX_ENDPOINTS,
-        )];
+        return vec![FieldError::too_many("endpoints", endpoints.len(), MAX_ENDPOINTS)];
     }
     let mut errors = Vec::new();
     for (idx, endpoint) in endpoints.iter().enumerate() {
@@ -136,11 +115,7 @@ fn validate_address(address: &str, address_type: &str, path: &str) -> Vec<FieldE
             } else if let Some(IpAddr::V6(parsed)) = parsed
                 && parsed.to_string() != address
             {
-                errors.invalid(
-                    path,
-                    address,
-                    format!("must be in canonical form (\"{parsed}\")"),
-                );
+                errors.invalid(path, address, format!("must be in canonical form (\"{parsed}\")"));
             }
         }
         "FQDN" => validate_domain_name(&mut errors, path, address),
@@ -181,9 +156,7 @@ fn validate_details(endpoint: &Value, path: &str) -> Vec<FieldError> {
         ("forZones", names::label_value as fn(&str) -> Vec<String>),
         ("forNodes", names::dns1123_subdomain),
     ] {
-        let list = endpoint
-            .get("hints")
-            .map_or(&[][..], |item| items(item, hints));
+        let list = endpoint.get("hints").map_or(&[][..], |item| items(item, hints));
         let path = format!("{path}.hints.{hints}");
         if list.len() > MAX_HINTS {
             errors.push(FieldError::too_many(path, list.len(), MAX_HINTS));

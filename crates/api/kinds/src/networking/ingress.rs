@@ -74,17 +74,11 @@ fn admit(
     let defaults = classes.iter().filter(|class| is_default(class));
     let recency = |class: &&std::sync::Arc<Value>| {
         let meta = Meta::new(class);
-        (
-            meta.creation_timestamp().to_owned(),
-            std::cmp::Reverse(meta.name().to_owned()),
-        )
+        (meta.creation_timestamp().to_owned(), std::cmp::Reverse(meta.name().to_owned()))
     };
     if let Some(class) = defaults.max_by_key(recency) {
         let spec = ensure_object(object_mut(new), "spec");
-        spec.insert(
-            "ingressClassName".to_owned(),
-            Meta::new(class).name().into(),
-        );
+        spec.insert("ingressClassName".to_owned(), Meta::new(class).name().into());
     }
     Ok(())
 }
@@ -200,10 +194,8 @@ mod tests {
         let old = json!({"metadata": {"annotations": {CLASS_ANNOTATION: "x"}}});
         assert_eq!(
             warnings(&old, None),
-            [
-                "annotation \"kubernetes.io/ingress.class\" is deprecated, please use \
-              'spec.ingressClassName' instead"
-            ]
+            ["annotation \"kubernetes.io/ingress.class\" is deprecated, please use \
+              'spec.ingressClassName' instead"]
         );
         let mut new = old.clone();
         new["status"] = json!({"loadBalancer": {"ingress": [{"ip": "1.2.3.04"}]}});
@@ -225,12 +217,7 @@ mod tests {
         ]}});
         assert_eq!(
             KIND.row(&ingress, 0)[1..5],
-            [
-                "nginx",
-                "a,b,c + 2 more...",
-                "10.0.0.1,lb.example",
-                "80, 443"
-            ]
+            ["nginx", "a,b,c + 2 more...", "10.0.0.1,lb.example", "80, 443"]
         );
         let plain = json!({"metadata": {"name": "x"}, "spec": {}});
         assert_eq!(KIND.row(&plain, 0)[1..5], ["<none>", "*", "", "80"]);

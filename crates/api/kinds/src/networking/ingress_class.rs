@@ -18,23 +18,12 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     namespaced: false,
     columns: &[
         Column::NAME,
-        Column::text(
-            "Controller",
-            "Controller that is responsible for handling this class",
-        ),
-        Column::text(
-            "Parameters",
-            "A reference to a resource with additional parameters",
-        ),
+        Column::text("Controller", "Controller that is responsible for handling this class"),
+        Column::text("Parameters", "A reference to a resource with additional parameters"),
         Column::AGE,
     ],
     has_generation: true,
-    hooks: Hooks {
-        default,
-        validate,
-        row,
-        ..Hooks::NONE
-    },
+    hooks: Hooks { default, validate, row, ..Hooks::NONE },
     ..BuiltIn::new::<IngressClass>()
 });
 

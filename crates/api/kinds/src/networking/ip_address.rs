@@ -25,11 +25,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         ),
     ],
     name_rule: |name, _| ip::validate_strict(name),
-    hooks: Hooks {
-        validate,
-        row,
-        ..Hooks::NONE
-    },
+    hooks: Hooks { validate, row, ..Hooks::NONE },
     ..BuiltIn::new::<IPAddress>()
 });
 

@@ -36,13 +36,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         Column::AGE,
     ],
     has_generation: true,
-    hooks: Hooks {
-        default,
-        validate,
-        warnings,
-        row,
-        ..Hooks::NONE
-    },
+    hooks: Hooks { default, validate, warnings, row, ..Hooks::NONE },
     ..BuiltIn::new::<NetworkPolicy>()
 });
 
@@ -82,12 +76,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
     for (path, rule) in SPEC.child("egress").items(spec.egress.or_empty()) {
         validate_ports(&mut errors, &path.child("ports"), rule.ports.or_empty());
-        validate_peers(
-            &mut errors,
-            &path.child("to"),
-            rule.to.or_empty(),
-            &old_cidrs,
-        );
+        validate_peers(&mut errors, &path.child("to"), rule.to.or_empty(), &old_cidrs);
     }
     let types = spec.policy_types.or_empty();
     let path = SPEC.child("policyTypes");
@@ -105,28 +94,19 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 fn cidrs(policy: &Value) -> impl Iterator<Item = &str> {
     let ip_blocks = ip_blocks(policy).map(|(_, block)| block);
     ip_blocks.flat_map(|block| {
-        list(block, "/except")
-            .iter()
-            .filter_map(Value::as_str)
-            .chain([text(block, "/cidr")])
+        list(block, "/except").iter().filter_map(Value::as_str).chain([text(block, "/cidr")])
     })
 }
 
 /// Each `ipBlock` of a policy with its field path.
 fn ip_blocks(policy: &Value) -> impl Iterator<Item = (String, &Value)> {
     DIRECTIONS.into_iter().flat_map(move |(rules, peers)| {
-        list(policy, &format!("/spec/{rules}"))
-            .iter()
-            .enumerate()
-            .flat_map(move |(i, rule)| {
-                list(rule, &format!("/{peers}"))
-                    .iter()
-                    .enumerate()
-                    .filter_map(move |(j, peer)| {
-                        let block = peer.get("ipBlock")?;
-                        Some((format!("spec.{rules}[{i}].{peers}[{j}].ipBlock"), block))
-                    })
+        list(policy, &format!("/spec/{rules}")).iter().enumerate().flat_map(move |(i, rule)| {
+            list(rule, &format!("/{peers}")).iter().enumerate().filter_map(move |(j, peer)| {
+                let block = peer.get("ipBlock")?;
+                Some((format!("spec.{rules}[{i}].{peers}[{j}].ipBlock"), block))
             })
+        })
     })
 }
 
@@ -214,10 +194,7 @@ fn validate_ip_block(
 fn warnings(new: &Value, _: Option<&Value>) -> Vec<String> {
     let mut warnings = Vec::new();
     for (path, block) in ip_blocks(new) {
-        warnings.extend(ip::cidr_warnings(
-            &format!("{path}.cidr"),
-            text(block, "/cidr"),
-        ));
+        warnings.extend(ip::cidr_warnings(&format!("{path}.cidr"), text(block, "/cidr")));
         for (i, network) in list(block, "/except").iter().enumerate() {
             let network = network.as_str().unwrap_or_default();
             warnings.extend(ip::cidr_warnings(&format!("{path}.except[{i}]"), network));

@@ -27,11 +27,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         ),
         Column::AGE,
     ],
-    hooks: Hooks {
-        validate,
-        row,
-        ..Hooks::NONE
-    },
+    hooks: Hooks { validate, row, ..Hooks::NONE },
     ..BuiltIn::new::<ServiceCIDR>()
 });
 
@@ -69,9 +65,7 @@ fn validate_cidrs(errors: &mut Errors, networks: &[String]) {
         0 => return errors.required(path, "at least one CIDR required"),
         1 | 2 => {}
         _ => {
-            let spec = ServiceCIDRSpec {
-                cidrs: Some(networks.to_vec()),
-            };
+            let spec = ServiceCIDRSpec { cidrs: Some(networks.to_vec()) };
             return errors.invalid(path, to_value(&spec), "may only hold up to 2 values");
         }
     }

@@ -8,21 +8,14 @@ use super::operations::{Operation, Parameter, parameter};
 use super::paths::common_parameters;
 
 const STREAMS: &[Parameter] = &[
-    (
-        "container",
-        "string",
-        "The container. Defaults to the only one in the pod.",
-    ),
+    ("container", "string", "The container. Defaults to the only one in the pod."),
     ("stderr", "boolean", "Whether to stream standard error."),
     ("stdin", "boolean", "Whether to stream standard input."),
     ("stdout", "boolean", "Whether to stream standard output."),
     ("tty", "boolean", "Whether a terminal is allocated."),
 ];
-const COMMAND: Parameter = (
-    "command",
-    "string",
-    "The command to run. Repeat the parameter for each argument.",
-);
+const COMMAND: Parameter =
+    ("command", "string", "The command to run. Repeat the parameter for each argument.");
 const PORTS: &[Parameter] = &[("ports", "integer", "Ports to forward, for WebSockets.")];
 const PATH: &[Parameter] = &[("path", "string", "The URL path to proxy to.")];
 const UPGRADABLE: &[&str] = &["get", "post"];
@@ -45,22 +38,10 @@ pub(super) fn add(
     };
     paths.insert(
         path.clone(),
-        item(
-            kind,
-            subresource,
-            (methods, query_parameters),
-            id_suffix,
-            false,
-        ),
+        item(kind, subresource, (methods, query_parameters), id_suffix, false),
     );
     if subresource == Subresource::Proxy {
-        let below = item(
-            kind,
-            subresource,
-            (methods, query_parameters),
-            "ProxyWithPath",
-            true,
-        );
+        let below = item(kind, subresource, (methods, query_parameters), "ProxyWithPath", true);
         paths.insert(format!("{path}/{{path}}"), below);
     }
 }

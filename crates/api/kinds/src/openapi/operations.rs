@@ -7,15 +7,10 @@ use serde_json::{Map, Value, json};
 use super::schemas::{PATCH, component, definition_of};
 use crate::discovery::subresource_kind;
 
-const RESPONSE_TYPES: &[&str] = &[
-    "application/json",
-    "application/yaml",
-    "application/vnd.kubernetes.protobuf",
-];
-const STREAMS: &[&str] = &[
-    "application/json;stream=watch",
-    "application/vnd.kubernetes.protobuf;stream=watch",
-];
+const RESPONSE_TYPES: &[&str] =
+    &["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"];
+const STREAMS: &[&str] =
+    &["application/json;stream=watch", "application/vnd.kubernetes.protobuf;stream=watch"];
 const PATCHES: &[&str] = &[
     "application/apply-patch+yaml",
     "application/json-patch+json",
@@ -45,51 +40,15 @@ const WRITE: &[Parameter] = &[
     ),
 ];
 const LIST: &[Parameter] = &[
-    (
-        "allowWatchBookmarks",
-        "boolean",
-        "Whether to send watch events of type BOOKMARK.",
-    ),
-    (
-        "continue",
-        "string",
-        "The continue value of the previous page.",
-    ),
-    (
-        "fieldSelector",
-        "string",
-        "Restricts the returned objects by their fields.",
-    ),
-    (
-        "labelSelector",
-        "string",
-        "Restricts the returned objects by their labels.",
-    ),
-    (
-        "limit",
-        "integer",
-        "The maximum number of objects to return.",
-    ),
-    (
-        "resourceVersion",
-        "string",
-        "Sets a constraint on what resource versions may be served.",
-    ),
-    (
-        "resourceVersionMatch",
-        "string",
-        "How resourceVersion is applied: NotOlderThan or Exact.",
-    ),
-    (
-        "sendInitialEvents",
-        "boolean",
-        "Whether a watch starts with the current state.",
-    ),
-    (
-        "timeoutSeconds",
-        "integer",
-        "Limits the duration of the call.",
-    ),
+    ("allowWatchBookmarks", "boolean", "Whether to send watch events of type BOOKMARK."),
+    ("continue", "string", "The continue value of the previous page."),
+    ("fieldSelector", "string", "Restricts the returned objects by their fields."),
+    ("labelSelector", "string", "Restricts the returned objects by their labels."),
+    ("limit", "integer", "The maximum number of objects to return."),
+    ("resourceVersion", "string", "Sets a constraint on what resource versions may be served."),
+    ("resourceVersionMatch", "string", "How resourceVersion is applied: NotOlderThan or Exact."),
+    ("sendInitialEvents", "boolean", "Whether a watch starts with the current state."),
+    ("timeoutSeconds", "integer", "Limits the duration of the call."),
     ("watch", "boolean", "Watch for changes instead of listing."),
 ];
 const DELETE: &[Parameter] = &[
@@ -99,22 +58,11 @@ const DELETE: &[Parameter] = &[
         "integer",
         "Seconds before the object is deleted. 0 deletes it immediately.",
     ),
-    (
-        "orphanDependents",
-        "boolean",
-        "Deprecated: use propagationPolicy.",
-    ),
-    (
-        "propagationPolicy",
-        "string",
-        "Orphan, Background or Foreground.",
-    ),
+    ("orphanDependents", "boolean", "Deprecated: use propagationPolicy."),
+    ("propagationPolicy", "string", "Orphan, Background or Foreground."),
 ];
-const FORCE: Parameter = (
-    "force",
-    "boolean",
-    "Whether an apply takes over fields of other managers.",
-);
+const FORCE: Parameter =
+    ("force", "boolean", "Whether an apply takes over fields of other managers.");
 
 /// A query parameter.
 pub(super) fn parameter(name: &str, kind: &str, description: &str) -> Value {
@@ -149,21 +97,14 @@ pub(super) struct Operation<'a> {
 impl<'a> Operation<'a> {
     /// `verb` begins the operation id, `action` is `x-kubernetes-action`.
     pub(super) fn new(kind: &'a Kind, verb: &str, action: &'static str, suffix: &str) -> Self {
-        let scope = if kind.namespaced() && suffix != "ForAllNamespaces" {
-            "Namespaced"
-        } else {
-            ""
-        };
+        let scope =
+            if kind.namespaced() && suffix != "ForAllNamespaces" { "Namespaced" } else { "" };
         let name = kind.kind();
         let id = match suffix {
-            "Collection" => format!(
-                "{verb}{}Collection{scope}{name}",
-                group_version_camel_case(kind)
-            ),
-            suffix => format!(
-                "{verb}{}{scope}{name}{suffix}",
-                group_version_camel_case(kind)
-            ),
+            "Collection" => {
+                format!("{verb}{}Collection{scope}{name}", group_version_camel_case(kind))
+            }
+            suffix => format!("{verb}{}{scope}{name}{suffix}", group_version_camel_case(kind)),
         };
         Self {
             kind,
@@ -195,11 +136,8 @@ impl<'a> Operation<'a> {
 
     pub(super) fn returns(mut self, definition: &str) -> Self {
         // Custom resources support neither protobuf nor strategic merge patches.
-        let types = if self.kind.definition().is_some() {
-            &RESPONSE_TYPES[..2]
-        } else {
-            RESPONSE_TYPES
-        };
+        let types =
+            if self.kind.definition().is_some() { &RESPONSE_TYPES[..2] } else { RESPONSE_TYPES };
         self.response = content(types, &component(definition));
         self
     }
@@ -229,16 +167,9 @@ impl<'a> Operation<'a> {
             && let Some(response) = self.response.as_object_mut()
             && self.action == "list"
         {
-            let types = if self.kind.definition().is_some() {
-                &STREAMS[..1]
-            } else {
-                STREAMS
-            };
-            response.extend(
-                types
-                    .iter()
-                    .map(|kind| ((*kind).to_owned(), json!({"schema": schema}))),
-            );
+            let types = if self.kind.definition().is_some() { &STREAMS[..1] } else { STREAMS };
+            response
+                .extend(types.iter().map(|kind| ((*kind).to_owned(), json!({"schema": schema}))));
         }
         self
     }
@@ -258,11 +189,7 @@ impl<'a> Operation<'a> {
             Body::Object(definition) => content(&["*/*"], &component(definition)),
             Body::Patch => {
                 self.add(&[FORCE]);
-                let types = if self.kind.definition().is_some() {
-                    &PATCHES[..3]
-                } else {
-                    PATCHES
-                };
+                let types = if self.kind.definition().is_some() { &PATCHES[..3] } else { PATCHES };
                 content(types, &component(PATCH))
             }
         };
@@ -272,11 +199,7 @@ impl<'a> Operation<'a> {
 
     fn add(&mut self, parameters: &[Parameter]) {
         for (name, kind, description) in parameters {
-            if !self
-                .parameters
-                .iter()
-                .any(|candidate| candidate["name"] == *name)
-            {
+            if !self.parameters.iter().any(|candidate| candidate["name"] == *name) {
                 self.parameters.push(parameter(name, kind, description));
             }
         }
@@ -312,20 +235,12 @@ impl<'a> Operation<'a> {
 }
 
 fn content(types: &[&str], schema: &Value) -> Value {
-    types
-        .iter()
-        .map(|kind| ((*kind).to_owned(), json!({"schema": schema})))
-        .collect()
+    types.iter().map(|kind| ((*kind).to_owned(), json!({"schema": schema}))).collect()
 }
 
 /// The operation's tag, such as `core_v1` or `apps_v1`.
 fn tag(kind: &Kind) -> String {
-    let group = kind
-        .group()
-        .split('.')
-        .next()
-        .filter(|group| !group.is_empty())
-        .unwrap_or("core");
+    let group = kind.group().split('.').next().filter(|group| !group.is_empty()).unwrap_or("core");
     format!("{group}_{}", kind.version())
 }
 

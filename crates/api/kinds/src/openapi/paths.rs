@@ -14,11 +14,7 @@ pub(super) fn add(kind: &Kind, paths: &mut Map<String, Value>) {
         group => format!("/apis/{group}/{}", kind.version()),
     };
     let definition = definition(kind);
-    let scope = if kind.namespaced() {
-        "/namespaces/{namespace}"
-    } else {
-        ""
-    };
+    let scope = if kind.namespaced() { "/namespaces/{namespace}" } else { "" };
     let collection = format!("{root}{scope}/{}", kind.plural());
     let object = format!("{collection}/{{name}}");
     if kind.review().is_some() {
@@ -31,10 +27,7 @@ pub(super) fn add(kind: &Kind, paths: &mut Map<String, Value>) {
         let read = Operation::new(kind, "read", "get", "").returns(&definition);
         let (list, read) = (list(kind, &definition, "").build(), read.build());
         let parameters = |with_name| common_parameters(kind, with_name);
-        paths.insert(
-            collection,
-            json!({"get": list, "parameters": parameters(false)}),
-        );
+        paths.insert(collection, json!({"get": list, "parameters": parameters(false)}));
         paths.insert(object, json!({"get": read, "parameters": parameters(true)}));
         return;
     }
@@ -69,25 +62,17 @@ pub(super) fn common_parameters(kind: &Kind, with_name: bool) -> Value {
         namespace["required"] = true.into();
         parameters.push(namespace);
     }
-    parameters.push(parameter(
-        "pretty",
-        "string",
-        "If 'true', then the output is pretty printed.",
-    ));
+    parameters.push(parameter("pretty", "string", "If 'true', then the output is pretty printed."));
     parameters.into()
 }
 
 fn list<'a>(kind: &'a Kind, definition: &str, suffix: &str) -> Operation<'a> {
     let response = format!("{definition}List");
-    Operation::new(kind, "list", "list", suffix)
-        .returns(&response)
-        .with_list_options()
+    Operation::new(kind, "list", "list", suffix).returns(&response).with_list_options()
 }
 
 fn create(kind: &Kind, definition: &str) -> Value {
-    let create = Operation::new(kind, "create", "post", "")
-        .returns(definition)
-        .may_create();
+    let create = Operation::new(kind, "create", "post", "").returns(definition).may_create();
     create.with_body(Body::Object(definition)).build()
 }
 
@@ -103,12 +88,8 @@ fn collection_item(kind: &Kind, definition: &str) -> Value {
 
 fn object_item(kind: &Kind, definition: &str) -> Value {
     let read = Operation::new(kind, "read", "get", "").returns(definition);
-    let replace = Operation::new(kind, "replace", "put", "")
-        .returns(definition)
-        .may_create();
-    let patch = Operation::new(kind, "patch", "patch", "")
-        .returns(definition)
-        .may_create();
+    let replace = Operation::new(kind, "replace", "put", "").returns(definition).may_create();
+    let patch = Operation::new(kind, "patch", "patch", "").returns(definition).may_create();
     let delete = Operation::new(kind, "delete", "delete", "").returns_status();
     json!({
         "get": read.build(),
@@ -129,18 +110,9 @@ fn subresource_item(kind: &Kind, definition: &str, subresource: Subresource) -> 
     for verb in subresource.verbs() {
         let (method, operation) = match *verb {
             "get" => ("get", Operation::new(kind, "read", "get", &suffix)),
-            "update" => (
-                "put",
-                Operation::new(kind, "replace", "put", &suffix).may_create(),
-            ),
-            "patch" => (
-                "patch",
-                Operation::new(kind, "patch", "patch", &suffix).may_create(),
-            ),
-            _ => (
-                "post",
-                Operation::new(kind, "create", "post", &suffix).may_create(),
-            ),
+            "update" => ("put", Operation::new(kind, "replace", "put", &suffix).may_create()),
+            "patch" => ("patch", Operation::new(kind, "patch", "patch", &suffix).may_create()),
+            _ => ("post", Operation::new(kind, "create", "post", &suffix).may_create()),
         };
         let operation = operation.for_subresource(subresource);
         let operation = match (*verb, subresource) {

@@ -94,10 +94,7 @@ impl Components {
         let Gvk { group, version, .. } = kind.gvk();
         if kind.review().is_none() {
             let list_kind = kind.list_kind();
-            let list = Gvk {
-                kind: &list_kind,
-                ..kind.gvk()
-            };
+            let list = Gvk { kind: &list_kind, ..kind.gvk() };
             let list = list_schema(definition, gvk_list(list));
             self.0.insert(format!("{definition}List"), list);
         }
@@ -145,11 +142,7 @@ impl Components {
         if let (Some((group, version, kind)), Some(schema)) =
             (gvk, self.0.get_mut(T::schema_name().as_ref()))
         {
-            schema[GROUP_VERSION_KIND] = gvk_list(Gvk {
-                group,
-                version,
-                kind,
-            });
+            schema[GROUP_VERSION_KIND] = gvk_list(Gvk { group, version, kind });
         }
     }
 
@@ -182,22 +175,12 @@ fn kind_of(definition: &str) -> Option<&'static Kind> {
     };
     KINDS.iter().copied().find(|kind| {
         let kind_group = kind.group().split('.').next().unwrap_or_default();
-        let kind_group = if kind_group.is_empty() {
-            "core"
-        } else {
-            kind_group
-        };
+        let kind_group = if kind_group.is_empty() { "core" } else { kind_group };
         (kind_group, kind.version(), kind.kind()) == (*group, *version, *name)
     })
 }
 
-fn gvk_list(
-    Gvk {
-        group,
-        version,
-        kind,
-    }: Gvk<'_>,
-) -> Value {
+fn gvk_list(Gvk { group, version, kind }: Gvk<'_>) -> Value {
     json!([{"group": group, "version": version, "kind": kind}])
 }
 
@@ -329,9 +312,7 @@ fn add_extensions(definition: &str, field: &str, property: &mut Value) {
     }
     // Clients that merge ports by their keys need the value of an omitted protocol.
     if field == "protocol"
-        && [".ContainerPort", ".ServicePort"]
-            .iter()
-            .any(|port| definition.ends_with(port))
+        && [".ContainerPort", ".ServicePort"].iter().any(|port| definition.ends_with(port))
     {
         property["default"] = "TCP".into();
     }

@@ -108,9 +108,7 @@ fn container_names(spec: &PodSpec) -> BTreeSet<&str> {
         .chain(spec.init_containers.or_empty())
         .map(|container| container.name.as_str());
     let ephemeral = spec.ephemeral_containers.or_empty().iter();
-    names
-        .chain(ephemeral.map(|container| container.name.as_str()))
-        .collect()
+    names.chain(ephemeral.map(|container| container.name.as_str())).collect()
 }
 
 /// Parses the value of a seccomp annotation into the type and the file of a profile.
@@ -146,11 +144,7 @@ pub fn validate_seccomp_matches_fields(
             _ => ("type", "type"),
         };
         let detail = format!("seccomp {what} in annotation and field must match");
-        errors.forbidden(
-            path.child("securityContext.seccompProfile")
-                .child(field_name),
-            detail,
-        );
+        errors.forbidden(path.child("securityContext.seccompProfile").child(field_name), detail);
     };
     let context = spec.security_context.as_ref();
     if let Some(field) = context.and_then(|context| context.seccomp_profile.as_ref()) {
@@ -161,11 +155,7 @@ pub fn validate_seccomp_matches_fields(
         for (path, container) in path.child(list).items(containers) {
             let context = container.security_context.as_ref();
             if let Some(field) = context.and_then(|context| context.seccomp_profile.as_ref()) {
-                compare(
-                    &path,
-                    &format!("{CONTAINER_SECCOMP}{}", container.name),
-                    field,
-                );
+                compare(&path, &format!("{CONTAINER_SECCOMP}{}", container.name), field);
             }
         }
     }
@@ -183,14 +173,11 @@ pub fn validate_app_armor_matches_fields(
     if is_windows || !keys.any(|key| key.starts_with(APP_ARMOR_PREFIX)) {
         return;
     }
-    let pod_profile = spec
-        .security_context
-        .as_ref()
-        .and_then(|context| context.app_armor_profile.as_ref());
-    for (list, containers) in [
-        ("initContainers", spec.init_containers.or_empty()),
-        ("containers", &spec.containers),
-    ] {
+    let pod_profile =
+        spec.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref());
+    for (list, containers) in
+        [("initContainers", spec.init_containers.or_empty()), ("containers", &spec.containers)]
+    {
         for (path, container) in path.child(list).items(containers) {
             let container_profile = container
                 .security_context
@@ -294,10 +281,7 @@ mod tests {
     use crate::validation::SPEC;
 
     fn annotations(pairs: &[(&str, &str)]) -> Annotations {
-        pairs
-            .iter()
-            .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
-            .collect()
+        pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
     }
 
     #[test]
@@ -312,11 +296,7 @@ mod tests {
             (MIRROR_ANNOTATION, "x", "must set spec.nodeName"),
             (&profile, "localhost/p", ""),
             (&profile, "p", "invalid AppArmor profile name: \"p\""),
-            (
-                &format!("{APP_ARMOR_PREFIX}d"),
-                "unconfined",
-                "container not found",
-            ),
+            (&format!("{APP_ARMOR_PREFIX}d"), "unconfined", "container not found"),
         ] {
             let mut errors = Errors::default();
             validate(&mut errors, &path, &annotations(&[(key, value)]), &spec);
@@ -327,10 +307,7 @@ mod tests {
             );
         }
         let mut errors = Errors::default();
-        let (new, old) = (
-            annotations(&[("a", "1")]),
-            annotations(&[(MIRROR_ANNOTATION, "x")]),
-        );
+        let (new, old) = (annotations(&[("a", "1")]), annotations(&[(MIRROR_ANNOTATION, "x")]));
         validate_unchanged(&mut errors, &path, &new, &old);
         validate_unchanged(&mut errors, &path, &old, &new);
         assert_eq!(

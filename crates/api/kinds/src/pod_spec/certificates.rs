@@ -24,25 +24,16 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, source: &VolumeProjection)
 
 /// The paths of the files that a source writes.
 pub fn paths(source: &VolumeProjection) -> impl Iterator<Item = &str> {
-    let bundle = source
-        .cluster_trust_bundle
-        .iter()
-        .map(|it| it.path.as_str());
+    let bundle = source.cluster_trust_bundle.iter().map(|it| it.path.as_str());
     let certificate = source.pod_certificate.iter().flat_map(files);
     bundle.chain(certificate.map(|(_, path)| path))
 }
 
 fn files(source: &PodCertificateProjection) -> [(&'static str, &str); 3] {
     [
-        (
-            "credentialBundlePath",
-            source.credential_bundle_path.or_empty(),
-        ),
+        ("credentialBundlePath", source.credential_bundle_path.or_empty()),
         ("keyPath", source.key_path.or_empty()),
-        (
-            "certificateChainPath",
-            source.certificate_chain_path.or_empty(),
-        ),
+        ("certificateChainPath", source.certificate_chain_path.or_empty()),
     ]
 }
 
@@ -54,14 +45,8 @@ fn validate_bundle(errors: &mut Errors, path: &Path<'_>, source: &ClusterTrustBu
         }
         (Some(""), None) => errors.required(path.child("name"), "must be a valid object name"),
         (Some(name), None) => {
-            let signer = name
-                .rsplit_once(':')
-                .map(|(signer, _)| signer.replace(':', "/"));
-            errors.invalid_each(
-                path.child("name"),
-                name,
-                name_errors(name, signer.or_empty()),
-            );
+            let signer = name.rsplit_once(':').map(|(signer, _)| signer.replace(':', "/"));
+            errors.invalid_each(path.child("name"), name, name_errors(name, signer.or_empty()));
             if selector.is_some() {
                 errors.invalid_without_value(
                     path.child("labelSelector"),
@@ -92,10 +77,8 @@ fn validate_certificate(errors: &mut Errors, path: &Path<'_>, source: &PodCertif
     if !KEY_TYPES.contains(&source.key_type.as_str()) {
         errors.not_supported(path.child("keyType"), source.key_type.as_str(), KEY_TYPES);
     }
-    let (seconds_path, max_s) = (
-        path.child("maxExpirationSeconds"),
-        max_lifetime_s(&source.signer_name),
-    );
+    let (seconds_path, max_s) =
+        (path.child("maxExpirationSeconds"), max_lifetime_s(&source.signer_name));
     match source.max_expiration_seconds {
         Some(seconds @ ..3600) => {
             errors.invalid(

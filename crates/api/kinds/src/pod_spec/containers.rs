@@ -74,11 +74,7 @@ fn validate_restart_policy(errors: &mut Errors, path: &Path<'_>, container: &Con
             continue;
         };
         let supported = &["In", "NotIn"];
-        errors.one_of_if_set(
-            path.child("exitCodes.operator"),
-            Some(&codes.operator),
-            supported,
-        );
+        errors.one_of_if_set(path.child("exitCodes.operator"), Some(&codes.operator), supported);
         if codes.values.or_empty().len() > 255 {
             let path = path.child("exitCodes.values");
             errors.too_many(path, codes.values.or_empty().len(), 255);
@@ -87,12 +83,8 @@ fn validate_restart_policy(errors: &mut Errors, path: &Path<'_>, container: &Con
 }
 
 fn validate_init_containers(errors: &mut Errors, path: &Path<'_>, pod_context: &PodContext<'_>) {
-    let mut seen: BTreeSet<&str> = pod_context
-        .spec
-        .containers
-        .iter()
-        .map(|container| container.name.as_str())
-        .collect();
+    let mut seen: BTreeSet<&str> =
+        pod_context.spec.containers.iter().map(|container| container.name.as_str()).collect();
     for (item_path, container) in path.items(pod_context.spec.init_containers.or_empty()) {
         validate_container(errors, &item_path, container, pod_context);
         let rules = container.restart_policy_rules.or_empty();
@@ -168,25 +160,14 @@ fn validate_ephemeral_containers(
         }
         for (name, is_set) in [
             ("ports", !container.ports.or_empty().is_empty()),
-            (
-                "resources",
-                as_container
-                    .resources
-                    .is_some_and(|r| r != Default::default()),
-            ),
+            ("resources", as_container.resources.is_some_and(|r| r != Default::default())),
             ("livenessProbe", container.liveness_probe.is_some()),
             ("readinessProbe", container.readiness_probe.is_some()),
             ("startupProbe", container.startup_probe.is_some()),
             ("lifecycle", container.lifecycle.is_some()),
-            (
-                "resizePolicy",
-                !container.resize_policy.or_empty().is_empty(),
-            ),
+            ("resizePolicy", !container.resize_policy.or_empty().is_empty()),
             ("restartPolicy", container.restart_policy.is_some()),
-            (
-                "restartPolicyRules",
-                !container.restart_policy_rules.or_empty().is_empty(),
-            ),
+            ("restartPolicyRules", !container.restart_policy_rules.or_empty().is_empty()),
         ] {
             if is_set {
                 errors.forbidden(path.child(name), FORBIDDEN_FOR_EPHEMERAL);
@@ -228,20 +209,10 @@ fn validate_container(
         &["Always", "IfNotPresent", "Never"],
     );
     if let Some(requirements) = &container.resources {
-        resources::validate(
-            errors,
-            &path.child("resources"),
-            requirements,
-            &pod_context.claims,
-        );
+        resources::validate(errors, &path.child("resources"), requirements, &pod_context.claims);
     }
     let policies = container.resize_policy.or_empty();
-    validate_resize_policy(
-        errors,
-        &path.child("resizePolicy"),
-        policies,
-        pod_context.spec,
-    );
+    validate_resize_policy(errors, &path.child("resizePolicy"), policies, pod_context.spec);
     if let Some(context) = &container.security_context {
         let path = path.child("securityContext");
         security::validate_container(errors, &path, context, pod_context.host_users());
@@ -291,11 +262,8 @@ fn validate_host_port_conflicts<'a>(
             let Some(host_port) = port.host_port.filter(|port| *port != 0) else {
                 continue;
             };
-            let key = format!(
-                "{}/{}/{host_port}",
-                port.protocol.or_empty(),
-                port.host_ip.or_empty()
-            );
+            let key =
+                format!("{}/{}/{host_port}", port.protocol.or_empty(), port.host_ip.or_empty());
             if seen.contains(&key) {
                 let path = path.index(i);
                 let path = path.child("ports");

@@ -10,10 +10,7 @@ use serde_json::{Value, json};
 const DEFAULT_MODE: i64 = 0o644;
 
 pub fn default_volume(volume: &mut Fields) {
-    if volume
-        .iter()
-        .all(|(key, value)| key == "name" || value.is_null())
-    {
+    if volume.iter().all(|(key, value)| key == "name" || value.is_null()) {
         volume.insert("emptyDir".to_owned(), json!({}));
     }
     for source in ["secret", "configMap", "downwardAPI", "projected"] {
@@ -33,10 +30,7 @@ pub fn default_volume(volume: &mut Fields) {
     if let Some(image) = child_mut(volume, "image")
         && is_unset(image, "pullPolicy")
     {
-        let reference = image
-            .get("reference")
-            .and_then(Value::as_str)
-            .unwrap_or_default();
+        let reference = image.get("reference").and_then(Value::as_str).unwrap_or_default();
         let policy = pull_policy(reference);
         image.insert("pullPolicy".to_owned(), policy.into());
     }

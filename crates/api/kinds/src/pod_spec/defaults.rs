@@ -71,10 +71,7 @@ fn mirror_service_account(spec: &mut Fields) {
 fn default_container(container: &mut Fields) {
     disabled::drop_from_container(container);
     if is_unset(container, "imagePullPolicy") {
-        let image = container
-            .get("image")
-            .and_then(Value::as_str)
-            .unwrap_or_default();
+        let image = container.get("image").and_then(Value::as_str).unwrap_or_default();
         let policy = pull_policy(image);
         container.insert("imagePullPolicy".to_owned(), policy.into());
     }
@@ -145,9 +142,7 @@ pub fn requests_from_limits(container: &mut Fields) {
     if limits.is_empty() {
         return;
     }
-    let requests = resources
-        .entry("requests")
-        .or_insert_with(|| Value::Object(Map::new()));
+    let requests = resources.entry("requests").or_insert_with(|| Value::Object(Map::new()));
     let requests = object_mut(requests);
     for (name, limit) in limits {
         requests.entry(name).or_insert(limit);

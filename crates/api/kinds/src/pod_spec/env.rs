@@ -81,12 +81,7 @@ fn validate_value_from(errors: &mut Errors, path: &Path<'_>, variable: &EnvVar) 
     }
     if let Some(reference) = &source.secret_key_ref {
         source_count += 1;
-        validate_key_selector(
-            errors,
-            &path.child("secretKeyRef"),
-            &reference.name,
-            &reference.key,
-        );
+        validate_key_selector(errors, &path.child("secretKeyRef"), &reference.name, &reference.key);
     }
     if let Some(reference) = &source.file_key_ref {
         source_count += 1;
@@ -112,11 +107,7 @@ fn validate_key_selector(errors: &mut Errors, path: &Path<'_>, name: &str, key: 
 
 fn validate_file_selector(errors: &mut Errors, path: &Path<'_>, reference: &FileKeySelector) {
     errors.check_required(path.child("key"), &reference.key, names::env_var);
-    errors.check_required(
-        path.child("volumeName"),
-        &reference.volume_name,
-        names::dns1123_label,
-    );
+    errors.check_required(path.child("volumeName"), &reference.volume_name, names::dns1123_label);
     if reference.path.is_empty() {
         errors.required(path.child("path"), "");
     } else {
@@ -128,9 +119,7 @@ fn validate_file_selector(errors: &mut Errors, path: &Path<'_>, reference: &File
 pub fn validate_file_volumes(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
     let volumes = LazyCell::new(|| {
         let volumes = spec.volumes.or_empty().iter();
-        volumes
-            .map(|volume| (volume.name.as_str(), volume))
-            .collect::<Volumes<'_>>()
+        volumes.map(|volume| (volume.name.as_str(), volume)).collect::<Volumes<'_>>()
     });
     let mut validate = |container: Path<'_>, variables: &[EnvVar]| {
         for (path, variable) in container.child("env").items(variables) {
@@ -230,9 +219,8 @@ pub fn validate_resource_selector(
 }
 
 fn validate_divisor(errors: &mut Errors, path: &Path<'_>, resource: &str, divisor: &str) {
-    const SIZES: &[&str] = &[
-        "1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei",
-    ];
+    const SIZES: &[&str] =
+        &["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
     if matches!(divisor, "" | "0") {
         return;
     }
@@ -246,11 +234,7 @@ fn validate_divisor(errors: &mut Errors, path: &Path<'_>, resource: &str, diviso
         _ => return,
     };
     if !supported.contains(&divisor) {
-        let list = if name == "cpu" {
-            "1m and 1".to_owned()
-        } else {
-            supported.join(", ")
-        };
+        let list = if name == "cpu" { "1m and 1".to_owned() } else { supported.join(", ") };
         let detail = format!("only divisor's values {list} are supported with the {name} resource");
         errors.invalid(path.child("divisor"), Value::from(resource), detail);
     }
@@ -266,10 +250,7 @@ fn validate_env_from(
     let prefix = source.prefix.or_empty();
     errors.check_if_set(path.child("prefix"), prefix, names::env_var);
     let mut source_count = 0;
-    let config_map = source
-        .config_map_ref
-        .as_ref()
-        .map(|reference| &reference.name);
+    let config_map = source.config_map_ref.as_ref().map(|reference| &reference.name);
     let secret = source.secret_ref.as_ref().map(|reference| &reference.name);
     for (field, name) in [("configMapRef", config_map), ("secretRef", secret)] {
         let Some(name) = name else { continue };

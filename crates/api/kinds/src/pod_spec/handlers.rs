@@ -90,46 +90,29 @@ fn validate_lifecycle(
     lifecycle: &Lifecycle,
     grace_seconds: Option<i64>,
 ) {
-    for (name, handler) in [
-        ("postStart", &lifecycle.post_start),
-        ("preStop", &lifecycle.pre_stop),
-    ] {
+    for (name, handler) in [("postStart", &lifecycle.post_start), ("preStop", &lifecycle.pre_stop)]
+    {
         if let Some(handler) = handler {
             let handler = from_lifecycle(handler);
             validate_handler(errors, &path.child(name), &handler, grace_seconds);
         }
     }
     // Upstream drops this field unless a feature gate is on. Kontiki's nodes send the signal, so it must be one.
-    if let Some(signal) = lifecycle
-        .stop_signal
-        .as_deref()
-        .filter(|signal| !is_signal(signal))
-    {
-        errors.invalid(
-            path.child("stopSignal"),
-            signal,
-            "must be a Linux signal, such as SIGTERM",
-        );
+    if let Some(signal) = lifecycle.stop_signal.as_deref().filter(|signal| !is_signal(signal)) {
+        errors.invalid(path.child("stopSignal"), signal, "must be a Linux signal, such as SIGTERM");
     }
 }
 
 /// Whether Docker knows the signal: by its number, or by its name with or without `SIG`.
 fn is_signal(signal: &str) -> bool {
-    let is_at_most = |number: &str, max: u8| {
-        number
-            .parse()
-            .is_ok_and(|number| (1..=max).contains(&number))
-    };
+    let is_at_most =
+        |number: &str, max: u8| number.parse().is_ok_and(|number| (1..=max).contains(&number));
     let upper = signal.to_ascii_uppercase();
     let name = upper.strip_prefix("SIG").unwrap_or(&upper);
     SIGNALS.contains(&name)
         || matches!(name, "RTMIN" | "RTMAX")
-        || name
-            .strip_prefix("RTMIN+")
-            .is_some_and(|offset| is_at_most(offset, 15))
-        || name
-            .strip_prefix("RTMAX-")
-            .is_some_and(|offset| is_at_most(offset, 14))
+        || name.strip_prefix("RTMIN+").is_some_and(|offset| is_at_most(offset, 15))
+        || name.strip_prefix("RTMAX-").is_some_and(|offset| is_at_most(offset, 14))
         || is_at_most(signal, 64)
 }
 
@@ -177,11 +160,7 @@ fn validate_handler(
     if let Some(action) = handler.grpc
         && is_first(errors, "grpc")
     {
-        validate_port(
-            errors,
-            path.child("grpc.port"),
-            &IntOrString::Int(action.port),
-        );
+        validate_port(errors, path.child("grpc.port"), &IntOrString::Int(action.port));
     }
     if let Some(sleep) = handler.sleep
         && is_first(errors, "sleep")
@@ -203,11 +182,7 @@ fn validate_http_get(errors: &mut Errors, path: &Path<'_>, action: &HTTPGetActio
     }
     validate_port(errors, path.child("port"), &action.port);
     let supported = &["HTTP", "HTTPS"];
-    errors.one_of_if_set(
-        path.child("scheme"),
-        Some(action.scheme.or_empty()),
-        supported,
-    );
+    errors.one_of_if_set(path.child("scheme"), Some(action.scheme.or_empty()), supported);
     for header in action.http_headers.or_empty() {
         errors.check(path.child("httpHeaders"), &header.name, names::http_header);
     }

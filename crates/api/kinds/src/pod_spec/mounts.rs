@@ -27,10 +27,8 @@ fn validate_volume_mounts(
     // Sets avoid quadratic time: only the request size bounds the two lists.
     let devices = container.volume_devices.or_empty();
     let device_names: BTreeSet<&str> = devices.iter().map(|entry| entry.name.as_str()).collect();
-    let device_paths: BTreeSet<&str> = devices
-        .iter()
-        .map(|entry| entry.device_path.as_str())
-        .collect();
+    let device_paths: BTreeSet<&str> =
+        devices.iter().map(|entry| entry.device_path.as_str()).collect();
     let mut paths = BTreeSet::new();
     for (item, mount) in field_path.items(container.volume_mounts.or_empty()) {
         let (name, path) = (mount.name.as_str(), mount.mount_path.as_str());
@@ -94,9 +92,7 @@ fn validate_mount_propagation(
     let supported = &["Bidirectional", "HostToContainer", "None"];
     errors.one_of_if_set(path, Some(mode), supported);
     let context = container.security_context.as_ref();
-    let privileged = context
-        .and_then(|context| context.privileged)
-        .unwrap_or_default();
+    let privileged = context.and_then(|context| context.privileged).unwrap_or_default();
     if mode == "Bidirectional" && !privileged {
         let detail = "Bidirectional mount propagation is available only to privileged containers";
         errors.forbidden(path, detail);
@@ -135,10 +131,8 @@ fn validate_volume_devices(
     }
     let mounts = container.volume_mounts.or_empty();
     let mount_names: BTreeSet<&str> = mounts.iter().map(|entry| entry.name.as_str()).collect();
-    let mount_paths: BTreeSet<&str> = mounts
-        .iter()
-        .map(|entry| entry.mount_path.as_str())
-        .collect();
+    let mount_paths: BTreeSet<&str> =
+        mounts.iter().map(|entry| entry.mount_path.as_str()).collect();
     let (mut names, mut paths) = (BTreeSet::new(), BTreeSet::new());
     for (field_path, device) in field_path.items(container.volume_devices.or_empty()) {
         let (name, path) = (device.name.as_str(), device.device_path.as_str());

@@ -67,18 +67,12 @@ fn each_context<'a>(
         .iter()
         .enumerate()
         .map(|(i, container)| ("containers", i, container.security_context.as_ref()));
-    let ephemeral =
-        spec.ephemeral_containers
-            .or_empty()
-            .iter()
-            .enumerate()
-            .map(|(i, container)| {
-                (
-                    "ephemeralContainers",
-                    i,
-                    container.security_context.as_ref(),
-                )
-            });
+    let ephemeral = spec
+        .ephemeral_containers
+        .or_empty()
+        .iter()
+        .enumerate()
+        .map(|(i, container)| ("ephemeralContainers", i, container.security_context.as_ref()));
     for (name, i, context) in init.chain(regular).chain(ephemeral) {
         let list_path = path.child(name);
         let item = list_path.index(i);
@@ -118,10 +112,7 @@ fn validate_windows(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
         ("hostUsers", spec.host_users.is_some()),
         ("hostPID", spec.host_pid == Some(true)),
         ("hostIPC", spec.host_ipc == Some(true)),
-        (
-            "shareProcessNamespace",
-            spec.share_process_namespace.is_some(),
-        ),
+        ("shareProcessNamespace", spec.share_process_namespace.is_some()),
     ] {
         if is_set {
             errors.forbidden(path.child(field), detail);
@@ -170,11 +161,7 @@ pub fn validate_windows_options(
     options: &WindowsSecurityContextOptions,
 ) {
     if let Some(name) = &options.gmsa_credential_spec_name {
-        errors.check(
-            path.child("gmsaCredentialSpecName"),
-            name,
-            names::dns1123_subdomain,
-        );
+        errors.check(path.child("gmsaCredentialSpecName"), name, names::dns1123_subdomain);
     }
     if let Some(spec) = options.gmsa_credential_spec.as_deref() {
         let path = path.child("gmsaCredentialSpec");
@@ -222,22 +209,16 @@ fn windows_user_name(name: &str) -> Vec<String> {
     if user.is_empty() {
         problems.push("User cannot be empty".to_owned());
     } else if user.len() > MAX_USER_BYTES {
-        problems.push(format!(
-            "User length must not be longer than {MAX_USER_BYTES} characters"
-        ));
+        problems.push(format!("User length must not be longer than {MAX_USER_BYTES} characters"));
     } else if user.chars().all(|c| matches!(c, '.' | ' ')) {
         problems.push("User cannot contain only periods or spaces".to_owned());
     }
     const RESERVED: &str = r#""/\:;|=,+*?<>@[]"#;
     if user.contains(|c| RESERVED.contains(c)) {
-        problems.push(format!(
-            "User cannot contain the following characters: {RESERVED}"
-        ));
+        problems.push(format!("User cannot contain the following characters: {RESERVED}"));
     }
     let problems = problems.iter();
-    problems
-        .map(|problem| format!("runAsUserName's {problem}"))
-        .collect()
+    problems.map(|problem| format!("runAsUserName's {problem}")).collect()
 }
 
 /// Whether `domain` is a NetBIOS name or a DNS name.

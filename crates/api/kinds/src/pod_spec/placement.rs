@@ -22,20 +22,16 @@ pub fn validate_affinity(errors: &mut Errors, path: &Path<'_>, affinity: &Affini
         validate_pod_terms(
             errors,
             &path.child("podAffinity"),
-            pod.required_during_scheduling_ignored_during_execution
-                .or_empty(),
-            pod.preferred_during_scheduling_ignored_during_execution
-                .or_empty(),
+            pod.required_during_scheduling_ignored_during_execution.or_empty(),
+            pod.preferred_during_scheduling_ignored_during_execution.or_empty(),
         );
     }
     if let Some(pod) = &affinity.pod_anti_affinity {
         validate_pod_terms(
             errors,
             &path.child("podAntiAffinity"),
-            pod.required_during_scheduling_ignored_during_execution
-                .or_empty(),
-            pod.preferred_during_scheduling_ignored_during_execution
-                .or_empty(),
+            pod.required_during_scheduling_ignored_during_execution.or_empty(),
+            pod.preferred_during_scheduling_ignored_during_execution.or_empty(),
         );
     }
 }
@@ -45,9 +41,7 @@ fn validate_node_affinity(errors: &mut Errors, path: &Path<'_>, affinity: &NodeA
         validate_node_selector(errors, &path.child(REQUIRED), selector);
     }
     let path = path.child(PREFERRED);
-    let preferred = affinity
-        .preferred_during_scheduling_ignored_during_execution
-        .or_empty();
+    let preferred = affinity.preferred_during_scheduling_ignored_during_execution.or_empty();
     for (path, term) in path.items(preferred) {
         validate_weight(errors, &path, term.weight);
         // Invalid label values are accepted in preferences: they just never match.
@@ -81,10 +75,7 @@ fn validate_node_selector_term(
     for (i, requirement) in term.match_expressions.or_empty().iter().enumerate() {
         validate_label_requirement(errors, &list_path.index(i), requirement, check_values);
     }
-    for (path, requirement) in path
-        .child("matchFields")
-        .items(term.match_fields.or_empty())
-    {
+    for (path, requirement) in path.child("matchFields").items(term.match_fields.or_empty()) {
         validate_field_requirement(errors, &path, requirement);
     }
 }
@@ -160,20 +151,12 @@ fn validate_pod_terms(
     }
     for (path, term) in path.child(PREFERRED).items(preferred) {
         validate_weight(errors, &path, term.weight);
-        validate_pod_term(
-            errors,
-            &path.child("podAffinityTerm"),
-            &term.pod_affinity_term,
-        );
+        validate_pod_term(errors, &path.child("podAffinityTerm"), &term.pod_affinity_term);
     }
 }
 
 fn validate_pod_term(errors: &mut Errors, path: &Path<'_>, term: &PodAffinityTerm) {
-    label_selector::validate(
-        errors,
-        &path.child("labelSelector"),
-        term.label_selector.as_ref(),
-    );
+    label_selector::validate(errors, &path.child("labelSelector"), term.label_selector.as_ref());
     let namespaces = term.namespace_selector.as_ref();
     label_selector::validate(errors, &path.child("namespaceSelector"), namespaces);
     for name in term.namespaces.or_empty() {
@@ -289,10 +272,7 @@ fn validate_label_keys(
     mismatching: &[String],
     selector: Option<&LabelSelector>,
 ) {
-    for (name, keys) in [
-        ("matchLabelKeys", matching),
-        ("mismatchLabelKeys", mismatching),
-    ] {
+    for (name, keys) in [("matchLabelKeys", matching), ("mismatchLabelKeys", mismatching)] {
         let path = path.child(name);
         if !keys.is_empty() && selector.is_none() {
             errors.forbidden(path, "must not be specified when labelSelector is not set");
@@ -308,11 +288,8 @@ fn validate_label_keys(
     if let Some(selector) = selector {
         // A pod's selector already has one requirement for each key, so only a second one comes from the user.
         let positions: BTreeMap<&String, usize> = matching.iter().zip(0..).collect();
-        let mut selected: BTreeSet<&String> = selector
-            .match_labels
-            .iter()
-            .flat_map(BTreeMap::keys)
-            .collect();
+        let mut selected: BTreeSet<&String> =
+            selector.match_labels.iter().flat_map(BTreeMap::keys).collect();
         for requirement in selector.match_expressions.or_empty() {
             let key = &requirement.key;
             if !selected.insert(key)

@@ -55,11 +55,7 @@ pub fn default(spec: &mut Fields) {
             pod_level.entry(name).or_insert(limit);
         }
     }
-    resources.retain(|_, amounts| {
-        amounts
-            .as_object()
-            .is_none_or(|amounts| !amounts.is_empty())
-    });
+    resources.retain(|_, amounts| amounts.as_object().is_none_or(|amounts| !amounts.is_empty()));
 }
 
 fn resource_list<'a>(resources: &'a mut Fields, name: &str) -> &'a mut Fields {
@@ -143,10 +139,8 @@ fn validate_container_limits(
     limits: &BTreeMap<String, RawQuantity>,
 ) {
     for (path, container) in path.child("containers").items(&spec.containers) {
-        let pod_level = container
-            .resources
-            .as_ref()
-            .and_then(|resources| resources.limits.as_ref());
+        let pod_level =
+            container.resources.as_ref().and_then(|resources| resources.limits.as_ref());
         for (name, limit) in pod_level.into_iter().flatten() {
             let (Some(limit), Some(pod_limit)) = (parse(limit), limits.get(name).and_then(parse))
             else {

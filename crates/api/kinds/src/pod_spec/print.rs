@@ -7,19 +7,14 @@ use serde_json::Value;
 /// A wide column of kinds with a pod template, as is [`IMAGES`].
 pub const CONTAINERS: Column =
     Column::wide_text("Containers", "Names of each container in the template.");
-pub const IMAGES: Column = Column::wide_text(
-    "Images",
-    "Images referenced by each container in the template.",
-);
+pub const IMAGES: Column =
+    Column::wide_text("Images", "Images referenced by each container in the template.");
 
 /// The cells for [`CONTAINERS`] and [`IMAGES`]. `template` is the JSON pointer of the pod template.
 pub fn container_cells(object: &Value, template: &str) -> [Value; 2] {
     let containers = list(object, &format!("{template}/spec/containers"));
     let join = |field: &str| {
-        let words: Vec<&str> = containers
-            .iter()
-            .map(|container| text(container, field))
-            .collect();
+        let words: Vec<&str> = containers.iter().map(|container| text(container, field)).collect();
         words.join(",").into()
     };
     [join("/name"), join("/image")]
@@ -33,9 +28,5 @@ pub fn labels(labels: Option<&Value>) -> String {
         .flatten()
         .map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()))
         .collect();
-    if pairs.is_empty() {
-        "<none>".to_owned()
-    } else {
-        pairs.join(",")
-    }
+    if pairs.is_empty() { "<none>".to_owned() } else { pairs.join(",") }
 }

@@ -10,16 +10,9 @@ use super::certificates;
 use super::volumes::{validate_downward_file, validate_items, validate_mode};
 
 pub fn validate(errors: &mut Errors, field_path: &Path<'_>, projected: &ProjectedVolumeSource) {
-    validate_mode(
-        errors,
-        field_path.child("defaultMode"),
-        projected.default_mode,
-    );
+    validate_mode(errors, field_path.child("defaultMode"), projected.default_mode);
     let mut seen = BTreeSet::new();
-    for (item_path, source) in field_path
-        .child("sources")
-        .items(projected.sources.or_empty())
-    {
+    for (item_path, source) in field_path.child("sources").items(projected.sources.or_empty()) {
         validate_projection(errors, field_path, &item_path, source);
         let mut reported: Option<&str> = None;
         for (path, source_name) in paths(source) {
@@ -74,11 +67,7 @@ fn validate_projection(
         }
         validate_items(errors, &path.child("items"), config_map.items.or_empty());
     }
-    for file in source
-        .downward_api
-        .iter()
-        .flat_map(|downward| downward.items.or_empty())
-    {
+    for file in source.downward_api.iter().flat_map(|downward| downward.items.or_empty()) {
         validate_downward_file(errors, &path.child("downwardAPI"), file);
     }
     if let Some(token) = &source.service_account_token {

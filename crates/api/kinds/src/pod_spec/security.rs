@@ -41,21 +41,9 @@ pub fn validate_pod(
     }
     validate_sysctls(errors, &path.child("sysctls"), context, spec);
     for (name, value, supported) in [
-        (
-            "fsGroupChangePolicy",
-            &context.fs_group_change_policy,
-            &["Always", "OnRootMismatch"][..],
-        ),
-        (
-            "supplementalGroupsPolicy",
-            &context.supplemental_groups_policy,
-            &["Merge", "Strict"],
-        ),
-        (
-            "seLinuxChangePolicy",
-            &context.se_linux_change_policy,
-            &["MountOption", "Recursive"],
-        ),
+        ("fsGroupChangePolicy", &context.fs_group_change_policy, &["Always", "OnRootMismatch"][..]),
+        ("supplementalGroupsPolicy", &context.supplemental_groups_policy, &["Merge", "Strict"]),
+        ("seLinuxChangePolicy", &context.se_linux_change_policy, &["MountOption", "Recursive"]),
     ] {
         errors.one_of_if_set(path.child(name), value.as_deref(), supported);
     }
@@ -93,10 +81,7 @@ pub fn validate_container(
         if context.privileged == Some(true) {
             reject(errors, "`privileged` to true");
         }
-        let added = context
-            .capabilities
-            .as_ref()
-            .map_or(&[][..], |caps| caps.add.or_empty());
+        let added = context.capabilities.as_ref().map_or(&[][..], |caps| caps.add.or_empty());
         if added.iter().any(|name| name == "CAP_SYS_ADMIN") {
             reject(errors, "`capabilities.Add` CAP_SYS_ADMIN");
         }

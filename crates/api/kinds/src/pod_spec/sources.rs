@@ -46,14 +46,8 @@ pub fn forbid_extra(errors: &mut Errors, path: &Path<'_>, field: &str) {
 /// Validates the source of type `field` of the volume at `volume`. Types that are not listed here are validated elsewhere.
 pub fn validate(errors: &mut Errors, volume: &Path<'_>, field: &str, source: &Value) {
     // Upstream reports this type under its former name.
-    let path = &volume.child(if field == "gcePersistentDisk" {
-        "persistentDisk"
-    } else {
-        field
-    });
-    let required = REQUIRED_FIELDS
-        .iter()
-        .find(|(source_type, _)| *source_type == field);
+    let path = &volume.child(if field == "gcePersistentDisk" { "persistentDisk" } else { field });
+    let required = REQUIRED_FIELDS.iter().find(|(source_type, _)| *source_type == field);
     for name in required.map_or(&[][..], |(_, required)| required) {
         let is_empty = match &source[*name] {
             Value::String(text) => text.is_empty(),
@@ -66,11 +60,7 @@ pub fn validate(errors: &mut Errors, volume: &Path<'_>, field: &str, source: &Va
     }
     match field {
         "nfs" if !text(source, "/path").starts_with('/') => {
-            errors.invalid(
-                path.child("path"),
-                text(source, "/path"),
-                "must be an absolute path",
-            );
+            errors.invalid(path.child("path"), text(source, "/path"), "must be an absolute path");
         }
         "gitRepo" => {
             let directory = text(source, "/directory");
@@ -87,16 +77,9 @@ pub fn validate(errors: &mut Errors, volume: &Path<'_>, field: &str, source: &Va
         "azureDisk" => validate_azure_disk(errors, path, source),
         "cinder" => require_in_secret_ref(errors, path, source, "name"),
         "storageos" => {
-            let (name, namespace) = (
-                text(source, "/volumeName"),
-                text(source, "/volumeNamespace"),
-            );
+            let (name, namespace) = (text(source, "/volumeName"), text(source, "/volumeNamespace"));
             errors.check_required(path.child("volumeName"), name, names::dns1123_label);
-            errors.check_if_set(
-                path.child("volumeNamespace"),
-                namespace,
-                names::dns1123_label,
-            );
+            errors.check_if_set(path.child("volumeNamespace"), namespace, names::dns1123_label);
             require_in_secret_ref(errors, path, source, "name");
         }
         _ => {}
@@ -130,9 +113,7 @@ fn validate_quobyte(errors: &mut Errors, path: &Path<'_>, source: &Value) {
 
 fn validate_flex_options(errors: &mut Errors, path: &Path<'_>, options: &Value) {
     for (key, _) in options.as_object().into_iter().flatten() {
-        let domain = key
-            .split_once('/')
-            .map_or(key.as_str(), |(domain, _)| domain);
+        let domain = key.split_once('/').map_or(key.as_str(), |(domain, _)| domain);
         let domain = format!(".{}", domain.to_lowercase());
         if domain.ends_with(".kubernetes.io") || domain.ends_with(".k8s.io") {
             let detail = "kubernetes.io and k8s.io namespaces are reserved";
@@ -143,16 +124,8 @@ fn validate_flex_options(errors: &mut Errors, path: &Path<'_>, options: &Value) 
 
 fn validate_azure_disk(errors: &mut Errors, path: &Path<'_>, source: &Value) {
     let (caching, kind) = (source["cachingMode"].as_str(), source["kind"].as_str());
-    errors.one_of_if_set(
-        path.child("cachingMode"),
-        caching,
-        &["None", "ReadOnly", "ReadWrite"],
-    );
-    errors.one_of_if_set(
-        path.child("kind"),
-        kind,
-        &["Dedicated", "Managed", "Shared"],
-    );
+    errors.one_of_if_set(path.child("cachingMode"), caching, &["None", "ReadOnly", "ReadWrite"]);
+    errors.one_of_if_set(path.child("kind"), kind, &["Dedicated", "Managed", "Shared"]);
     let (prefix, form) = match kind {
         None => return,
         Some("Managed") => (
@@ -199,9 +172,8 @@ fn validate_iscsi(errors: &mut Errors, path: &Path<'_>, source: &Value) {
         validate_iscsi_name(errors, path.child("iqn"), iqn);
     }
     validate_u8_range(errors, path, source, "lun");
-    let authenticates = ["chapAuthDiscovery", "chapAuthSession"]
-        .iter()
-        .any(|field| source[*field] == true);
+    let authenticates =
+        ["chapAuthDiscovery", "chapAuthSession"].iter().any(|field| source[*field] == true);
     if authenticates && source["secretRef"].is_null() {
         errors.required(path.child("secretRef"), "");
     }
@@ -241,9 +213,7 @@ fn is_qualified_iscsi_name(name: &str) -> bool {
         .all(|(byte, expected)| byte == *expected || (*expected == b'0' && byte.is_ascii_digit()));
     has_prefix
         && authority.len() > PREFIX.len()
-        && authority
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
+        && authority.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
         && !unique.is_empty()
         && !unique.contains(|c: char| ",;*&$|".contains(c) || c.is_ascii_whitespace())
 }
@@ -252,10 +222,9 @@ fn validate_fibre_channel(errors: &mut Errors, path: &Path<'_>, source: &Value) 
     let (names, ids) = (list(source, "/targetWWNs"), list(source, "/wwids"));
     let names_path = path.child("targetWWNs");
     match (names.is_empty(), ids.is_empty()) {
-        (true, true) => errors.required(
-            names_path,
-            "must specify either targetWWNs or wwids, but not both",
-        ),
+        (true, true) => {
+            errors.required(names_path, "must specify either targetWWNs or wwids, but not both")
+        }
         (false, false) => errors.invalid(
             names_path,
             names,

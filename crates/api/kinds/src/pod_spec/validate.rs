@@ -26,11 +26,7 @@ pub fn pod_spec(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec, pod: Optio
     // The name is copied for each ephemeral volume, so its length is capped. A name that gets truncated is invalid anyway.
     let name = pod.map(|name| &name[..name.floor_char_boundary(MAX_NAME_BYTES)]);
     let valid_volumes = volumes::validate(errors, &path.child("volumes"), specified, name);
-    validate_claims(
-        errors,
-        &path.child("resourceClaims"),
-        spec.resource_claims.or_empty(),
-    );
+    validate_claims(errors, &path.child("resourceClaims"), spec.resource_claims.or_empty());
     containers::validate(
         errors,
         path,
@@ -48,11 +44,7 @@ pub fn pod_spec(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec, pod: Optio
     pod_resources::validate(errors, &path.child("resources"), spec);
     validate_host_network_ports(errors, path, spec, pod.is_some());
     validate_policies(errors, path, spec);
-    names::validate_label_map(
-        errors,
-        &path.child("nodeSelector"),
-        spec.node_selector.as_ref(),
-    );
+    names::validate_label_map(errors, &path.child("nodeSelector"), spec.node_selector.as_ref());
     if let Some(context) = &spec.security_context {
         security::validate_pod(errors, &path.child("securityContext"), context, spec);
     }
@@ -71,11 +63,7 @@ pub fn pod_spec(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec, pod: Optio
     );
     validate_gates(errors, path, spec);
     let constraints = spec.topology_spread_constraints.or_empty();
-    placement::validate_spread(
-        errors,
-        &path.child("topologySpreadConstraints"),
-        constraints,
-    );
+    placement::validate_spread(errors, &path.child("topologySpreadConstraints"), constraints);
     validate_host_users(errors, path, spec);
     validate_references(errors, path, spec);
     placement::validate_tolerations(
@@ -83,11 +71,7 @@ pub fn pod_spec(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec, pod: Optio
         &path.child("tolerations"),
         spec.tolerations.or_empty(),
     );
-    validate_host_aliases(
-        errors,
-        &path.child("hostAliases"),
-        spec.host_aliases.or_empty(),
-    );
+    validate_host_aliases(errors, &path.child("hostAliases"), spec.host_aliases.or_empty());
     if spec.overhead.is_some() {
         let overhead = ResourceRequirements {
             limits: spec.overhead.clone(),
@@ -133,19 +117,13 @@ fn validate_claims(errors: &mut Errors, path: &Path<'_>, claims: &[PodResourceCl
         }
         for (field, name) in [
             ("resourceClaimName", &claim.resource_claim_name),
-            (
-                "resourceClaimTemplateName",
-                &claim.resource_claim_template_name,
-            ),
+            ("resourceClaimTemplateName", &claim.resource_claim_template_name),
         ] {
             if let Some(name) = name {
                 errors.check(path.child(field), name, names::dns1123_subdomain);
             }
         }
-        let detail = match (
-            &claim.resource_claim_name,
-            &claim.resource_claim_template_name,
-        ) {
+        let detail = match (&claim.resource_claim_name, &claim.resource_claim_template_name) {
             (Some(_), Some(_)) => {
                 "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified"
             }
@@ -179,11 +157,7 @@ fn validate_policies(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
         &["Always", "OnFailure", "Never"],
     );
     let supported = &["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"];
-    errors.one_of(
-        path.child("dnsPolicy"),
-        spec.dns_policy.or_empty(),
-        supported,
-    );
+    errors.one_of(path.child("dnsPolicy"), spec.dns_policy.or_empty(), supported);
     if let Some(policy) = spec.preemption_policy.as_deref() {
         let supported = &["PreemptLowerPriority", "Never"];
         errors.one_of(path.child("preemptionPolicy"), policy, supported);
@@ -204,18 +178,13 @@ fn validate_references(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
     ] {
         errors.check_if_set(path.child(field), value, names::dns1123_subdomain);
     }
-    for (field, value) in [
-        ("hostname", spec.hostname.or_empty()),
-        ("subdomain", spec.subdomain.or_empty()),
-    ] {
+    for (field, value) in
+        [("hostname", spec.hostname.or_empty()), ("subdomain", spec.subdomain.or_empty())]
+    {
         errors.check_if_set(path.child(field), value, names::dns1123_label);
     }
     if let Some(name) = &spec.runtime_class_name {
-        errors.check(
-            path.child("runtimeClassName"),
-            name,
-            names::dns1123_subdomain,
-        );
+        errors.check(path.child("runtimeClassName"), name, names::dns1123_subdomain);
     }
     if let Some(name) = spec.hostname_override.as_deref() {
         let path = path.child("hostnameOverride");
@@ -225,10 +194,7 @@ fn validate_references(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
         }
         for (set, condition) in [
             (spec.host_network.unwrap_or_default(), "hostNetwork is true"),
-            (
-                spec.set_hostname_as_fqdn.unwrap_or_default(),
-                "setHostnameAsFQDN is true",
-            ),
+            (spec.set_hostname_as_fqdn.unwrap_or_default(), "setHostnameAsFQDN is true"),
         ] {
             if set {
                 errors.forbidden(path, format!("may not be specified when {condition}"));
@@ -283,20 +249,12 @@ fn validate_dns(errors: &mut Errors, path: &Path<'_>, config: Option<&PodDNSConf
             "must not have more than 2048 characters (including spaces) in the search list";
         errors.invalid(searches_path, searches, detail);
     }
-    for (i, search) in searches
-        .iter()
-        .enumerate()
-        .filter(|(_, search)| *search != ".")
-    {
+    for (i, search) in searches.iter().enumerate().filter(|(_, search)| *search != ".") {
         let search = search.strip_suffix('.').unwrap_or(search);
         // A label may begin with an underscore, and have more of them where it may have hyphens.
         let label = |label: &str| label.strip_prefix('_').unwrap_or(label).replace('_', "-");
         let plain = search.split('.').map(label).collect::<Vec<_>>().join(".");
-        errors.invalid_each(
-            searches_path.index(i),
-            search,
-            names::dns1123_subdomain(&plain),
-        );
+        errors.invalid_each(searches_path.index(i), search, names::dns1123_subdomain(&plain));
     }
     for (path, option) in path.child("options").items(config.options.or_empty()) {
         if option.name.or_empty().is_empty() {
@@ -310,11 +268,9 @@ fn validate_host_users(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
         return;
     }
     // Upstream capitalizes two of the three field names.
-    for (name, set) in [
-        ("hostNetwork", spec.host_network),
-        ("HostPID", spec.host_pid),
-        ("HostIPC", spec.host_ipc),
-    ] {
+    for (name, set) in
+        [("hostNetwork", spec.host_network), ("HostPID", spec.host_pid), ("HostIPC", spec.host_ipc)]
+    {
         if set == Some(true) {
             errors.forbidden(path.child(name), HOST_USERS_FALSE);
         }

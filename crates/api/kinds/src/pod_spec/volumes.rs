@@ -62,19 +62,13 @@ fn set_sources(volume: &Volume) -> impl Iterator<Item = &'static str> {
         ("hostPath", volume.host_path.is_some()),
         ("gitRepo", volume.git_repo.is_some()),
         ("gcePersistentDisk", volume.gce_persistent_disk.is_some()),
-        (
-            "awsElasticBlockStore",
-            volume.aws_elastic_block_store.is_some(),
-        ),
+        ("awsElasticBlockStore", volume.aws_elastic_block_store.is_some()),
         ("secret", volume.secret.is_some()),
         ("nfs", volume.nfs.is_some()),
         ("iscsi", volume.iscsi.is_some()),
         ("glusterfs", volume.glusterfs.is_some()),
         ("flocker", volume.flocker.is_some()),
-        (
-            "persistentVolumeClaim",
-            volume.persistent_volume_claim.is_some(),
-        ),
+        ("persistentVolumeClaim", volume.persistent_volume_claim.is_some()),
         ("rbd", volume.rbd.is_some()),
         ("cinder", volume.cinder.is_some()),
         ("cephfs", volume.cephfs.is_some()),
@@ -85,10 +79,7 @@ fn set_sources(volume: &Volume) -> impl Iterator<Item = &'static str> {
         ("configMap", volume.config_map.is_some()),
         ("azureFile", volume.azure_file.is_some()),
         ("vsphereVolume", volume.vsphere_volume.is_some()),
-        (
-            "photonPersistentDisk",
-            volume.photon_persistent_disk.is_some(),
-        ),
+        ("photonPersistentDisk", volume.photon_persistent_disk.is_some()),
         ("portworxVolume", volume.portworx_volume.is_some()),
         ("azureDisk", volume.azure_disk.is_some()),
         ("storageos", volume.storageos.is_some()),
@@ -98,9 +89,7 @@ fn set_sources(volume: &Volume) -> impl Iterator<Item = &'static str> {
         ("ephemeral", volume.ephemeral.is_some()),
         ("image", volume.image.is_some()),
     ];
-    all.into_iter()
-        .filter(|(_, is_set)| *is_set)
-        .map(|(name, _)| name)
+    all.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| name)
 }
 
 /// Validates the source of a volume, and that there is exactly one.
@@ -112,22 +101,14 @@ fn validate_source(errors: &mut Errors, path: &Path<'_>, volume: &Volume, pod: O
     validate_source_of_type(errors, path, first, volume, pod);
     for extra in specified {
         // Upstream misspells this field in this message.
-        let extra = if extra == "downwardAPI" {
-            "downwarAPI"
-        } else {
-            extra
-        };
+        let extra = if extra == "downwardAPI" { "downwarAPI" } else { extra };
         sources::forbid_extra(errors, path, extra);
     }
     if let Some(iscsi) = &volume.iscsi
         && iscsi.initiator_name.is_some()
         && sources::is_long_interface(&volume.name, &iscsi.target_portal)
     {
-        errors.invalid(
-            path.child("name"),
-            volume.name.as_str(),
-            sources::LONG_INTERFACE,
-        );
+        errors.invalid(path.child("name"), volume.name.as_str(), sources::LONG_INTERFACE);
     }
 }
 
@@ -159,13 +140,7 @@ fn validate_source_of_type(
     } else if let ("csi", Some(source)) = (field, &volume.csi) {
         validate_csi(errors, path, source);
     } else if let ("ephemeral", Some(source)) = (field, &volume.ephemeral) {
-        validate_ephemeral(
-            errors,
-            volume_path,
-            source,
-            &volume.name,
-            pod.unwrap_or_default(),
-        );
+        validate_ephemeral(errors, volume_path, source, &volume.name, pod.unwrap_or_default());
     } else if let ("image", Some(source)) = (field, &volume.image) {
         validate_image(errors, path, source, pod.is_some());
     } else {

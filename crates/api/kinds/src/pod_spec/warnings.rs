@@ -48,10 +48,7 @@ const APP_ARMOR_WARNING: &str = "deprecated since v1.30; use the \"appArmorProfi
 
 /// Volume sources that no longer have an effect: (field, warning).
 pub const REMOVED_SOURCES: &[(&str, &str)] = &[
-    (
-        "photonPersistentDisk",
-        "deprecated in v1.11, non-functional in v1.16+",
-    ),
+    ("photonPersistentDisk", "deprecated in v1.11, non-functional in v1.16+"),
     ("scaleIO", "deprecated in v1.16, non-functional in v1.22+"),
     ("flocker", "deprecated in v1.22, non-functional in v1.25+"),
     ("storageos", "deprecated in v1.22, non-functional in v1.25+"),
@@ -66,11 +63,8 @@ pub const REMOVED_SOURCES: &[(&str, &str)] = &[
 pub fn pod_app_armor(new: &Value, old: Option<&Value>) -> Vec<String> {
     let annotations = find(new, "/metadata/annotations");
     let annotation_map = annotations.and_then(Value::as_object);
-    let has_profiles = annotation_map.is_some_and(|annotations| {
-        annotations
-            .keys()
-            .any(|key| key.starts_with(APP_ARMOR_PREFIX))
-    });
+    let has_profiles = annotation_map
+        .is_some_and(|annotations| annotations.keys().any(|key| key.starts_with(APP_ARMOR_PREFIX)));
     if old.is_some() || !has_profiles {
         return Vec::new();
     }
@@ -83,9 +77,7 @@ pub fn pod_app_armor(new: &Value, old: Option<&Value>) -> Vec<String> {
 
 /// All other warnings about a new pod.
 pub fn pod(new: &Value, annotations: &Annotations, spec: &PodSpec) -> Vec<String> {
-    let mut warnings: Vec<String> = name_warning(new, "the Pod's hostname")
-        .into_iter()
-        .collect();
+    let mut warnings: Vec<String> = name_warning(new, "the Pod's hostname").into_iter().collect();
     warnings.extend(pod_spec_warnings("", annotations, spec));
     warnings
 }
@@ -124,10 +116,7 @@ pub fn template(new: &Value, old: Option<&Value>, path: &str) -> Vec<String> {
         return Vec::new();
     };
     let annotations = template.metadata.and_then(|metadata| metadata.annotations);
-    let (annotations, spec) = (
-        annotations.unwrap_or_default(),
-        template.spec.unwrap_or_default(),
-    );
+    let (annotations, spec) = (annotations.unwrap_or_default(), template.spec.unwrap_or_default());
     let mut warnings = pod_spec_warnings(path, &annotations, &spec);
     let path = format!("{path}.metadata.annotations");
     warn_app_armor(&mut warnings, &path, &annotations, &spec);
@@ -148,10 +137,9 @@ fn pod_spec_warnings(path: &str, annotations: &Annotations, spec: &PodSpec) -> V
     warn_volumes(&mut warnings, &path, spec.volumes.or_empty());
     paths::warn(&mut warnings, spec.volumes.or_empty());
     warn_duplicates(&mut warnings, &path, spec);
-    for (field, list) in [
-        ("initContainers", spec.init_containers.or_empty()),
-        ("containers", &spec.containers),
-    ] {
+    for (field, list) in
+        [("initContainers", spec.init_containers.or_empty()), ("containers", &spec.containers)]
+    {
         for (path, item) in path.child(field).items(list) {
             warn_container(&mut warnings, &path, item);
         }
@@ -159,10 +147,7 @@ fn pod_spec_warnings(path: &str, annotations: &Annotations, spec: &PodSpec) -> V
     ports::warn(&mut warnings, &path, spec);
     let overhead_path = path.child("overhead");
     warn_fractional_bytes(&mut warnings, &overhead_path, spec.overhead.as_ref());
-    if spec
-        .termination_grace_period_seconds
-        .is_some_and(|seconds| seconds < 0)
-    {
+    if spec.termination_grace_period_seconds.is_some_and(|seconds| seconds < 0) {
         let path = path.child("terminationGracePeriodSeconds");
         let warning = "must be >= 0; negative values are invalid and will be treated as 1";
         warnings.push(format!("{path}: {warning}"));
@@ -178,17 +163,13 @@ fn pod_spec_warnings(path: &str, annotations: &Annotations, spec: &PodSpec) -> V
 
 fn warn_addresses(warnings: &mut Vec<String>, path: &Path<'_>, spec: &PodSpec) {
     if let Some(config) = &spec.dns_config {
-        for (path, server) in path
-            .child("dnsConfig.nameservers")
-            .items(config.nameservers.or_empty())
+        for (path, server) in
+            path.child("dnsConfig.nameservers").items(config.nameservers.or_empty())
         {
             warnings.extend(ip::warnings(&path.to_string(), server));
         }
     }
-    for (path, alias) in path
-        .child("hostAliases")
-        .items(spec.host_aliases.or_empty())
-    {
+    for (path, alias) in path.child("hostAliases").items(spec.host_aliases.or_empty()) {
         warnings.extend(ip::warnings(&path.child("ip").to_string(), &alias.ip));
     }
 }
@@ -219,19 +200,12 @@ fn warn_deprecated_annotations(
             warn_about(name, warning);
         }
     }
-    let has_seccomp = spec
-        .security_context
-        .as_ref()
-        .is_some_and(|context| context.seccomp_profile.is_some());
+    let has_seccomp =
+        spec.security_context.as_ref().is_some_and(|context| context.seccomp_profile.is_some());
     if !has_seccomp && annotations.contains_key(SECCOMP) {
         warn_about(SECCOMP, SECCOMP_WARNING);
     }
-    for container in spec
-        .init_containers
-        .or_empty()
-        .iter()
-        .chain(&spec.containers)
-    {
+    for container in spec.init_containers.or_empty().iter().chain(&spec.containers) {
         let container_level = container.security_context.as_ref();
         let name = [CONTAINER_SECCOMP, &container.name].concat();
         let has_seccomp = container_level.is_some_and(|context| context.seccomp_profile.is_some());
@@ -247,16 +221,9 @@ fn warn_app_armor(
     annotations: &Annotations,
     spec: &PodSpec,
 ) {
-    let pod_level = spec
-        .security_context
-        .as_ref()
-        .and_then(|context| context.app_armor_profile.as_ref());
-    for container in spec
-        .init_containers
-        .or_empty()
-        .iter()
-        .chain(&spec.containers)
-    {
+    let pod_level =
+        spec.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref());
+    for container in spec.init_containers.or_empty().iter().chain(&spec.containers) {
         let container_level = container
             .security_context
             .as_ref()
@@ -314,16 +281,13 @@ pub fn fractional_storage(
     let Some(resources) = spec.and_then(|spec| spec.resources.as_ref()) else {
         return Vec::new();
     };
-    [
-        ("requests", &resources.requests),
-        ("limits", &resources.limits),
-    ]
-    .into_iter()
-    .filter_map(|(list, amounts)| {
-        let amount = amounts.as_ref()?.get("storage")?;
-        fractional_bytes(format_args!("{path}.resources.{list}[storage]"), amount)
-    })
-    .collect()
+    [("requests", &resources.requests), ("limits", &resources.limits)]
+        .into_iter()
+        .filter_map(|(list, amounts)| {
+            let amount = amounts.as_ref()?.get("storage")?;
+            fractional_bytes(format_args!("{path}.resources.{list}[storage]"), amount)
+        })
+        .collect()
 }
 
 fn fractional_bytes(path: impl fmt::Display, amount: &RawQuantity) -> Option<String> {
@@ -351,10 +315,7 @@ fn warn_fractional_bytes(
 /// Duplicate items of lists that client-side apply merges by key.
 fn warn_duplicates(warnings: &mut Vec<String>, path: &Path<'_>, spec: &PodSpec) {
     let mut seen = BTreeSet::new();
-    for (item_path, alias) in path
-        .child("hostAliases")
-        .items(spec.host_aliases.or_empty())
-    {
+    for (item_path, alias) in path.child("hostAliases").items(spec.host_aliases.or_empty()) {
         if !seen.insert(&alias.ip) {
             let ip = go_quote(&alias.ip);
             warnings.push(format!("{}: duplicate ip {ip}", item_path.child("ip")));
@@ -398,11 +359,7 @@ fn warn_container(warnings: &mut Vec<String>, path: &Path<'_>, container: &Conta
     let resources = container.resources.as_ref().unwrap_or(&empty);
     let path = path.child("resources");
     warn_fractional_bytes(warnings, &path.child("limits"), resources.limits.as_ref());
-    warn_fractional_bytes(
-        warnings,
-        &path.child("requests"),
-        resources.requests.as_ref(),
-    );
+    warn_fractional_bytes(warnings, &path.child("requests"), resources.requests.as_ref());
 }
 
 #[cfg(test)]

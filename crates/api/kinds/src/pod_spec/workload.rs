@@ -24,11 +24,7 @@ pub fn validate_selector(errors: &mut Errors, object: &Value) -> Option<LabelSel
     label_selector::validate(errors, &path, Some(&selector));
     if label_selector::is_empty(&selector) {
         // Upstream says "deployment" for ReplicaSets too.
-        errors.invalid(
-            path,
-            to_value(&selector),
-            "empty selector is invalid for deployment",
-        );
+        errors.invalid(path, to_value(&selector), "empty selector is invalid for deployment");
     }
     Some(selector)
 }
@@ -130,10 +126,7 @@ pub fn validate_template_matches(
     template: &PodTemplateSpec,
     selector: Option<&LabelSelector>,
 ) {
-    let labels = template
-        .metadata
-        .as_ref()
-        .and_then(|metadata| metadata.labels.as_ref());
+    let labels = template.metadata.as_ref().and_then(|metadata| metadata.labels.as_ref());
     if !selector
         .is_some_and(|selector| label_selector::matches(selector, labels) || is_malformed(selector))
     {

@@ -15,11 +15,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     columns: role::COLUMNS,
     name_rule: names::path_segment,
     create_on_update: true,
-    hooks: Hooks {
-        validate,
-        row: role::row,
-        ..Hooks::NONE
-    },
+    hooks: Hooks { validate, row: role::row, ..Hooks::NONE },
     ..BuiltIn::new::<ClusterRole>()
 });
 
@@ -29,9 +25,7 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
         return errors;
     };
     let path = "aggregationRule.clusterRoleSelectors";
-    let selectors = aggregation
-        .get("clusterRoleSelectors")
-        .and_then(Value::as_array);
+    let selectors = aggregation.get("clusterRoleSelectors").and_then(Value::as_array);
     if selectors.is_none_or(Vec::is_empty) {
         let detail = "at least one clusterRoleSelector required if aggregationRule is non-nil";
         errors.push(FieldError::required(path, detail));
@@ -42,11 +36,7 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
         let found = typed.map(|typed| selector::validate(&typed, &path));
         if !found.as_ref().is_ok_and(Vec::is_empty) {
             errors.extend(found.unwrap_or_default());
-            errors.push(FieldError::invalid(
-                path,
-                selector,
-                "invalid label selector.",
-            ));
+            errors.push(FieldError::invalid(path, selector, "invalid label selector."));
         }
     }
     errors

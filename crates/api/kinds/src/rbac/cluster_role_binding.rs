@@ -18,10 +18,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         Column::AGE,
         Column::wide_text("Users", "Users in the clusterRoleBinding"),
         Column::wide_text("Groups", "Groups in the clusterRoleBinding"),
-        Column::wide_text(
-            "ServiceAccounts",
-            "ServiceAccounts in the clusterRoleBinding",
-        ),
+        Column::wide_text("ServiceAccounts", "ServiceAccounts in the clusterRoleBinding"),
     ],
     name_rule: names::path_segment,
     create_on_update: true,

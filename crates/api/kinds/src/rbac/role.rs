@@ -12,22 +12,14 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     columns: COLUMNS,
     name_rule: names::path_segment,
     create_on_update: true,
-    hooks: Hooks {
-        validate: |new, _| validate_rules(new, true),
-        row,
-        ..Hooks::NONE
-    },
+    hooks: Hooks { validate: |new, _| validate_rules(new, true), row, ..Hooks::NONE },
     ..BuiltIn::new::<Role>()
 });
 
 /// Upstream shows the creation time of roles, and of a few other kinds, rather than their age.
 pub(crate) const COLUMNS: &[Column] = &[
     Column::NAME,
-    Column::typed(
-        "Created At",
-        "date",
-        kontiki_apimachinery::meta::AGE_DESCRIPTION,
-    ),
+    Column::typed("Created At", "date", kontiki_apimachinery::meta::AGE_DESCRIPTION),
 ];
 
 pub(crate) fn validate_rules(role: &Value, namespaced: bool) -> Vec<FieldError> {
@@ -59,18 +51,10 @@ fn validate_rule(rule: &Value, namespaced: bool, path: &str) -> Vec<FieldError> 
         required("resources", detail);
         return errors;
     }
-    let mixed = ["apiGroups", "resources", "resourceNames"]
-        .iter()
-        .any(|field| !is_empty(field));
+    let mixed = ["apiGroups", "resources", "resourceNames"].iter().any(|field| !is_empty(field));
     for (is_violated, detail) in [
-        (
-            namespaced,
-            "namespaced rules cannot apply to non-resource URLs",
-        ),
-        (
-            mixed,
-            "rules cannot apply to both regular resources and non-resource URLs",
-        ),
+        (namespaced, "namespaced rules cannot apply to non-resource URLs"),
+        (mixed, "rules cannot apply to both regular resources and non-resource URLs"),
     ] {
         if is_violated {
             let urls = &rule["nonResourceURLs"];

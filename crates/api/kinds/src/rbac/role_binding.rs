@@ -26,12 +26,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ],
     name_rule: names::path_segment,
     create_on_update: true,
-    hooks: Hooks {
-        default,
-        validate: |new, old| validate(new, old, true),
-        row,
-        ..Hooks::NONE
-    },
+    hooks: Hooks { default, validate: |new, old| validate(new, old, true), row, ..Hooks::NONE },
     ..BuiltIn::new::<RoleBinding>()
 });
 
@@ -57,11 +52,7 @@ pub(crate) fn validate(new: &Value, old: Option<&Value>, namespaced: bool) -> Ve
     let mut errors = validate_reference(reference, namespaced);
     let subjects = new.get("subjects").and_then(Value::as_array);
     for (idx, subject) in subjects.into_iter().flatten().enumerate() {
-        errors.extend(validate_subject(
-            subject,
-            namespaced,
-            &format!("subjects[{idx}]"),
-        ));
+        errors.extend(validate_subject(subject, namespaced, &format!("subjects[{idx}]")));
     }
     if old.is_some_and(|old| old["roleRef"] != *reference) {
         let detail = "cannot change roleRef";
@@ -74,17 +65,9 @@ fn validate_reference(reference: &Value, namespaced: bool) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let (group, kind) = (text(reference, "apiGroup"), text(reference, "kind"));
     if group != RoleBinding::GROUP {
-        errors.push(FieldError::not_supported(
-            "roleRef.apiGroup",
-            group,
-            &[RoleBinding::GROUP],
-        ));
+        errors.push(FieldError::not_supported("roleRef.apiGroup", group, &[RoleBinding::GROUP]));
     }
-    let kinds: &[&str] = if namespaced {
-        &["Role", "ClusterRole"]
-    } else {
-        &["ClusterRole"]
-    };
+    let kinds: &[&str] = if namespaced { &["Role", "ClusterRole"] } else { &["ClusterRole"] };
     if !kinds.contains(&kind) {
         errors.push(FieldError::not_supported("roleRef.kind", kind, kinds));
     }
@@ -110,11 +93,7 @@ fn validate_subject(subject: &Value, namespaced: bool, path: &str) -> Vec<FieldE
         "ServiceAccount" => {
             if !name.is_empty() {
                 let messages = names::name_is_dns_subdomain(name, false);
-                errors.extend(FieldError::invalid_each(
-                    &field_path("name"),
-                    name,
-                    messages,
-                ));
+                errors.extend(FieldError::invalid_each(&field_path("name"), name, messages));
             }
             if !namespaced && text(subject, "namespace").is_empty() {
                 errors.push(FieldError::required(field_path("namespace"), ""));
@@ -129,11 +108,7 @@ fn validate_subject(subject: &Value, namespaced: bool, path: &str) -> Vec<FieldE
         }
     };
     if group != expected_group {
-        errors.push(FieldError::not_supported(
-            field_path("apiGroup"),
-            group,
-            &[expected_group],
-        ));
+        errors.push(FieldError::not_supported(field_path("apiGroup"), group, &[expected_group]));
     }
     errors
 }

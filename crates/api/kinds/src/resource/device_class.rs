@@ -18,10 +18,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     namespaced: false,
     has_generation: true,
     returns_deleted: true,
-    hooks: Hooks {
-        validate,
-        ..Hooks::NONE
-    },
+    hooks: Hooks { validate, ..Hooks::NONE },
     ..BuiltIn::new::<DeviceClass>()
 });
 
@@ -34,11 +31,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         |field: &str| old.is_some_and(|old| semantic_eq(&new["spec"][field], &old["spec"][field]));
     // A stored class may have selectors that do not compile. It must still be possible to change and delete it.
     if !is_unchanged("selectors") {
-        claim::validate_selectors(
-            &mut errors,
-            &SPEC.child("selectors"),
-            spec.selectors.or_empty(),
-        );
+        claim::validate_selectors(&mut errors, &SPEC.child("selectors"), spec.selectors.or_empty());
     }
     if let Some(name) = &spec.extended_resource_name {
         super::extended::validate_name(&mut errors, SPEC.child("extendedResourceName"), name);
@@ -48,12 +41,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let configs = spec.config.or_empty();
     if check_len(&mut errors, list_path, configs.len(), MAX_CONFIGS) {
         for (i, item) in configs.iter().enumerate() {
-            config::validate(
-                &mut errors,
-                &list_path.index(i),
-                item.opaque.as_ref(),
-                is_stored,
-            );
+            config::validate(&mut errors, &list_path.index(i), item.opaque.as_ref(), is_stored);
         }
     }
     errors.0

@@ -26,10 +26,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         Column::text("Key", "The key of the taint."),
         Column::text("Value", "The value of the taint."),
         Column::text("Effect", "None, NoSchedule or NoExecute."),
-        Column::text(
-            "TimeAdded",
-            "The time since the taint was added or its effect was changed.",
-        ),
+        Column::text("TimeAdded", "The time since the taint was added or its effect was changed."),
         Column::AGE,
     ],
     has_generation: true,
@@ -40,9 +37,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         validate_status,
         row: |rule, now_ms| {
             let taint = &rule["spec"]["taint"];
-            let mut cells = ["/key", "/value", "/effect"]
-                .map(|field| Value::from(text(taint, field)))
-                .to_vec();
+            let mut cells =
+                ["/key", "/value", "/effect"].map(|field| Value::from(text(taint, field))).to_vec();
             cells.push(time::age(taint.get("timeAdded"), now_ms).into());
             cells
         },
@@ -77,10 +73,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let Some(spec) = decode_new::<DeviceTaintRuleSpec>(&mut errors, new, old, "/spec") else {
         return errors.0;
     };
-    let (path, selector) = (
-        SPEC.child("deviceSelector"),
-        spec.device_selector.unwrap_or_default(),
-    );
+    let (path, selector) = (SPEC.child("deviceSelector"), spec.device_selector.unwrap_or_default());
     if let Some(driver) = &selector.driver {
         names::validate_csi_driver_name(&mut errors, path.child("driver"), driver);
     }

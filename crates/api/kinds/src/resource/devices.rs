@@ -25,22 +25,14 @@ pub fn compile_selector(expression: &str) -> Result<Program, CompileError> {
 /// Checks a new device selector. Unlike a stored one, it may only name fields that a device has.
 pub(crate) fn check_selector(expression: &str) -> Result<(), CompileError> {
     let by_domain = || Type::map(Type::String, Type::map(Type::String, Type::Dyn));
-    let fields = [
-        ("driver", Type::String),
-        ("attributes", by_domain()),
-        ("capacity", by_domain()),
-    ];
-    let device = Type::object(
-        "kubernetes.DRADevice",
-        fields.map(|(name, ty)| (name.to_owned(), ty)),
-    );
+    let fields = [("driver", Type::String), ("attributes", by_domain()), ("capacity", by_domain())];
+    let device =
+        Type::object("kubernetes.DRADevice", fields.map(|(name, ty)| (name.to_owned(), ty)));
     compile_with(expression, device).map(drop)
 }
 
 fn compile_with(expression: &str, device: Type) -> Result<Program, CompileError> {
-    let environment = Environment::new()
-        .with_variable(DEVICE_VARIABLE, device)
-        .with_bind();
+    let environment = Environment::new().with_variable(DEVICE_VARIABLE, device).with_bind();
     Program::compile_expecting(expression, &environment, &[Type::Bool])
 }
 
@@ -60,9 +52,8 @@ pub fn resolve_claim<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> ResolvedC
         return ResolvedClaim::Claim(name);
     }
     let status = pod.status.as_ref();
-    let mut statuses = status
-        .into_iter()
-        .flat_map(|status| status.resource_claim_statuses.iter().flatten());
+    let mut statuses =
+        status.into_iter().flat_map(|status| status.resource_claim_statuses.iter().flatten());
     match statuses.find(|statuses| statuses.name == entry.name) {
         Some(statuses) => match &statuses.resource_claim_name {
             Some(name) => ResolvedClaim::Claim(name),
@@ -75,15 +66,12 @@ pub fn resolve_claim<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> ResolvedC
 /// The entries of a pod's `spec.resourceClaims`.
 pub fn pod_claims(pod: &Pod) -> &[PodResourceClaim] {
     let spec = pod.spec.as_ref();
-    spec.and_then(|spec| spec.resource_claims.as_deref())
-        .unwrap_or_default()
+    spec.and_then(|spec| spec.resource_claims.as_deref()).unwrap_or_default()
 }
 
 pub fn is_reserved_for(claim: &ResourceClaim, pod_uid: &str) -> bool {
     let status = claim.status.as_ref();
-    let mut consumers = status
-        .into_iter()
-        .flat_map(|status| status.reserved_for.iter().flatten());
+    let mut consumers = status.into_iter().flat_map(|status| status.reserved_for.iter().flatten());
     consumers.any(|consumer| consumer.uid == pod_uid)
 }
 
@@ -134,10 +122,7 @@ mod tests {
             assert!(error.contains(expected), "{source}: {error}");
         }
         let elsewhere = Program::compile("cel.bind(x, 1, x == 1)", &Environment::new());
-        assert!(
-            elsewhere.is_err(),
-            "`cel.bind` is only available in device selectors"
-        );
+        assert!(elsewhere.is_err(), "`cel.bind` is only available in device selectors");
     }
 
     #[test]

@@ -68,9 +68,7 @@ fn validate_in_cluster(
     let allocated = |claim: &Value| {
         let results = list(claim, "/status/allocation/devices/results");
         let idx = results.iter().position(|it| it["adminAccess"] == true)?;
-        Some(format!(
-            "status.allocation.devices.results[{idx}].adminAccess"
-        ))
+        Some(format!("status.allocation.devices.results[{idx}].adminAccess"))
     };
     let field = match old {
         None => requested_admin_access(&new["spec"]),
@@ -97,9 +95,7 @@ pub(crate) fn validate_admin_access(
     };
     let namespace = objects.get(NAMESPACES, "", Meta::new(object).namespace());
     let is_allowed = namespace.is_some_and(|namespace| {
-        Meta::new(&namespace)
-            .labels()
-            .any(|label| label == (ADMIN_LABEL, "true"))
+        Meta::new(&namespace).labels().any(|label| label == (ADMIN_LABEL, "true"))
     });
     if is_allowed {
         return Vec::new();
@@ -146,9 +142,8 @@ fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
 
 fn row(claim: &Value, _: u64) -> Vec<Value> {
     let deleting = Meta::new(claim).is_deleting();
-    let allocated = claim
-        .pointer("/status/allocation")
-        .is_some_and(|allocation| !allocation.is_null());
+    let allocated =
+        claim.pointer("/status/allocation").is_some_and(|allocation| !allocation.is_null());
     let reserved = !list(claim, "/status/reservedFor").is_empty();
     let states = [
         ("deleted", deleting),
@@ -156,11 +151,8 @@ fn row(claim: &Value, _: u64) -> Vec<Value> {
         ("allocated", allocated),
         ("reserved", allocated && reserved),
     ];
-    let states: Vec<&str> = states
-        .iter()
-        .filter(|(_, applies)| *applies)
-        .map(|(name, _)| *name)
-        .collect();
+    let states: Vec<&str> =
+        states.iter().filter(|(_, applies)| *applies).map(|(name, _)| *name).collect();
     vec![states.join(",").into()]
 }
 

@@ -127,11 +127,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let list_path = SPEC.child("devices");
     let devices = spec.devices.or_empty();
     let has_taints = devices.iter().any(|it| !it.taints.or_empty().is_empty());
-    let max = if has_taints {
-        MAX_DEVICES_WITH_TAINTS
-    } else {
-        MAX_DEVICES
-    };
+    let max = if has_taints { MAX_DEVICES_WITH_TAINTS } else { MAX_DEVICES };
     if check_len(&mut errors, list_path, devices.len(), max) {
         let mut seen = BTreeSet::new();
         for (i, item) in devices.iter().enumerate() {

@@ -18,13 +18,9 @@ const MAX_TOLERATIONS: usize = 16;
 /// Whether a rule selects a device, which is given by its driver, pool and name. A rule without a selector selects none.
 pub fn selects(rule: &DeviceTaintRule, [driver, pool, device]: [&str; 3]) -> bool {
     rule.spec.device_selector.as_ref().is_some_and(|selector| {
-        [
-            (&selector.driver, driver),
-            (&selector.pool, pool),
-            (&selector.device, device),
-        ]
-        .iter()
-        .all(|(wanted, actual)| wanted.as_deref().is_none_or(|wanted| wanted == *actual))
+        [(&selector.driver, driver), (&selector.pool, pool), (&selector.device, device)]
+            .iter()
+            .all(|(wanted, actual)| wanted.as_deref().is_none_or(|wanted| wanted == *actual))
     })
 }
 
@@ -71,11 +67,7 @@ pub(super) fn validate_device(errors: &mut Errors, path: &Path<'_>, device: &Dev
 
 pub(super) fn validate_taint(errors: &mut Errors, path: &Path<'_>, taint: &DeviceTaint) {
     names::validate_label_key(errors, path.child("key"), &taint.key);
-    errors.check_if_set(
-        path.child("value"),
-        taint.value.or_empty(),
-        names::label_value,
-    );
+    errors.check_if_set(path.child("value"), taint.value.or_empty(), names::label_value);
     errors.one_of(path.child("effect"), &taint.effect, EFFECTS);
 }
 
@@ -95,18 +87,13 @@ pub(super) fn validate_tolerations(
         }
         match toleration.operator.or_empty() {
             "Exists" if value.is_empty() => {}
-            "Exists" => errors.invalid(
-                path.child("value"),
-                value,
-                "must be empty for operator `Exists`",
-            ),
+            "Exists" => {
+                errors.invalid(path.child("value"), value, "must be empty for operator `Exists`")
+            }
             "Equal" => errors.check(path.child("value"), value, names::label_value),
             other => errors.one_of(path.child("operator"), other, &["Equal", "Exists"]),
         }
-        let effect = toleration
-            .effect
-            .as_deref()
-            .filter(|effect| !effect.is_empty());
+        let effect = toleration.effect.as_deref().filter(|effect| !effect.is_empty());
         errors.one_of_if_set(path.child("effect"), effect, EFFECTS);
     }
 }
@@ -125,25 +112,14 @@ mod tests {
         for (tolerations, is_blocked, seconds) in [
             (json!([]), true, Some(0)),
             (json!([{"key": "broken", "value": "disk"}]), true, Some(0)),
-            (
-                json!([{"operator": "Exists", "effect": NO_SCHEDULE}]),
-                true,
-                Some(0),
-            ),
+            (json!([{"operator": "Exists", "effect": NO_SCHEDULE}]), true, Some(0)),
             (json!([timed(60), timed(30)]), false, Some(30)),
             (json!([timed(-1)]), false, Some(0)),
-            (
-                json!([timed(60), {"key": "broken", "value": "fan"}]),
-                false,
-                None,
-            ),
+            (json!([timed(60), {"key": "broken", "value": "fan"}]), false, None),
         ] {
             let decoded: Vec<DeviceToleration> =
                 serde_json::from_value(Value::clone(&tolerations)).unwrap();
-            let found = (
-                blocks(&taint, &decoded),
-                tolerated_seconds(&taint, &decoded),
-            );
+            let found = (blocks(&taint, &decoded), tolerated_seconds(&taint, &decoded));
             assert_eq!(found, (is_blocked, seconds), "{tolerations}");
         }
     }

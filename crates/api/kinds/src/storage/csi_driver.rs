@@ -35,10 +35,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 
 const COLUMNS: &[Column] = &[
     Column::NAME,
-    Column::boolean(
-        "AttachRequired",
-        "Whether the volume driver requires an attach operation.",
-    ),
+    Column::boolean("AttachRequired", "Whether the volume driver requires an attach operation."),
     Column::boolean(
         "PodInfoOnMount",
         "Whether the volume driver requires additional pod information during mount operations.",
@@ -51,10 +48,7 @@ const COLUMNS: &[Column] = &[
         "TokenRequests",
         "The audiences of the service account tokens that the driver needs.",
     ),
-    Column::boolean(
-        "RequiresRepublish",
-        "Whether NodePublishVolume is called periodically.",
-    ),
+    Column::boolean("RequiresRepublish", "Whether NodePublishVolume is called periodically."),
     Column::text("Modes", "The kinds of volumes that the driver supports."),
     Column::AGE,
 ];
@@ -62,12 +56,7 @@ const COLUMNS: &[Column] = &[
 fn default(driver: &mut Value) {
     let spec = ensure_object(object_mut(driver), "spec");
     default_if_null(spec, "attachRequired", true);
-    for field in [
-        "podInfoOnMount",
-        "storageCapacity",
-        "requiresRepublish",
-        "seLinuxMount",
-    ] {
+    for field in ["podInfoOnMount", "storageCapacity", "requiresRepublish", "seLinuxMount"] {
         default_if_null(spec, field, false);
     }
     default_if_null(spec, "fsGroupPolicy", "ReadWriteOnceWithFSType");
@@ -86,14 +75,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let attach_path = SPEC.child("attachedRequired");
     for (path, is_set) in [
         (attach_path, spec.attach_required.is_some()),
-        (
-            SPEC.child("podInfoOnMount"),
-            spec.pod_info_on_mount.is_some(),
-        ),
-        (
-            SPEC.child("storageCapacity"),
-            spec.storage_capacity.is_some(),
-        ),
+        (SPEC.child("podInfoOnMount"), spec.pod_info_on_mount.is_some()),
+        (SPEC.child("storageCapacity"), spec.storage_capacity.is_some()),
     ] {
         if !is_set {
             errors.required(path, "");
@@ -172,10 +155,8 @@ fn row(driver: &Value, _: u64) -> Vec<Value> {
     let tokens = match &decoded.token_requests {
         None => "<unset>".to_owned(),
         Some(requests) => {
-            let audiences: Vec<&str> = requests
-                .iter()
-                .map(|request| request.audience.as_str())
-                .collect();
+            let audiences: Vec<&str> =
+                requests.iter().map(|request| request.audience.as_str()).collect();
             audiences.join(",")
         }
     };

@@ -41,9 +41,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let Some(new) = decode_new::<Vec<CSINodeDriver>>(&mut errors, new, old, "/spec/drivers") else {
         return errors.0;
     };
-    let old: Vec<CSINodeDriver> = old
-        .and_then(|old| decode_old(old, "/spec/drivers"))
-        .unwrap_or_default();
+    let old: Vec<CSINodeDriver> =
+        old.and_then(|old| decode_old(old, "/spec/drivers")).unwrap_or_default();
     let list_path = SPEC.child("drivers");
     let mut names = BTreeSet::new();
     for (i, driver) in new.iter().enumerate() {
@@ -56,15 +55,9 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     for old in old {
         for new in new.iter().filter(|new| new.name == old.name) {
             // Only `allocatable` may change.
-            let without_allocatable = |driver: &CSINodeDriver| CSINodeDriver {
-                allocatable: None,
-                ..driver.clone()
-            };
-            errors.immutable(
-                list_path,
-                &without_allocatable(new),
-                &without_allocatable(&old),
-            );
+            let without_allocatable =
+                |driver: &CSINodeDriver| CSINodeDriver { allocatable: None, ..driver.clone() };
+            errors.immutable(list_path, &without_allocatable(new), &without_allocatable(&old));
         }
     }
     errors.0
@@ -79,10 +72,7 @@ fn validate_driver(errors: &mut Errors, path: &Path<'_>, driver: &CSINodeDriver)
         let detail = format!("must be {MAX_ID_BYTES} characters or less");
         errors.invalid(id_path, driver.node_id.as_str(), detail);
     }
-    let count = driver
-        .allocatable
-        .as_ref()
-        .and_then(|allocatable| allocatable.count);
+    let count = driver.allocatable.as_ref().and_then(|allocatable| allocatable.count);
     errors.nonnegative_if_set(path.child("allocatable.count"), count);
     let mut keys = BTreeSet::new();
     for key in driver.topology_keys.or_empty() {

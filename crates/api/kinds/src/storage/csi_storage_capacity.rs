@@ -17,12 +17,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "csistoragecapacity",
     columns: role::COLUMNS,
     unconditional_update: false,
-    hooks: Hooks {
-        validate,
-        warnings,
-        row: role::row,
-        ..Hooks::NONE
-    },
+    hooks: Hooks { validate, warnings, row: role::row, ..Hooks::NONE },
     ..BuiltIn::new::<CSIStorageCapacity>()
 });
 
@@ -37,11 +32,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         capacity.node_topology.as_ref(),
     );
     let class = capacity.storage_class_name.as_str();
-    errors.check(
-        Path::root("storageClassName"),
-        class,
-        names::dns1123_subdomain,
-    );
+    errors.check(Path::root("storageClassName"), class, names::dns1123_subdomain);
     if let Some(amount) = capacity.capacity.as_ref().and_then(parse)
         && amount.sign() < 0
     {
@@ -57,13 +48,12 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 }
 
 fn warnings(new: &Value, _: Option<&Value>) -> Vec<String> {
-    let expressions = list(new, "/nodeTopology/matchExpressions")
-        .iter()
-        .enumerate()
-        .filter_map(|(i, expression)| {
+    let expressions = list(new, "/nodeTopology/matchExpressions").iter().enumerate().filter_map(
+        |(i, expression)| {
             let path = format!("nodeTopology.matchExpressions[{i}].key");
             deprecated_labels::warning(&path, text(expression, "/key"))
-        });
+        },
+    );
     let labels = new
         .pointer("/nodeTopology/matchLabels")
         .and_then(Value::as_object)

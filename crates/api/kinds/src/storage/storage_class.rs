@@ -33,14 +33,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     short_names: &["sc"],
     namespaced: false,
     columns: &[
-        Column {
-            cell: Some(|class, _| name_cell(class, &DEFAULT_ANNOTATIONS)),
-            ..Column::NAME
-        },
-        Column::text(
-            "Provisioner",
-            "provisioner indicates the type of the provisioner.",
-        ),
+        Column { cell: Some(|class, _| name_cell(class, &DEFAULT_ANNOTATIONS)), ..Column::NAME },
+        Column::text("Provisioner", "provisioner indicates the type of the provisioner."),
         Column::text(
             "ReclaimPolicy",
             "reclaimPolicy controls the reclaimPolicy for dynamically provisioned PersistentVolumes of this storage \
@@ -57,13 +51,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         Column::AGE,
     ],
     returns_deleted: true,
-    hooks: Hooks {
-        default,
-        validate,
-        warnings,
-        row,
-        ..Hooks::NONE
-    },
+    hooks: Hooks { default, validate, warnings, row, ..Hooks::NONE },
     ..BuiltIn::new::<StorageClass>()
 });
 
@@ -79,11 +67,7 @@ pub(crate) fn default_class(objects: &dyn ObjectReader) -> Option<Arc<Value>> {
         let created = kontiki_apimachinery::time::parse(meta.creation_timestamp());
         (Reverse(created), meta.name().to_owned())
     };
-    objects
-        .list(STORAGE_CLASSES)
-        .into_iter()
-        .filter(is_default)
-        .min_by_key(newest_first)
+    objects.list(STORAGE_CLASSES).into_iter().filter(is_default).min_by_key(newest_first)
 }
 
 fn default(class: &mut Value) {
@@ -198,13 +182,12 @@ fn warnings(new: &Value, _: Option<&Value>) -> Vec<String> {
         .iter()
         .enumerate()
         .flat_map(|(i, term)| {
-            list(term, "/matchLabelExpressions")
-                .iter()
-                .enumerate()
-                .filter_map(move |(j, expression)| {
+            list(term, "/matchLabelExpressions").iter().enumerate().filter_map(
+                move |(j, expression)| {
                     let path = format!("allowedTopologies[{i}].matchLabelExpressions[{j}].key");
                     deprecated_labels::warning(&path, text(expression, "/key"))
-                })
+                },
+            )
         })
         .collect()
 }
@@ -328,10 +311,8 @@ mod tests {
         ]}]);
         assert_eq!(
             warnings(&class, None),
-            [
-                "allowedTopologies[0].matchLabelExpressions[0].key: deprecated since v1.17; use \
-                 \"topology.kubernetes.io/zone\" instead"
-            ]
+            ["allowedTopologies[0].matchLabelExpressions[0].key: deprecated since v1.17; use \
+                 \"topology.kubernetes.io/zone\" instead"]
         );
     }
 }

@@ -35,9 +35,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         validate_status,
         row: |migration, _| {
             let mut states = [FAILED, SUCCEEDED, RUNNING].into_iter();
-            let state = states
-                .find(|state| is(migration, state))
-                .unwrap_or("Pending");
+            let state = states.find(|state| is(migration, state)).unwrap_or("Pending");
             vec![resource(migration).as_str().into(), state.into()]
         },
         ..Hooks::NONE
@@ -79,10 +77,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let (version_path, list_path) = (
-        Path::root("status.resourceVersion"),
-        Path::root("status.conditions"),
-    );
+    let (version_path, list_path) =
+        (Path::root("status.resourceVersion"), Path::root("status.conditions"));
     let [version, old_version] = [new, old].map(|it| text(it, "/status/resourceVersion"));
     if version.starts_with('0') || !version.bytes().all(|byte| byte.is_ascii_digit()) {
         errors.invalid(

@@ -38,25 +38,13 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
             "PV",
             "persistentVolumeName represents the name of the persistent volume to attach.",
         ),
-        Column::text(
-            "Node",
-            "nodeName represents the node that the volume should be attached to.",
-        ),
-        Column::boolean(
-            "Attached",
-            "attached indicates the volume is successfully attached.",
-        ),
+        Column::text("Node", "nodeName represents the node that the volume should be attached to."),
+        Column::boolean("Attached", "attached indicates the volume is successfully attached."),
         Column::AGE,
     ],
     unconditional_update: false,
     returns_deleted: true,
-    hooks: Hooks {
-        default,
-        validate,
-        validate_status,
-        row,
-        ..Hooks::NONE
-    },
+    hooks: Hooks { default, validate, validate_status, row, ..Hooks::NONE },
     ..BuiltIn::new::<VolumeAttachment>()
 });
 
@@ -126,10 +114,9 @@ fn validate_status_fields(errors: &mut Errors, new: &Value, old: Option<&Value>)
     if size > MAX_METADATA_BYTES {
         errors.too_long(path.child("attachmentMetadata"), MAX_METADATA_BYTES);
     }
-    for (field, item) in [
-        ("attachError", &status.attach_error),
-        ("detachError", &status.detach_error),
-    ] {
+    for (field, item) in
+        [("attachError", &status.attach_error), ("detachError", &status.detach_error)]
+    {
         if let Some(item) = item {
             validate_volume_error(errors, &path.child(field), item);
         }
@@ -137,11 +124,7 @@ fn validate_status_fields(errors: &mut Errors, new: &Value, old: Option<&Value>)
 }
 
 fn validate_volume_error(errors: &mut Errors, path: &Path<'_>, error: &VolumeError) {
-    if error
-        .message
-        .as_ref()
-        .is_some_and(|text| text.len() > MAX_MESSAGE_BYTES)
-    {
+    if error.message.as_ref().is_some_and(|text| text.len() > MAX_MESSAGE_BYTES) {
         // Upstream reports the limit of the metadata here.
         errors.too_long(path.child("message"), MAX_METADATA_BYTES);
     }
@@ -205,12 +188,7 @@ mod tests {
         attachment["status"] = json!({"attached": true});
         assert_eq!(
             KIND.row(&attachment, 0)[1..5],
-            [
-                json!("csi.example.com"),
-                json!("pv"),
-                json!("n1"),
-                json!(true)
-            ]
+            [json!("csi.example.com"), json!("pv"), json!("n1"), json!(true)]
         );
     }
 }

@@ -17,22 +17,12 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     short_names: &["vac"],
     namespaced: false,
     columns: &[
-        Column {
-            cell: Some(|class, _| name_cell(class, &[DEFAULT_ANNOTATION])),
-            ..Column::NAME
-        },
-        Column::text(
-            "DriverName",
-            "Name of the CSI driver This field is immutable.",
-        ),
+        Column { cell: Some(|class, _| name_cell(class, &[DEFAULT_ANNOTATION])), ..Column::NAME },
+        Column::text("DriverName", "Name of the CSI driver This field is immutable."),
         Column::AGE,
     ],
     returns_deleted: true,
-    hooks: Hooks {
-        validate,
-        row,
-        ..Hooks::NONE
-    },
+    hooks: Hooks { validate, row, ..Hooks::NONE },
     ..BuiltIn::new::<VolumeAttributesClass>()
 });
 

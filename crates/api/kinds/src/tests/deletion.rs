@@ -11,17 +11,8 @@ fn running_pod_is_kept_for_its_grace_period() {
     let mut running = json!({"kind": "Pod", "metadata": {"name": "a"}, "spec": {"nodeName": "n"}});
     let mut pending = json!({"kind": "Pod", "metadata": {"name": "b"}, "spec": {}});
     mark_deleted(&pod::KIND, &mut pending, None, 0);
-    assert!(
-        is_finalized(&pending),
-        "an unscheduled pod is deleted immediately"
-    );
-    let running_grace = [
-        (Some(60), 60),
-        (None, 60),
-        (Some(90), 60),
-        (Some(5), 5),
-        (Some(0), 0),
-    ];
+    assert!(is_finalized(&pending), "an unscheduled pod is deleted immediately");
+    let running_grace = [(Some(60), 60), (None, 60), (Some(90), 60), (Some(5), 5), (Some(0), 0)];
     for (grace, remaining) in running_grace {
         mark_deleted(&pod::KIND, &mut running, grace, 0);
         let metadata = &running["metadata"];

@@ -29,13 +29,10 @@ fn managers(object: &Value) -> Vec<(&str, &str, &str)> {
         entry[field].as_str().unwrap_or_default()
     }
     let entries = object["metadata"]["managedFields"].as_array();
-    let summaries = entries.into_iter().flatten().map(|entry| {
-        (
-            text(entry, "manager"),
-            text(entry, "subresource"),
-            text(entry, "time"),
-        )
-    });
+    let summaries = entries
+        .into_iter()
+        .flatten()
+        .map(|entry| (text(entry, "manager"), text(entry, "subresource"), text(entry, "time")));
     summaries.collect()
 }
 
@@ -82,10 +79,7 @@ fn status_fields_belong_to_their_last_writer() {
     let mut new = old.clone();
     new["status"] = json!({"replicas": 2, "readyReplicas": 1});
     status_writer("replicasets.apps", CONTROLLER, "t2").update(Some(&old), &mut new);
-    assert_eq!(
-        managers(&new),
-        [(CONTROLLER, "", "t1"), (CONTROLLER, "status", "t2")]
-    );
+    assert_eq!(managers(&new), [(CONTROLLER, "", "t1"), (CONTROLLER, "status", "t2")]);
     assert_eq!(
         owned(&new, CONTROLLER, "status"),
         &json!({"f:status": {"f:readyReplicas": {}, "f:replicas": {}}})
@@ -93,14 +87,8 @@ fn status_fields_belong_to_their_last_writer() {
     let mut taken = new.clone();
     taken["status"]["readyReplicas"] = json!(2);
     status_writer("replicasets.apps", "other", "t3").update(Some(&new), &mut taken);
-    assert_eq!(
-        owned(&taken, CONTROLLER, "status"),
-        &json!({"f:status": {"f:replicas": {}}})
-    );
-    assert_eq!(
-        owned(&taken, "other", "status"),
-        &json!({"f:status": {"f:readyReplicas": {}}})
-    );
+    assert_eq!(owned(&taken, CONTROLLER, "status"), &json!({"f:status": {"f:replicas": {}}}));
+    assert_eq!(owned(&taken, "other", "status"), &json!({"f:status": {"f:readyReplicas": {}}}));
     let mut stale = taken.clone();
     stale["status"] = json!({"replicas": 2});
     status_writer("replicasets.apps", CONTROLLER, "t4").update(Some(&taken), &mut stale);
@@ -120,15 +108,8 @@ fn write_of_spec_and_status_gets_an_entry_for_each() {
     new["metadata"]["generation"] = json!(2);
     writer("replicasets.apps", "m", "t2").update_with_status(&old, &mut new);
     assert_eq!(owned(&new, "m", ""), &json!({"f:spec": {"f:replicas": {}}}));
-    assert_eq!(
-        owned(&new, "m", "status"),
-        &json!({"f:status": {"f:replicas": {}}})
-    );
-    assert!(
-        owned(&new, CONTROLLER, "")["f:spec"]
-            .get("f:replicas")
-            .is_none()
-    );
+    assert_eq!(owned(&new, "m", "status"), &json!({"f:status": {"f:replicas": {}}}));
+    assert!(owned(&new, CONTROLLER, "")["f:spec"].get("f:replicas").is_none());
 }
 
 #[test]
@@ -137,11 +118,7 @@ fn comparison_ignores_entry_times() {
     let mut new = old.clone();
     new["metadata"]["managedFields"][0]["time"] = json!("t9");
     assert!(equal_ignoring_timestamps(&old, &new) && equal_ignoring_timestamps(&old, &old));
-    for path in [
-        "/spec/replicas",
-        "/metadata/name",
-        "/metadata/managedFields/0/manager",
-    ] {
+    for path in ["/spec/replicas", "/metadata/name", "/metadata/managedFields/0/manager"] {
         let mut other = new.clone();
         *other.pointer_mut(path).unwrap() = json!("x");
         assert!(!equal_ignoring_timestamps(&old, &other), "{path}");
@@ -157,10 +134,7 @@ fn status_reset_fields_differ_by_kind() {
     new["metadata"]["labels"]["app"] = json!("x");
     new["spec"]["replicas"] = json!(7);
     status_writer("replicasets.apps", "m", "t2").update(Some(&old), &mut new);
-    assert_eq!(
-        owned(&new, "m", "status"),
-        &json!({"f:metadata": {"f:labels": {"f:app": {}}}})
-    );
+    assert_eq!(owned(&new, "m", "status"), &json!({"f:metadata": {"f:labels": {"f:app": {}}}}));
     let mut entries = old["metadata"]["managedFields"].clone();
     entries[0]["apiVersion"] = json!("v1");
     let pod = json!({"metadata": {"name": "p", "managedFields": entries}});
@@ -196,10 +170,7 @@ fn client_may_resend_or_clear_entries_but_not_corrupt_them() {
         new
     };
     let both = [(CONTROLLER, "", "t1"), ("m", "", "t2")];
-    assert_eq!(
-        managers(&sent(old["metadata"]["managedFields"].clone())),
-        both
-    );
+    assert_eq!(managers(&sent(old["metadata"]["managedFields"].clone())), both);
     assert_eq!(managers(&sent(Value::Null)), both, "left out");
     assert_eq!(managers(&sent(json!([{"operation": "x"}]))), both, "broken");
     assert_eq!(managers(&sent(json!([]))), [], "a fresh start");
@@ -219,9 +190,7 @@ fn the_oldest_of_too_many_updaters_are_merged() {
     assert_eq!(names.len(), 10);
     assert_eq!(names[0], "ancient-changes");
     assert_eq!(names[9], "m14");
-    let ancient = owned(&map, "ancient-changes", "")["f:data"]
-        .as_object()
-        .unwrap();
+    let ancient = owned(&map, "ancient-changes", "")["f:data"].as_object().unwrap();
     assert_eq!(ancient.len(), 7, "data itself and six keys");
 }
 
@@ -237,10 +206,7 @@ fn an_applier_conflicts_with_the_controller_that_set_the_field() {
         "Apply failed with 1 conflict: conflict with \"kube-controller-manager\" using apps/v1: .spec.replicas"
     );
     let forced = applier.apply(Some(&live), &config, true).unwrap();
-    assert_eq!(
-        owned(&forced, "me", ""),
-        &json!({"f:spec": {"f:replicas": {}}})
-    );
+    assert_eq!(owned(&forced, "me", ""), &json!({"f:spec": {"f:replicas": {}}}));
     let status = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet",
         "metadata": {"name": "web", "namespace": "default"}, "status": {"replicas": 9}});
     let mut live = live;
@@ -249,10 +215,7 @@ fn an_applier_conflicts_with_the_controller_that_set_the_field() {
     status_writer("replicasets.apps", CONTROLLER, "t2").update(Some(&previous), &mut live);
     let applier = applier.with_subresource(Some(Subresource::Status));
     assert_eq!(
-        applier
-            .apply(Some(&live), &status, false)
-            .unwrap_err()
-            .message,
+        applier.apply(Some(&live), &status, false).unwrap_err().message,
         "Apply failed with 1 conflict: conflict with \"kube-controller-manager\" with subresource \"status\" \
          using apps/v1: .status.replicas"
     );
@@ -270,10 +233,7 @@ fn canonicalizing_a_value_does_not_change_its_owner() {
         "status": {"capacity": {"example.com/fpga": "2"}}});
     let other = status_writer("nodes", "other", "t2");
     let applied = other.apply(Some(&live), &config, false).unwrap();
-    assert_eq!(
-        owned(&applied, "agent", "status"),
-        owned(&live, "agent", "status")
-    );
+    assert_eq!(owned(&applied, "agent", "status"), owned(&live, "agent", "status"));
     assert_eq!(
         owned(&applied, "other", "status"),
         &json!({"f:status": {"f:capacity": {"f:example.com/fpga": {}}}})
@@ -299,30 +259,17 @@ fn each_manager_owns_fields_in_its_own_api_version() {
     };
     let mut new = live.clone();
     new["spec"]["metrics"] = metric(70);
-    new["metadata"]["managedFields"]
-        .as_array_mut()
-        .unwrap()
-        .push(stale);
+    new["metadata"]["managedFields"].as_array_mut().unwrap().push(stale);
     FieldManager::new(v2, "new", "t2").update(Some(&live), &mut new);
     let names: Vec<&str> = managers(&new).iter().map(|(name, ..)| *name).collect();
-    assert_eq!(
-        names,
-        ["old", "new"],
-        "the entry of an unserved version is dropped"
-    );
-    assert_eq!(
-        owned(&new, "old", "")["f:spec"],
-        json!({"f:maxReplicas": {}})
-    );
+    assert_eq!(names, ["old", "new"], "the entry of an unserved version is dropped");
+    assert_eq!(owned(&new, "old", "")["f:spec"], json!({"f:maxReplicas": {}}));
 
     let config = json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler",
         "metadata": {"name": "web"}, "spec": {"metrics": metric(50)}});
     let applier = FieldManager::new(v2, "me", "t2");
     assert_eq!(
-        applier
-            .apply(Some(&live), &config, false)
-            .unwrap_err()
-            .message,
+        applier.apply(Some(&live), &config, false).unwrap_err().message,
         "Apply failed with 1 conflict: conflict with \"old\" using autoscaling/v1: \
          .spec.targetCPUUtilizationPercentage"
     );
@@ -340,30 +287,22 @@ fn apply_in_another_version_removes_omitted_fields() {
     };
     let old = json!({"maxReplicas": 9, "minReplicas": 4, "targetCPUUtilizationPercentage": 40});
     let old = config("autoscaling/v1", old);
-    let mut live = FieldManager::new(v1, "me", "t1")
-        .apply(None, &old, false)
-        .unwrap();
+    let mut live = FieldManager::new(v1, "me", "t1").apply(None, &old, false).unwrap();
     v1.to_stored(&mut live);
     assert_eq!(live["spec"]["minReplicas"], 4);
     let new = config("autoscaling/v2", json!({"maxReplicas": 9}));
-    let applied = FieldManager::new(v2, "me", "t2")
-        .apply(Some(&live), &new, false)
-        .unwrap();
+    let applied = FieldManager::new(v2, "me", "t2").apply(Some(&live), &new, false).unwrap();
     assert_eq!(managers(&applied), [("me", "", "t2")]);
-    assert_eq!(
-        owned(&applied, "me", "")["f:spec"],
-        json!({"f:maxReplicas": {}})
-    );
+    assert_eq!(owned(&applied, "me", "")["f:spec"], json!({"f:maxReplicas": {}}));
     assert_ne!(applied["spec"]["minReplicas"], 4);
 }
 
 #[test]
 fn applied_zero_value_gives_a_new_manager_its_time() {
     let live = replica_set();
-    for (spec, time) in [
-        (json!({"replicas": 2}), ""),
-        (json!({"replicas": 2, "minReadySeconds": 0}), "t2"),
-    ] {
+    for (spec, time) in
+        [(json!({"replicas": 2}), ""), (json!({"replicas": 2, "minReadySeconds": 0}), "t2")]
+    {
         let config = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "spec": spec});
         let applied = writer("replicasets.apps", "jane", "t2").apply(Some(&live), &config, false);
         assert!(managers(&applied.unwrap()).contains(&("jane", "", time)));

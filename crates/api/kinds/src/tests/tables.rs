@@ -12,10 +12,7 @@ fn tables_have_a_cell_per_column_and_partial_objects() {
         let row = row(kind, object, IncludeObject::Metadata, 0);
         let table = table(kind, json!({}), vec![row], true);
         let columns = table["columnDefinitions"].as_array().unwrap();
-        assert_eq!(
-            columns.len(),
-            table["rows"][0]["cells"].as_array().unwrap().len()
-        );
+        assert_eq!(columns.len(), table["rows"][0]["cells"].as_array().unwrap().len());
         assert_eq!(table["rows"][0]["object"]["kind"], "PartialObjectMetadata");
     }
 }

@@ -15,9 +15,8 @@ fn kind(resource: &str) -> &'static Kind {
 
 /// The distinct causes, sorted, such as `spec.a Invalid, spec.b Required`.
 fn causes(errors: &[FieldError]) -> String {
-    let mut causes: Vec<String> = (errors.iter())
-        .map(|error| format!("{} {:?}", error.field, error.kind))
-        .collect();
+    let mut causes: Vec<String> =
+        (errors.iter()).map(|error| format!("{} {:?}", error.field, error.kind)).collect();
     causes.sort();
     causes.dedup();
     causes.join(", ")
@@ -37,9 +36,7 @@ fn check(valid: &Value, cases: &[Case<'_>], answer: impl Fn(Value) -> Vec<FieldE
 
 fn creates(resource: &str, valid: &Value, cases: &[Case<'_>]) {
     let kind = kind(resource);
-    check(valid, cases, |new| {
-        kind.validate(&created(kind, &new), None)
-    });
+    check(valid, cases, |new| kind.validate(&created(kind, &new), None));
 }
 
 fn updates(resource: &str, old: &Value, cases: &[Case<'_>]) {

@@ -18,16 +18,9 @@ fn matches(rule: Value, request: TestRequest<'_>) -> bool {
     let groups = ["dev".to_owned(), "system:authenticated".to_owned()];
     let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
     let is_path = resource.is_empty();
-    let path = if is_path {
-        format!("/{subresource}")
-    } else {
-        String::new()
-    };
+    let path = if is_path { format!("/{subresource}") } else { String::new() };
     let request = RequestInfo {
-        subject: (!user.is_empty()).then_some(Subject {
-            name: user,
-            groups: &groups,
-        }),
+        subject: (!user.is_empty()).then_some(Subject { name: user, groups: &groups }),
         verb,
         path: &path,
         resource: (!is_path).then_some(Resource {
@@ -76,16 +69,8 @@ fn rules_match_like_upstream() {
         (with_resources(json!(["*/log"])), LOG, true),
         (with_resources(json!(["*/log"])), GET_POD, false),
         (with_resources(json!(["*"])), LOG, true),
-        (
-            json!({"resources": [{"resources": ["pods"], "resourceNames": ["x"]}]}),
-            GET_POD,
-            true,
-        ),
-        (
-            json!({"resources": [{"resources": ["pods"], "resourceNames": ["y"]}]}),
-            GET_POD,
-            false,
-        ),
+        (json!({"resources": [{"resources": ["pods"], "resourceNames": ["x"]}]}), GET_POD, true),
+        (json!({"resources": [{"resources": ["pods"], "resourceNames": ["y"]}]}), GET_POD, false),
         (json!({"nonResourceURLs": ["/met*"]}), METRICS, true),
         (json!({"nonResourceURLs": ["/metrics/*"]}), METRICS, false),
         (json!({"nonResourceURLs": ["*"]}), METRICS, true),
@@ -93,11 +78,7 @@ fn rules_match_like_upstream() {
     ] {
         let mut rule = rule;
         rule["level"] = json!("Metadata");
-        assert_eq!(
-            matches(rule.clone(), request),
-            expected,
-            "{rule} {request:?}"
-        );
+        assert_eq!(matches(rule.clone(), request), expected, "{rule} {request:?}");
     }
 }
 
@@ -122,25 +103,12 @@ fn first_matching_rule_applies_and_omitted_stages_combine() {
     };
     assert!(!decide("ann", "get").records(Stage::ResponseComplete));
     let decision = decide("bob", "get");
-    assert_eq!(
-        (decision.level, decision.omit_managed_fields),
-        (Level::RequestResponse, false)
-    );
-    let stages = [
-        Stage::RequestReceived,
-        Stage::ResponseStarted,
-        Stage::ResponseComplete,
-        Stage::Panic,
-    ];
-    assert_eq!(
-        stages.map(|stage| decision.records(stage)),
-        [false, true, true, false]
-    );
+    assert_eq!((decision.level, decision.omit_managed_fields), (Level::RequestResponse, false));
+    let stages =
+        [Stage::RequestReceived, Stage::ResponseStarted, Stage::ResponseComplete, Stage::Panic];
+    assert_eq!(stages.map(|stage| decision.records(stage)), [false, true, true, false]);
     let other = decide("bob", "list");
-    assert_eq!(
-        (other.level, other.omit_managed_fields),
-        (Level::Metadata, true)
-    );
+    assert_eq!((other.level, other.omit_managed_fields), (Level::Metadata, true));
     assert!(other.records(Stage::Panic));
 }
 

@@ -16,11 +16,7 @@ pub(super) fn policy(policy: &Policy) -> Vec<FieldError> {
         ));
     }
     if policy.kind != "Policy" {
-        errors.push(FieldError::not_supported(
-            "kind",
-            policy.kind.as_str(),
-            &["Policy"],
-        ));
+        errors.push(FieldError::not_supported("kind", policy.kind.as_str(), &["Policy"]));
     }
     if policy.rules.is_empty() {
         let detail = "a policy without rules records nothing";
@@ -76,10 +72,6 @@ fn validate_resources(errors: &mut Vec<FieldError>, path: &str, group: &GroupRes
     if !group.resource_names.is_empty() && group.resources.is_empty() {
         let detail = "using resourceNames requires at least one resource";
         let path = format!("{path}.resourceNames");
-        errors.push(FieldError::invalid(
-            path,
-            group.resource_names.clone(),
-            detail,
-        ));
+        errors.push(FieldError::invalid(path, group.resource_names.clone(), detail));
     }
 }

@@ -20,29 +20,16 @@ pub(super) const CHECKS: &[Check] = &[
     check("privileged", &[(0, privileged)]),
     check("procMount", &[(0, proc_mount), (35, proc_mount_35)]),
     check("seLinuxOptions", &[(0, selinux_0), (31, selinux_31)]),
-    check(
-        "seccompProfile_baseline",
-        &[(0, seccomp_annotations), (19, seccomp)],
-    ),
+    check("seccompProfile_baseline", &[(0, seccomp_annotations), (19, seccomp)]),
     check(
         "sysctls",
-        &[
-            (0, sysctls_0),
-            (27, sysctls_27),
-            (29, sysctls_29),
-            (32, sysctls_32),
-            (37, sysctls_37),
-        ],
+        &[(0, sysctls_0), (27, sysctls_27), (29, sysctls_29), (32, sysctls_32), (37, sysctls_37)],
     ),
     check("windowsHostProcess", &[(0, host_process)]),
 ];
 
 const fn check(id: &'static str, versions: &'static [(u32, super::CheckFn)]) -> Check {
-    Check {
-        id,
-        versions,
-        overrides: &[],
-    }
+    Check { id, versions, overrides: &[] }
 }
 
 type CheckResult = Option<Violation>;
@@ -72,25 +59,16 @@ fn app_armor(pod: &PodView<'_>) -> CheckResult {
         .filter(|(key, value)| key.starts_with(APP_ARMOR_ANNOTATION) && !is_allowed(value))
         .map(|(key, value)| format!("{key}={value:?}"))
         .collect();
-    let mut offenders: Vec<String> = describe_offenders(pod_level.is_some(), &names)
-        .into_iter()
-        .collect();
+    let mut offenders: Vec<String> =
+        describe_offenders(pod_level.is_some(), &names).into_iter().collect();
     if !annotations.is_empty() {
         offenders.push(plural(annotations.len(), "annotation", "annotations").to_owned());
     }
     if offenders.is_empty() {
         return None;
     }
-    let values: Vec<&str> = forbidden
-        .iter()
-        .chain(&annotations)
-        .map(String::as_str)
-        .collect();
-    let reason = plural(
-        values.len(),
-        "forbidden AppArmor profile",
-        "forbidden AppArmor profiles",
-    );
+    let values: Vec<&str> = forbidden.iter().chain(&annotations).map(String::as_str).collect();
+    let reason = plural(values.len(), "forbidden AppArmor profile", "forbidden AppArmor profiles");
     let (offenders, values) = (offenders.join(" and "), quoted(values));
     let detail = format!("{offenders} must not set AppArmor profile type to {values}");
     violation(reason, detail)
@@ -114,9 +92,7 @@ const DEFAULT_CAPABILITIES: [&str; 13] = [
 
 fn capabilities(pod: &PodView<'_>) -> CheckResult {
     let added = |container: &ContainerView<'_>| -> Vec<String> {
-        let capabilities = container
-            .security
-            .and_then(|context| context.capabilities.as_ref());
+        let capabilities = container.security.and_then(|context| context.capabilities.as_ref());
         capabilities
             .and_then(|capabilities| capabilities.add.as_ref())
             .into_iter()
@@ -125,9 +101,8 @@ fn capabilities(pod: &PodView<'_>) -> CheckResult {
             .cloned()
             .collect()
     };
-    let forbidden: BTreeSet<String> = containers(pod.spec)
-        .flat_map(|container| added(&container))
-        .collect();
+    let forbidden: BTreeSet<String> =
+        containers(pod.spec).flat_map(|container| added(&container)).collect();
     let names = container_names_where(pod.spec, |container| !added(container).is_empty());
     if names.is_empty() {
         return None;
@@ -181,9 +156,8 @@ fn host_ports(pod: &PodView<'_>) -> CheckResult {
             .map(|port| port.to_string())
             .collect()
     };
-    let forbidden: BTreeSet<String> = containers(pod.spec)
-        .flat_map(|container| ports(&container))
-        .collect();
+    let forbidden: BTreeSet<String> =
+        containers(pod.spec).flat_map(|container| ports(&container)).collect();
     let names = container_names_where(pod.spec, |container| !ports(container).is_empty());
     if names.is_empty() {
         return None;
@@ -214,15 +188,10 @@ fn hosts(pod: &PodView<'_>) -> CheckResult {
             .flat_map(|lifecycle| [lifecycle.post_start.as_ref(), lifecycle.pre_stop.as_ref()])
             .flatten()
             .flat_map(|handler| named(handler.http_get.as_ref(), handler.tcp_socket.as_ref()));
-        probes
-            .chain(handlers)
-            .flatten()
-            .filter(|host| !host.is_empty())
-            .collect()
+        probes.chain(handlers).flatten().filter(|host| !host.is_empty()).collect()
     };
-    let forbidden: BTreeSet<String> = containers(pod.spec)
-        .flat_map(|container| hosts(&container))
-        .collect();
+    let forbidden: BTreeSet<String> =
+        containers(pod.spec).flat_map(|container| hosts(&container)).collect();
     let names: BTreeSet<&str> =
         container_names_where(pod.spec, |container| !hosts(container).is_empty())
             .into_iter()
@@ -232,11 +201,7 @@ fn hosts(pod: &PodView<'_>) -> CheckResult {
     }
     let names: Vec<&str> = names.into_iter().collect();
     let uses = plural(names.len(), "uses", "use");
-    let noun = plural(
-        forbidden.len(),
-        "probe or lifecycle host",
-        "probe or lifecycle hosts",
-    );
+    let noun = plural(forbidden.len(), "probe or lifecycle host", "probe or lifecycle hosts");
     let (offenders, forbidden) = (describe_containers(&names), quoted_set(&forbidden));
     let detail = format!("{offenders} {uses} {noun} {forbidden}");
     violation("probe or lifecycle host", detail)
@@ -259,9 +224,8 @@ pub(super) fn proc_mount(pod: &PodView<'_>) -> CheckResult {
         let mount = container.security?.proc_mount.clone()?;
         (mount != "Default").then_some(mount)
     };
-    let forbidden: BTreeSet<String> = containers(pod.spec)
-        .filter_map(|container| mount(&container))
-        .collect();
+    let forbidden: BTreeSet<String> =
+        containers(pod.spec).filter_map(|container| mount(&container)).collect();
     let names = container_names_where(pod.spec, |container| mount(container).is_some());
     if names.is_empty() {
         return None;
@@ -283,13 +247,8 @@ pub(super) fn has_user_namespace(spec: &PodSpec) -> bool {
     spec.host_users == Some(false)
 }
 
-const SELINUX_TYPES: [&str; 5] = [
-    "",
-    "container_t",
-    "container_init_t",
-    "container_kvm_t",
-    "container_engine_t",
-];
+const SELINUX_TYPES: [&str; 5] =
+    ["", "container_t", "container_init_t", "container_kvm_t", "container_engine_t"];
 
 fn selinux_0(pod: &PodView<'_>) -> CheckResult {
     selinux(pod, &SELINUX_TYPES[..4])
@@ -377,9 +336,8 @@ pub(super) fn seccomp(pod: &PodView<'_>) -> CheckResult {
     };
     let names = container_names_where(pod.spec, |container| container_level(container).is_some());
     let offenders = describe_offenders(pod_level.is_some(), &names)?;
-    let mut forbidden: BTreeSet<String> = containers(pod.spec)
-        .filter_map(|container| container_level(&container))
-        .collect();
+    let mut forbidden: BTreeSet<String> =
+        containers(pod.spec).filter_map(|container| container_level(&container)).collect();
     forbidden.extend(pod_level.map(|profile| profile.type_.clone()));
     let forbidden = quoted_set(&forbidden);
     violation(
@@ -446,9 +404,7 @@ fn host_process(pod: &PodView<'_>) -> CheckResult {
         .and_then(|security| security.windows_options.as_ref())
         .is_some_and(|windows| windows.host_process == Some(true));
     let names = container_names_where(pod.spec, |container| {
-        let windows = container
-            .security
-            .and_then(|context| context.windows_options.as_ref());
+        let windows = container.security.and_then(|context| context.windows_options.as_ref());
         windows.is_some_and(|windows| windows.host_process == Some(true))
     });
     let offenders = describe_offenders(pod_level, &names)?;

@@ -12,21 +12,13 @@ use super::visit::{
 use super::{Check, CheckFn, PodView, Violation};
 
 pub(super) const CHECKS: &[Check] = &[
-    check(
-        "allowPrivilegeEscalation",
-        &[(8, escalation), (25, escalation_25)],
-        &[],
-    ),
+    check("allowPrivilegeEscalation", &[(8, escalation), (25, escalation_25)], &[]),
     check(
         "capabilities_restricted",
         &[(22, capabilities), (25, capabilities_25)],
         &["capabilities_baseline"],
     ),
-    check(
-        "procMount_restricted",
-        &[(35, baseline::proc_mount)],
-        &["procMount"],
-    ),
+    check("procMount_restricted", &[(35, baseline::proc_mount)], &["procMount"]),
     check("restrictedVolumes", &[(0, volumes)], &["hostPathVolumes"]),
     check("runAsNonRoot", &[(0, non_root), (35, non_root_35)], &[]),
     check("runAsUser", &[(23, user), (35, user_35)], &[]),
@@ -42,11 +34,7 @@ const fn check(
     versions: &'static [(u32, CheckFn)],
     overrides: &'static [&'static str],
 ) -> Check {
-    Check {
-        id,
-        versions,
-        overrides,
-    }
+    Check { id, versions, overrides }
 }
 
 type CheckResult = Option<Violation>;
@@ -58,9 +46,7 @@ fn is_windows(pod: &PodView<'_>) -> bool {
 
 fn escalation(pod: &PodView<'_>) -> CheckResult {
     let names = container_names_where(pod.spec, |container| {
-        let allowed = container
-            .security
-            .and_then(|context| context.allow_privilege_escalation);
+        let allowed = container.security.and_then(|context| context.allow_privilege_escalation);
         allowed != Some(false)
     });
     if names.is_empty() {
@@ -95,15 +81,12 @@ fn capabilities(pod: &PodView<'_>) -> CheckResult {
     let not_dropping_all = container_names_where(pod.spec, |container| !drops_all(container));
     if !not_dropping_all.is_empty() {
         let offenders = describe_containers(&not_dropping_all);
-        details.push(format!(
-            "{offenders} must set securityContext.capabilities.drop=[\"ALL\"]"
-        ));
+        details.push(format!("{offenders} must set securityContext.capabilities.drop=[\"ALL\"]"));
     }
     let adding = container_names_where(pod.spec, |container| !added(container).is_empty());
     if !adding.is_empty() {
-        let forbidden: BTreeSet<String> = containers(pod.spec)
-            .flat_map(|container| added(&container))
-            .collect();
+        let forbidden: BTreeSet<String> =
+            containers(pod.spec).flat_map(|container| added(&container)).collect();
         let (offenders, forbidden) = (describe_containers(&adding), quoted_set(&forbidden));
         details.push(format!(
             "{offenders} must not include {forbidden} in securityContext.capabilities.add"
@@ -133,11 +116,7 @@ fn volumes(pod: &PodView<'_>) -> CheckResult {
     let types: BTreeSet<&str> = forbidden.iter().map(|(_, kind)| *kind).collect();
     let noun = plural(forbidden.len(), "volume", "volumes");
     let uses = plural(forbidden.len(), "uses", "use");
-    let type_noun = plural(
-        types.len(),
-        "restricted volume type",
-        "restricted volume types",
-    );
+    let type_noun = plural(types.len(), "restricted volume type", "restricted volume types");
     let names = quoted(forbidden.iter().map(|(name, _)| *name));
     let detail = format!("{noun} {names} {uses} {type_noun} {}", quoted(types));
     violation("restricted volume types", detail)
@@ -160,10 +139,7 @@ fn restricted_type(volume: &Volume) -> Option<&'static str> {
     let types = [
         (volume.host_path.is_some(), "hostPath"),
         (volume.gce_persistent_disk.is_some(), "gcePersistentDisk"),
-        (
-            volume.aws_elastic_block_store.is_some(),
-            "awsElasticBlockStore",
-        ),
+        (volume.aws_elastic_block_store.is_some(), "awsElasticBlockStore"),
         (volume.git_repo.is_some(), "gitRepo"),
         (volume.nfs.is_some(), "nfs"),
         (volume.iscsi.is_some(), "iscsi"),
@@ -178,10 +154,7 @@ fn restricted_type(volume: &Volume) -> Option<&'static str> {
         (volume.vsphere_volume.is_some(), "vsphereVolume"),
         (volume.quobyte.is_some(), "quobyte"),
         (volume.azure_disk.is_some(), "azureDisk"),
-        (
-            volume.photon_persistent_disk.is_some(),
-            "photonPersistentDisk",
-        ),
+        (volume.photon_persistent_disk.is_some(), "photonPersistentDisk"),
         (volume.portworx_volume.is_some(), "portworxVolume"),
         (volume.scale_io.is_some(), "scaleIO"),
         (volume.storageos.is_some(), "storageos"),
@@ -195,9 +168,8 @@ fn non_root(pod: &PodView<'_>) -> CheckResult {
     let pod_level = security.and_then(|security| security.run_as_non_root);
     let container_level = |container: &ContainerView<'_>| container.security?.run_as_non_root;
     let reason = "runAsNonRoot != true";
-    let explicit = container_names_where(pod.spec, |container| {
-        container_level(container) == Some(false)
-    });
+    let explicit =
+        container_names_where(pod.spec, |container| container_level(container) == Some(false));
     if let Some(offenders) = describe_offenders(pod_level == Some(false), &explicit) {
         let detail = format!("{offenders} must not set securityContext.runAsNonRoot=false");
         return violation(reason, detail);
@@ -242,9 +214,7 @@ fn seccomp(pod: &PodView<'_>) -> CheckResult {
         return None;
     }
     let implicit = container_names_where(pod.spec, |container| {
-        let profile = container
-            .security
-            .and_then(|context| context.seccomp_profile.as_ref());
+        let profile = container.security.and_then(|context| context.seccomp_profile.as_ref());
         profile.is_none()
     });
     if implicit.is_empty() {

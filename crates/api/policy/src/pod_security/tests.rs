@@ -6,16 +6,11 @@ use super::*;
 
 fn violations_of(standard: &str, annotations: Value, spec: Value) -> String {
     let (level, version) = standard.split_once(':').unwrap();
-    let standard = Standard {
-        level: Level::parse(level).unwrap(),
-        version: Version::parse(version).unwrap(),
-    };
+    let standard =
+        Standard { level: Level::parse(level).unwrap(), version: Version::parse(version).unwrap() };
     let annotations = serde_json::from_value(annotations).unwrap();
     let spec: PodSpec = serde_json::from_value(spec).unwrap();
-    let pod = PodView {
-        annotations: &annotations,
-        spec: &spec,
-    };
+    let pod = PodView { annotations: &annotations, spec: &spec };
     evaluate(standard, &pod).map_or_else(String::new, |violations| violations.details())
 }
 
@@ -111,10 +106,7 @@ fn restricted_adds_checks_and_overrides_baseline_ones() {
         violations_of("restricted:latest", json!({}), spec)
     };
     assert_eq!(with(json!({})), "");
-    assert_eq!(
-        with(json!({"capabilities": {"drop": ["ALL"], "add": ["NET_BIND_SERVICE"]}})),
-        ""
-    );
+    assert_eq!(with(json!({"capabilities": {"drop": ["ALL"], "add": ["NET_BIND_SERVICE"]}})), "");
     assert_eq!(
         with(json!({"capabilities": {"drop": ["ALL"], "add": ["SYS_ADMIN"]}})),
         "unrestricted capabilities (container \"a\" must not include \"SYS_ADMIN\" in \
@@ -176,10 +168,7 @@ fn checks_depend_on_the_version() {
     assert!(details.contains("procMount (container \"a\""), "{details}");
     let windows = json!({"os": {"name": "windows"}, "securityContext": {"runAsNonRoot": true},
         "containers": [{"name": "a"}]});
-    assert_eq!(
-        violations_of("restricted:v1.25", json!({}), windows.clone()),
-        ""
-    );
+    assert_eq!(violations_of("restricted:v1.25", json!({}), windows.clone()), "");
     assert_ne!(violations_of("restricted:v1.24", json!({}), windows), "");
 }
 
@@ -208,10 +197,7 @@ fn policy_is_parsed_from_namespace_labels() {
         format!("{} {} {}", policy.enforce, policy.audit, policy.warn)
     };
     let label = |mode: &str| format!("pod-security.kubernetes.io/{mode}");
-    assert_eq!(
-        details(json!({})),
-        "privileged:latest privileged:latest privileged:latest"
-    );
+    assert_eq!(details(json!({})), "privileged:latest privileged:latest privileged:latest");
     assert_eq!(
         details(json!({label("enforce"): "baseline", label("enforce-version"): "v1.30"})),
         "baseline:v1.30 privileged:latest baseline:v1.30"
@@ -225,10 +211,7 @@ fn policy_is_parsed_from_namespace_labels() {
     let (policy, errors) = of_labels(json!({
         label("enforce"): "strict", label("warn"): "loud", label("audit-version"): "1.2",
     }));
-    assert_eq!(
-        (policy.enforce.level, policy.warn.level),
-        (Level::Restricted, Level::Privileged)
-    );
+    assert_eq!((policy.enforce.level, policy.warn.level), (Level::Restricted, Level::Privileged));
     let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
     assert_eq!(
         errors,

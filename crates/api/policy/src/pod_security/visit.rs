@@ -35,28 +35,19 @@ impl<'a> From<&'a Container> for ContainerView<'a> {
 
 /// The init, regular and ephemeral containers, in that order.
 pub fn containers(spec: &PodSpec) -> impl Iterator<Item = ContainerView<'_>> {
-    let ephemeral = spec
-        .ephemeral_containers
-        .iter()
-        .flatten()
-        .map(|container| ContainerView {
-            name: &container.name,
-            security: container.security_context.as_ref(),
-            ports: container.ports.as_deref().unwrap_or_default(),
-            probes: [
-                container.liveness_probe.as_ref(),
-                container.readiness_probe.as_ref(),
-                container.startup_probe.as_ref(),
-            ],
-            lifecycle: container.lifecycle.as_ref(),
-        });
-    let init = spec
-        .init_containers
-        .iter()
-        .flatten()
-        .map(ContainerView::from);
-    init.chain(spec.containers.iter().map(ContainerView::from))
-        .chain(ephemeral)
+    let ephemeral = spec.ephemeral_containers.iter().flatten().map(|container| ContainerView {
+        name: &container.name,
+        security: container.security_context.as_ref(),
+        ports: container.ports.as_deref().unwrap_or_default(),
+        probes: [
+            container.liveness_probe.as_ref(),
+            container.readiness_probe.as_ref(),
+            container.startup_probe.as_ref(),
+        ],
+        lifecycle: container.lifecycle.as_ref(),
+    });
+    let init = spec.init_containers.iter().flatten().map(ContainerView::from);
+    init.chain(spec.containers.iter().map(ContainerView::from)).chain(ephemeral)
 }
 
 /// The names of the containers that satisfy `predicate`.
@@ -65,17 +56,12 @@ pub fn container_names_where<'a>(
     predicate: impl Fn(&ContainerView<'a>) -> bool,
 ) -> Vec<&'a str> {
     let all = containers(spec);
-    all.filter(|container| predicate(container))
-        .map(|container| container.name)
-        .collect()
+    all.filter(|container| predicate(container)).map(|container| container.name).collect()
 }
 
 /// Formats items as `"a", "b"`.
 pub fn quoted<'a>(items: impl IntoIterator<Item = &'a str>) -> String {
-    let items: Vec<String> = items
-        .into_iter()
-        .map(|item| format!("\"{item}\""))
-        .collect();
+    let items: Vec<String> = items.into_iter().map(|item| format!("\"{item}\"")).collect();
     items.join(", ")
 }
 
@@ -106,8 +92,5 @@ pub const fn plural<'a>(count: usize, singular: &'a str, plural_form: &'a str) -
 }
 
 pub fn violation(reason: &str, detail: String) -> Option<Violation> {
-    Some(Violation {
-        reason: reason.to_owned(),
-        detail,
-    })
+    Some(Violation { reason: reason.to_owned(), detail })
 }

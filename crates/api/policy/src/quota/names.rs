@@ -22,26 +22,14 @@ pub(super) const POD_RESOURCES: [&str; 11] = [
     "limits.memory",
     "limits.ephemeral-storage",
 ];
-const SERVICE_RESOURCES: [&str; 4] = [
-    "count/services",
-    "services",
-    "services.nodeports",
-    "services.loadbalancers",
-];
-const CLAIM_RESOURCES: [&str; 3] = [
-    "count/persistentvolumeclaims",
-    "persistentvolumeclaims",
-    "requests.storage",
-];
+const SERVICE_RESOURCES: [&str; 4] =
+    ["count/services", "services", "services.nodeports", "services.loadbalancers"];
+const CLAIM_RESOURCES: [&str; 3] =
+    ["count/persistentvolumeclaims", "persistentvolumeclaims", "requests.storage"];
 /// The infix between a storage class name and a quota resource.
 pub(super) const STORAGE_CLASS: &str = ".storageclass.storage.k8s.io/";
 /// Resources whose count had a name of its own before `count/` was introduced.
-const ALIASED: [&ResourceId; 4] = [
-    REPLICATION_CONTROLLERS,
-    RESOURCE_QUOTAS,
-    SECRETS,
-    CONFIG_MAPS,
-];
+const ALIASED: [&ResourceId; 4] = [REPLICATION_CONTROLLERS, RESOURCE_QUOTAS, SECRETS, CONFIG_MAPS];
 
 /// The quota resource for the number of a resource's objects.
 pub(super) fn count_of(resource: &ResourceId) -> String {
@@ -72,10 +60,7 @@ fn matches(resource: &ResourceId, name: &str) -> bool {
         PERSISTENT_VOLUME_CLAIMS => {
             let class_resource = name.split_once(STORAGE_CLASS).map(|(_, rest)| rest);
             CLAIM_RESOURCES.contains(&name)
-                || matches!(
-                    class_resource,
-                    Some("persistentvolumeclaims" | "requests.storage")
-                )
+                || matches!(class_resource, Some("persistentvolumeclaims" | "requests.storage"))
         }
         other => name.strip_prefix("count/") == Some(other) || alias_of(other) == Some(name),
     }

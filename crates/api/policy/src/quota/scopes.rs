@@ -22,11 +22,7 @@ pub(super) fn matches_all(quota: &ResourceQuota, subject: &Subject<'_>) -> bool 
         .and_then(|spec| spec.scopes.as_ref())
         .into_iter()
         .flatten()
-        .map(|name| Scope {
-            name,
-            operator: "Exists",
-            values: &[],
-        });
+        .map(|name| Scope { name, operator: "Exists", values: &[] });
     let selector = spec.and_then(|spec| spec.scope_selector.as_ref());
     let requirements = selector.and_then(|selector| selector.match_expressions.as_ref());
     let selected = requirements.into_iter().flatten().map(|requirement| Scope {
@@ -45,9 +41,7 @@ pub(super) fn matches_all(quota: &ResourceQuota, subject: &Subject<'_>) -> bool 
 
 fn covers_pod(scope: &Scope<'_>, pod: &Pod) -> bool {
     let Some(spec) = &pod.spec else { return false };
-    let is_terminating = spec
-        .active_deadline_seconds
-        .is_some_and(|seconds| seconds >= 0);
+    let is_terminating = spec.active_deadline_seconds.is_some_and(|seconds| seconds >= 0);
     let is_best_effort = || qos_class(spec) == "BestEffort";
     match scope.name {
         "Terminating" => is_terminating,
@@ -61,10 +55,7 @@ fn covers_pod(scope: &Scope<'_>, pod: &Pod) -> bool {
 }
 
 fn covers_claim(scope: &Scope<'_>, claim: &PersistentVolumeClaim) -> bool {
-    let class = claim
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.volume_attributes_class_name.as_deref());
+    let class = claim.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.as_deref());
     scope.name == "VolumeAttributesClass" && selects(scope, class.unwrap_or_default())
 }
 
@@ -89,31 +80,17 @@ fn has_cross_namespace_affinity(spec: &PodSpec) -> bool {
     let pod_affinity = affinity.pod_affinity.as_ref();
     let anti_affinity = affinity.pod_anti_affinity.as_ref();
     let required = pod_affinity
-        .and_then(|affinity| {
-            affinity
-                .required_during_scheduling_ignored_during_execution
-                .as_ref()
-        })
+        .and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref())
         .into_iter()
         .chain(anti_affinity.and_then(|affinity| {
-            affinity
-                .required_during_scheduling_ignored_during_execution
-                .as_ref()
+            affinity.required_during_scheduling_ignored_during_execution.as_ref()
         }));
     let preferred = pod_affinity
-        .and_then(|affinity| {
-            affinity
-                .preferred_during_scheduling_ignored_during_execution
-                .as_ref()
-        })
+        .and_then(|affinity| affinity.preferred_during_scheduling_ignored_during_execution.as_ref())
         .into_iter()
         .chain(anti_affinity.and_then(|affinity| {
-            affinity
-                .preferred_during_scheduling_ignored_during_execution
-                .as_ref()
+            affinity.preferred_during_scheduling_ignored_during_execution.as_ref()
         }));
     required.flatten().any(crosses_namespaces)
-        || preferred
-            .flatten()
-            .any(|term| crosses_namespaces(&term.pod_affinity_term))
+        || preferred.flatten().any(|term| crosses_namespaces(&term.pod_affinity_term))
 }

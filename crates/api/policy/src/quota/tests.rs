@@ -14,9 +14,7 @@ fn quota(spec: Value, hard: Value, used: Value) -> ResourceQuota {
 }
 
 fn formatted(amounts: &Amounts) -> String {
-    let formatted = amounts
-        .iter()
-        .map(|(name, amount)| format!("{name}={amount}"));
+    let formatted = amounts.iter().map(|(name, amount)| format!("{name}={amount}"));
     formatted.collect::<Vec<_>>().join(" ")
 }
 
@@ -32,10 +30,7 @@ fn update(
 ) -> Result<Vec<Charge>, String> {
     let new = OwnedSubject::decode(&ResourceId::new(resource), new);
     let old = old.map(|old| OwnedSubject::decode(&ResourceId::new(resource), old));
-    let change = Change {
-        new: new.subject(),
-        old: old.as_ref().map(OwnedSubject::subject),
-    };
+    let change = Change { new: new.subject(), old: old.as_ref().map(OwnedSubject::subject) };
     let quotas: Vec<&ResourceQuota> = quotas.iter().collect();
     charge(&quotas, &change, NOW_MS)
 }
@@ -117,11 +112,7 @@ fn all_exceeded_resources_are_reported() {
 
 #[test]
 fn quota_with_unknown_usage_denies() {
-    let uncounted = [quota(
-        json!({}),
-        json!({"pods": "2", "count/pods": "1"}),
-        json!({}),
-    )];
+    let uncounted = [quota(json!({}), json!({"pods": "2", "count/pods": "1"}), json!({}))];
     assert_eq!(
         create(&uncounted, "pods", &pod(json!({}), json!({}))).unwrap_err(),
         "status unknown for quota: q, resources: count/pods,pods"
@@ -129,25 +120,16 @@ fn quota_with_unknown_usage_denies() {
     // A quota has no effect until the controller has set its status.
     let unseen: ResourceQuota =
         serde_json::from_value(json!({"spec": {"hard": {"pods": "0"}}})).unwrap();
-    assert_eq!(
-        create(&[unseen], "pods", &pod(json!({}), json!({}))),
-        Ok(Vec::new())
-    );
+    assert_eq!(create(&[unseen], "pods", &pod(json!({}), json!({}))), Ok(Vec::new()));
 }
 
 #[test]
 fn undecodable_object_is_denied_unless_it_is_already_stored() {
-    let quotas = [quota(
-        json!({"scopes": ["BestEffort"]}),
-        json!({"pods": "1"}),
-        json!({"pods": "1"}),
-    )];
+    let quotas =
+        [quota(json!({"scopes": ["BestEffort"]}), json!({"pods": "1"}), json!({"pods": "1"}))];
     let broken = json!({"spec": {"containers": "a"}});
     let error = create(&quotas, "pods", &broken).unwrap_err();
-    assert!(
-        error.starts_with("failed quota: q: failed to decode the object: "),
-        "{error}"
-    );
+    assert!(error.starts_with("failed quota: q: failed to decode the object: "), "{error}");
     for new in [&broken, &pod(json!({}), json!({}))] {
         assert_eq!(update(&quotas, "pods", new, Some(&broken)), Ok(Vec::new()));
     }
@@ -161,40 +143,18 @@ fn updates_are_charged_the_difference() {
         json!({"services.loadbalancers": "0", "services": "1"}),
     )];
     let service = |kind: &str| json!({"spec": {"type": kind, "ports": [{"port": 1}]}});
-    let charges = update(
-        &quotas,
-        "services",
-        &service("LoadBalancer"),
-        Some(&service("ClusterIP")),
-    )
-    .unwrap();
+    let charges =
+        update(&quotas, "services", &service("LoadBalancer"), Some(&service("ClusterIP"))).unwrap();
+    assert_eq!(formatted(&charges[0].used), "services=1 services.loadbalancers=1");
     assert_eq!(
-        formatted(&charges[0].used),
-        "services=1 services.loadbalancers=1"
-    );
-    assert_eq!(
-        update(
-            &quotas,
-            "services",
-            &service("ClusterIP"),
-            Some(&service("ClusterIP"))
-        ),
+        update(&quotas, "services", &service("ClusterIP"), Some(&service("ClusterIP"))),
         Ok(Vec::new())
     );
     // A decrease is allowed even over quota.
-    let over = [quota(
-        json!({}),
-        json!({"requests.storage": "1"}),
-        json!({"requests.storage": "9"}),
-    )];
+    let over =
+        [quota(json!({}), json!({"requests.storage": "1"}), json!({"requests.storage": "9"}))];
     let claim = |storage: &str| json!({"spec": {"resources": {"requests": {"storage": storage}}}});
-    let charges = update(
-        &over,
-        "persistentvolumeclaims",
-        &claim("2"),
-        Some(&claim("5")),
-    )
-    .unwrap();
+    let charges = update(&over, "persistentvolumeclaims", &claim("2"), Some(&claim("5"))).unwrap();
     assert_eq!(formatted(&charges[0].used), "requests.storage=6");
 }
 
@@ -226,11 +186,7 @@ fn scopes_select_pods() {
         (scopes(json!(["NotBestEffort"])), &burstable, true),
         (scopes(json!(["Terminating"])), &deadline, true),
         (scopes(json!(["NotTerminating"])), &deadline, false),
-        (
-            scopes(json!(["BestEffort", "Terminating"])),
-            &deadline,
-            true,
-        ),
+        (scopes(json!(["BestEffort", "Terminating"])), &deadline, true),
         (scopes(json!(["PriorityClass"])), &high, true),
         (scopes(json!(["PriorityClass"])), &best_effort, false),
         (select("In", json!(["low", "high"])), &high, true),
@@ -238,11 +194,7 @@ fn scopes_select_pods() {
         (select("NotIn", json!(["low"])), &high, true),
         (select("NotIn", json!(["low"])), &best_effort, true),
         (select("DoesNotExist", json!([])), &best_effort, true),
-        (
-            scopes(json!(["CrossNamespacePodAffinity"])),
-            &cross_namespace,
-            true,
-        ),
+        (scopes(json!(["CrossNamespacePodAffinity"])), &cross_namespace, true),
         (scopes(json!(["CrossNamespacePodAffinity"])), &high, false),
     ] {
         let quota = quota(spec.clone(), json!({}), json!({}));
@@ -250,11 +202,7 @@ fn scopes_select_pods() {
         assert_eq!(pod.subject().is_in_scope(&quota), expected, "{spec}");
     }
     let scoped = quota(scopes(json!(["BestEffort"])), json!({}), json!({}));
-    assert!(
-        !OwnedSubject::decode(SERVICES, &json!({}))
-            .subject()
-            .is_in_scope(&scoped)
-    );
+    assert!(!OwnedSubject::decode(SERVICES, &json!({})).subject().is_in_scope(&scoped));
 }
 
 #[test]
@@ -269,14 +217,5 @@ fn quota_names_map_to_counted_resources() {
     ];
     let counted = counted_resources(names.into_iter());
     let counted: Vec<&str> = counted.iter().map(|id| id.as_str()).collect();
-    assert_eq!(
-        counted,
-        [
-            "configmaps",
-            "jobs.batch",
-            "persistentvolumeclaims",
-            "pods",
-            "services"
-        ]
-    );
+    assert_eq!(counted, ["configmaps", "jobs.batch", "persistentvolumeclaims", "pods", "services"]);
 }

@@ -22,11 +22,7 @@ fn number(n: usize) -> Quantity {
 /// The usage of an object that is only counted.
 pub(super) fn object_count_usage(resource: &ResourceId) -> Amounts {
     let alias = names::alias_of(resource).map(str::to_owned);
-    alias
-        .into_iter()
-        .chain([count_of(resource)])
-        .map(|name| (name, number(1)))
-        .collect()
+    alias.into_iter().chain([count_of(resource)]).map(|name| (name, number(1))).collect()
 }
 
 /// A terminated pod only counts against `count/pods`.
@@ -46,10 +42,7 @@ pub fn is_charged(pod: &Pod, now_ms: u64) -> bool {
         return false;
     }
     let metadata = &pod.metadata;
-    match (
-        &metadata.deletion_timestamp,
-        metadata.deletion_grace_period_seconds,
-    ) {
+    match (&metadata.deletion_timestamp, metadata.deletion_grace_period_seconds) {
         (Some(deleted), Some(grace)) => {
             let end = time::unix_ms(deleted).saturating_add(grace.max(0).unsigned_abs() * 1000);
             now_ms <= end
@@ -80,23 +73,12 @@ fn compute_usage(requests: &Amounts, limits: &Amounts) -> Amounts {
 }
 
 /// If a quota limits one of these, every container must specify it.
-const MUST_BE_SPECIFIED: [&str; 6] = [
-    "cpu",
-    "memory",
-    "requests.cpu",
-    "requests.memory",
-    "limits.cpu",
-    "limits.memory",
-];
+const MUST_BE_SPECIFIED: [&str; 6] =
+    ["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
 
 /// Rejects a pod with a container that omits a request or limit that the quota constrains.
 pub fn require_constrained_resources(pod: &Pod, required: &BTreeSet<&str>) -> Result<(), String> {
-    let required = || {
-        MUST_BE_SPECIFIED
-            .iter()
-            .copied()
-            .filter(|name| required.contains(name))
-    };
+    let required = || MUST_BE_SPECIFIED.iter().copied().filter(|name| required.contains(name));
     let Some(spec) = &pod.spec else { return Ok(()) };
     let pod_level = spec.resources.as_ref();
     let pod_level = compute_usage(
@@ -120,10 +102,7 @@ pub fn require_constrained_resources(pod: &Pod, required: &BTreeSet<&str>) -> Re
         let containers: Vec<&str> = containers.iter().copied().collect();
         format!("{name} for: {}", containers.join(","))
     });
-    Err(format!(
-        "must specify {}",
-        details.collect::<Vec<_>>().join("; ")
-    ))
+    Err(format!("must specify {}", details.collect::<Vec<_>>().join("; ")))
 }
 
 fn container_usage(container: &Container) -> Amounts {
@@ -136,12 +115,8 @@ fn container_usage(container: &Container) -> Amounts {
 
 pub(super) fn service_usage(service: &Service) -> Amounts {
     let spec = service.spec.as_ref();
-    let ports = spec
-        .and_then(|spec| spec.ports.as_deref())
-        .unwrap_or_default();
-    let kind = spec
-        .and_then(|spec| spec.type_.as_deref())
-        .unwrap_or_default();
+    let ports = spec.and_then(|spec| spec.ports.as_deref()).unwrap_or_default();
+    let kind = spec.and_then(|spec| spec.type_.as_deref()).unwrap_or_default();
     let allocates = spec.and_then(|spec| spec.allocate_load_balancer_node_ports);
     let has_port = |port: &&ServicePort| port.node_port.is_some_and(|port| port != 0);
     let (balancers, node_ports) = match kind {
@@ -183,19 +158,14 @@ fn storage_of(claim: &PersistentVolumeClaim) -> Option<Quantity> {
     let status = claim.status.as_ref();
     let allocated = parse_list(status.and_then(|status| status.allocated_resources.as_ref()));
     let requested = *requested.get(STORAGE)?;
-    let larger = allocated
-        .get(STORAGE)
-        .map_or(requested, |allocated| requested.max(*allocated));
+    let larger = allocated.get(STORAGE).map_or(requested, |allocated| requested.max(*allocated));
     Some(larger.round_up())
 }
 
 fn class_of(claim: &PersistentVolumeClaim) -> Option<&str> {
     let annotations = claim.metadata.annotations.as_ref();
     let annotated = annotations.and_then(|annotations| annotations.get(CLASS_ANNOTATION));
-    let named = claim
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.storage_class_name.as_ref());
+    let named = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref());
     let class = annotated.or(named).map(String::as_str);
     class.filter(|class| !class.is_empty())
 }

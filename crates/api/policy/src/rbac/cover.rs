@@ -16,16 +16,8 @@ const MAX_MISSING_BYTES: usize = 64 * 1024;
 /// One verb on one resource or URL.
 #[derive(Debug, Clone, Copy)]
 enum Part<'a> {
-    Resource {
-        verb: &'a str,
-        group: &'a str,
-        resource: &'a str,
-        name: Option<&'a str>,
-    },
-    Url {
-        verb: &'a str,
-        url: &'a str,
-    },
+    Resource { verb: &'a str, group: &'a str, resource: &'a str, name: Option<&'a str> },
+    Url { verb: &'a str, url: &'a str },
 }
 
 pub fn covers(owned: &[PolicyRule], granted: &[PolicyRule]) -> bool {
@@ -59,10 +51,8 @@ pub fn missing(owned: &[PolicyRule], granted: &[PolicyRule]) -> Vec<PolicyRule> 
 /// The iterations that `parts` takes. An empty list yields no parts, but the lists around it are still walked.
 fn count_parts(rule: &PolicyRule) -> usize {
     let lists = [&rule.api_groups, &rule.resources, &rule.resource_names];
-    let resource_count = lists
-        .into_iter()
-        .map(|values| list(values).len().max(1))
-        .fold(1, usize::saturating_mul);
+    let resource_count =
+        lists.into_iter().map(|values| list(values).len().max(1)).fold(1, usize::saturating_mul);
     resource_count
         .saturating_add(list(&rule.non_resource_urls).len())
         .saturating_mul(rule.verbs.len().max(1))
@@ -80,11 +70,9 @@ fn covers_whole(owned: &PolicyRule, rule: &PolicyRule) -> bool {
     within(&owned.verbs, &rule.verbs)
         && within(list(&owned.api_groups), list(&rule.api_groups))
         && within(list(&owned.resources), list(&rule.resources))
-        && list(&rule.non_resource_urls).iter().all(|path| {
-            list(&owned.non_resource_urls)
-                .iter()
-                .any(|url| url_covers(url, path))
-        })
+        && list(&rule.non_resource_urls)
+            .iter()
+            .all(|path| list(&owned.non_resource_urls).iter().any(|url| url_covers(url, path)))
         && (names.is_empty()
             || (!requested_names.is_empty()
                 && requested_names.iter().all(|name| names.contains(name))))
@@ -122,19 +110,10 @@ fn covers_part(owned: &PolicyRule, part: &Part<'_>) -> bool {
     match *part {
         Part::Url { verb, url } => {
             has(&owned.verbs, verb)
-                && list(&owned.non_resource_urls)
-                    .iter()
-                    .any(|held| url_covers(held, url))
+                && list(&owned.non_resource_urls).iter().any(|held| url_covers(held, url))
         }
-        Part::Resource {
-            verb,
-            group,
-            resource,
-            name,
-        } => {
-            let any = resource
-                .split_once('/')
-                .map(|(_, subresource)| format!("*/{subresource}"));
+        Part::Resource { verb, group, resource, name } => {
+            let any = resource.split_once('/').map(|(_, subresource)| format!("*/{subresource}"));
             let resources = list(&owned.resources);
             let names = list(&owned.resource_names);
             has(&owned.verbs, verb)
@@ -153,12 +132,9 @@ impl Part<'_> {
         PUNCTUATION_BYTES
             + match self {
                 Self::Url { verb, url } => verb.len() + url.len(),
-                Self::Resource {
-                    verb,
-                    group,
-                    resource,
-                    name,
-                } => verb.len() + group.len() + resource.len() + name.map_or(0, str::len),
+                Self::Resource { verb, group, resource, name } => {
+                    verb.len() + group.len() + resource.len() + name.map_or(0, str::len)
+                }
             }
     }
 
@@ -170,12 +146,7 @@ impl Part<'_> {
                 non_resource_urls: one(url),
                 ..PolicyRule::default()
             },
-            Self::Resource {
-                verb,
-                group,
-                resource,
-                name,
-            } => PolicyRule {
+            Self::Resource { verb, group, resource, name } => PolicyRule {
                 verbs: vec![verb.to_owned()],
                 api_groups: one(group),
                 resources: one(resource),
@@ -201,11 +172,7 @@ fn compact(rules: Vec<PolicyRule>) -> Vec<PolicyRule> {
             continue;
         }
         let name = list(&rule.resource_names).first().cloned();
-        let key = (
-            list(&rule.api_groups)[0].clone(),
-            list(&rule.resources)[0].clone(),
-            name,
-        );
+        let key = (list(&rule.api_groups)[0].clone(), list(&rule.resources)[0].clone(), name);
         match by_resource.get_mut(&key) {
             Some(held) => held.verbs.extend(rule.verbs),
             None => {
@@ -253,10 +220,8 @@ mod tests {
         let owned = [
             rule(json!({"verbs": ["get", "list"], "apiGroups": [""], "resources": ["pods"]})),
             rule(json!({"verbs": ["*"], "apiGroups": [""], "resources": ["*/scale"]})),
-            rule(
-                json!({"verbs": ["get"], "apiGroups": ["*"], "resources": ["secrets"],
-                "resourceNames": ["a"]}),
-            ),
+            rule(json!({"verbs": ["get"], "apiGroups": ["*"], "resources": ["secrets"],
+                "resourceNames": ["a"]})),
             rule(json!({"verbs": ["get"], "nonResourceURLs": ["/apis/*"]})),
         ];
         let granted =
@@ -287,18 +252,13 @@ mod tests {
 
     #[test]
     fn resource_wildcard_does_not_cover_non_resource_urls() {
-        let all = [rule(
-            json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}),
-        )];
+        let all = [rule(json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}))];
         assert!(covers(
             &all,
             &[rule(json!({"verbs": ["*"], "apiGroups": ["*"],
             "resources": ["*"]}))]
         ));
-        assert!(!covers(
-            &all,
-            &[rule(json!({"verbs": ["*"], "nonResourceURLs": ["*"]}))]
-        ));
+        assert!(!covers(&all, &[rule(json!({"verbs": ["*"], "nonResourceURLs": ["*"]}))]));
     }
 
     #[test]

@@ -24,11 +24,7 @@ pub fn class_fields() -> Fields {
         "An optional feature of the Gateway API.", required = ["name"];
         "name": string("The feature's name."),
     };
-    let features = list_of(
-        "The optional features that the controller supports.",
-        64,
-        feature,
-    );
+    let features = list_of("The optional features that the controller supports.", 64, feature);
     let initial = pending_conditions(&["Accepted"]);
     let status = object! {
         "The observed state of the class.";
@@ -91,11 +87,7 @@ fn listeners() -> Value {
             "mode Terminate requires certificateRefs or options",
         )],
     );
-    let from = enum_string(
-        "The namespaces to allow.",
-        &["All", "Selector", "Same"],
-        Some("Same"),
-    );
+    let from = enum_string("The namespaces to allow.", &["All", "Selector", "Same"], Some("Same"));
     let namespaces = object! {
         "The namespaces whose routes may attach.";
         "from": from,
@@ -125,10 +117,8 @@ fn listeners() -> Value {
         "tls": tls,
         "allowedRoutes": with(allowed, json!({"default": {"namespaces": {"from": "Same"}}})),
     };
-    let list = with(
-        list_of("The Gateway's ports and hostnames.", 64, listener),
-        json!({"minItems": 1}),
-    );
+    let list =
+        with(list_of("The Gateway's ports and hostnames.", 64, listener), json!({"minItems": 1}));
     rules(
         keyed(list, "name"),
         &[
@@ -174,18 +164,10 @@ fn secret_ref() -> Value {
 fn address(required: &[&str]) -> Value {
     let value = bounded_string("The address.", required.len(), 253);
     let kind = with(
-        bounded_string(
-            "IPAddress, Hostname, or a controller-specific type.",
-            1,
-            253,
-        ),
+        bounded_string("IPAddress, Hostname, or a controller-specific type.", 1, 253),
         json!({"default": "IPAddress"}),
     );
-    let address = object(
-        "An address.",
-        required,
-        vec![("type", kind), ("value", value)],
-    );
+    let address = object("An address.", required, vec![("type", kind), ("value", value)]);
     let is_ip = json!({"properties": {
         "type": {"enum": ["IPAddress"]},
         "value": {"anyOf": [{"format": "ipv4"}, {"format": "ipv6"}]},
@@ -195,11 +177,8 @@ fn address(required: &[&str]) -> Value {
 }
 
 fn allowed_listeners() -> Value {
-    let from = enum_string(
-        "The namespaces to allow.",
-        &["All", "Selector", "Same", "None"],
-        Some("None"),
-    );
+    let from =
+        enum_string("The namespaces to allow.", &["All", "Selector", "Same", "None"], Some("None"));
     let fields = fields! {
         "from": from,
         "selector": selector("Selects namespaces if from is Selector."),

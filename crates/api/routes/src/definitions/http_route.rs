@@ -9,9 +9,8 @@ use super::schema::{
 };
 
 const HEADER: &str = "^[A-Za-z0-9!#$%&'*+\\-.^_\\x60|~]+$";
-const METHODS: [&str; 9] = [
-    "GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH",
-];
+const METHODS: [&str; 9] =
+    ["GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH"];
 
 /// The top-level fields of HTTPRoute.
 pub fn fields() -> Vec<(&'static str, Value)> {
@@ -20,11 +19,7 @@ pub fn fields() -> Vec<(&'static str, Value)> {
         atomic(list_of("The routing rules.", 16, rule(&match_all))),
         json!({"minItems": 1, "default": [{"matches": match_all}]}),
     );
-    let parents = atomic(list_of(
-        "The Gateways that the route attaches to.",
-        32,
-        parent_ref(),
-    ));
+    let parents = atomic(list_of("The Gateways that the route attaches to.", 32, parent_ref()));
     let same = "a.group == b.group && a.kind == b.kind && a.name == b.name && \
         (has(a.__namespace__) ? a.__namespace__ : '') == (has(b.__namespace__) ? b.__namespace__ : '')";
     let section_of = |it: &str| format!("(has({it}.sectionName) ? {it}.sectionName : '')");
@@ -35,14 +30,8 @@ pub fn fields() -> Vec<(&'static str, Value)> {
     let parents = rules(
         parents,
         &[
-            (
-                all_or_none.as_str(),
-                "sectionName must be set in all references to the same parent",
-            ),
-            (
-                unique.as_str(),
-                "sectionName must be unique among references to the same parent",
-            ),
+            (all_or_none.as_str(), "sectionName must be set in all references to the same parent"),
+            (unique.as_str(), "sectionName must be unique among references to the same parent"),
         ],
     );
     let hosts = list_of(
@@ -56,10 +45,7 @@ pub fn fields() -> Vec<(&'static str, Value)> {
         "hostnames": atomic(hosts),
         "rules": rules_list,
     };
-    let conditions = with(
-        conditions("Accepted, ResolvedRefs."),
-        json!({"minItems": 1}),
-    );
+    let conditions = with(conditions("Accepted, ResolvedRefs."), json!({"minItems": 1}));
     let parent = object! {
         "The route's status for one parent.", required = ["parentRef", "controllerName", "conditions"];
         "parentRef": parent_ref(),
@@ -80,10 +66,7 @@ fn rule(match_all: &Value) -> Value {
         request_match(),
     ));
     let duration = |description| {
-        with(
-            string(description),
-            json!({"pattern": "^([0-9]{1,5}(h|m|s|ms)){1,4}$"}),
-        )
+        with(string(description), json!({"pattern": "^([0-9]{1,5}(h|m|s|ms)){1,4}$"}))
     };
     let timeouts = object! {
         "Timeouts, such as 10s.";
@@ -120,10 +103,7 @@ fn rule(match_all: &Value) -> Value {
                  !self.filters.exists(f, has(f.requestRedirect))",
                 "a rule with a RequestRedirect filter must not have backendRefs",
             ),
-            (
-                prefix.as_str(),
-                "ReplacePrefixMatch requires exactly one match, of type PathPrefix",
-            ),
+            (prefix.as_str(), "ReplacePrefixMatch requires exactly one match, of type PathPrefix"),
         ],
     )
 }
@@ -143,10 +123,7 @@ fn request_match() -> Value {
         path,
         &[
             (absolute.as_str(), "the path must begin with /"),
-            (
-                plain.as_str(),
-                "the path must not contain //, /./, /../, %2f or #",
-            ),
+            (plain.as_str(), "the path must not contain //, /./, /../, %2f or #"),
             (
                 valid.as_str(),
                 "the path must contain only valid URL characters; percent-encode any others",
@@ -161,11 +138,7 @@ fn request_match() -> Value {
         };
         object(description, &["name", "value"], fields)
     };
-    let headers = list_of(
-        "Headers that must have these values.",
-        16,
-        condition("A header.", 4096),
-    );
+    let headers = list_of("Headers that must have these values.", 16, condition("A header.", 4096));
     let query = list_of(
         "Query parameters that must have these values.",
         16,
@@ -202,51 +175,32 @@ fn backend() -> Value {
         json!({"default": 1, "maximum": 1_000_000}),
     );
     fields.extend([("weight", weight), ("filters", filters())]);
-    rules(
-        object("A backend that receives requests.", &["name"], fields),
-        &[HAS_PORT],
-    )
+    rules(object("A backend that receives requests.", &["name"], fields), &[HAS_PORT])
 }
 
 fn filters() -> Value {
     let union = [
         ("RequestHeaderModifier", "requestHeaderModifier", headers()),
-        (
-            "ResponseHeaderModifier",
-            "responseHeaderModifier",
-            headers(),
-        ),
+        ("ResponseHeaderModifier", "responseHeaderModifier", headers()),
         ("RequestMirror", "requestMirror", mirror()),
         ("RequestRedirect", "requestRedirect", redirect()),
         ("URLRewrite", "urlRewrite", rewrite()),
-        (
-            "ExtensionRef",
-            "extensionRef",
-            reference("A controller-specific filter.", false),
-        ),
+        ("ExtensionRef", "extensionRef", reference("A controller-specific filter.", false)),
         ("CORS", "cors", cors()),
     ];
     let names: Vec<&str> = union.iter().map(|(name, ..)| *name).collect();
     let type_rules = union.iter().map(|(name, field, _)| {
         let rule = format!("(self.type == '{name}') == has(self.{field})");
-        (
-            rule,
-            format!("{field} must be set if and only if type is {name}"),
-        )
+        (rule, format!("{field} must be set if and only if type is {name}"))
     });
     let type_rules: Vec<(String, String)> = type_rules.collect();
-    let type_rules: Vec<(&str, &str)> = type_rules
-        .iter()
-        .map(|(rule, message)| (&**rule, &**message))
-        .collect();
+    let type_rules: Vec<(&str, &str)> =
+        type_rules.iter().map(|(rule, message)| (&**rule, &**message)).collect();
     let mut fields = vec![("type", enum_string("The type of the filter.", &names, None))];
     fields.extend(union.into_iter().map(|(_, field, schema)| (field, schema)));
     let filter = object("A filter for requests or responses.", &["type"], fields);
-    let list = list_of(
-        "Filters that process requests and responses.",
-        16,
-        rules(filter, &type_rules),
-    );
+    let list =
+        list_of("Filters that process requests and responses.", 16, rules(filter, &type_rules));
     rules(
         atomic(list),
         &[
@@ -324,15 +278,8 @@ fn rewrite() -> Value {
 }
 
 fn mirror() -> Value {
-    let backend = object(
-        "The backend that receives the copies.",
-        &["name"],
-        backend_fields(),
-    );
-    let denominator = with(
-        int32("The fraction's denominator.", 1),
-        json!({"default": 100}),
-    );
+    let backend = object("The backend that receives the copies.", &["name"], backend_fields());
+    let denominator = with(int32("The fraction's denominator.", 1), json!({"default": 100}));
     let fraction = object! {
         "The fraction of requests to mirror.", required = ["numerator"];
         "numerator": int32("The fraction's numerator.", 0),
@@ -340,10 +287,7 @@ fn mirror() -> Value {
     };
     let fraction = rules(
         fraction,
-        &[(
-            "self.numerator <= self.denominator",
-            "numerator must not exceed denominator",
-        )],
+        &[("self.numerator <= self.denominator", "numerator must not exceed denominator")],
     );
     let mirror = object! {
         "Sends copies of requests to a backend, and ignores its responses.", required = ["backendRef"];
@@ -362,36 +306,22 @@ fn mirror() -> Value {
 
 fn cors() -> Value {
     let set = |description: &str, max: usize, items: Value| {
-        with(
-            list_of(description, max, items),
-            json!({"x-kubernetes-list-type": "set"}),
-        )
+        with(list_of(description, max, items), json!({"x-kubernetes-list-type": "set"}))
     };
     let exclusive_wildcard = |list: Value| {
         rules(
             list,
-            &[(
-                "!('*' in self) || size(self) == 1",
-                "* cannot be combined with other values",
-            )],
+            &[("!('*' in self) || size(self) == 1", "* cannot be combined with other values")],
         )
     };
-    let header = || {
-        with(
-            bounded_string("A header.", 1, 256),
-            json!({"pattern": HEADER}),
-        )
-    };
+    let header = || with(bounded_string("A header.", 1, 256), json!({"pattern": HEADER}));
     let origin = with(
         bounded_string("An origin, such as https://example.com.", 1, 253),
         json!({"pattern": "(^\\*$)|(^(http(s)?):\\/\\/(((\\*\\.)?([a-zA-Z0-9\\-]+\\.)*[a-zA-Z0-9-]+|\\*)(:([0-9]{1,5}))?)$)"}),
     );
     let methods: Vec<&str> = METHODS.into_iter().chain(["*"]).collect();
     let age = with(
-        int32(
-            "Seconds for which browsers may cache a preflight response.",
-            1,
-        ),
+        int32("Seconds for which browsers may cache a preflight response.", 1),
         json!({"default": 5}),
     );
     object! {

@@ -14,13 +14,8 @@ pub fn with(mut schema: Value, keywords: Value) -> Value {
 
 /// Adds CEL rules with their error messages.
 pub fn rules(schema: Value, rules: &[(&str, &str)]) -> Value {
-    let rules = rules
-        .iter()
-        .map(|(rule, message)| json!({"rule": rule, "message": message}));
-    with(
-        schema,
-        json!({"x-kubernetes-validations": rules.collect::<Vec<_>>()}),
-    )
+    let rules = rules.iter().map(|(rule, message)| json!({"rule": rule, "message": message}));
+    with(schema, json!({"x-kubernetes-validations": rules.collect::<Vec<_>>()}))
 }
 
 pub fn string(description: &str) -> Value {
@@ -29,10 +24,7 @@ pub fn string(description: &str) -> Value {
 
 /// A string with a minimum and a maximum length.
 pub fn bounded_string(description: &str, min: usize, max: usize) -> Value {
-    with(
-        string(description),
-        json!({"minLength": min, "maxLength": max}),
-    )
+    with(string(description), json!({"minLength": min, "maxLength": max}))
 }
 
 /// A string that must be one of `values`.
@@ -56,9 +48,7 @@ pub fn port(description: &str) -> Value {
 }
 
 pub fn object(description: &str, required: &[&str], fields: Vec<(&str, Value)>) -> Value {
-    let fields = fields
-        .into_iter()
-        .map(|(name, schema)| (name.to_owned(), schema));
+    let fields = fields.into_iter().map(|(name, schema)| (name.to_owned(), schema));
     let mut object = json!({
         "type": "object",
         "description": description,
@@ -82,19 +72,13 @@ pub fn atomic(list: Value) -> Value {
 
 /// Makes a list keyed by a field of its items.
 pub fn keyed(list: Value, key: &str) -> Value {
-    with(
-        list,
-        json!({"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": [key]}),
-    )
+    with(list, json!({"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": [key]}))
 }
 
 /// An API group.
 pub fn group(description: &str, default: Option<&str>) -> Value {
     let pattern = format!("^$|^{LABEL}(\\.{LABEL})*$");
-    let schema = with(
-        string(description),
-        json!({"maxLength": 253, "pattern": pattern}),
-    );
+    let schema = with(string(description), json!({"maxLength": 253, "pattern": pattern}));
     or_default(schema, default)
 }
 
@@ -108,38 +92,26 @@ pub fn name(description: &str) -> Value {
 }
 
 pub fn namespace(description: &str) -> Value {
-    with(
-        bounded_string(description, 1, 63),
-        json!({"pattern": format!("^{LABEL}$")}),
-    )
+    with(bounded_string(description, 1, 63), json!({"pattern": format!("^{LABEL}$")}))
 }
 
 /// The name of a section of an object, such as a listener. It must be a DNS subdomain.
 pub fn section(description: &str) -> Value {
     let pattern = format!("^{LABEL}(\\.{LABEL})*$");
-    with(
-        bounded_string(description, 1, 253),
-        json!({"pattern": pattern}),
-    )
+    with(bounded_string(description, 1, 253), json!({"pattern": pattern}))
 }
 
 /// A hostname, optionally with the wildcard prefix `*.`.
 pub fn hostname(description: &str) -> Value {
     let pattern = format!("^(\\*\\.)?{LABEL}(\\.{LABEL})*$");
-    with(
-        bounded_string(description, 1, 253),
-        json!({"pattern": pattern}),
-    )
+    with(bounded_string(description, 1, 253), json!({"pattern": pattern}))
 }
 
 /// A controller name: a domain followed by a path.
 pub fn controller(description: &str) -> Value {
     let path = "[A-Za-z0-9\\/\\-._~%!$&'()*+,;=:]+";
     let pattern = format!("^{LABEL}(\\.{LABEL})*\\/{path}$");
-    with(
-        bounded_string(description, 1, 253),
-        json!({"pattern": pattern}),
-    )
+    with(bounded_string(description, 1, 253), json!({"pattern": pattern}))
 }
 
 /// A map of strings, such as labels.
@@ -160,10 +132,7 @@ pub fn reference(description: &str, is_namespaced: bool) -> Value {
         "name": name("Name of the object."),
     };
     if is_namespaced {
-        fields.push((
-            "namespace",
-            namespace("Defaults to the referring object's namespace."),
-        ));
+        fields.push(("namespace", namespace("Defaults to the referring object's namespace.")));
     }
     object(description, &["group", "kind", "name"], fields)
 }
@@ -183,10 +152,7 @@ pub fn selector(description: &str) -> Value {
     let labels = json!({"type": "object", "additionalProperties": {"type": "string"},
         "description": "Labels that must have these values."});
     let fields = vec![("matchExpressions", expressions), ("matchLabels", labels)];
-    with(
-        object(description, &[], fields),
-        json!({"x-kubernetes-map-type": "atomic"}),
-    )
+    with(object(description, &[], fields), json!({"x-kubernetes-map-type": "atomic"}))
 }
 
 /// A list of `metav1.Condition`.

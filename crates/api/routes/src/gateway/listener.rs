@@ -27,10 +27,7 @@ impl ListenerState<'_> {
 
     /// The listener as the proxies' routing table represents it.
     pub fn proxy_listener(&self) -> Listener {
-        Listener {
-            secure: self.spec.protocol == "HTTPS",
-            host: self.host(),
-        }
+        Listener { secure: self.spec.protocol == "HTTPS", host: self.host() }
     }
 
     pub fn host(&self) -> Host {
@@ -50,10 +47,8 @@ pub fn listeners<'a>(
         .iter()
         .map(|spec| {
             let mut state = listener(spec, namespace, resolver);
-            state.rejection = state
-                .rejection
-                .take()
-                .or_else(|| check_client_validation(gateway, spec));
+            state.rejection =
+                state.rejection.take().or_else(|| check_client_validation(gateway, spec));
             state
         })
         .collect()
@@ -83,10 +78,7 @@ fn listener<'a>(
             Err(reason) => unresolved = Some(reason),
         }
     }
-    let kinds = spec
-        .allowed_routes
-        .as_ref()
-        .map(|allowed| allowed.kinds.as_slice());
+    let kinds = spec.allowed_routes.as_ref().map(|allowed| allowed.kinds.as_slice());
     let kinds = kinds.unwrap_or_default();
     let is_http = |kind: &ObjectRef| {
         kind.kind == "HTTPRoute" && (kind.group.is_empty() || kind.group == GROUP)
@@ -144,11 +136,8 @@ fn secret(
         let message = format!("{} {name} is not a Secret", reference.kind);
         return Err(ConditionReason::new("InvalidCertificateRef", message));
     }
-    if !is_reference_allowed(
-        resolver,
-        ("Gateway", own_namespace),
-        ("", "Secret", namespace, name),
-    ) {
+    if !is_reference_allowed(resolver, ("Gateway", own_namespace), ("", "Secret", namespace, name))
+    {
         let message = format!("no ReferenceGrant allows Secret {namespace}/{name}");
         return Err(ConditionReason::new("RefNotPermitted", message));
     }
@@ -157,8 +146,5 @@ fn secret(
 
 /// An empty set of routes, which makes nodes open their ports for a Gateway that has no HTTPRoutes.
 pub fn routes_of_gateway(gateway: &Gateway) -> Routes {
-    Routes {
-        created: crate::rule::created(&gateway.metadata),
-        ..Routes::default()
-    }
+    Routes { created: crate::rule::created(&gateway.metadata), ..Routes::default() }
 }

@@ -66,10 +66,7 @@ pub fn route_problems(route: &HttpRoute, resolver: &dyn ObjectResolver) -> Vec<P
     for (idx, rule) in route.spec.rules.iter().enumerate() {
         let field = |name: &str| format!("spec.rules[{idx}].{name}");
         problems.extend(unsupported(&field("retry"), &rule.retry));
-        problems.extend(unsupported(
-            &field("sessionPersistence"),
-            &rule.session_persistence,
-        ));
+        problems.extend(unsupported(&field("sessionPersistence"), &rule.session_persistence));
         let mut filters = rule.backend_refs.iter().flat_map(|it| &it.filters);
         if filters.any(|filter| filter.request_redirect.is_some()) {
             let field = field("backendRefs");

@@ -104,11 +104,7 @@ pub fn evaluate(route: &HttpRoute, resolver: &dyn ObjectResolver) -> EvaluatedRo
             parent.accepted = Err(ConditionReason::new("UnsupportedValue", cause));
         }
     }
-    EvaluatedRoute {
-        parents,
-        routes,
-        excess,
-    }
+    EvaluatedRoute { parents, routes, excess }
 }
 
 /// The listeners of a Gateway that a route attaches to.
@@ -145,12 +141,8 @@ fn attach(
         let message = "no listener matches a hostname of this route";
         return Err(ConditionReason::new("NoMatchingListenerHostname", message));
     }
-    let served = intersecting
-        .into_iter()
-        .filter(|listener| listener.rejection.is_none());
-    Ok(served
-        .map(|listener| (listener.spec.name.clone(), listener.proxy_listener()))
-        .collect())
+    let served = intersecting.into_iter().filter(|listener| listener.rejection.is_none());
+    Ok(served.map(|listener| (listener.spec.name.clone(), listener.proxy_listener())).collect())
 }
 
 fn allows(
@@ -162,9 +154,7 @@ fn allows(
     let allowed = listener.spec.allowed_routes.as_ref();
     let namespaces = allowed.and_then(|allowed| allowed.namespaces.as_ref());
     let namespace = route.metadata.namespace.as_deref().unwrap_or_default();
-    let from = namespaces
-        .and_then(|it| it.from.as_deref())
-        .unwrap_or("Same");
+    let from = namespaces.and_then(|it| it.from.as_deref()).unwrap_or("Same");
     let selector = namespaces.and_then(|it| it.selector.as_ref());
     listener.allows_http_routes
         && match from {
@@ -209,18 +199,10 @@ fn to_match(route_match: &HttpRouteMatch) -> Match {
     let value = path.map_or("/", |path| path.value.as_str());
     let is_exact = path.is_some_and(|path| path.r#type.as_deref() == Some("Exact"));
     Match {
-        path: if is_exact {
-            PathMatch::Exact(value.to_owned())
-        } else {
-            PathMatch::prefix(value)
-        },
+        path: if is_exact { PathMatch::Exact(value.to_owned()) } else { PathMatch::prefix(value) },
         method: route_match.method.clone(),
         headers: route_match.headers.iter().map(Condition::header).collect(),
-        query: route_match
-            .query_params
-            .iter()
-            .map(Condition::header)
-            .collect(),
+        query: route_match.query_params.iter().map(Condition::header).collect(),
     }
 }
 
@@ -248,9 +230,7 @@ fn target(
 
 /// An invalid backend keeps its weight, so that its share of the requests fails.
 fn backend(reference: &BackendRef, target: Result<(String, i32), ConditionReason>) -> Backend {
-    let service = target
-        .as_ref()
-        .map_or_else(|_| String::new(), |_| reference.name.clone());
+    let service = target.as_ref().map_or_else(|_| String::new(), |_| reference.name.clone());
     let (namespace, port) = target.unwrap_or_default();
     Backend {
         namespace,
@@ -264,16 +244,7 @@ fn backend(reference: &BackendRef, target: Result<(String, i32), ConditionReason
 /// The shorter of the two timeouts, or 0 if the rule sets neither.
 fn timeout_ms(rule: &HttpRouteRule) -> u64 {
     let both = [&rule.timeouts.request, &rule.timeouts.backend_request];
-    let timeouts = both
-        .into_iter()
-        .flatten()
-        .filter_map(|text| parse_duration_ms(text));
-    let timeouts = timeouts.map(|limit_ms| {
-        if limit_ms == 0 {
-            UNLIMITED_MS
-        } else {
-            limit_ms
-        }
-    });
+    let timeouts = both.into_iter().flatten().filter_map(|text| parse_duration_ms(text));
+    let timeouts = timeouts.map(|limit_ms| if limit_ms == 0 { UNLIMITED_MS } else { limit_ms });
     timeouts.min().unwrap_or(0)
 }

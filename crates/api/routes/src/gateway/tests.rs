@@ -36,10 +36,7 @@ impl ObjectResolver for FakeResolver {
 
     fn grants(&self, namespace: &str) -> Vec<Arc<ReferenceGrant>> {
         let grant = self.grant.clone().filter(|_| namespace == "infra");
-        grant
-            .into_iter()
-            .map(|grant| Arc::new(decode(json!({"spec": grant}))))
-            .collect()
+        grant.into_iter().map(|grant| Arc::new(decode(json!({"spec": grant})))).collect()
     }
 
     fn namespace_matches(&self, _: &LabelSelector, namespace: &str) -> bool {
@@ -119,10 +116,7 @@ fn invalid_listeners_report_reasons() {
     assert_eq!(states[2].secrets, [("infra".to_owned(), "cert".to_owned())]);
     let odd = &states[3];
     assert_eq!(odd.rejection.as_ref().unwrap().reason, "PortUnavailable");
-    assert_eq!(
-        odd.unresolved_refs.as_ref().unwrap().reason,
-        "InvalidRouteKinds"
-    );
+    assert_eq!(odd.unresolved_refs.as_ref().unwrap().reason, "InvalidRouteKinds");
     assert!(!odd.allows_http_routes);
 }
 
@@ -166,11 +160,7 @@ fn http_route_rule_is_translated_for_the_routing_table() {
         }],
     });
     let evaluated = evaluate(&route("other", spec), &FakeResolver::default());
-    let reason = evaluated.parents[0]
-        .unresolved_refs
-        .as_ref()
-        .unwrap()
-        .reason;
+    let reason = evaluated.parents[0].unresolved_refs.as_ref().unwrap().reason;
     assert_eq!(reason, "BackendNotFound");
     let rule = &evaluated.routes.rules[0];
     assert_eq!(rule.matches[0].path, PathMatch::Prefix("/x".into()));
@@ -194,10 +184,7 @@ fn http_route_rule_is_translated_for_the_routing_table() {
 #[test]
 fn unsupported_features_of_routes_are_problems() {
     let problems = |parent: &str, rule: Value| {
-        let route = route(
-            "infra",
-            json!({"parentRefs": [{"name": parent}], "rules": [rule]}),
-        );
+        let route = route("infra", json!({"parentRefs": [{"name": parent}], "rules": [rule]}));
         let problems = route_problems(&route, &FakeResolver::default());
         Vec::from_iter(problems.into_iter().map(|problem| problem.message))
     };

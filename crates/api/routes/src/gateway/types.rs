@@ -166,9 +166,6 @@ impl ParentRef {
 impl Condition {
     /// Converts it to the type of the routing table.
     pub fn header(&self) -> Header {
-        Header {
-            name: self.name.clone(),
-            value: self.value.clone(),
-        }
+        Header { name: self.name.clone(), value: self.value.clone() }
     }
 }

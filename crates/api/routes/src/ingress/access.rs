@@ -24,18 +24,14 @@ const AUTH_URL: &str = "auth-url";
 const MAX_USERS_BYTES: usize = 256 * 1024;
 const DEFAULT_BURST_MULTIPLIER: u32 = 5;
 
-const AUTH_TYPE: Syntax<&str> = Syntax {
-    expected: "basic (digest is not supported)",
-    parse: |text| one_of(text, &["basic"]),
-};
+const AUTH_TYPE: Syntax<&str> =
+    Syntax { expected: "basic (digest is not supported)", parse: |text| one_of(text, &["basic"]) };
 const SECRET_TYPE: Syntax<&str> = Syntax {
     expected: "auth-file or auth-map",
     parse: |text| one_of(text, &["auth-file", "auth-map"]),
 };
-const SATISFY: Syntax<&str> = Syntax {
-    expected: "all or any",
-    parse: |text| one_of(text, &["all", "any"]),
-};
+const SATISFY: Syntax<&str> =
+    Syntax { expected: "all or any", parse: |text| one_of(text, &["all", "any"]) };
 const SERVICE_URL: Syntax<ExternalAuth> = Syntax {
     expected: "an http or https URL whose host is a fixed name or $host, with no variables but common ones such as $request_uri",
     parse: parse_auth_url,
@@ -133,24 +129,16 @@ fn users(secret: &Secret, is_map: bool) -> (BTreeMap<String, String>, usize) {
         .map(|(key, value)| (key.as_str(), String::from_utf8_lossy(&value.0)))
         .collect();
     let entries: Vec<(&str, &str)> = if is_map {
-        texts
-            .iter()
-            .map(|(user, hash)| (*user, hash.trim()))
-            .collect()
+        texts.iter().map(|(user, hash)| (*user, hash.trim())).collect()
     } else {
-        let lines = texts
-            .iter()
-            .flat_map(|(_, text)| text.trim_start_matches('\u{feff}').lines());
+        let lines = texts.iter().flat_map(|(_, text)| text.trim_start_matches('\u{feff}').lines());
         lines
             .map(str::trim)
             .filter(|line| !line.is_empty() && !line.starts_with('#'))
             .map(|line| {
                 // A third field is a comment.
                 let mut fields = line.split(':');
-                (
-                    fields.next().unwrap_or_default(),
-                    fields.next().unwrap_or_default(),
-                )
+                (fields.next().unwrap_or_default(), fields.next().unwrap_or_default())
             })
             .collect()
     };
@@ -177,10 +165,9 @@ fn external_auth(ingress: &Ingress, annotations: &mut Annotations<'_>) -> Option
     let request_redirect = annotations.setting("auth-request-redirect", TEMPLATE);
     let always_set_cookie = annotations.setting("auth-always-set-cookie", BOOL);
     // Such an Ingress has relied on the `global-auth-url` of ingress-nginx.
-    for (name, is_set) in [
-        ("auth-signin", has_signin),
-        ("auth-response-headers", response_headers.is_some()),
-    ] {
+    for (name, is_set) in
+        [("auth-signin", has_signin), ("auth-response-headers", response_headers.is_some())]
+    {
         if is_set && !has_url {
             annotations.close(name, "requires auth-url");
         }
@@ -280,20 +267,13 @@ fn with_return_url(url: String, parameter: &str) -> String {
 fn limits(annotations: &mut Annotations<'_>) -> Option<Limits> {
     let mut number = |name: &str| annotations.essential(name, NUMBER).unwrap_or(0);
     let (per_second, per_minute) = (number("limit-rps"), number("limit-rpm"));
-    let (concurrent, multiplier) = (
-        number("limit-connections"),
-        number("limit-burst-multiplier"),
-    );
+    let (concurrent, multiplier) = (number("limit-connections"), number("limit-burst-multiplier"));
     let exempt = annotations.setting("limit-allowlist", NETWORKS);
     let former = annotations.setting("limit-whitelist", NETWORKS);
     (per_second > 0 || per_minute > 0 || concurrent > 0).then(|| Limits {
         per_second,
         per_minute,
-        burst_multiplier: if multiplier == 0 {
-            DEFAULT_BURST_MULTIPLIER
-        } else {
-            multiplier
-        },
+        burst_multiplier: if multiplier == 0 { DEFAULT_BURST_MULTIPLIER } else { multiplier },
         concurrent,
         exempt: exempt.or(former).unwrap_or_default(),
     })

@@ -21,10 +21,7 @@ impl<'a> Annotations<'a> {
     pub fn new(ingress: &'a Ingress) -> Self {
         let all = ingress.metadata.annotations.iter().flatten();
         let own = all.filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value.trim())));
-        Self {
-            unread: own.collect(),
-            problems: Vec::new(),
-        }
+        Self { unread: own.collect(), problems: Vec::new() }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -79,13 +76,9 @@ impl<'a> Annotations<'a> {
 
     /// Reports the annotations that start with `prefix` and only work together with the one named `required`.
     pub fn ignore_without(&mut self, prefix: &str, required: &str) {
-        let unused = self
-            .unread
-            .extract_if(.., |name, _| name.starts_with(prefix));
+        let unused = self.unread.extract_if(.., |name, _| name.starts_with(prefix));
         self.problems.extend(unused.map(|(name, _)| {
-            Problem::ignored(format!(
-                "annotation {PREFIX}{name} has no effect without {required}"
-            ))
+            Problem::ignored(format!("annotation {PREFIX}{name} has no effect without {required}"))
         }));
     }
 

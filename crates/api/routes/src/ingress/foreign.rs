@@ -79,10 +79,7 @@ pub struct Ports {
 }
 
 impl Ports {
-    pub const BOTH: Self = Self {
-        http: true,
-        https: true,
-    };
+    pub const BOTH: Self = Self { http: true, https: true };
 
     pub fn contains(self, secure: bool) -> bool {
         if secure { self.https } else { self.http }

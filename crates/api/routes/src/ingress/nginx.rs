@@ -51,10 +51,8 @@ const APP_ROOT: Syntax<String> = Syntax {
     expected: "an absolute path other than /",
     parse: |text| syntax::template(text).filter(|it| it.starts_with('/') && it != "/"),
 };
-const AFFINITY: Syntax<&str> = Syntax {
-    expected: "cookie",
-    parse: |text| one_of(text, &["cookie"]),
-};
+const AFFINITY: Syntax<&str> =
+    Syntax { expected: "cookie", parse: |text| one_of(text, &["cookie"]) };
 const SAME_SITE: Syntax<&str> = Syntax {
     expected: "None, Lax or Strict",
     parse: |text| one_of(text, &["None", "Lax", "Strict"]),
@@ -69,9 +67,7 @@ pub fn translate(
 ) -> Vec<Rule> {
     access::read(ingress, resolver, annotations, policy);
     policy.has_nginx_headers = true;
-    policy.max_body_bytes = annotations
-        .essential("proxy-body-size", SIZE)
-        .filter(|it| *it > 0);
+    policy.max_body_bytes = annotations.essential("proxy-body-size", SIZE).filter(|it| *it > 0);
     policy.https_redirect = https_redirect(ingress, annotations);
     policy.redirect = redirect(annotations);
     policy.app_root = annotations.setting("app-root", APP_ROOT);
@@ -111,20 +107,14 @@ pub fn translate(
         let message = format!(
             "this Ingress gets no requests: annotation {PREFIX}canary is not supported; use an HTTPRoute with weights"
         );
-        annotations
-            .problems
-            .push(Problem::new(ProblemKind::NotServed, message));
+        annotations.problems.push(Problem::new(ProblemKind::NotServed, message));
         rules.clear();
     }
     rules
 }
 
 fn path_match(path: &HTTPIngressPath, use_regex: bool, rewrite_target: Option<&str>) -> PathMatch {
-    let text = path
-        .path
-        .as_deref()
-        .filter(|it| !it.is_empty())
-        .unwrap_or("/");
+    let text = path.path.as_deref().filter(|it| !it.is_empty()).unwrap_or("/");
     let is_specific = path.path_type == "ImplementationSpecific";
     // In ingress-nginx, one Ingress with `use-regex` turns the paths of all others on its host into expressions.
     let looks_like_regex = is_specific && text.contains(['*', '(', '[', '|', '$', '\\']);
@@ -141,15 +131,9 @@ fn path_match(path: &HTTPIngressPath, use_regex: bool, rewrite_target: Option<&s
 /// Closes the Ingress if a regular expression cannot be used. Its rule then keeps all requests that it may have meant: an
 /// invalid expression stays in place, so that it keeps its rank, and the proxies match its literal prefix.
 fn check_regexes(rules: &mut [Rule], problems: &mut Vec<Problem>) {
-    let paths = rules
-        .iter_mut()
-        .flat_map(|rule| &mut rule.matches)
-        .map(|it| &mut it.path);
+    let paths = rules.iter_mut().flat_map(|rule| &mut rule.matches).map(|it| &mut it.path);
     let mut n_large = 0;
-    for (idx, path) in paths
-        .filter(|it| matches!(it, PathMatch::Regex(_)))
-        .enumerate()
-    {
+    for (idx, path) in paths.filter(|it| matches!(it, PathMatch::Regex(_))).enumerate() {
         if idx == MAX_REGEXES {
             let cause = format!("it has more than {MAX_REGEXES} regular expressions; split it");
             problems.push(Problem::closed(cause));
@@ -169,11 +153,7 @@ fn check_regexes(rules: &mut [Rule], problems: &mut Vec<Problem>) {
         } else if let Some(Err(error)) = compiled {
             // The last line names the cause; the others draw the expression.
             let error = error.to_string();
-            let cause = error
-                .lines()
-                .last()
-                .unwrap_or_default()
-                .trim_start_matches("error: ");
+            let cause = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
             problems.push(Problem::closed(format!(
                 "the path {} is not a supported regular expression: {cause}",
                 quote(path.text())
@@ -208,15 +188,9 @@ fn redirect(annotations: &mut Annotations<'_>) -> Option<Redirect> {
             return None;
         };
         let status_code = annotations.setting(&code_name, REDIRECT_CODE);
-        Some(Redirect {
-            location,
-            status_code: status_code.unwrap_or(default_code),
-        })
+        Some(Redirect { location, status_code: status_code.unwrap_or(default_code) })
     };
-    let (temporal, permanent) = (
-        read("temporal-redirect", 302),
-        read("permanent-redirect", 301),
-    );
+    let (temporal, permanent) = (read("temporal-redirect", 302), read("permanent-redirect", 301));
     temporal.or(permanent)
 }
 
@@ -257,12 +231,8 @@ fn cors(annotations: &mut Annotations<'_>) -> Option<Cors> {
         methods: methods.unwrap_or_else(|| DEFAULT_CORS_METHODS.to_owned()),
         headers: headers.unwrap_or_else(|| DEFAULT_CORS_HEADERS.to_owned()),
         expose_headers,
-        allow_credentials: annotations
-            .essential("cors-allow-credentials", BOOL)
-            .unwrap_or(true),
-        max_age_s: annotations
-            .setting("cors-max-age", NUMBER)
-            .unwrap_or(DEFAULT_CORS_MAX_AGE_S),
+        allow_credentials: annotations.essential("cors-allow-credentials", BOOL).unwrap_or(true),
+        max_age_s: annotations.setting("cors-max-age", NUMBER).unwrap_or(DEFAULT_CORS_MAX_AGE_S),
     })
 }
 
@@ -309,9 +279,7 @@ fn affinity(annotations: &mut Annotations<'_>) -> Option<Affinity> {
         name: name.unwrap_or_else(|| DEFAULT_COOKIE.to_owned()),
         path: annotations.setting("session-cookie-path", COOKIE_ATTRIBUTE),
         domain: annotations.setting("session-cookie-domain", COOKIE_ATTRIBUTE),
-        same_site: annotations
-            .setting("session-cookie-samesite", SAME_SITE)
-            .map(str::to_owned),
+        same_site: annotations.setting("session-cookie-samesite", SAME_SITE).map(str::to_owned),
         secure: annotations.setting("session-cookie-secure", BOOL),
         max_age_s: annotations.setting("session-cookie-max-age", SECONDS),
         expires_s: annotations.setting("session-cookie-expires", SECONDS),

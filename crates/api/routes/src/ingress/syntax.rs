@@ -25,10 +25,8 @@ pub const BOOL: Syntax<bool> = Syntax {
     },
 };
 
-pub const NUMBER: Syntax<u32> = Syntax {
-    expected: "a whole number",
-    parse: |text| text.parse().ok(),
-};
+pub const NUMBER: Syntax<u32> =
+    Syntax { expected: "a whole number", parse: |text| text.parse().ok() };
 
 pub const SECONDS: Syntax<u32> = Syntax {
     expected: "a positive number of seconds",
@@ -74,13 +72,7 @@ pub const TEMPLATE: Syntax<String> = Syntax {
 pub const URL: Syntax<String> = Syntax {
     expected: "a URL or an absolute path, with at most 16 variables, and only common ones such as $host and $request_uri",
     parse: |text| {
-        let starts = [
-            "http://",
-            "https://",
-            "$scheme://",
-            "$pass_access_scheme://",
-            "/",
-        ];
+        let starts = ["http://", "https://", "$scheme://", "$pass_access_scheme://", "/"];
         template(text).filter(|_| starts.iter().any(|start| text.starts_with(start)))
     },
 };
@@ -98,10 +90,8 @@ pub const METHOD: Syntax<String> = Syntax {
     },
 };
 
-pub const TOKEN: Syntax<String> = Syntax {
-    expected: "a name without spaces or separators",
-    parse: token,
-};
+pub const TOKEN: Syntax<String> =
+    Syntax { expected: "a name without spaces or separators", parse: token };
 
 pub const TOKENS: Syntax<Vec<String>> = Syntax {
     expected: "names, separated by commas",

@@ -19,9 +19,7 @@ impl Resolver for FakeResolver {
             "traefik" => "traefik.io/ingress-controller",
             _ => return None,
         };
-        Some(Arc::new(decode(
-            json!({"spec": {"controller": controller}}),
-        )))
+        Some(Arc::new(decode(json!({"spec": {"controller": controller}}))))
     }
 
     fn secret(&self, _: &str, name: &str) -> Option<Arc<Secret>> {
@@ -31,10 +29,7 @@ impl Resolver for FakeResolver {
             _ => return None,
         };
         let data = [("auth".to_owned(), k8s_openapi::ByteString(text.into()))];
-        Some(Arc::new(Secret {
-            data: Some(data.into()),
-            ..Secret::default()
-        }))
+        Some(Arc::new(Secret { data: Some(data.into()), ..Secret::default() }))
     }
 
     fn service(&self, _: &str, name: &str) -> Option<Arc<Service>> {
@@ -44,15 +39,9 @@ impl Resolver for FakeResolver {
 
 /// An Ingress for `a.io`. `annotations` are `KEY=VALUE`, separated by spaces; a key without a domain is one of ingress-nginx.
 fn ingress(class: &str, path: &str, annotations: &str) -> Ingress {
-    let pairs = annotations
-        .split(' ')
-        .filter_map(|pair| pair.split_once('='));
+    let pairs = annotations.split(' ').filter_map(|pair| pair.split_once('='));
     let pairs = pairs.map(|(key, value)| {
-        let prefix = if key.contains('/') {
-            ""
-        } else {
-            annotations::PREFIX
-        };
+        let prefix = if key.contains('/') { "" } else { annotations::PREFIX };
         (format!("{prefix}{key}"), Value::from(value))
     });
     let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
@@ -131,46 +120,23 @@ fn restrictions_that_cannot_be_enforced_close_the_ingress() {
         "konghq.com/plugins=key",
     ] {
         let ingress = ingress("kontiki", "/", annotations);
-        assert_eq!(
-            kinds(&ingress).first(),
-            Some(&ProblemKind::Closed),
-            "{annotations}"
-        );
-        assert!(
-            routes(&ingress).annotated.unwrap().policy.is_closed,
-            "{annotations}"
-        );
+        assert_eq!(kinds(&ingress).first(), Some(&ProblemKind::Closed), "{annotations}");
+        assert!(routes(&ingress).annotated.unwrap().policy.is_closed, "{annotations}");
     }
 }
 
 #[test]
 fn other_annotations_are_reported_unless_they_are_fulfilled() {
     for (annotations, n_ignored) in [
-        (
-            "custom-http-errors=404 proxy-read-timeout=soon cors-max-age=1",
-            3,
-        ),
-        (
-            "traefik.ingress.kubernetes.io/router.priority=1 auth-cache-key=x",
-            2,
-        ),
-        (
-            "enable-modsecurity=false proxy-buffering=off proxy-buffer-size=8k",
-            0,
-        ),
+        ("custom-http-errors=404 proxy-read-timeout=soon cors-max-age=1", 3),
+        ("traefik.ingress.kubernetes.io/router.priority=1 auth-cache-key=x", 2),
+        ("enable-modsecurity=false proxy-buffering=off proxy-buffer-size=8k", 0),
         ("cert-manager.io/issuer=x example.com/author=x", 0),
         ("auth-type=basic auth-secret=d/users auth-realm=x", 0),
-        (
-            "auth-url=https://$host/auth auth-signin=https://$host/start",
-            0,
-        ),
+        ("auth-url=https://$host/auth auth-signin=https://$host/start", 0),
     ] {
         let expected = vec![ProblemKind::Ignored; n_ignored];
-        assert_eq!(
-            kinds(&ingress("kontiki", "/", annotations)),
-            expected,
-            "{annotations}"
-        );
+        assert_eq!(kinds(&ingress("kontiki", "/", annotations)), expected, "{annotations}");
     }
 }
 
@@ -231,12 +197,9 @@ fn longest_regular_expression_wins_and_an_invalid_one_keeps_its_requests() {
         ingress("nginx", "/in/(?!x)", "use-regex=true"),
     ];
     assert_eq!(kinds(&all[3]), [ProblemKind::Closed]);
-    for (path, expected) in [
-        ("/va", "/"),
-        ("/V12/xy", "/v[0-9]+"),
-        ("/v12/x", "/v[0-9]+/x$"),
-        ("/in/y", "/in/(?!x)"),
-    ] {
+    for (path, expected) in
+        [("/va", "/"), ("/V12/xy", "/v[0-9]+"), ("/v12/x", "/v[0-9]+/x$"), ("/in/y", "/in/(?!x)")]
+    {
         assert_eq!(policies(&all, path), expected, "{path}");
     }
 }
@@ -244,10 +207,7 @@ fn longest_regular_expression_wins_and_an_invalid_one_keeps_its_requests() {
 #[test]
 fn a_trailing_slash_makes_a_path_longer() {
     let restricted = "use-regex=true whitelist-source-range=10.0.0.0/8";
-    let all = [
-        ingress("nginx", "/files", ""),
-        ingress("nginx", "/files/", restricted),
-    ];
+    let all = [ingress("nginx", "/files", ""), ingress("nginx", "/files/", restricted)];
     assert_eq!(policies(&all, "/files"), "/files");
     assert_eq!(policies(&all, "/files/x"), "/files/");
 }
@@ -255,19 +215,13 @@ fn a_trailing_slash_makes_a_path_longer() {
 #[test]
 fn an_invalid_regular_expression_keeps_its_rank() {
     let restricted = "use-regex=true whitelist-source-range=10.0.0.0/8";
-    let all = [
-        ingress("nginx", "/", ""),
-        ingress("nginx", "/(?!public)", restricted),
-    ];
+    let all = [ingress("nginx", "/", ""), ingress("nginx", "/(?!public)", restricted)];
     assert_eq!(policies(&all, "/admin"), "/(?!public)");
 }
 
 #[test]
 fn client_certificates_close_the_host() {
-    let all = [
-        ingress("nginx", "/a", "auth-tls-secret=d/ca"),
-        ingress("nginx", "/b", ""),
-    ];
+    let all = [ingress("nginx", "/a", "auth-tls-secret=d/ca"), ingress("nginx", "/b", "")];
     assert_eq!(policies(&all, "/b"), "/b /a");
 }
 

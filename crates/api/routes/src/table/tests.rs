@@ -34,9 +34,7 @@ fn request(text: &str) -> (String, Parts) {
 fn service(table: &Table, text: &str) -> String {
     let (host, parts) = request(text);
     let found = table.find(false, &host, &parts);
-    found.map_or("none".into(), |found| {
-        found.rule.backends[0].service.clone()
-    })
+    found.map_or("none".into(), |found| found.rule.backends[0].service.clone())
 }
 
 #[test]
@@ -72,14 +70,8 @@ fn paths_match_by_segment_and_the_longest_wins() {
 
 #[test]
 fn hosts_take_precedence_and_default_backends_come_last() {
-    let one = ingress(
-        "fallback",
-        &[
-            "a.io Prefix /a exact",
-            "*.a.io Prefix / wild",
-            "- Prefix /any any",
-        ],
-    );
+    let one =
+        ingress("fallback", &["a.io Prefix /a exact", "*.a.io Prefix / wild", "- Prefix /any any"]);
     let table = Table::new([("x", &one)]);
     for (request, expected) in [
         ("GET a.io/a", "exact"),
@@ -92,11 +84,7 @@ fn hosts_take_precedence_and_default_backends_come_last() {
     }
     let other = ingress("", &["b.io Prefix /b b"]);
     let table = Table::new([("x", &one), ("y", &other)]);
-    assert_eq!(
-        service(&table, "GET b.io/x"),
-        "fallback",
-        "a default backend applies to all hosts"
-    );
+    assert_eq!(service(&table, "GET b.io/x"), "fallback", "a default backend applies to all hosts");
 }
 
 #[test]
@@ -114,10 +102,7 @@ fn older_object_wins_between_equal_rules() {
 
 #[test]
 fn methods_headers_and_queries_narrow_a_path() {
-    let named = |name: &str, value: &str| Header {
-        name: name.into(),
-        value: value.into(),
-    };
+    let named = |name: &str, value: &str| Header { name: name.into(), value: value.into() };
     let base = Match {
         path: PathMatch::prefix("/"),
         method: None,
@@ -130,10 +115,7 @@ fn methods_headers_and_queries_narrow_a_path() {
         edited
     };
     let rule = |host: &str, service: &str, request_match: Match| Rule {
-        listeners: vec![Listener {
-            secure: false,
-            host: Host::Any,
-        }],
+        listeners: vec![Listener { secure: false, host: Host::Any }],
         hosts: vec![Host::from_gateway(host)],
         matches: vec![request_match],
         filters: vec![Filter::default()],

@@ -51,9 +51,7 @@ impl PrinterColumn {
         match (&*self.kind, value) {
             _ if self.is_text => format_value(value).into(),
             ("integer", Value::Number(number)) => {
-                let whole = number
-                    .as_i64()
-                    .or_else(|| number.as_f64().map(|n| n as i64));
+                let whole = number.as_i64().or_else(|| number.as_f64().map(|n| n as i64));
                 whole.map_or(Value::Null, Value::from)
             }
             ("number", Value::Number(_)) | ("boolean", Value::Bool(_)) => value.clone(),
@@ -89,19 +87,13 @@ pub(crate) fn from_version(version: &Value) -> Vec<PrinterColumn> {
 
 pub(crate) fn definitions(columns: &[PrinterColumn]) -> Value {
     let declared = columns.iter().map(|column| column.definition.clone());
-    std::iter::once(Column::NAME.definition())
-        .chain(declared)
-        .collect()
+    std::iter::once(Column::NAME.definition()).chain(declared).collect()
 }
 
 pub(crate) fn row(columns: &[PrinterColumn], object: &Value, now_unix_ms: u64) -> Vec<Value> {
     let mut budget = Budget(WORK_PER_BYTE * Size::measure(object).bytes);
-    let declared = columns
-        .iter()
-        .map(|column| column.cell(object, now_unix_ms, &mut budget));
-    std::iter::once(crate::table::name(object))
-        .chain(declared)
-        .collect()
+    let declared = columns.iter().map(|column| column.cell(object, now_unix_ms, &mut budget));
+    std::iter::once(crate::table::name(object)).chain(declared).collect()
 }
 
 #[cfg(test)]

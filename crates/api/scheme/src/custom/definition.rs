@@ -94,11 +94,7 @@ pub fn kinds_from_crd(object: &Value, revision: u64) -> CustomKinds {
     let definition = Arc::new(Definition::new(object, revision));
     let make = |index, stored| {
         let definition = Arc::clone(&definition);
-        let kind = CustomKind {
-            definition,
-            index,
-            stored,
-        };
+        let kind = CustomKind { definition, index, stored };
         Kind::Custom(Arc::new(kind))
     };
     let stored = versions_of(object)
@@ -111,17 +107,11 @@ pub fn kinds_from_crd(object: &Value, revision: u64) -> CustomKinds {
             Some(kind) if version["storage"] == true => kind.clone(),
             stored => make(index, stored.clone()),
         });
-    CustomKinds {
-        served: served.collect(),
-        stored: stored.clone(),
-    }
+    CustomKinds { served: served.collect(), stored: stored.clone() }
 }
 
 fn versions_of(definition: &Value) -> impl Iterator<Item = &Value> {
-    definition["spec"]["versions"]
-        .as_array()
-        .into_iter()
-        .flatten()
+    definition["spec"]["versions"].as_array().into_iter().flatten()
 }
 
 impl CustomKind {
@@ -149,10 +139,7 @@ impl Version {
         let structural = Structural::from_json(published);
         let name = version["name"].as_str().unwrap_or_default();
         let api_version = format!("{group}/{name}");
-        let subresources = [
-            ("scale", Subresource::Scale),
-            ("status", Subresource::Status),
-        ];
+        let subresources = [("scale", Subresource::Scale), ("status", Subresource::Status)];
         let subresources = subresources
             .into_iter()
             .filter(|(name, _)| version["subresources"][*name].is_object())

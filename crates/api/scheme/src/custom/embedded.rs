@@ -58,12 +58,7 @@ pub(crate) fn check(schema: &Structural, object: &mut Value) -> Result<Vec<Strin
         }
         let found = check_metadata("ObjectMeta", value)?;
         let room = MAX_REPORTED - unknown.len();
-        unknown.extend(
-            found
-                .into_iter()
-                .take(room)
-                .map(|field| format!("{path}.{field}")),
-        );
+        unknown.extend(found.into_iter().take(room).map(|field| format!("{path}.{field}")));
         Ok(())
     })?;
     Ok(unknown)

@@ -15,10 +15,7 @@ macro_rules! pattern {
     };
 }
 
-pattern!(
-    UUID,
-    r"(?i)^[0-9a-f]{8}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{12}$"
-);
+pattern!(UUID, r"(?i)^[0-9a-f]{8}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{12}$");
 pattern!(
     HOSTNAME,
     r"^([a-zA-Z0-9\p{S}\p{L}]((-?[a-zA-Z0-9\p{S}\p{L}]{0,62})?)|([a-zA-Z0-9\p{S}\p{L}](([a-zA-Z0-9-\p{S}\p{L}]{0,61}[a-zA-Z0-9\p{S}\p{L}])?)(\.)){1,}([a-zA-Z\p{L}]){2,63})$"
@@ -102,9 +99,7 @@ fn check(format: &str, text: &str) -> Option<bool> {
 /// The address in `Name <address>`.
 fn bare_address(text: &str) -> &str {
     let text = text.trim();
-    let named = text
-        .strip_suffix('>')
-        .and_then(|text| text.rsplit_once('<'));
+    let named = text.strip_suffix('>').and_then(|text| text.rsplit_once('<'));
     named.map_or(text, |(_, address)| address)
 }
 
@@ -128,13 +123,11 @@ fn digits(text: &str) -> String {
 
 fn luhn(digits: &str) -> bool {
     let sum: u32 = (digits.bytes().rev().enumerate())
-        .map(
-            |(index, digit)| match (index % 2, u32::from(digit - b'0')) {
-                (1, digit) if digit > 4 => digit * 2 - 9,
-                (1, digit) => digit * 2,
-                (_, digit) => digit,
-            },
-        )
+        .map(|(index, digit)| match (index % 2, u32::from(digit - b'0')) {
+            (1, digit) if digit > 4 => digit * 2 - 9,
+            (1, digit) => digit * 2,
+            (_, digit) => digit,
+        })
         .sum();
     sum.is_multiple_of(10)
 }
@@ -207,11 +200,7 @@ mod tests {
             ("email", "A B <a@example.com>", "a..b@example.com"),
             ("uri", "/a b", "http://a b/"),
             ("ipv4", "010.0.0.1", "::1"),
-            (
-                "date-time",
-                "2026-11-25t10:00:00.5+01:00",
-                "2026-11-25T10:00+01:00",
-            ),
+            ("date-time", "2026-11-25t10:00:00.5+01:00", "2026-11-25T10:00+01:00"),
             ("date-time", "2026-11-25T10:00:00Z", "2026-11-25 10:00"),
             ("bsonobjectid", "507f1f77bcf86cd799439011", "507f"),
         ] {

@@ -51,10 +51,7 @@ pub struct Error(String);
 impl JsonPath {
     /// Parses an expression without its surrounding braces.
     pub fn parse(text: &str) -> Result<Self, Error> {
-        let mut parser = Parser {
-            rest: text.trim(),
-            depth: 0,
-        };
+        let mut parser = Parser { rest: text.trim(), depth: 0 };
         let steps = parser.steps()?;
         match parser.rest {
             "" => Ok(Self(steps)),
@@ -108,12 +105,7 @@ fn take<'a>(
         (Step::Slice(from, to, stride), Value::Array(items)) => {
             let len = items.len() as i64;
             let bound = |position: i64| {
-                if position < 0 {
-                    position + len
-                } else {
-                    position
-                }
-                .clamp(0, len) as usize
+                if position < 0 { position + len } else { position }.clamp(0, len) as usize
             };
             let (from, to) = (bound(from.unwrap_or(0)), bound(to.unwrap_or(len)));
             let stride = stride.unwrap_or(1).max(1) as usize;
@@ -149,11 +141,7 @@ fn take<'a>(
 }
 
 fn index(position: i64, len: usize) -> Option<usize> {
-    let position = if position < 0 {
-        position + len as i64
-    } else {
-        position
-    };
+    let position = if position < 0 { position + len as i64 } else { position };
     usize::try_from(position).ok()
 }
 
@@ -258,9 +246,7 @@ impl<'a> Parser<'a> {
     fn bracket(&mut self) -> Result<Step, Error> {
         if self.take("?(") {
             if self.depth == MAX_FILTER_DEPTH {
-                return Err(Error(format!(
-                    "filters are nested deeper than {MAX_FILTER_DEPTH}"
-                )));
+                return Err(Error(format!("filters are nested deeper than {MAX_FILTER_DEPTH}")));
             }
             self.depth += 1;
             let filter = self.filter();
@@ -276,9 +262,8 @@ impl<'a> Parser<'a> {
             } else if text.starts_with(['\'', '"']) {
                 Step::Field(self.quoted()?)
             } else {
-                let end = text
-                    .find([']', ','])
-                    .ok_or_else(|| Error("unterminated array".into()))?;
+                let end =
+                    text.find([']', ',']).ok_or_else(|| Error("unterminated array".into()))?;
                 self.rest = &text[end..];
                 slice(&text[..end])?
             };
@@ -345,10 +330,7 @@ impl<'a> Parser<'a> {
         if self.take("@") {
             return Ok(Operand::Path(self.steps()?));
         }
-        let end = self
-            .rest
-            .find([')', '=', '!', '<', '>', ' '])
-            .unwrap_or(self.rest.len());
+        let end = self.rest.find([')', '=', '!', '<', '>', ' ']).unwrap_or(self.rest.len());
         let (text, rest) = self.rest.split_at(end);
         self.rest = rest;
         let value = serde_json::from_str::<Value>(text)
@@ -424,24 +406,14 @@ mod tests {
             (".spec.ports[0:1].name", json!(["a"])),
             (".spec.ports[0,1].n", json!([1, 2])),
             ("..name", json!(["a", "b"])),
-            (
-                r#".status.conditions[?(@.type=="Ready")].status"#,
-                json!(["True"]),
-            ),
-            (
-                ".status.conditions[?(@.type != 'Ready')].status",
-                json!(["False"]),
-            ),
+            (r#".status.conditions[?(@.type=="Ready")].status"#, json!(["True"])),
+            (".status.conditions[?(@.type != 'Ready')].status", json!(["False"])),
             (".spec.ports[?(@.n>1)].name", json!(["b"])),
             (".spec.ports[?(@.absent)].name", json!([])),
             (".absent.deeper", json!([])),
         ] {
             let found = JsonPath::parse(path).unwrap();
-            assert_eq!(
-                json!(found.find(&object, &mut Budget(1000))),
-                expected,
-                "{path}"
-            );
+            assert_eq!(json!(found.find(&object, &mut Budget(1000))), expected, "{path}");
         }
         for malformed in [".a[", ".a[x]", ".a[?(@.b==", ".a]", ".a['b"] {
             assert!(JsonPath::parse(malformed).is_err(), "{malformed}");

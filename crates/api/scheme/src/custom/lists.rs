@@ -32,23 +32,14 @@ fn walk(path: &Path<'_>, schema: &Structural, value: &Value, errors: &mut Vec<Fi
         Value::Array(items) => {
             let is_keyed = matches!(schema.list, Some(ListKind::Map(_)));
             let is_malformed = |item: &Value| is_keyed && !item.is_object() && !item.is_null();
-            if let Some(idx) = items
-                .iter()
-                .position(is_malformed)
-                .filter(|_| errors.len() < MAX_REPORTED)
+            if let Some(idx) =
+                items.iter().position(is_malformed).filter(|_| errors.len() < MAX_REPORTED)
             {
                 let detail = "must be an object for an array of list-type map";
-                errors.push(FieldError::invalid(
-                    path.index(idx).to_string(),
-                    &items[idx],
-                    detail,
-                ));
+                errors.push(FieldError::invalid(path.index(idx).to_string(), &items[idx], detail));
             }
             for (idx, identity_value) in duplicates(schema, items, MAX_REPORTED - errors.len()) {
-                errors.push(FieldError::duplicate(
-                    path.index(idx).to_string(),
-                    identity_value,
-                ));
+                errors.push(FieldError::duplicate(path.index(idx).to_string(), identity_value));
             }
             if let Some(child) = &schema.items {
                 for (idx, item) in items.iter().enumerate() {
@@ -68,16 +59,9 @@ fn duplicates(schema: &Structural, items: &[Value], limit: usize) -> Vec<(usize,
             .map(|idx| (idx, items[idx].clone()))
             .collect(),
         Some(ListKind::Map(keys)) => {
-            let identities = (items.iter().enumerate())
-                .filter(|(_, item)| item.is_object())
-                .map(|(idx, item)| {
-                    (
-                        idx,
-                        keys.iter()
-                            .map(|key| key.value_in(item))
-                            .collect::<Vec<_>>(),
-                    )
-                });
+            let identities = (items.iter().enumerate()).filter(|(_, item)| item.is_object()).map(
+                |(idx, item)| (idx, keys.iter().map(|key| key.value_in(item)).collect::<Vec<_>>()),
+            );
             let identity_value = |item: &Value| -> Value {
                 (keys.iter())
                     .filter_map(|key| Some((key.name.to_string(), key.value_in(item)?.clone())))
@@ -117,9 +101,8 @@ impl<'a> OldItems<'a> {
             return Self::default();
         };
         // Reversed, so that the first of two items with one key wins.
-        let by_key = (items.iter().rev())
-            .filter_map(|item| Some((key_of(keys, item)?, item)))
-            .collect();
+        let by_key =
+            (items.iter().rev()).filter_map(|item| Some((key_of(keys, item)?, item))).collect();
         Self { keys, by_key }
     }
 

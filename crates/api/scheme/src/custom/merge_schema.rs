@@ -22,11 +22,9 @@ pub(crate) fn metadata() -> Schema {
 }
 
 fn add_meta(fields: &mut BTreeMap<Box<str>, Field>) {
-    for (name, schema) in [
-        ("apiVersion", Schema::String),
-        ("kind", Schema::String),
-        ("metadata", metadata()),
-    ] {
+    for (name, schema) in
+        [("apiVersion", Schema::String), ("kind", Schema::String), ("metadata", metadata())]
+    {
         let field = Field {
             // Go stores metadata by value, so every object has it.
             by_value: name == "metadata",
@@ -37,14 +35,7 @@ fn add_meta(fields: &mut BTreeMap<Box<str>, Field>) {
 }
 
 pub(super) fn field(schema: Schema, atomic: bool) -> Field {
-    Field {
-        schema,
-        required: false,
-        keeps_zero: true,
-        by_value: false,
-        retain_keys: false,
-        atomic,
-    }
+    Field { schema, required: false, keeps_zero: true, by_value: false, retain_keys: false, atomic }
 }
 
 fn fields(schema: &Structural) -> BTreeMap<Box<str>, Field> {

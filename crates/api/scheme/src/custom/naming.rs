@@ -28,10 +28,7 @@ struct UsedNames<'a> {
 }
 
 fn texts(list: &Value) -> impl Iterator<Item = &str> {
-    list.as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
+    list.as_array().into_iter().flatten().filter_map(Value::as_str)
 }
 
 impl<'a> UsedNames<'a> {
@@ -63,11 +60,7 @@ pub fn compute_status(definition: &Value, others: &[&Value], now: &str) -> CrdSt
     set(&mut conditions, accepted, now);
     if !is_true(&conditions, "Established") {
         let (status, reason, message) = match conflict {
-            None => (
-                "True",
-                "InitialNamesAccepted",
-                "the initial names have been accepted",
-            ),
+            None => ("True", "InitialNamesAccepted", "the initial names have been accepted"),
             Some(_) => ("False", "NotAccepted", "not all names are accepted"),
         };
         let established = ("Established", status, reason, message);
@@ -75,10 +68,7 @@ pub fn compute_status(definition: &Value, others: &[&Value], now: &str) -> CrdSt
     }
     set_non_structural(&mut conditions, definition, now);
     set_approval(&mut conditions, definition, now);
-    CrdStatus {
-        accepted_names,
-        conditions,
-    }
+    CrdStatus { accepted_names, conditions }
 }
 
 /// The accepted names of a CRD: those that it requests, except that a name in use by another CRD keeps its previous value. Also
@@ -149,11 +139,7 @@ pub fn set_terminating(definition: &mut Value, condition: (&str, &str, &str), no
     let (status, reason, message) = condition;
     let before = definition["status"]["conditions"].as_array();
     let mut conditions = before.cloned().unwrap_or_default();
-    set(
-        &mut conditions,
-        ("Terminating", status, reason, message),
-        now,
-    );
+    set(&mut conditions, ("Terminating", status, reason, message), now);
     definition["status"]["conditions"] = conditions.into();
 }
 
@@ -167,11 +153,7 @@ fn set_non_structural(conditions: &mut Vec<Value>, definition: &Value, now: &str
         [one] => one.clone(),
         many => format!("[{}]", many.join(", ")),
     };
-    set(
-        conditions,
-        ("NonStructuralSchema", "True", "Violations", &message),
-        now,
-    );
+    set(conditions, ("NonStructuralSchema", "True", "Violations", &message), now);
 }
 
 fn set_approval(conditions: &mut Vec<Value>, definition: &Value, now: &str) {
@@ -182,11 +164,9 @@ fn set_approval(conditions: &mut Vec<Value>, definition: &Value, now: &str) {
             conditions.retain(|condition| condition["type"] != TYPE);
             return;
         }
-        Approval::Approved(collect) => (
-            "True",
-            "ApprovedAnnotation",
-            format!("approved in {collect}"),
-        ),
+        Approval::Approved(collect) => {
+            ("True", "ApprovedAnnotation", format!("approved in {collect}"))
+        }
         Approval::Bypassed(reason_text) => {
             let message = format!("not approved: {reason_text:?}");
             ("False", "UnapprovedAnnotation", message)
@@ -239,9 +219,7 @@ pub fn is_protected(group: &str) -> bool {
 }
 
 fn is_true(conditions: &[Value], name: &str) -> bool {
-    conditions
-        .iter()
-        .any(|condition| condition["type"] == name && condition["status"] == "True")
+    conditions.iter().any(|condition| condition["type"] == name && condition["status"] == "True")
 }
 
 /// Sets a condition. `lastTransitionTime` only changes with the status.
@@ -307,10 +285,7 @@ mod tests {
         let mut definition = definition("widgets", "Widget", &[]);
         definition["spec"]["group"] = json!("g.k8s.io");
         for (annotation, reason) in [
-            (
-                "https://github.com/kubernetes/kubernetes/pull/1",
-                "ApprovedAnnotation",
-            ),
+            ("https://github.com/kubernetes/kubernetes/pull/1", "ApprovedAnnotation"),
             ("unapproved, experimental", "UnapprovedAnnotation"),
             ("yes", "InvalidAnnotation"),
             ("", "MissingAnnotation"),

@@ -39,9 +39,7 @@ fn add_meta(schema: &mut Value) {
     let Some(schema) = schema.as_object_mut() else {
         return;
     };
-    let properties = schema
-        .entry("properties")
-        .or_insert_with(|| Map::new().into());
+    let properties = schema.entry("properties").or_insert_with(|| Map::new().into());
     let reference = format!("#/components/schemas/{OBJECT_META}");
     properties["apiVersion"] = json!({"type": "string", "description": API_VERSION});
     properties["kind"] = json!({"type": "string", "description": KIND});

@@ -18,10 +18,7 @@ pub fn prune(schema: &Structural, object: &mut Value) -> Vec<String> {
 /// Like [`prune`], for an applied configuration. Server-side apply treats an object without properties as one that allows any
 /// field, so its fields are pruned but not reported.
 pub(crate) fn prune_applied(schema: &Structural, object: &mut Value) -> Vec<String> {
-    let pruner = Pruner {
-        is_applied: true,
-        ..Pruner::default()
-    };
+    let pruner = Pruner { is_applied: true, ..Pruner::default() };
     run(pruner, schema, object)
 }
 

@@ -104,11 +104,7 @@ pub fn validate_default(
 ) -> Vec<FieldError> {
     let rules = Rules(Node::compile(schema, schema.is_embedded, Some(default)));
     let errors = rules.evaluate(default, Some(default), false, budget);
-    if errors.is_empty() {
-        rules.evaluate(default, None, false, budget)
-    } else {
-        errors
-    }
+    if errors.is_empty() { rules.evaluate(default, None, false, budget) } else { errors }
 }
 
 impl Node {
@@ -118,12 +114,7 @@ impl Node {
             return None;
         }
         let ty = type_of(schema, is_resource);
-        let rules = schema
-            .rules
-            .as_deref()
-            .and_then(Value::as_array)
-            .into_iter()
-            .flatten();
+        let rules = schema.rules.as_deref().and_then(Value::as_array).into_iter().flatten();
         let child = |schema: &Structural| Node::compile(schema, schema.is_embedded, None);
         let properties = schema.properties.iter().filter_map(|(name, property)| {
             let only_for = match only_for {
@@ -133,10 +124,7 @@ impl Node {
             let node = Node::compile(property, property.is_embedded, only_for)?;
             Some((name.clone(), node))
         });
-        let list_schema = Structural {
-            list: schema.list.clone(),
-            ..Structural::default()
-        };
+        let list_schema = Structural { list: schema.list.clone(), ..Structural::default() };
         Some(Self {
             rules: rules.map(|rule| Rule::compile(rule, schema, &ty)).collect(),
             kind: schema.kind.clone(),
@@ -152,11 +140,7 @@ impl Node {
 /// The environments of a rule whose `self` has the type `ty`: without `oldSelf`, and with it.
 fn environments(rule: &Value, ty: &Type, base: Environment) -> (Environment, Environment) {
     let plain = base.with_variable("self", ty.clone());
-    let old = if rule["optionalOldSelf"] == true {
-        Type::optional(ty.clone())
-    } else {
-        ty.clone()
-    };
+    let old = if rule["optionalOldSelf"] == true { Type::optional(ty.clone()) } else { ty.clone() };
     (plain.clone(), plain.with_variable("oldSelf", old))
 }
 
@@ -167,10 +151,7 @@ fn compile_condition(
 ) -> (Result<Program, CompileError>, bool) {
     match Program::compile_expecting(source, plain, &[Type::Bool]) {
         Ok(program) => (Ok(program), false),
-        Err(_) => (
-            Program::compile_expecting(source, with_old, &[Type::Bool]),
-            true,
-        ),
+        Err(_) => (Program::compile_expecting(source, with_old, &[Type::Bool]), true),
     }
 }
 
@@ -259,8 +240,7 @@ impl Evaluation<'_> {
             self.n_steps_left -= 1;
             if self.n_steps_left == 0 {
                 self.is_exhausted = true;
-                self.errors
-                    .push(node_error(node, path, OUT_OF_BUDGET.to_owned()));
+                self.errors.push(node_error(node, path, OUT_OF_BUDGET.to_owned()));
             } else if rule.is_transition || !is_unchanged {
                 self.rule(node, rule, new, old, path);
             }
@@ -285,13 +265,7 @@ impl Evaluation<'_> {
                 let Some(child) = &node.items else { return };
                 let old_items = OldItems::new(&node.schema, old);
                 for (idx, item) in items.iter().enumerate() {
-                    self.node(
-                        child,
-                        item,
-                        old_items.find(item),
-                        is_unchanged,
-                        &path.index(idx),
-                    );
+                    self.node(child, item, old_items.find(item), is_unchanged, &path.index(idx));
                 }
             }
             _ => {}

@@ -32,9 +32,7 @@ impl ScalePaths {
         Some(Self {
             spec: text("specReplicasPath").unwrap_or_default().into(),
             status: text("statusReplicasPath").unwrap_or_default().into(),
-            selector: text("labelSelectorPath")
-                .filter(|path| !path.is_empty())
-                .map(Into::into),
+            selector: text("labelSelectorPath").filter(|path| !path.is_empty()).map(Into::into),
         })
     }
 
@@ -50,10 +48,7 @@ impl ScalePaths {
         }
         let current = lookup(object, &self.status).and_then(Value::as_i64);
         scale["status"]["replicas"] = current.unwrap_or(0).into();
-        let selector = self
-            .selector
-            .as_deref()
-            .and_then(|path| lookup(object, path));
+        let selector = self.selector.as_deref().and_then(|path| lookup(object, path));
         if let Some(Value::String(selector)) = selector.filter(|selector| **selector != "") {
             scale["status"]["selector"] = selector.as_str().into();
         }
@@ -64,11 +59,7 @@ impl ScalePaths {
     pub(crate) fn apply(&self, object: &mut Value, scale: &Value) -> Result<(), Vec<FieldError>> {
         let replicas = scale::prepare_apply(object, scale)?;
         let mut parent = object;
-        let steps: Vec<&str> = self
-            .spec
-            .split('.')
-            .filter(|step| !step.is_empty())
-            .collect();
+        let steps: Vec<&str> = self.spec.split('.').filter(|step| !step.is_empty()).collect();
         let Some((last, parents)) = steps.split_last() else {
             return Ok(());
         };
@@ -86,11 +77,7 @@ impl ScalePaths {
         for path in [&self.spec, &self.status] {
             let parent = path.rsplit_once('.').and_then(|(it, _)| lookup(object, it));
             if parent.is_some_and(|parent| !parent.is_object() && !parent.is_null()) {
-                errors.push(FieldError::invalid(
-                    &**path,
-                    0,
-                    "should be inside an object",
-                ));
+                errors.push(FieldError::invalid(&**path, 0, "should be inside an object"));
             }
             let Some(value) = lookup(object, path).filter(|value| !value.is_null()) else {
                 continue;
@@ -117,9 +104,7 @@ impl ScalePaths {
 }
 
 fn lookup<'a>(object: &'a Value, path: &str) -> Option<&'a Value> {
-    path.split('.')
-        .filter(|step| !step.is_empty())
-        .try_fold(object, |value, step| value.get(step))
+    path.split('.').filter(|step| !step.is_empty()).try_fold(object, |value, step| value.get(step))
 }
 
 #[cfg(test)]
@@ -147,9 +132,6 @@ mod tests {
         );
         assert_eq!(paths.validate(&json!({"spec": []}))[0].field, ".spec.size");
         let none = paths.to_scale(&json!({"spec": {}})).unwrap_err();
-        assert_eq!(
-            none.to_string(),
-            "the spec replicas field \".spec.size\" does not exist"
-        );
+        assert_eq!(none.to_string(), "the spec replicas field \".spec.size\" does not exist");
     }
 }

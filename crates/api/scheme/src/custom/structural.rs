@@ -107,10 +107,7 @@ impl Structural {
         let mut structural = Self {
             kind: schema["type"].as_str().unwrap_or_default().into(),
             nullable: flag("nullable"),
-            default: schema
-                .get("default")
-                .filter(|value| !value.is_null())
-                .cloned(),
+            default: schema.get("default").filter(|value| !value.is_null()).cloned(),
             properties: properties
                 .map(|(name, child)| (name.as_str().into(), Self::from_json(child)))
                 .collect(),
@@ -171,9 +168,7 @@ impl Structural {
 
     /// The schema of a field, or of an entry of a map.
     pub(crate) fn field(&self, name: &str) -> Option<&Self> {
-        self.properties
-            .get(name)
-            .or_else(|| self.additional_schema())
+        self.properties.get(name).or_else(|| self.additional_schema())
     }
 
     /// The schema's `format`.
@@ -211,8 +206,7 @@ fn list_kind(schema: &Value) -> Option<ListKind> {
 
 impl ValueValidation {
     pub(crate) fn is_in_enum(&self, value: &Value) -> bool {
-        self.enum_index
-            .contains(as_float(value).as_ref().unwrap_or(value))
+        self.enum_index.contains(as_float(value).as_ref().unwrap_or(value))
     }
 
     fn from_json(schema: &Value) -> Option<Self> {
@@ -232,10 +226,8 @@ impl ValueValidation {
             multiple_of: number("multipleOf"),
             max_length: count("maxLength"),
             min_length: count("minLength"),
-            pattern: text("pattern").map(|source| Pattern {
-                source: source.into(),
-                compiled: OnceLock::new(),
-            }),
+            pattern: text("pattern")
+                .map(|source| Pattern { source: source.into(), compiled: OnceLock::new() }),
             max_items: count("maxItems"),
             min_items: count("minItems"),
             max_properties: count("maxProperties"),
@@ -273,8 +265,6 @@ impl ValueValidation {
             && self.required.is_empty()
             && self.enum_values.is_empty()
             && self.not.is_none()
-            && [&self.all_of, &self.any_of, &self.one_of]
-                .iter()
-                .all(|list| list.is_empty())
+            && [&self.all_of, &self.any_of, &self.one_of].iter().all(|list| list.is_empty())
     }
 }

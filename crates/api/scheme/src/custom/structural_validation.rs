@@ -75,9 +75,7 @@ fn validate_invariants(path: &str, schema: &Value, level: Level, errors: &mut Ve
     if level == Level::Root || is_embedded {
         metadata(path, schema, level, errors);
     }
-    let has_properties = schema["properties"]
-        .as_object()
-        .is_some_and(|p| !p.is_empty());
+    let has_properties = schema["properties"].as_object().is_some_and(|p| !p.is_empty());
     if is_embedded && !preserves && !has_properties {
         let detail = "must not be empty if x-kubernetes-embedded-resource is true without x-kubernetes-preserve-unknown-fields";
         errors.push(FieldError::required(child("properties"), detail));
@@ -130,30 +128,23 @@ fn metadata(path: &str, schema: &Value, level: Level, errors: &mut Vec<FieldErro
     let child_path = format!("{path}.properties[metadata]");
     if text(child_schema, "type") != "object" {
         let child_path = format!("{child_path}.type");
-        errors.push(FieldError::invalid(
-            child_path,
-            text(child_schema, "type"),
-            "must be object",
-        ));
+        errors.push(FieldError::invalid(child_path, text(child_schema, "type"), "must be object"));
     }
     if level != Level::Root {
         return;
     }
     let names_only = |properties: &Value| {
-        properties.as_object().is_none_or(|all| {
-            all.keys()
-                .all(|name| name == "name" || name == "generateName")
-        })
+        properties
+            .as_object()
+            .is_none_or(|all| all.keys().all(|name| name == "name" || name == "generateName"))
     };
-    let is_bare = child_schema
-        .as_object()
-        .into_iter()
-        .flatten()
-        .all(|(keyword, value)| match keyword.as_str() {
+    let is_bare = child_schema.as_object().into_iter().flatten().all(|(keyword, value)| {
+        match keyword.as_str() {
             "type" | "default" | "example" | "externalDocs" => true,
             "properties" => names_only(value),
             _ => value.is_null(),
-        });
+        }
+    });
     if !is_bare {
         let detail = "must not specify anything other than name and generateName, but metadata is implicitly specified";
         errors.push(FieldError::forbidden(child_path, detail));
@@ -179,12 +170,7 @@ fn validate_value_rules(
         }
         for (idx, child_schema) in schema[keyword].as_array().into_iter().flatten().enumerate() {
             let skips = keyword == "allOf" && idx == 0 && skips_all_of;
-            validate_nested(
-                &format!("{path}.{keyword}[{idx}]"),
-                child_schema,
-                skips,
-                errors,
-            );
+            validate_nested(&format!("{path}.{keyword}[{idx}]"), child_schema, skips, errors);
         }
     }
     if let Some(child_schema @ Value::Object(_)) = schema.get("not") {
@@ -223,30 +209,12 @@ fn validate_nested(path: &str, schema: &Value, skips_any_of: bool, errors: &mut 
         ("title", "must be empty to be structural"),
         ("description", "must be empty to be structural"),
         ("nullable", "must be false to be structural"),
-        (
-            "x-kubernetes-preserve-unknown-fields",
-            "must be false to be structural",
-        ),
-        (
-            "x-kubernetes-embedded-resource",
-            "must be false to be structural",
-        ),
-        (
-            "x-kubernetes-int-or-string",
-            "must be false to be structural",
-        ),
-        (
-            "x-kubernetes-list-map-keys",
-            "must be empty to be structural",
-        ),
-        (
-            "x-kubernetes-list-type",
-            "must be undefined to be structural",
-        ),
-        (
-            "x-kubernetes-map-type",
-            "must be undefined to be structural",
-        ),
+        ("x-kubernetes-preserve-unknown-fields", "must be false to be structural"),
+        ("x-kubernetes-embedded-resource", "must be false to be structural"),
+        ("x-kubernetes-int-or-string", "must be false to be structural"),
+        ("x-kubernetes-list-map-keys", "must be empty to be structural"),
+        ("x-kubernetes-list-type", "must be undefined to be structural"),
+        ("x-kubernetes-map-type", "must be undefined to be structural"),
         ("x-kubernetes-validations", "must be empty to be structural"),
     ] {
         let is_set = match &schema[keyword] {
@@ -315,11 +283,8 @@ fn require_alternatives_specified(
     errors: &mut Vec<FieldError>,
 ) {
     for keyword in ["anyOf", "allOf", "oneOf"] {
-        for (idx, child_schema) in child_schema[keyword]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .enumerate()
+        for (idx, child_schema) in
+            child_schema[keyword].as_array().into_iter().flatten().enumerate()
         {
             require_specified(
                 &format!("{child_path}.{keyword}[{idx}]"),
@@ -331,13 +296,7 @@ fn require_alternatives_specified(
         }
     }
     if let Some(child_schema @ Value::Object(_)) = child_schema.get("not") {
-        require_specified(
-            &format!("{child_path}.not"),
-            shape_path,
-            child_schema,
-            shape,
-            errors,
-        );
+        require_specified(&format!("{child_path}.not"), shape_path, child_schema, shape, errors);
     }
 }
 
@@ -350,9 +309,7 @@ pub(crate) fn violations(definition: &Value) -> Vec<String> {
 }
 
 pub fn versions_of(definition: &Value) -> &[Value] {
-    definition["spec"]["versions"]
-        .as_array()
-        .map_or(&[], Vec::as_slice)
+    definition["spec"]["versions"].as_array().map_or(&[], Vec::as_slice)
 }
 
 /// The versions with distinct values of a field, and the field's path. If it is the same in all versions, upstream reports it

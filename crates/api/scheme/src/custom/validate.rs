@@ -28,11 +28,7 @@ pub fn validate_value(
     old: Option<&Value>,
     n_steps_left: &mut usize,
 ) -> Vec<FieldError> {
-    let mut validator = Validator {
-        errors: Vec::new(),
-        trial: None,
-        n_steps_left: *n_steps_left,
-    };
+    let mut validator = Validator { errors: Vec::new(), trial: None, n_steps_left: *n_steps_left };
     validator.value(&Path::EMPTY, schema, new, old);
     *n_steps_left = validator.n_steps_left;
     if *n_steps_left == 0 {
@@ -205,10 +201,8 @@ impl Validator {
                 let detail = format!("{path} in body should be at least {min} chars long");
                 FieldError::invalid(field(path), text, detail)
             });
-        } else if let Some(pattern) = values
-            .pattern
-            .as_ref()
-            .filter(|pattern| !pattern.allows(text))
+        } else if let Some(pattern) =
+            values.pattern.as_ref().filter(|pattern| !pattern.allows(text))
         {
             self.report(|| {
                 let detail = format!("{path} in body should match '{}'", pattern.source);
@@ -219,10 +213,7 @@ impl Validator {
             && !formats::is_valid(format, text)
         {
             self.report(|| {
-                let detail = format!(
-                    "{path} in body must be of type {format}: {}",
-                    go_quote(text)
-                );
+                let detail = format!("{path} in body must be of type {format}: {}", go_quote(text));
                 FieldError::type_invalid(field(path), text, detail)
             });
         }
@@ -288,10 +279,7 @@ impl Validator {
 
     fn check_junctors(&mut self, path: &Path<'_>, values: &ValueValidation, new: &Value) {
         if !values.any_of.is_empty()
-            && !values
-                .any_of
-                .iter()
-                .any(|child_schema| self.is_valid(path, child_schema, new))
+            && !values.any_of.iter().any(|child_schema| self.is_valid(path, child_schema, new))
         {
             let rule = "must validate at least one schema (anyOf)";
             self.report_junctor(path, &values.any_of[..1], new, rule);
@@ -311,20 +299,13 @@ impl Validator {
             let rule = format!("must validate all the schemas (allOf){none}");
             self.report_junctor(path, &values.all_of, new, &rule);
         }
-        if values
-            .not
-            .as_ref()
-            .is_some_and(|child_schema| self.is_valid(path, child_schema, new))
-        {
+        if values.not.as_ref().is_some_and(|child_schema| self.is_valid(path, child_schema, new)) {
             self.report_junctor(path, &[], new, "must not validate the schema (not)");
         }
     }
 
     fn count_matching(&mut self, path: &Path<'_>, schemas: &[Structural], new: &Value) -> usize {
-        schemas
-            .iter()
-            .filter(|child_schema| self.is_valid(path, child_schema, new))
-            .count()
+        schemas.iter().filter(|child_schema| self.is_valid(path, child_schema, new)).count()
     }
 
     /// Reports why a value does not fit the `explained` alternatives, and then the rule that this breaks.
@@ -388,11 +369,7 @@ impl Validator {
 
 /// Formats a path for a field error; the root is `<nil>`.
 pub(super) fn field(path: &Path<'_>) -> String {
-    if path.is_empty() {
-        "<nil>".to_owned()
-    } else {
-        path.to_string()
-    }
+    if path.is_empty() { "<nil>".to_owned() } else { path.to_string() }
 }
 
 /// The name of a value's JSON type in error messages.
@@ -461,27 +438,11 @@ mod tests {
     #[test]
     fn numbers_are_checked_like_upstream() {
         for (schema, good, bad) in [
-            (
-                json!({"type": "number", "multipleOf": 0.1}),
-                json!(0.3),
-                json!(0.35),
-            ),
-            (
-                json!({"type": "integer", "multipleOf": 2}),
-                json!(i64::MAX - 1),
-                json!(i64::MAX),
-            ),
-            (
-                json!({"type": "integer", "format": "int32"}),
-                json!(i32::MAX),
-                json!(1_i64 << 31),
-            ),
+            (json!({"type": "number", "multipleOf": 0.1}), json!(0.3), json!(0.35)),
+            (json!({"type": "integer", "multipleOf": 2}), json!(i64::MAX - 1), json!(i64::MAX)),
+            (json!({"type": "integer", "format": "int32"}), json!(i32::MAX), json!(1_i64 << 31)),
             (json!({"type": "integer"}), json!(i64::MAX), json!(1e19)),
-            (
-                json!({"x-kubernetes-int-or-string": true}),
-                json!(i64::MAX),
-                json!(1e19),
-            ),
+            (json!({"x-kubernetes-int-or-string": true}), json!(i64::MAX), json!(1e19)),
         ] {
             let schema = Structural::from_json(&schema);
             assert_eq!(validate(&schema, &good, None), [], "{good}");

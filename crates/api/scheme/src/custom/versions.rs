@@ -19,11 +19,7 @@ fn rank(version: &str) -> Option<(u8, u64, u64)> {
     let digits = rest.len() - rest.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     let (major, rest) = rest.split_at(digits);
     let number = |text: &str| {
-        if text.starts_with('0') {
-            None
-        } else {
-            text.parse::<u64>().ok()
-        }
+        if text.starts_with('0') { None } else { text.parse::<u64>().ok() }
     };
     let major = number(major)?;
     match rest {

@@ -98,9 +98,8 @@ impl Kind {
         let mut object = object.clone();
         match self {
             Self::BuiltIn(_) => {
-                let source = object["apiVersion"]
-                    .as_str()
-                    .and_then(|version| self.in_version(version));
+                let source =
+                    object["apiVersion"].as_str().and_then(|version| self.in_version(version));
                 if let Some(conversion) = source.as_ref().and_then(Self::conversion) {
                     (conversion.to_stored)(&mut object);
                     conversion.stored.write_type(&mut object);

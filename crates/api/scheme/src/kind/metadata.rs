@@ -51,11 +51,7 @@ impl Kind {
         let is_new = !prefix.is_empty() && prefix != Meta::new(old).generate_name();
         if is_new && self.definition().is_none() && !FREE_PREFIX_ON_UPDATE.contains(&self.kind()) {
             let messages = self.name_rule()(prefix, true);
-            errors.extend(FieldError::invalid_each(
-                "metadata.generateName",
-                prefix,
-                messages,
-            ));
+            errors.extend(FieldError::invalid_each("metadata.generateName", prefix, messages));
         }
         errors
     }

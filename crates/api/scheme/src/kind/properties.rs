@@ -120,8 +120,7 @@ impl Kind {
     }
 
     pub fn name_rule(&self) -> NameRule {
-        self.built_in()
-            .map_or(names::name_is_dns_subdomain, |kind| kind.name_rule)
+        self.built_in().map_or(names::name_is_dns_subdomain, |kind| kind.name_rule)
     }
 
     /// Whether `metadata.generation` counts changes outside of metadata and status.
@@ -151,8 +150,7 @@ impl Kind {
 
     /// Whether a PUT without resourceVersion overwrites (upstream's `AllowUnconditionalUpdate`).
     pub fn unconditional_update(&self) -> bool {
-        self.built_in()
-            .is_some_and(|kind| kind.unconditional_update)
+        self.built_in().is_some_and(|kind| kind.unconditional_update)
     }
 
     /// Whether a create may carry a status (nodes).
@@ -197,11 +195,7 @@ impl Kind {
     }
 
     pub fn gvk(&self) -> Gvk<'_> {
-        Gvk {
-            group: self.group(),
-            version: self.version(),
-            kind: self.kind(),
-        }
+        Gvk { group: self.group(), version: self.version(), kind: self.kind() }
     }
 
     /// The kind of its lists, such as `PodList`.
@@ -215,9 +209,9 @@ impl Kind {
     /// Its schema, compiled at first use.
     pub fn schema(&self) -> &Schema {
         match self {
-            Self::BuiltIn(kind) => Cache::get(kind)
-                .schema
-                .get_or_init(|| schema::compile(kind.definition)),
+            Self::BuiltIn(kind) => {
+                Cache::get(kind).schema.get_or_init(|| schema::compile(kind.definition))
+            }
             Self::Custom(kind) => &kind.schema,
         }
     }

@@ -52,10 +52,7 @@ impl FieldManager<'_> {
 
     /// Assigns all fields of an untracked object to the manager `before-first-apply`.
     fn before_first_apply(&self, live: &Value) -> Result<Managers, Status> {
-        let before = FieldManager {
-            manager: "before-first-apply",
-            ..*self
-        };
+        let before = FieldManager { manager: "before-first-apply", ..*self };
         let mut entries = Entries::default();
         let all = walk::compare(self.shape(), None, live, self.reset());
         before.record(all, &mut entries);
@@ -94,10 +91,7 @@ impl FieldManager<'_> {
         // The fields that an applied zero value has removed, by version.
         let emptied: BTreeMap<&String, FieldSet> = (changes.iter())
             .filter_map(|(version, changes)| {
-                Some((
-                    version,
-                    changes.as_ref()?.removed.leaves().intersection(applied),
-                ))
+                Some((version, changes.as_ref()?.removed.leaves().intersection(applied)))
             })
             .collect();
         let conflicts: Conflicts = managers
@@ -154,16 +148,13 @@ impl FieldManager<'_> {
         let mut allowed = walk::field_set(self.shape(), &last);
         allowed.remove_all(&changes.changed);
         allowed.remove_all(&changes.removed);
-        conflict::all_paths(conflicts)
-            .difference(&allowed)
-            .is_empty()
+        conflict::all_paths(conflicts).difference(&allowed).is_empty()
     }
 
     /// Updates the last-applied annotation for `kubectl`, so that client-side and server-side apply can be mixed.
     fn sync_last_applied(&self, new: &mut Value, config: &Value) {
-        let Some(last) = new
-            .pointer_mut("/metadata/annotations")
-            .and_then(|a| a.get_mut(LAST_APPLIED))
+        let Some(last) =
+            new.pointer_mut("/metadata/annotations").and_then(|a| a.get_mut(LAST_APPLIED))
         else {
             return;
         };

@@ -35,18 +35,12 @@ pub(crate) fn to_status(conflicts: &Conflicts) -> Status {
         }));
     }
     let message = match &causes[..] {
-        [only] => format!(
-            "Apply failed with 1 conflict: {}: {}",
-            only.message, only.field
-        ),
+        [only] => format!("Apply failed with 1 conflict: {}: {}", only.message, only.field),
         _ => format!(
             "Apply failed with {} conflicts: {}",
             conflicts.values().map(FieldSet::path_count).sum::<usize>(),
             lines.join("\n")
         ),
     };
-    Status::new(Reason::Conflict, message).with_details(Details {
-        causes,
-        ..Details::default()
-    })
+    Status::new(Reason::Conflict, message).with_details(Details { causes, ..Details::default() })
 }

@@ -40,9 +40,7 @@ pub fn duplicate_keys(shape: Shape<'_>, value: &Value) -> Vec<String> {
             }
             for item in items {
                 let child_messages = duplicate_keys(shape.item(), item);
-                add(&mut messages, child_messages, || {
-                    shape.element(item).to_string()
-                });
+                add(&mut messages, child_messages, || shape.element(item).to_string());
             }
         }
         _ => {}

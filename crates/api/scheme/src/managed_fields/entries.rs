@@ -39,8 +39,7 @@ impl Entries {
     }
 
     pub(crate) fn forget(&mut self, versions: &BTreeSet<String>) {
-        self.0
-            .retain(|entry| version_of(entry).is_none_or(|version| !versions.contains(version)));
+        self.0.retain(|entry| version_of(entry).is_none_or(|version| !versions.contains(version)));
     }
 
     /// Records changes that leave their manager with the same set of fields, as most status updates do: its entry only gets a new
@@ -131,12 +130,8 @@ mod tests {
 
     use super::*;
 
-    const PATHS: [&[&str]; 4] = [
-        &["status"],
-        &["status", "phase"],
-        &["status", "podIP"],
-        &["metadata", "uid"],
-    ];
+    const PATHS: [&[&str]; 4] =
+        [&["status"], &["status", "phase"], &["status", "podIP"], &["metadata", "uid"]];
 
     /// The paths whose bits are set in `mask`.
     fn subset(mask: usize) -> FieldSet {
@@ -154,11 +149,7 @@ mod tests {
     }
 
     fn managed(fields: FieldSet, time: &str) -> Managed {
-        Managed {
-            fields,
-            api_version: "v1".to_owned(),
-            time: Some(time.to_owned()),
-        }
+        Managed { fields, api_version: "v1".to_owned(), time: Some(time.to_owned()) }
     }
 
     fn sorted(entries: Entries) -> Value {
@@ -178,10 +169,7 @@ mod tests {
                     managed::encode_entry(key("other"), managed(subset(0b0110), "t2")),
                 ])
             };
-            let changes = Comparison {
-                removed: subset(removed),
-                changed: subset(changed),
-            };
+            let changes = Comparison { removed: subset(removed), changed: subset(changed) };
             let (mut renewed, mut expected) = (stored(), stored());
             if renewed.renew(&key("kubelet"), &changes, "t3") {
                 n_renewed += 1;

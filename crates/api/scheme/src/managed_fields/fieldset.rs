@@ -88,10 +88,8 @@ impl fmt::Display for Element {
             "k:" => {
                 let fields: BTreeMap<String, Value> =
                     serde_json::from_str(rest).unwrap_or_default();
-                let parts: Vec<String> = fields
-                    .iter()
-                    .map(|(name, value)| format!("{name}={value}"))
-                    .collect();
+                let parts: Vec<String> =
+                    fields.iter().map(|(name, value)| format!("{name}={value}")).collect();
                 write!(f, "[{}]", parts.join(","))
             }
             "v:" => write!(f, "[={rest}]"),
@@ -118,10 +116,7 @@ impl Node {
     /// The path itself and nothing below it.
     pub(crate) fn leaf() -> Self {
         let below = FieldSet::default();
-        Self {
-            member: true,
-            below,
-        }
+        Self { member: true, below }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -196,9 +191,7 @@ impl FieldSet {
 
     /// Paths below an element, relative to it.
     pub(crate) fn below(&self, element: &Element) -> Option<&FieldSet> {
-        self.get(element)
-            .map(|node| &node.below)
-            .filter(|set| !set.is_empty())
+        self.get(element).map(|node| &node.below).filter(|set| !set.is_empty())
     }
 
     pub(crate) fn add_all(&mut self, mut other: Self) {
@@ -270,10 +263,8 @@ impl FieldSet {
     pub(crate) fn leaves(&self) -> Self {
         let mut out = Self::default();
         for (element, node) in &self.children {
-            let leaves = Node {
-                member: node.member && node.below.is_empty(),
-                below: node.below.leaves(),
-            };
+            let leaves =
+                Node { member: node.member && node.below.is_empty(), below: node.below.leaves() };
             out.put(element.clone(), leaves);
         }
         out
@@ -306,8 +297,7 @@ impl FieldSet {
         };
         if self.children.len() <= tree.len() {
             (self.children.iter()).any(|(element, node)| {
-                tree.get(&element.0)
-                    .is_some_and(|subtree| overlap(node, subtree))
+                tree.get(&element.0).is_some_and(|subtree| overlap(node, subtree))
             })
         } else {
             tree.iter().any(|(name, other_node)| {
@@ -335,21 +325,14 @@ impl FieldSet {
     ) -> Self {
         let node = |(element, node): (&Element, &Node)| {
             let member = node.member || (!node.below.is_empty() && is_named(at, element));
-            let below = node
-                .below
-                .with_named_members(descend(at, element), is_named, descend);
+            let below = node.below.with_named_members(descend(at, element), is_named, descend);
             (element.clone(), Node { member, below })
         };
-        Self {
-            children: self.children.iter().map(node).collect(),
-        }
+        Self { children: self.children.iter().map(node).collect() }
     }
 
     pub(crate) fn path_count(&self) -> usize {
-        self.children
-            .values()
-            .map(|node| usize::from(node.member) + node.below.path_count())
-            .sum()
+        self.children.values().map(|node| usize::from(node.member) + node.below.path_count()).sum()
     }
 
     /// The first `limit` member paths, formatted for errors: `.spec.containers[name="app"].image`. Long ones are truncated.
@@ -405,8 +388,7 @@ impl FieldSet {
 
 /// Whether the root of a `fieldsV1` subtree itself belongs to the set.
 fn is_member(tree: &Value) -> bool {
-    tree.as_object()
-        .is_some_and(|fields| fields.is_empty() || fields.contains_key("."))
+    tree.as_object().is_some_and(|fields| fields.is_empty() || fields.contains_key("."))
 }
 
 #[cfg(test)]
@@ -429,12 +411,7 @@ mod tests {
         let unordered = json!({"f:p": {"k:{\"protocol\":\"TCP\", \"port\":80}": {}}});
         let texts = set(unordered).paths(10);
         assert_eq!(texts, [".p[port=80,protocol=\"TCP\"]"]);
-        for bad in [
-            json!({"x:a": {}}),
-            json!({"f:a": 1}),
-            json!({"k:{": {}}),
-            json!([]),
-        ] {
+        for bad in [json!({"x:a": {}}), json!({"f:a": 1}), json!({"k:{": {}}), json!([])] {
             assert!(FieldSet::from_json(bad.clone()).is_none(), "{bad}");
         }
     }
@@ -443,18 +420,12 @@ mod tests {
     fn set_operations_work_on_single_paths() {
         let a = set(json!({"f:a": {".": {}, "f:b": {}, "f:c": {}}}));
         let b = set(json!({"f:a": {"f:b": {}}, "f:d": {}}));
-        assert_eq!(
-            a.union(&b),
-            set(json!({"f:a": {".": {}, "f:b": {}, "f:c": {}}, "f:d": {}}))
-        );
+        assert_eq!(a.union(&b), set(json!({"f:a": {".": {}, "f:b": {}, "f:c": {}}, "f:d": {}})));
         assert_eq!(a.intersection(&b), set(json!({"f:a": {"f:b": {}}})));
         assert_eq!(a.difference(&b), set(json!({"f:a": {".": {}, "f:c": {}}})));
         assert!(a.difference(&a).is_empty());
         let whole = set(json!({"f:a": {}}));
-        assert_eq!(
-            a.difference(&whole),
-            set(json!({"f:a": {"f:b": {}, "f:c": {}}}))
-        );
+        assert_eq!(a.difference(&whole), set(json!({"f:a": {"f:b": {}, "f:c": {}}})));
         assert!(a.subtract_below(&whole).is_empty());
         assert!(a.contains(&[Element::field("a"), Element::field("b")]));
         assert!(!b.contains(&[Element::field("a")]));

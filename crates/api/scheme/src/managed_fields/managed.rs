@@ -62,11 +62,7 @@ fn decode_entry(mut entry: Value) -> Option<(ManagerKey, Managed)> {
     let key = ManagerKey {
         manager: text("manager"),
         is_apply,
-        api_version: if is_apply {
-            String::new()
-        } else {
-            api_version.clone()
-        },
+        api_version: if is_apply { String::new() } else { api_version.clone() },
         subresource: text("subresource"),
     };
     let time = entry["time"].as_str().map(str::to_owned);
@@ -74,11 +70,7 @@ fn decode_entry(mut entry: Value) -> Option<(ManagerKey, Managed)> {
         Value::Null => FieldSet::default(),
         tree => FieldSet::from_json(tree)?,
     };
-    let managed = Managed {
-        fields,
-        api_version,
-        time,
-    };
+    let managed = Managed { fields, api_version, time };
     Some((key, managed))
 }
 
@@ -89,11 +81,7 @@ pub(crate) fn encode(managers: Managers) -> Vec<Value> {
 }
 
 pub(crate) fn encode_entry(key: ManagerKey, managed: Managed) -> Value {
-    let Managed {
-        fields,
-        api_version,
-        time,
-    } = managed;
+    let Managed { fields, api_version, time } = managed;
     entry(key, api_version, time, fields.into_json())
 }
 
@@ -106,10 +94,7 @@ pub(crate) fn entry(
 ) -> Value {
     let mut entry = Map::from_iter([
         ("manager".to_owned(), key.manager.into()),
-        (
-            "operation".to_owned(),
-            if key.is_apply { "Apply" } else { "Update" }.into(),
-        ),
+        ("operation".to_owned(), if key.is_apply { "Apply" } else { "Update" }.into()),
         ("apiVersion".to_owned(), api_version.into()),
         ("fieldsType".to_owned(), "FieldsV1".into()),
         ("fieldsV1".to_owned(), fields),
@@ -128,10 +113,7 @@ pub(crate) fn sort(entries: &mut [Value]) {
     fn rank(entry: &Value) -> (bool, [&str; 4]) {
         let text = |field: &str| entry[field].as_str().unwrap_or_default();
         let is_update = text("operation") != "Apply";
-        (
-            is_update,
-            ["time", "manager", "apiVersion", "subresource"].map(text),
-        )
+        (is_update, ["time", "manager", "apiVersion", "subresource"].map(text))
     }
     entries.sort_by(|a, b| rank(a).cmp(&rank(b)));
 }
@@ -143,10 +125,7 @@ pub(crate) fn entries_of(object: &Value) -> Option<&Vec<Value>> {
 
 /// Takes the entries out of an object.
 pub(crate) fn take(object: &mut Value) -> Option<Value> {
-    object
-        .get_mut("metadata")?
-        .as_object_mut()?
-        .remove("managedFields")
+    object.get_mut("metadata")?.as_object_mut()?.remove("managedFields")
 }
 
 /// Puts entries into an object, sorted.
@@ -161,11 +140,8 @@ pub(crate) fn put(object: &mut Value, mut entries: Vec<Value>) {
 
 /// Merges the oldest `Update` entries into `ancient-changes` until at most `MAX_UPDATE_MANAGERS` are left.
 pub(crate) fn cap(managers: &mut Managers) {
-    let mut updaters: Vec<ManagerKey> = managers
-        .keys()
-        .filter(|key| !key.is_apply)
-        .cloned()
-        .collect();
+    let mut updaters: Vec<ManagerKey> =
+        managers.keys().filter(|key| !key.is_apply).cloned().collect();
     if updaters.len() <= MAX_UPDATE_MANAGERS {
         return;
     }

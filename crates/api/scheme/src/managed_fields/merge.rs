@@ -22,9 +22,7 @@ fn merge_at(
     if is_leaf(shape, live, config) {
         return Ok(config.or(live).cloned());
     }
-    let is_list = [live, config]
-        .iter()
-        .any(|side| matches!(side, Some(Value::Array(_))));
+    let is_list = [live, config].iter().any(|side| matches!(side, Some(Value::Array(_))));
     if is_list {
         return merge_items(shape, items(live), items(config));
     }
@@ -78,17 +76,7 @@ fn merge_items(
         .cloned()
         .collect();
     let (merged, out) = (BTreeSet::new(), Vec::new());
-    ListMerge {
-        shape,
-        live,
-        config,
-        live_by_key,
-        config_keys,
-        shared,
-        merged,
-        out,
-    }
-    .run()
+    ListMerge { shape, live, config, live_by_key, config_keys, shared, merged, out }.run()
 }
 
 impl ListMerge<'_> {

@@ -37,10 +37,8 @@ impl FieldManager<'_> {
                 let kept = other_view.fields_of(&other_view.convert_to(&pruned));
                 let kept = kept.union(&other_view.with_parents(&owned));
                 let converted = other_view.convert_to(&merged);
-                pruned = other_view.remove_fields(
-                    &converted,
-                    &other_view.fields_of(&converted).difference(&kept),
-                );
+                pruned = other_view
+                    .remove_fields(&converted, &other_view.fields_of(&converted).difference(&kept));
             }
         }
         let kept = last_view.fields_of(&last_view.convert_to(&pruned));
@@ -74,11 +72,7 @@ impl VersionView<'_> {
     fn with_parents(&self, set: &FieldSet) -> FieldSet {
         set.with_named_members(
             self.shape(),
-            |shape, element| {
-                element
-                    .field_name()
-                    .is_some_and(|name| shape.has_field(name))
-            },
+            |shape, element| element.field_name().is_some_and(|name| shape.has_field(name)),
             |shape, element| shape.child(element),
         )
     }

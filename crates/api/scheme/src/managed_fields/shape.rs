@@ -19,18 +19,10 @@ pub struct Shape<'a> {
 impl<'a> Shape<'a> {
     /// The root of a kind's schema.
     pub fn new(schema: &'a Schema) -> Self {
-        Self {
-            schema: Some(schema.resolved()),
-            is_atomic: false,
-            is_in_zero_value: false,
-        }
+        Self { schema: Some(schema.resolved()), is_atomic: false, is_in_zero_value: false }
     }
 
-    const UNKNOWN: Self = Self {
-        schema: None,
-        is_atomic: false,
-        is_in_zero_value: false,
-    };
+    const UNKNOWN: Self = Self { schema: None, is_atomic: false, is_in_zero_value: false };
 
     /// Whether `value` is a leaf here: a scalar, or an atomic list or map.
     pub(crate) fn is_leaf_for(self, value: &Value) -> bool {
@@ -68,9 +60,7 @@ impl<'a> Shape<'a> {
     }
 
     pub fn item(self) -> Self {
-        self.schema
-            .and_then(Schema::list)
-            .map_or(Self::UNKNOWN, |list| Self::new(&list.item))
+        self.schema.and_then(Schema::list).map_or(Self::UNKNOWN, |list| Self::new(&list.item))
     }
 
     /// The position that a path element leads to.
@@ -87,10 +77,8 @@ impl<'a> Shape<'a> {
         let list = self.schema.and_then(Schema::list);
         match list.map(|list| &list.kind) {
             Some(ListKind::Map(keys)) => {
-                let mut fields: Vec<(&str, &Value)> = keys
-                    .iter()
-                    .filter_map(|key| Some((&*key.name, key.value_in(item)?)))
-                    .collect();
+                let mut fields: Vec<(&str, &Value)> =
+                    keys.iter().filter_map(|key| Some((&*key.name, key.value_in(item)?))).collect();
                 fields.sort_unstable_by_key(|(name, _)| *name);
                 Element::key(fields)
             }
@@ -111,9 +99,7 @@ impl<'a> Shape<'a> {
 
     /// Whether a strategic merge patch merges the list here.
     pub fn patch_merges(self) -> bool {
-        self.schema
-            .and_then(Schema::list)
-            .is_some_and(|list| list.merge.is_some())
+        self.schema.and_then(Schema::list).is_some_and(|list| list.merge.is_some())
     }
 
     /// The field that identifies items in a strategic merge patch; `None` for lists of scalars.

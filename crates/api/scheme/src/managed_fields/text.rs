@@ -56,11 +56,7 @@ impl FieldManager<'_> {
         if !is_plain {
             return None;
         }
-        let mut out = Writer {
-            json: Vec::with_capacity(TYPICAL_BYTES),
-            depth: 0,
-            max_depth: 0,
-        };
+        let mut out = Writer { json: Vec::with_capacity(TYPICAL_BYTES), depth: 0, max_depth: 0 };
         out.raw(r#"[{"apiVersion":"#);
         out.string(self.kind.api_version());
         out.raw(r#","fieldsType":"FieldsV1","fieldsV1":"#);
@@ -129,10 +125,8 @@ impl Writer {
     }
 
     fn items(&mut self, shape: Shape<'_>, items: &[Value]) {
-        let mut keyed: Vec<(String, &Value)> = items
-            .iter()
-            .map(|item| (shape.element(item).into(), item))
-            .collect();
+        let mut keyed: Vec<(String, &Value)> =
+            items.iter().map(|item| (shape.element(item).into(), item)).collect();
         keyed.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         for group in keyed.chunk_by(|a, b| a.0 == b.0) {
             self.separate();

@@ -309,9 +309,8 @@ pub(crate) fn remove(shape: Shape<'_>, value: &Value, set: &FieldSet) -> Option<
             (!kept.is_empty()).then_some(Value::Object(kept))
         }
         Value::Array(items) => {
-            let kept = items
-                .iter()
-                .filter_map(|item| keep(set, &shape.element(item), shape.item(), item));
+            let kept =
+                items.iter().filter_map(|item| keep(set, &shape.element(item), shape.item(), item));
             let kept: Vec<Value> = kept.collect();
             (!kept.is_empty()).then_some(Value::Array(kept))
         }

@@ -27,43 +27,23 @@ pub struct FieldManager<'a> {
 impl<'a> FieldManager<'a> {
     /// The field manager `manager`, writing an object at `time` (RFC 3339).
     pub fn new(kind: &'a Kind, manager: &'a str, time: &'a str) -> Self {
-        let manager = if manager.is_empty() {
-            "unknown"
-        } else {
-            manager
-        };
-        Self {
-            kind,
-            subresource: None,
-            manager,
-            time,
-            converter: None,
-            trusts_entries: false,
-        }
+        let manager = if manager.is_empty() { "unknown" } else { manager };
+        Self { kind, subresource: None, manager, time, converter: None, trusts_entries: false }
     }
 
     /// Uses `converter` for other versions, for kinds with a conversion webhook.
     pub fn with_converter(self, converter: &'a dyn Converter) -> Self {
-        Self {
-            converter: Some(converter),
-            ..self
-        }
+        Self { converter: Some(converter), ..self }
     }
 
     /// Set this if the new object's entries are known to be the stored ones. Those of the live object are then not read.
     pub fn trusting_entries(self, trusts_entries: bool) -> Self {
-        Self {
-            trusts_entries,
-            ..self
-        }
+        Self { trusts_entries, ..self }
     }
 
     /// Sets the subresource that is written.
     pub fn with_subresource(self, subresource: Option<Subresource>) -> Self {
-        Self {
-            subresource,
-            ..self
-        }
+        Self { subresource, ..self }
     }
 
     pub fn kind(&self) -> &'a Kind {
@@ -85,11 +65,7 @@ impl<'a> FieldManager<'a> {
     }
 
     pub(crate) fn key(&self, is_apply: bool) -> ManagerKey {
-        let api_version = if is_apply {
-            ""
-        } else {
-            self.kind.api_version()
-        };
+        let api_version = if is_apply { "" } else { self.kind.api_version() };
         ManagerKey {
             manager: self.manager.to_owned(),
             is_apply,

@@ -77,9 +77,7 @@ fn parse(text: &str) -> Option<Credentials> {
         }
     }
     from_variables(|key| {
-        let (_, value) = settings
-            .iter()
-            .rfind(|(name, _)| name.eq_ignore_ascii_case(key))?;
+        let (_, value) = settings.iter().rfind(|(name, _)| name.eq_ignore_ascii_case(key))?;
         (!value.is_empty()).then(|| (*value).to_owned())
     })
 }
@@ -96,9 +94,6 @@ mod tests {
             "[default]\r\naws_access_key_id = a\r\nAWS_SECRET_ACCESS_KEY=\"b=\"\r\n{other}"
         );
         let found = parse(&text).unwrap();
-        assert_eq!(
-            (found.key(), found.secret(), found.token()),
-            ("a", "b=", None)
-        );
+        assert_eq!((found.key(), found.secret(), found.token()), ("a", "b=", None));
     }
 }

@@ -59,19 +59,13 @@ impl InstanceRole {
             .ok()
             .filter(|url| matches!(url.scheme(), "http" | "https"))
             .with_context(|| format!("invalid {ENDPOINT_VARIABLE}: expected an http:// URL"))?;
-        Ok(Self {
-            endpoint,
-            clock,
-            cached: Mutex::default(),
-        })
+        Ok(Self { endpoint, clock, cached: Mutex::default() })
     }
 
     /// The current credentials. While the service is down, the last ones are used until they expire.
     pub(super) async fn credentials(&self) -> Result<Credentials> {
         let mut cached = self.cached.lock().await;
-        if let Some(fresh) = cached
-            .as_ref()
-            .filter(|it| self.clock.unix_ms() < it.refresh_unix_ms)
+        if let Some(fresh) = cached.as_ref().filter(|it| self.clock.unix_ms() < it.refresh_unix_ms)
         {
             return Ok(fresh.credentials.clone());
         }
@@ -103,24 +97,14 @@ impl InstanceRole {
     async fn fetch(&self) -> Result<(Credentials, u64)> {
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_LENGTH, 0.into());
-        headers.insert(
-            "x-aws-ec2-metadata-token-ttl-seconds",
-            TOKEN_LIFETIME_S.into(),
-        );
-        let token = self
-            .request(Method::PUT, "latest/api/token", headers)
-            .await?;
+        headers.insert("x-aws-ec2-metadata-token-ttl-seconds", TOKEN_LIFETIME_S.into());
+        let token = self.request(Method::PUT, "latest/api/token", headers).await?;
         let mut headers = HeaderMap::new();
         headers.insert("x-aws-ec2-metadata-token", token.trim().parse()?);
         let roles = self.request(Method::GET, ROLES, headers.clone()).await;
         let roles = roles.context("cannot find the role; check that the instance has a profile")?;
-        let role = roles
-            .split_whitespace()
-            .next()
-            .context("the instance has no role")?;
-        let json = self
-            .request(Method::GET, &format!("{ROLES}{role}"), headers)
-            .await?;
+        let role = roles.split_whitespace().next().context("the instance has no role")?;
+        let json = self.request(Method::GET, &format!("{ROLES}{role}"), headers).await?;
         // serde's own message is left out, because it may quote the credentials.
         let document: Document = serde_json::from_str(&json).map_err(|_| {
             anyhow!("the metadata service has no credentials for the role {role:?}")
@@ -138,20 +122,10 @@ impl InstanceRole {
     async fn request(&self, method: Method, path: &str, headers: HeaderMap) -> Result<String> {
         // A proxy would reach the metadata of its own machine.
         let (url, no_proxy) = (self.endpoint.join(path)?, Proxies::default());
-        let response = direct::send(
-            method,
-            &url,
-            &Trust::System,
-            &no_proxy,
-            headers,
-            Bytes::new(),
-        )
-        .await?;
+        let response =
+            direct::send(method, &url, &Trust::System, &no_proxy, headers, Bytes::new()).await?;
         let status = response.status();
-        ensure!(
-            status.is_success(),
-            "the metadata service returned {status} for /{path}"
-        );
+        ensure!(status.is_success(), "the metadata service returned {status} for /{path}");
         let body = read_body(response.into_body(), RESPONSE_BYTES).await?;
         Ok(str::from_utf8(&body)?.to_owned())
     }

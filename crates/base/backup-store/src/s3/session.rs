@@ -49,12 +49,7 @@ impl SignedRequest {
             headers.insert("content-md5", checksum.parse()?);
             action.headers_mut().insert("content-md5", checksum);
         }
-        Ok(Self {
-            method,
-            url: action.sign(SIGNATURE_LIFETIME),
-            headers,
-            body,
-        })
+        Ok(Self { method, url: action.sign(SIGNATURE_LIFETIME), headers, body })
     }
 
     /// `rusty-s3`'s own action for this sends `uploads=1`, but the parameter has no value, and some servers insist on that.
@@ -127,12 +122,7 @@ impl Session<'_> {
         &self,
         sign: &impl Fn(&Credentials) -> Result<SignedRequest>,
     ) -> Result<Response<Incoming>> {
-        let SignedRequest {
-            method,
-            url,
-            headers,
-            body,
-        } = sign(&self.credentials.get().await?)?;
+        let SignedRequest { method, url, headers, body } = sign(&self.credentials.get().await?)?;
         let response = direct::send(method, &url, &self.trust, self.proxies, headers, body).await?;
         if response.status().is_success() {
             return Ok(response);
@@ -152,9 +142,7 @@ async fn retry<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> Res
         };
         n_attempts += 1;
         if n_attempts == MAX_ATTEMPTS
-            || error
-                .downcast_ref()
-                .is_some_and(ResponseError::is_permanent)
+            || error.downcast_ref().is_some_and(ResponseError::is_permanent)
         {
             return Err(error);
         }
@@ -179,10 +167,8 @@ pub(crate) struct ResponseError {
 
 impl ResponseError {
     fn new(head: &http::response::Parts, body: &[u8]) -> Self {
-        let region = head
-            .headers
-            .get("x-amz-bucket-region")
-            .filter(|_| head.status.is_redirection());
+        let region =
+            head.headers.get("x-amz-bucket-region").filter(|_| head.status.is_redirection());
         Self {
             status: head.status,
             details: ErrorDetails::parse(body),
@@ -200,10 +186,7 @@ impl ResponseError {
     fn is_permanent(&self) -> bool {
         // Amazon sends `RequestTimeout` with the status 400.
         let is_transient = self.status.is_server_error()
-            || matches!(
-                self.status,
-                StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT
-            )
+            || matches!(self.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT)
             || self.details.code == "RequestTimeout";
         !is_transient
     }

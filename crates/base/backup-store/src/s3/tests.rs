@@ -18,10 +18,8 @@ use super::instance_role::{ENDPOINT_VARIABLE, InstanceRole};
 use super::*;
 use crate::{Backend, Store, is_not_found};
 
-const ACCESS_KEY: [(&str, &str); 2] = [
-    ("AWS_ACCESS_KEY_ID", "id"),
-    ("AWS_SECRET_ACCESS_KEY", "secret"),
-];
+const ACCESS_KEY: [(&str, &str); 2] =
+    [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "secret")];
 const HOUR: Duration = Duration::from_secs(3600);
 
 fn variables(pairs: &[(&str, &str)]) -> impl Fn(&str) -> Option<String> {
@@ -38,14 +36,10 @@ async fn serve(handle: impl Fn(&Request) -> (u16, String) + Send + Sync + 'stati
                 let (head, body) = request.into_parts();
                 body.collect().await.unwrap();
                 let (status, text) = handle(&head);
-                let response = http::Response::builder()
-                    .status(status)
-                    .header(ETAG, "\"1\"");
+                let response = http::Response::builder().status(status).header(ETAG, "\"1\"");
                 Ok::<_, Infallible>(response.body(text).unwrap())
             });
-            let _ = http1::Builder::new()
-                .serve_connection(TokioIo::new(stream), service)
-                .await;
+            let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
         }
     });
     url
@@ -57,10 +51,7 @@ fn parameter(request: &Request, name: &str) -> Option<String> {
 }
 
 fn client(endpoint: &str, environment: &[(&str, &str)]) -> S3 {
-    let config = S3Config {
-        endpoint: Some(endpoint.to_owned()),
-        ..S3Config::default()
-    };
+    let config = S3Config { endpoint: Some(endpoint.to_owned()), ..S3Config::default() };
     S3::new("s3://bucket/a b", &config, variables(environment)).unwrap()
 }
 
@@ -72,13 +63,9 @@ fn store(endpoint: &str) -> Store {
 async fn metadata_service(clock: Arc<ManualClock>, is_down: Arc<AtomicBool>) -> String {
     let n_keys = AtomicU32::new(0);
     serve(move |request| {
-        let has_token = request
-            .headers
-            .get("x-aws-ec2-metadata-token")
-            .is_some_and(|it| it == "session");
-        let has_lifetime = request
-            .headers
-            .contains_key("x-aws-ec2-metadata-token-ttl-seconds");
+        let has_token =
+            request.headers.get("x-aws-ec2-metadata-token").is_some_and(|it| it == "session");
+        let has_lifetime = request.headers.contains_key("x-aws-ec2-metadata-token-ttl-seconds");
         match (request.method.as_str(), request.uri.path()) {
             _ if is_down.load(Ordering::Relaxed) => (503, String::new()),
             ("PUT", "/latest/api/token") if has_lifetime => (200, "session".into()),
@@ -119,10 +106,7 @@ async fn instance_role_is_refreshed_before_it_expires_and_outlasts_an_outage() {
     is_down.store(true, Ordering::Relaxed);
     assert_eq!(key_after(58).await.unwrap(), "key-2");
     let error = format!("{:#}", key_after(3).await.unwrap_err());
-    assert!(
-        error.contains("instance role") && error.contains("503"),
-        "{error}"
-    );
+    assert!(error.contains("instance role") && error.contains("503"), "{error}");
     is_down.store(false, Ordering::Relaxed);
     assert_eq!(key_after(0).await.unwrap(), "key-3");
 }
@@ -134,9 +118,7 @@ async fn long_upload_is_signed_with_the_current_credentials() {
     let tokens = Arc::new(Mutex::new(Vec::new()));
     let (seen, slow_clock) = (tokens.clone(), clock.clone());
     let endpoint = serve(move |request| {
-        seen.lock()
-            .unwrap()
-            .extend(parameter(request, "X-Amz-Security-Token"));
+        seen.lock().unwrap().extend(parameter(request, "X-Amz-Security-Token"));
         slow_clock.advance(HOUR);
         let body = if parameter(request, "uploads").is_some() {
             "<InitiateMultipartUploadResult><UploadId>1</UploadId></InitiateMultipartUploadResult>"
@@ -151,27 +133,16 @@ async fn long_upload_is_signed_with_the_current_credentials() {
     s3.credentials =
         CredentialSource::Role(InstanceRole::new(variables(&environment), clock).unwrap());
     let store = Store(Backend::S3(s3));
-    store
-        .put_bytes("large", vec![0; PART_BYTES + 1].into())
-        .await
-        .unwrap();
-    assert_eq!(
-        *tokens.lock().unwrap(),
-        ["token-1", "token-2", "token-3", "token-4"]
-    );
+    store.put_bytes("large", vec![0; PART_BYTES + 1].into()).await.unwrap();
+    assert_eq!(*tokens.lock().unwrap(), ["token-1", "token-2", "token-3", "token-4"]);
 }
 
 #[test]
 fn instance_role_is_only_used_on_request() {
     let uses_role = |instance_role, environment: &[(&str, &str)]| {
-        let config = S3Config {
-            instance_role,
-            ..S3Config::default()
-        };
+        let config = S3Config { instance_role, ..S3Config::default() };
         let source = CredentialSource::new(&config, variables(environment));
-        source
-            .map(|it| matches!(it, CredentialSource::Role(_)))
-            .map_err(|error| error.to_string())
+        source.map(|it| matches!(it, CredentialSource::Role(_))).map_err(|error| error.to_string())
     };
     let mock = (ENDPOINT_VARIABLE, "http://127.0.0.1:1");
     let with_key = [mock, ACCESS_KEY[0], ACCESS_KEY[1]];
@@ -186,10 +157,7 @@ fn instance_role_is_only_used_on_request() {
 #[tokio::test]
 async fn bucket_is_reached_through_the_proxy() {
     let proxy = serve(|request| (200, request.uri.host().unwrap_or_default().to_owned())).await;
-    let s3 = client(
-        "http://s3.invalid",
-        &[ACCESS_KEY[0], ACCESS_KEY[1], ("http_proxy", &proxy)],
-    );
+    let s3 = client("http://s3.invalid", &[ACCESS_KEY[0], ACCESS_KEY[1], ("http_proxy", &proxy)]);
     assert_eq!(s3.read("file", None).await.unwrap(), "s3.invalid");
 }
 
@@ -197,16 +165,11 @@ async fn bucket_is_reached_through_the_proxy() {
 async fn listing_follows_tokens_and_markers_but_not_in_circles() {
     let page = |key: &str, rest: &str| {
         let object = format!("<Contents><Key>a b/{key}</Key><Size>3</Size></Contents>");
-        (
-            200,
-            format!("<ListBucketResult>{object}{rest}</ListBucketResult>"),
-        )
+        (200, format!("<ListBucketResult>{object}{rest}</ListBucketResult>"))
     };
     let endpoint = serve(move |request| {
-        let (token, marker) = (
-            parameter(request, "continuation-token"),
-            parameter(request, "marker"),
-        );
+        let (token, marker) =
+            (parameter(request, "continuation-token"), parameter(request, "marker"));
         match (token.as_deref(), marker.as_deref()) {
             (None, None) => page("data/1", "<NextContinuationToken>t</NextContinuationToken>"),
             (Some("t"), None) => page("data/2", "<IsTruncated>true</IsTruncated>"),
@@ -215,10 +178,7 @@ async fn listing_follows_tokens_and_markers_but_not_in_circles() {
         }
     })
     .await;
-    let entries = ["data/1", "data/2"].map(|name| Entry {
-        name: name.into(),
-        size_bytes: 3,
-    });
+    let entries = ["data/1", "data/2"].map(|name| Entry { name: name.into(), size_bytes: 3 });
     assert_eq!(store(&endpoint).list("data/").await.unwrap(), entries);
 
     let stuck = serve(move |_| page("data/1", "<IsTruncated>true</IsTruncated>")).await;
@@ -256,10 +216,7 @@ async fn parts_have_equal_sizes_for_any_chunking() {
 
 #[test]
 fn amazon_is_the_default_endpoint() {
-    let config = S3Config {
-        region: Some("eu-west-1".into()),
-        ..S3Config::default()
-    };
+    let config = S3Config { region: Some("eu-west-1".into()), ..S3Config::default() };
     let url = |name| bucket(name, &config).unwrap().base_url().to_string();
     assert_eq!(url("b"), "https://b.s3.eu-west-1.amazonaws.com/");
     assert_eq!(url("a.b"), "https://s3.eu-west-1.amazonaws.com/a.b/");

@@ -56,9 +56,8 @@ impl Page {
             let keys = page.contents.iter_mut().map(|object| &mut object.key);
             let folders = page.common_prefixes.iter_mut().map(|it| &mut it.prefix);
             for name in keys.chain(folders).chain([&mut page.next_marker]) {
-                *name = percent_decode_str(&name.replace('+', " "))
-                    .decode_utf8_lossy()
-                    .into_owned();
+                *name =
+                    percent_decode_str(&name.replace('+', " ")).decode_utf8_lossy().into_owned();
             }
         }
         Ok(page)
@@ -78,9 +77,7 @@ impl Page {
             return Ok(Some(Cursor::Token(token.clone())));
         }
         let keys = self.contents.iter().map(|object| &object.key);
-        let last_name = keys
-            .chain(self.common_prefixes.iter().map(|it| &it.prefix))
-            .max();
+        let last_name = keys.chain(self.common_prefixes.iter().map(|it| &it.prefix)).max();
         let marker = Some(marker).filter(|it| !it.is_empty()).or(last_name);
         let marker = marker.context("the S3 server does not say where its listing continues")?;
         Ok(Some(Cursor::Marker(marker.clone())))
@@ -135,10 +132,7 @@ fn parse<T: DeserializeOwned>(body: &[u8], root: &str) -> Result<T> {
 
 /// Servers send spaces to keep a slow response alive, some even before the XML declaration.
 fn decode(body: &[u8]) -> String {
-    String::from_utf8_lossy(body)
-        .trim_start_matches('\u{feff}')
-        .trim_start()
-        .to_owned()
+    String::from_utf8_lossy(body).trim_start_matches('\u{feff}').trim_start().to_owned()
 }
 
 /// The root's name is `expected` and a suffix: `Result` for Amazon, `Response` or `Output` for some others.
@@ -186,9 +180,7 @@ mod tests {
             document(""),
             document(r#" xmlns="http://s3.amazonaws.com/doc/2006-03-01/""#),
             document(" xmlns='http://doc.s3.amazonaws.com/2006-03-01'"),
-            document(" xmlns:s3='urn:s3'")
-                .replace('<', "<s3:")
-                .replace("<s3:/", "</s3:"),
+            document(" xmlns:s3='urn:s3'").replace('<', "<s3:").replace("<s3:/", "</s3:"),
             format!(
                 "\u{feff} \r\n<?xml version='1.0' encoding='UTF-8'?>\r\n<!-- c -->{}",
                 document("")

@@ -25,11 +25,7 @@ pub struct Family<M> {
 
 impl<M: EncodeMetric> Family<M> {
     pub(super) const fn new(label_names: &'static [&'static str], new_series: fn() -> M) -> Self {
-        Self {
-            label_names,
-            new_series,
-            series: Mutex::new(BTreeMap::new()),
-        }
+        Self { label_names, new_series, series: Mutex::new(BTreeMap::new()) }
     }
 
     /// Returns the series with these label values. The lookup locks and allocates, so hot paths should keep the result.
@@ -49,9 +45,7 @@ impl<M: EncodeMetric> Family<M> {
 
     /// Removes the series to which no caller holds a reference.
     pub fn remove_unused(&self) {
-        self.series
-            .lock()
-            .retain(|_, series| Arc::strong_count(series) > 1);
+        self.series.lock().retain(|_, series| Arc::strong_count(series) > 1);
     }
 
     /// Encodes all series; nothing at all if there are none.
@@ -69,9 +63,7 @@ impl<M: EncodeMetric> Family<M> {
         if self.label_names.is_empty() {
             return first.encode(encoder);
         }
-        series
-            .iter()
-            .try_for_each(|(labels, metric)| metric.encode(encoder.encode_family(labels)?))
+        series.iter().try_for_each(|(labels, metric)| metric.encode(encoder.encode_family(labels)?))
     }
 }
 

@@ -70,19 +70,13 @@ impl Request<'_> {
         // A disruption budget answers an eviction with 429 too, but that is no sign of overload.
         let is_terminated = code == 504 || (code == 429 && self.subresource != "eviction");
         Series {
-            total: FAMILIES
-                .requests
-                .with_labels(&[&common[..], &[dry_run, &code_text]].concat()),
+            total: FAMILIES.requests.with_labels(&[&common[..], &[dry_run, &code_text]].concat()),
             terminations: is_terminated.then(|| {
-                FAMILIES
-                    .request_terminations
-                    .with_labels(&[&common[..], &[&code_text]].concat())
+                FAMILIES.request_terminations.with_labels(&[&common[..], &[&code_text]].concat())
             }),
             durations: is_timed.then(|| {
                 [
-                    FAMILIES
-                        .request_latency
-                        .with_labels(&[&common[..], &[dry_run]].concat()),
+                    FAMILIES.request_latency.with_labels(&[&common[..], &[dry_run]].concat()),
                     FAMILIES.request_sli_latency.with_labels(&common),
                 ]
             }),
@@ -95,9 +89,7 @@ impl Series {
         self.total.inc();
         self.terminations.iter().for_each(|counter| counter.inc());
         if let Some((histograms, latency)) = self.durations.as_ref().zip(latency) {
-            histograms
-                .iter()
-                .for_each(|histogram| histogram.observe(latency));
+            histograms.iter().for_each(|histogram| histogram.observe(latency));
         }
     }
 }

@@ -103,12 +103,7 @@ pub struct Args {
 pub async fn run(args: Args) -> Result<()> {
     daemon::init()?;
     if args.hollow.is_none() {
-        upgrade::launch(
-            &args.config,
-            &args.data_dir,
-            AgentConfig::default().data_dir,
-        )
-        .await?;
+        upgrade::launch(&args.config, &args.data_dir, AgentConfig::default().data_dir).await?;
     }
     let (cleanup, purge) = (args.cleanup, args.purge);
     if args.now && !cleanup {
@@ -149,12 +144,7 @@ pub async fn run(args: Args) -> Result<()> {
     }
     check_root()?;
     docker::check(&config.docker_host).await?;
-    upgrade::run(
-        &config.data_dir,
-        config.remote_upgrade,
-        serve(&config, node),
-    )
-    .await
+    upgrade::run(&config.data_dir, config.remote_upgrade, serve(&config, node)).await
 }
 
 async fn serve(config: &AgentConfig, node: Node) -> Result<()> {
@@ -236,10 +226,7 @@ fn merge(args: Args) -> Result<AgentConfig> {
 }
 
 fn certificate_files(config: &AgentConfig) -> CertificateFiles {
-    CertificateFiles {
-        dir: config.data_dir.join("pki"),
-        name: "node",
-    }
+    CertificateFiles { dir: config.data_dir.join("pki"), name: "node" }
 }
 
 fn node(config: &AgentConfig) -> Result<Node> {
@@ -296,10 +283,7 @@ fn reserved_with_replicas(config: &AgentConfig) -> Result<Capacity> {
         reserved.memory_bytes = kontiki_config::memory::reserved_for_replicas(&config.data_dir)?;
         if reserved.memory_bytes > 0 {
             let memory_mib = reserved.memory_bytes >> 20;
-            tracing::info!(
-                memory_mib,
-                "reserving memory for the control plane on this machine"
-            );
+            tracing::info!(memory_mib, "reserving memory for the control plane on this machine");
         }
     }
     Ok(reserved)
@@ -373,20 +357,13 @@ mod tests {
         let found = reserved(&map(&[("cpu", "500m"), ("memory", "1Gi")])).unwrap();
         assert_eq!((found.cpu_milli, found.memory_bytes), (500, 1 << 30));
         assert!(reserved(&map(&[("pods", "1")])).is_err());
-        let found = thresholds(&map(&[
-            ("memory.available", "200Mi"),
-            ("nodefs.available", "10%"),
-        ]));
-        let expected = Thresholds {
-            memory: Threshold::Bytes(200 << 20),
-            disk: Threshold::Percent(10),
-        };
+        let found = thresholds(&map(&[("memory.available", "200Mi"), ("nodefs.available", "10%")]));
+        let expected =
+            Thresholds { memory: Threshold::Bytes(200 << 20), disk: Threshold::Percent(10) };
         assert_eq!(found.unwrap(), expected);
-        for (signal, text) in [
-            ("memory.available", "x"),
-            ("nodefs.available", "101%"),
-            ("pid", "1"),
-        ] {
+        for (signal, text) in
+            [("memory.available", "x"), ("nodefs.available", "101%"), ("pid", "1")]
+        {
             let parsed = thresholds(&map(&[(signal, text)]));
             assert!(parsed.is_err(), "{signal} {text}");
         }

@@ -33,11 +33,7 @@ pub async fn run(args: Args) -> Result<()> {
     let namespace = args.namespace.unwrap_or_else(|| objects.namespace.clone());
     let (mut n_objects, mut n_rejected) = (0, 0);
     let mut only_error: Option<anyhow::Error> = None;
-    let report = |Applied {
-                      name,
-                      outcome,
-                      warnings,
-                  }| {
+    let report = |Applied { name, outcome, warnings }| {
         let name = output::single_line(&name);
         for warning in warnings {
             output::warn(&format!("{name}: {}", output::single_line(&warning)));
@@ -52,14 +48,7 @@ pub async fn run(args: Args) -> Result<()> {
             }
         }
     };
-    apply(
-        &objects,
-        &manifests,
-        &namespace,
-        args.check.as_deref(),
-        report,
-    )
-    .await?;
+    apply(&objects, &manifests, &namespace, args.check.as_deref(), report).await?;
     if n_rejected > 0 {
         bail!("failed to apply {n_rejected} of {n_objects} objects");
     }
@@ -73,13 +62,9 @@ pub(super) fn read(args: &ManifestArgs, namespace: Option<&str>) -> Result<Vec<V
         output::warn(&output::single_line(warning));
     }
     if let Some(requested) = namespace {
-        let named = manifests
-            .objects
-            .iter()
-            .map(|it| text(&it["metadata"]["namespace"]));
-        let others: BTreeSet<&str> = named
-            .filter(|it| !it.is_empty() && *it != requested)
-            .collect();
+        let named = manifests.objects.iter().map(|it| text(&it["metadata"]["namespace"]));
+        let others: BTreeSet<&str> =
+            named.filter(|it| !it.is_empty() && *it != requested).collect();
         for other in others {
             output::warn(&format!(
                 "-n does not move the objects that name the namespace {other:?}"

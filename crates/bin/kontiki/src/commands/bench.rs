@@ -141,14 +141,10 @@ fn in_process(bench: &InProcess, args: &Args) -> Result<Report> {
 }
 
 async fn against_cluster(args: Args) -> Result<Report> {
-    let bench = BENCHES
-        .iter()
-        .find(|bench| bench.name == args.name)
-        .context("unknown benchmark")?;
+    let bench =
+        BENCHES.iter().find(|bench| bench.name == args.name).context("unknown benchmark")?;
     let local = args.data_dir.as_deref().map(Layout::new);
-    let kubeconfig = args
-        .kubeconfig
-        .or_file(local.as_ref().map(Layout::kubeconfig));
+    let kubeconfig = args.kubeconfig.or_file(local.as_ref().map(Layout::kubeconfig));
     let load = BenchParams {
         client: Client::new(kubeconfig.load().await?)?,
         connections: args.connections.unwrap_or(bench.default_connections).max(1),
@@ -159,10 +155,7 @@ async fn against_cluster(args: Args) -> Result<Report> {
         skips_memory: args.skip_memory,
         namespace: args.namespace,
         keeps_objects: args.keep,
-        processes: Processes {
-            local,
-            named: args.named,
-        },
+        processes: Processes { local, named: args.named },
     };
     let disk = args.disk.or(args.data_dir);
     let version = load.client.get("/version").await?.json()?;
@@ -185,9 +178,5 @@ async fn against_cluster(args: Args) -> Result<Report> {
         }
         runs.push(results);
     }
-    Ok(Report {
-        bench: bench.name,
-        settings,
-        runs,
-    })
+    Ok(Report { bench: bench.name, settings, runs })
 }

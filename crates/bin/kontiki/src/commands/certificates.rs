@@ -87,11 +87,7 @@ pub async fn run(args: Args) -> Result<()> {
         }
         Action::Revoke { holder, name } => revoke::revoke(kubeconfig, holder, &name).await?,
         Action::Revocations { format } => revoke::list(kubeconfig, format).await?,
-        Action::Rotate {
-            retire,
-            wait,
-            force,
-        } => {
+        Action::Rotate { retire, wait, force } => {
             let wait = Duration::from_secs(wait);
             let last = status(kubeconfig).await?.step;
             match (retire, last.as_str()) {
@@ -229,10 +225,7 @@ fn embedded_key(kubeconfig: &KubeconfigArgs, pair: &CertKeyPair) -> Result<Optio
     let texts = paths.iter().map(|path| files::read(path));
     let text = texts.collect::<Result<String>>()?;
     let count = |pem: &str| text.matches(&STANDARD.encode(pem)).count();
-    let forms = [
-        elliptic::for_kubeconfig(&pair.key_pem),
-        pair.key_pem.clone(),
-    ];
+    let forms = [elliptic::for_kubeconfig(&pair.key_pem), pair.key_pem.clone()];
     let n_certs = count(&pair.cert_pem);
     let is_unshared = |key: &String| n_certs > 0 && count(key) == n_certs;
     Ok(forms.into_iter().find(is_unshared))

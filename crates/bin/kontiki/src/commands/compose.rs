@@ -199,11 +199,7 @@ struct ExecArgs {
 }
 
 pub async fn run(args: Args) -> Result<()> {
-    let Args {
-        files,
-        project,
-        action,
-    } = args;
+    let Args { files, project, action } = args;
     let mut options = Options {
         files: files.file,
         env_files: project.env_file.clone(),
@@ -214,10 +210,7 @@ pub async fn run(args: Args) -> Result<()> {
     };
     match action {
         Action::Up(args) => up(&project, options, args).await,
-        Action::Convert {
-            files,
-            show_secrets,
-        } => {
+        Action::Convert { files, show_secrets } => {
             options.files.extend(files.file);
             convert(&options, show_secrets)
         }
@@ -241,11 +234,7 @@ pub async fn run(args: Args) -> Result<()> {
         Action::Ps(args) => list(&project.find(&options).await?, &args).await,
         Action::Logs(args) => print_logs(&project, &options, args).await,
         Action::Exec(args) => execute(&project, &options, args).await,
-        Action::Restart {
-            services,
-            no_deps,
-            wait_timeout,
-        } => {
+        Action::Restart { services, no_deps, wait_timeout } => {
             let cluster = project.find(&options).await?;
             let timeout = Duration::from_secs(wait_timeout.into());
             apply::restart(&cluster, &services, !no_deps, timeout).await?;
@@ -276,16 +265,8 @@ impl ProjectArgs {
             return self.open(name, name).await;
         }
         let from_environment = std::env::var("COMPOSE_PROJECT_NAME").ok();
-        match (
-            kontiki_compose::load(options, &Warnings::default()),
-            from_environment,
-        ) {
-            (
-                Ok(Loaded {
-                    name, former_name, ..
-                }),
-                _,
-            ) => self.open(&name, &former_name).await,
+        match (kontiki_compose::load(options, &Warnings::default()), from_environment) {
+            (Ok(Loaded { name, former_name, .. }), _) => self.open(&name, &former_name).await,
             (Err(error), Some(name)) if error.is::<NoFile>() && !name.is_empty() => {
                 self.open(&name, &name).await
             }
@@ -331,12 +312,7 @@ async fn up(target: &ProjectArgs, mut options: Options, args: UpArgs) -> Result<
     let mut project = kontiki_compose::convert(loaded, &cluster.existing, &warnings)?;
     print_notes(warnings);
     project.select(&args.services, !args.no_deps);
-    build::run(
-        &mut project,
-        args.build,
-        &target.kubeconfig.api_client().await?,
-    )
-    .await?;
+    build::run(&mut project, args.build, &target.kubeconfig.api_client().await?).await?;
     let options = apply::UpOptions {
         wait: args.wait,
         recreate: args.force_recreate,
@@ -355,9 +331,7 @@ async fn list(cluster: &Cluster, args: &PsArgs) -> Result<()> {
         return args.output.print(&serde_json::to_value(rows)?);
     }
     if args.quiet || args.services {
-        let names = rows
-            .iter()
-            .map(|it| if args.quiet { &it.pod } else { &it.service });
+        let names = rows.iter().map(|it| if args.quiet { &it.pod } else { &it.service });
         for name in names.collect::<BTreeSet<_>>() {
             println!("{name}");
         }
@@ -370,10 +344,7 @@ async fn list(cluster: &Cluster, args: &PsArgs) -> Result<()> {
 async fn print_logs(project: &ProjectArgs, options: &Options, args: LogsArgs) -> Result<()> {
     let tail = args.tail.parse().ok();
     if tail.is_none() && args.tail != "all" {
-        bail!(
-            "invalid --tail {:?}: expected a number of lines, or all",
-            args.tail
-        );
+        bail!("invalid --tail {:?}: expected a number of lines, or all", args.tail);
     }
     let cluster = project.find(options).await?;
     let options = logs::Options {
@@ -401,11 +372,7 @@ async fn execute(project: &ProjectArgs, options: &Options, mut args: ExecArgs) -
     // A name alone passes on this shell's value.
     let env = args.env.into_iter().filter_map(|entry| {
         let inherited = || Some(format!("{entry}={}", std::env::var(&entry).ok()?));
-        if entry.contains('=') {
-            Some(entry.clone())
-        } else {
-            inherited()
-        }
+        if entry.contains('=') { Some(entry.clone()) } else { inherited() }
     });
     let cluster = project.find(options).await?;
     let options = exec::Options {

@@ -36,10 +36,7 @@ pub async fn run(args: Args) -> Result<()> {
     let dashboard =
         LocalDashboard::bind(config, namespace, args.port.unwrap_or(0), allowed_uids()).await?;
     let shutdown = shutdown_signal()?;
-    eprintln!(
-        "Serving the dashboard of {server} as {}; press Ctrl-C to stop.",
-        dashboard.user()
-    );
+    eprintln!("Serving the dashboard of {server} as {}; press Ctrl-C to stop.", dashboard.user());
     let announcing = announce(dashboard.links(), !args.no_browser);
     tokio::select! {
         _ = futures::future::join(dashboard.serve(), announcing) => {}
@@ -105,19 +102,13 @@ async fn open(browser: OsString, link: &str) {
     let mut command = Command::new(&browser);
     // In a process group of its own, so that Ctrl-C does not close the browser.
     command.arg(link).process_group(0);
-    command
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null());
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     let problem = match command.status().await {
         Ok(status) if status.success() => return,
         Ok(status) => status.to_string(),
         Err(error) => error.to_string(),
     };
-    eprintln!(
-        "{} failed ({problem}); open the link yourself.",
-        browser.display()
-    );
+    eprintln!("{} failed ({problem}); open the link yourself.", browser.display());
 }
 
 #[cfg(test)]

@@ -79,9 +79,7 @@ pub async fn run(args: Args) -> Result<()> {
     let mut bundle = Bundle::default();
     progress.begin("cluster");
     let local_cluster = args.data_dir.as_deref().map(Layout::new);
-    let kubeconfig = args
-        .kubeconfig
-        .or_file(local_cluster.as_ref().map(Layout::kubeconfig));
+    let kubeconfig = args.kubeconfig.or_file(local_cluster.as_ref().map(Layout::kubeconfig));
     match kubeconfig.load_with_failover().await {
         Ok(client_config) => bundle.cluster(&client_config).await,
         Err(error) => bundle.problem("cluster", &error),
@@ -120,13 +118,11 @@ struct Bundle {
 
 impl Bundle {
     fn add(&mut self, name: &str, content: &str) {
-        self.files
-            .push((name.to_owned(), output::printable(content)));
+        self.files.push((name.to_owned(), output::printable(content)));
     }
 
     fn problem(&mut self, subject: &str, error: &anyhow::Error) {
-        self.problems
-            .push(redact::text(&format!("{subject}: {error:#}")));
+        self.problems.push(redact::text(&format!("{subject}: {error:#}")));
     }
 
     fn take(&mut self, name: &str, content: Result<String>) {
@@ -199,9 +195,7 @@ async fn text(client_config: &ClientConfig, path: &str) -> Result<String> {
 
 /// This command is meant for clusters whose replicas may hang, so every request has a timeout.
 async fn with_timeout<T>(response: impl Future<Output = Result<T>>) -> Result<T> {
-    tokio::time::timeout(REQUEST_TIMEOUT, response)
-        .await
-        .context("the request timed out")?
+    tokio::time::timeout(REQUEST_TIMEOUT, response).await.context("the request timed out")?
 }
 
 async fn objects(client_config: &ClientConfig, path: &str) -> Result<String> {
@@ -222,11 +216,7 @@ fn select_fields(object: &Value) -> Value {
 fn local_files(layout: &Layout) -> Vec<PathBuf> {
     let folders = [layout.logs(), layout.configs()].into_iter();
     let entries = folders.filter_map(|dir| std::fs::read_dir(dir).ok());
-    let mut paths: Vec<PathBuf> = entries
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path())
-        .collect();
+    let mut paths: Vec<PathBuf> = entries.flatten().flatten().map(|entry| entry.path()).collect();
     paths.push(layout.settings());
     paths.sort();
     paths
@@ -296,10 +286,7 @@ mod tests {
 
     #[test]
     fn archive_name_has_folder_and_file_name() {
-        assert_eq!(
-            name(Path::new("/a/logs/server-1.log")),
-            "files/logs/server-1.log"
-        );
+        assert_eq!(name(Path::new("/a/logs/server-1.log")), "files/logs/server-1.log");
         assert_eq!(name(Path::new("/x.toml")), "files/x.toml");
     }
 }

@@ -22,10 +22,7 @@ pub async fn run(args: Args) -> Result<()> {
     let (_, object_ref, history) = args.target.read().await?;
     let comparison = Comparison::new(&history, args.revision)?;
     let (kind, name) = (&object_ref.resource.plural, &object_ref.name);
-    println!(
-        "{kind}/{name}: revision {} → {}",
-        comparison.from, comparison.to
-    );
+    println!("{kind}/{name}: revision {} → {}", comparison.from, comparison.to);
     match comparison.change {
         ChangeType::Deleted => println_styled!(Style::Bad.of("- deleted")),
         ChangeType::Created => println_styled!(Style::Good.of("+ created")),

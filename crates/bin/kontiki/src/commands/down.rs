@@ -95,55 +95,35 @@ fn check_choice(args: &Args, layout: &Layout) -> Result<()> {
             && kubeconfigs::other_current_context(it).is_none()
     });
     let for_current = match current {
-        Some(it) => format!(
-            "`kontiki {command}{}` for the current one",
-            clusters::flag(&it)
-        ),
+        Some(it) => format!("`kontiki {command}{}` for the current one", clusters::flag(&it)),
         None => "--data-dir for a local cluster elsewhere".to_owned(),
     };
-    let difference = format!(
-        "the current context {context:?} is not {}",
-        clusters::describe(layout)
-    );
+    let difference =
+        format!("the current context {context:?} is not {}", clusters::describe(layout));
     if args.purge {
         bail!(
             "{difference}, so nothing was deleted; use `kontiki delete --name default` for that cluster, or {for_current}"
         );
     }
-    output::warn(&format!(
-        "{difference}, which this command stops; use {for_current}"
-    ));
+    output::warn(&format!("{difference}, which this command stops; use {for_current}"));
     Ok(())
 }
 
 /// Removes the cluster's directory. Configuration files are removed first: if a purge is interrupted, the next one has no nodes
 /// to clean up. Keys are removed last, because the directory is recognized as that of a cluster by them.
 fn remove(layout: &Layout) -> Result<()> {
-    let first = [
-        layout.configs(),
-        layout.run(),
-        layout.data(""),
-        layout.logs(),
-    ];
+    let first = [layout.configs(), layout.run(), layout.data(""), layout.logs()];
     let mut all = Vec::from(first);
     // A trailing slash would hide that the path is a link.
     let dir: PathBuf = layout.dir().components().collect();
     // Removing a link does not touch its target, which is the user's and may hold other files.
     if dir.is_symlink() {
-        all.extend([
-            layout.kubeconfig(),
-            layout.settings(),
-            layout.admin_token(),
-            layout.pki(),
-        ]);
+        all.extend([layout.kubeconfig(), layout.settings(), layout.admin_token(), layout.pki()]);
     }
     all.push(dir);
     for path in all.iter().filter(|path| path.exists()) {
-        let removed = if path.is_dir() {
-            std::fs::remove_dir_all(path)
-        } else {
-            std::fs::remove_file(path)
-        };
+        let removed =
+            if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
         removed.with_context(|| format!("cannot remove {}", path.display()))?;
     }
     Ok(())
@@ -160,10 +140,7 @@ mod tests {
         std::fs::create_dir(dir.path().join("run")).unwrap();
         std::fs::write(&other, "1").unwrap();
         let args = || Args {
-            cluster: ClusterArgs {
-                name: None,
-                data_dir: Some(dir.path().to_owned()),
-            },
+            cluster: ClusterArgs { name: None, data_dir: Some(dir.path().to_owned()) },
             purge: true,
             now: false,
             timeout: DEFAULT_TIMEOUT_S,
@@ -180,13 +157,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (link, target) = (dir.path().join("link"), dir.path().join("target"));
         std::fs::create_dir_all(target.join("pki")).unwrap();
-        for name in [
-            "pki/ca.key",
-            "admin-token",
-            "cluster.toml",
-            "kubeconfig",
-            "other",
-        ] {
+        for name in ["pki/ca.key", "admin-token", "cluster.toml", "kubeconfig", "other"] {
             std::fs::write(target.join(name), "").unwrap();
         }
         std::os::unix::fs::symlink(&target, &link).unwrap();

@@ -41,12 +41,7 @@ pub struct Args {
 /// Runs until SIGTERM.
 pub async fn run(args: Args) -> Result<()> {
     daemon::init()?;
-    upgrade::launch(
-        &args.config,
-        &args.data_dir,
-        GatewayConfig::default().data_dir,
-    )
-    .await?;
+    upgrade::launch(&args.config, &args.data_dir, GatewayConfig::default().data_dir).await?;
     let config = daemon::load_config(args.config.as_deref())?;
     let config = merge(args, config);
     preflight::gateway(&config).start("kontiki-gateway")?;

@@ -83,11 +83,8 @@ pub async fn run(args: Args) -> Result<()> {
     if args.object.is_empty() {
         return list_recent(&args).await;
     }
-    let target = ObjectArgs {
-        object: args.object,
-        namespace: args.namespace,
-        kubeconfig: args.kubeconfig,
-    };
+    let target =
+        ObjectArgs { object: args.object, namespace: args.namespace, kubeconfig: args.kubeconfig };
     let (_, _, history) = target.read().await?;
     if args.format.is_document() {
         let versions = history.versions.iter().map(|version| {
@@ -113,10 +110,7 @@ pub async fn run(args: Args) -> Result<()> {
         let (author, time) = version.author();
         vec![version.revision.to_string(), time, author, summary]
     });
-    output::table(
-        &["REVISION", "TIME", "BY", "CHANGE"],
-        &rows.collect::<Vec<_>>(),
-    );
+    output::table(&["REVISION", "TIME", "BY", "CHANGE"], &rows.collect::<Vec<_>>());
     Ok(())
 }
 
@@ -149,11 +143,7 @@ async fn list_recent(args: &Args) -> Result<()> {
         return Ok(());
     }
     let row = |(it, fields): &(&Change, Vec<String>)| {
-        let namespace = if it.namespace.is_empty() {
-            "-"
-        } else {
-            &it.namespace
-        };
+        let namespace = if it.namespace.is_empty() { "-" } else { &it.namespace };
         vec![
             it.revision.to_string(),
             it.time.clone(),

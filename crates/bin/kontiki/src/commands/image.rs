@@ -56,17 +56,10 @@ async fn sample() -> Result<()> {
 
 async fn load(args: Load) -> Result<()> {
     let client = args.kubeconfig.api_client().await?;
-    let nodes = if args.nodes.is_empty() {
-        node_names(&client).await?
-    } else {
-        args.nodes
-    };
+    let nodes = if args.nodes.is_empty() { node_names(&client).await? } else { args.nodes };
     for source in &args.sources {
-        let image = if Path::new(source).is_file() {
-            None
-        } else {
-            Some(LocalImage::find(source).await?)
-        };
+        let image =
+            if Path::new(source).is_file() { None } else { Some(LocalImage::find(source).await?) };
         let mut results = copy_to_nodes(&client, &nodes, source, image.as_ref());
         while let Some(line) = results.try_next().await? {
             println!("{line}");

@@ -92,9 +92,8 @@ impl Installer<'_> {
     async fn server(&mut self, flags: ServerFlags) -> Result<()> {
         let machine = self.machine;
         let file = flags.server.config.clone();
-        let replica = Draft::new(machine, file.as_deref(), |config| {
-            flags::server(flags.server, config)
-        })?;
+        let replica =
+            Draft::new(machine, file.as_deref(), |config| flags::server(flags.server, config))?;
         // Repeating the command does not add a node that was left out the first time.
         let is_node = machine.config(Role::Agent).exists();
         let wants_node = !replica.is_established() || is_node || flags.node.is_given();
@@ -128,13 +127,10 @@ impl Installer<'_> {
         }
         let service = Service::start(machine, &replica).await?;
         if replica.config.initial_members.len() > 1 && !replica.has_joined {
-            self.progress
-                .note("it serves once all its initial-members run; start the others now");
+            self.progress.note("it serves once all its initial-members run; start the others now");
         }
         let probe = async || ready::replica(&replica.config).await;
-        service
-            .wait(&mut self.progress, self.timeout, probe)
-            .await?;
+        service.wait(&mut self.progress, self.timeout, probe).await?;
         let admin = access::admin(&replica.config)?;
         if let Some(node) = &node {
             self.start_node(node, Some(&admin)).await?;
@@ -199,9 +195,7 @@ impl Installer<'_> {
         self.progress.begin("gateway");
         let service = Service::start(self.machine, &gateway).await?;
         let probe = async || ready::gateway(&gateway.config).await;
-        service
-            .wait(&mut self.progress, self.timeout, probe)
-            .await?;
+        service.wait(&mut self.progress, self.timeout, probe).await?;
         self.print_total();
         checks::advise_on_firewall(self.machine, &[gateway.config.listen]).await;
         Ok(())
@@ -251,9 +245,7 @@ impl Installer<'_> {
         let service = Service::start(self.machine, node).await?;
         let mut probe = ready::Node::new(&node.config, node.has_joined && service.is_restarted);
         let probe = async || probe.check().await;
-        service
-            .wait(&mut self.progress, self.timeout, probe)
-            .await?;
+        service.wait(&mut self.progress, self.timeout, probe).await?;
         if let Some((admin, id)) = own_token {
             remove_file(&token_file)?;
             let delete = async {
@@ -272,10 +264,8 @@ impl Installer<'_> {
 }
 
 async fn create_node_token(admin: &ClientConfig) -> Result<Token> {
-    let request = CreateTokenRequest {
-        role: Role::Agent.token_role().to_owned(),
-        ttl_s: OWN_TOKEN_TTL_S,
-    };
+    let request =
+        CreateTokenRequest { role: Role::Agent.token_role().to_owned(), ttl_s: OWN_TOKEN_TTL_S };
     let mut cluster = grpc::cluster(admin).await?;
     Token::parse(&grpc::call(cluster.create_token(request)).await?.token)
 }

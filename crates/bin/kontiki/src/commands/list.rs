@@ -26,16 +26,8 @@ pub fn run(args: &Args) -> Result<()> {
         println!("There is no local cluster; `kontiki up` starts one.");
         return Ok(());
     }
-    let headers = [
-        "NAME",
-        "STATE",
-        "REPLICAS",
-        "NODES",
-        "NODES RUN IN",
-        "API",
-        "INGRESS",
-        "CONTEXT",
-    ];
+    let headers =
+        ["NAME", "STATE", "REPLICAS", "NODES", "NODES RUN IN", "API", "INGRESS", "CONTEXT"];
     output::table(&headers, &clusters.iter().map(row).collect::<Vec<_>>());
     for error in clusters.iter().filter_map(|it| it["error"].as_str()) {
         eprintln!("note: {error}");

@@ -89,10 +89,7 @@ pub enum Helper {
     /// In a container: hold the nodes' network
     Idle,
     /// In a container: open the API's ports, and pass their connections to the relay
-    OfferApi {
-        pod_api: SocketAddr,
-        ports: Vec<u16>,
-    },
+    OfferApi { pod_api: SocketAddr, ports: Vec<u16> },
     /// In a container: let the relay connect to the nodes' ports
     ServePorts,
     /// In a container: pass a published port's connections to the nodes
@@ -101,17 +98,8 @@ pub enum Helper {
 
 pub fn run(helper: Helper) -> Result<()> {
     match helper {
-        Helper::Node {
-            config,
-            cleanup,
-            purge,
-            now,
-        } => {
-            let task = if cleanup {
-                NodeTask::Cleanup { purge, now }
-            } else {
-                NodeTask::Run
-            };
+        Helper::Node { config, cleanup, purge, now } => {
+            let task = if cleanup { NodeTask::Cleanup { purge, now } } else { NodeTask::Run };
             block_on(node(&config, task))
         }
         Helper::Relay { config } => until_stopped(relay(&config)),
@@ -131,9 +119,7 @@ pub fn run(helper: Helper) -> Result<()> {
 /// Runs `work` until it ends or the process gets SIGTERM, which the first process of a container would otherwise ignore.
 fn until_stopped(work: impl Future<Output = Result<()>>) -> Result<()> {
     // These processes only copy bytes, and there are several of them.
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         daemon::init()?;
         tokio::select! {
@@ -164,12 +150,7 @@ async fn node(config: &Path, task: NodeTask) -> Result<()> {
 
 async fn relay(settings: &Path) -> Result<()> {
     let writer = || kontiki_io::output::LogWriter;
-    kontiki_telemetry::start(
-        "kontiki-relay",
-        &kontiki_config::host_name(),
-        "info",
-        writer,
-    )?;
+    kontiki_telemetry::start("kontiki-relay", &kontiki_config::host_name(), "info", writer)?;
     containers(settings.parent())?.relay().await;
     Ok(())
 }
@@ -183,8 +164,6 @@ async fn run_agent(placement: Placement) -> Result<()> {
     let docker_host = placement.apply().await?;
     let config = placement.config.to_string_lossy();
     let words = ["agent", "--config", &config, "--docker-host", &docker_host];
-    let words = words
-        .into_iter()
-        .chain(placement.flags.iter().map(String::as_str));
+    let words = words.into_iter().chain(placement.flags.iter().map(String::as_str));
     agent::run(Command::try_parse_from(words)?.args).await
 }

@@ -67,10 +67,7 @@ fn select(names: &[String], words: &[String]) -> Result<Vec<String>> {
     if names.is_empty() {
         bail!("the cluster has no logs yet");
     }
-    if let Some(word) = words
-        .iter()
-        .find(|word| !names.iter().any(|name| selects(word, name)))
-    {
+    if let Some(word) = words.iter().find(|word| !names.iter().any(|name| selects(word, name))) {
         bail!(
             "the cluster has no process {word:?}: choose from {}; for the log of a pod, use `kubectl logs`",
             names.join(", ")

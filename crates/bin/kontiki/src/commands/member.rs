@@ -90,20 +90,9 @@ pub async fn run(args: Args) -> Result<()> {
                 print_members(&members, &free);
             }
         }
-        Action::Add {
-            id,
-            name,
-            peer_endpoint,
-            api_endpoint,
-            learner,
-        } => {
-            let request = AddMemberRequest {
-                id,
-                name,
-                peer_endpoint,
-                api_endpoint,
-                learner_only: learner,
-            };
+        Action::Add { id, name, peer_endpoint, api_endpoint, learner } => {
+            let request =
+                AddMemberRequest { id, name, peer_endpoint, api_endpoint, learner_only: learner };
             println!("waiting for replica {id} to catch up ...");
             grpc::call(cluster.add_member(request)).await?;
             let role = if learner { "learner" } else { "voter" };
@@ -158,11 +147,7 @@ pub fn print_members(members: &[Member], free: &FreeBytes) {
             (false, false) => "learner",
         };
         let matched = member.matched_index;
-        let state = if member.away {
-            Style::Bad.of("away")
-        } else {
-            Style::Good.of("up")
-        };
+        let state = if member.away { Style::Bad.of("away") } else { Style::Good.of("up") };
         let free = match free.get(&member.id) {
             Some(&bytes @ ..LOW_DISK_BYTES) => Style::Warning.of(output::size(bytes)),
             Some(&bytes) => output::size(bytes).into(),
@@ -180,9 +165,7 @@ pub fn print_members(members: &[Member], free: &FreeBytes) {
         ]
     };
     let rows: Vec<_> = members.iter().map(row).collect();
-    let headers = [
-        "ID", "NAME", "ROLE", "PEER", "API", "MATCHED", "STATE", "FREE",
-    ];
+    let headers = ["ID", "NAME", "ROLE", "PEER", "API", "MATCHED", "STATE", "FREE"];
     output::styled_table(&headers, &rows);
 }
 

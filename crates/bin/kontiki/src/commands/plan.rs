@@ -63,12 +63,7 @@ async fn plan(args: &Args) -> Result<bool> {
         print(&plan.changes, &forecast);
     }
     let mut malformed = plan.changes.iter().filter(|it| it.is_malformed);
-    if let Some(Change {
-        title,
-        action: Action::Rejected(reason),
-        ..
-    }) = malformed.next()
-    {
+    if let Some(Change { title, action: Action::Rejected(reason), .. }) = malformed.next() {
         bail!("{title}: {reason}");
     }
     if !args.format.is_document() {
@@ -101,10 +96,7 @@ fn print(changes: &[Change], forecast: &Forecast) {
             Action::Unchanged => ("=", "  unchanged", Style::Faint),
             Action::Rejected(_) => ("!", "  rejected", Style::Bad),
         };
-        println_styled!(style.of(format!(
-            "{mark} {}{note}",
-            output::single_line(&change.title)
-        )));
+        println_styled!(style.of(format!("{mark} {}{note}", output::single_line(&change.title))));
         if let Action::Rejected(reason) = &change.action {
             println!("    {}", output::single_line(reason));
         }

@@ -63,12 +63,7 @@ pub struct Args {
 /// Runs until SIGTERM.
 pub async fn run(args: Args) -> Result<()> {
     daemon::init()?;
-    upgrade::launch(
-        &args.config,
-        &args.data_dir,
-        ServerConfig::default().data_dir,
-    )
-    .await?;
+    upgrade::launch(&args.config, &args.data_dir, ServerConfig::default().data_dir).await?;
     let config_file = args.config.clone();
     let mut config = merge(args, daemon::load_config(config_file.as_deref())?)?;
     let warnings = cluster_settings::inherit(&mut config)?;
@@ -80,13 +75,9 @@ pub async fn run(args: Args) -> Result<()> {
     let config = config.complete()?;
     let data_dir = config.data_dir.clone();
     let is_enabled = config.remote_upgrade;
-    upgrade::run(
-        &data_dir,
-        is_enabled,
-        kontiki_server::run(config, super::version::BUILD),
-    )
-    .await
-    .map_err(|error| with_salvage_advice(error, &data_dir, config_file.as_deref()))
+    upgrade::run(&data_dir, is_enabled, kontiki_server::run(config, super::version::BUILD))
+        .await
+        .map_err(|error| with_salvage_advice(error, &data_dir, config_file.as_deref()))
 }
 
 /// The storage error recommends replacing a replica with a damaged log. For a cluster's only replica, that would lose all data.
@@ -124,10 +115,8 @@ pub(super) fn merge(args: Args, mut config: ServerConfig) -> Result<ServerConfig
     if let Some(file) = &args.config {
         config.stated = ServerConfig::shared_keys_in(file)?;
     }
-    for (key, flag) in [
-        ("cluster-cidr", &args.cluster_cidr),
-        ("service-cidr", &args.service_cidr),
-    ] {
+    for (key, flag) in [("cluster-cidr", &args.cluster_cidr), ("service-cidr", &args.service_cidr)]
+    {
         config.stated.extend(flag.as_ref().map(|_| key.to_owned()));
     }
     macro_rules! set {
@@ -136,9 +125,7 @@ pub(super) fn merge(args: Args, mut config: ServerConfig) -> Result<ServerConfig
     set!(name, data_dir, listen, peer_listen, log);
     set!(advertise, advertise_peer, cluster_cidr, service_cidr);
     config.virtual_ip = args.virtual_ip.or(config.virtual_ip);
-    config.control_plane_endpoint = args
-        .control_plane_endpoint
-        .or(config.control_plane_endpoint);
+    config.control_plane_endpoint = args.control_plane_endpoint.or(config.control_plane_endpoint);
     config.audit_policy_file = args.audit_policy_file.or(config.audit_policy_file);
     config.audit_log_file = args.audit_log_file.or(config.audit_log_file);
     config.join = args.join.config().or(config.join);

@@ -93,11 +93,7 @@ pub(super) async fn save(
     let cluster = grpc::cluster(&client_config).await?;
     let unwritable = || format!("cannot write {}", target.display());
     // The file is renamed only when it is complete and synced, so a failed save leaves neither a bad snapshot nor keys behind.
-    let dir = if is_dir {
-        Some(target)
-    } else {
-        target.parent()
-    };
+    let dir = if is_dir { Some(target) } else { target.parent() };
     let mut partial = tempfile::Builder::new()
         .prefix("kontiki-")
         .suffix(".partial")
@@ -117,9 +113,7 @@ pub(super) async fn save(
         "the snapshot is not encrypted, and contains the cluster's private keys and all Secrets; \
          encrypt it, for example with `age -r KEY`, before it leaves this machine",
     );
-    keep.map_or(Ok(()), |n_kept| {
-        retention::keep(target, &file, n_kept.into())
-    })
+    keep.map_or(Ok(()), |n_kept| retention::keep(target, &file, n_kept.into()))
 }
 
 /// Downloads a snapshot into a file, and verifies it.
@@ -152,10 +146,7 @@ fn status(snapshot: &LocalSnapshot, format: FormatArgs) -> Result<()> {
     }
     let created = kontiki_apimachinery::time::rfc3339(summary.created_unix_ms / 1000 * 1000);
     println!("{location} is intact");
-    println!(
-        "cluster {}, revision {}, saved {created}",
-        summary.cluster_id, summary.revision
-    );
+    println!("cluster {}, revision {}, saved {created}", summary.cluster_id, summary.revision);
     if summary.keys.is_empty() {
         println!(
             "it contains no keys: a restored cluster needs new credentials for all nodes and users"

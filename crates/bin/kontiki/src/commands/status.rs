@@ -58,10 +58,7 @@ pub async fn run(args: Args) -> Result<()> {
     println!("Kontiki {}, cluster {}", status.version, status.cluster_id);
     println!("term {}, revision {}", status.term, status.revision);
     let context = args.kubeconfig.context_name()?;
-    println_styled!(format!(
-        "context {context}, at {}",
-        client_config.endpoint()
-    ));
+    println_styled!(format!("context {context}, at {}", client_config.endpoint()));
     let style = super::member::quorum_style(&status.members);
     println_styled!(style.of(super::member::quorum(&status.members)));
     match virtual_ip {
@@ -85,10 +82,7 @@ pub async fn run(args: Args) -> Result<()> {
     for line in pod_network.lines() {
         println_styled!(Style::Bad.of(line));
     }
-    println!(
-        "pods {} of {} running\n",
-        status.n_pods_running, status.n_pods
-    );
+    println!("pods {} of {} running\n", status.n_pods_running, status.n_pods);
     super::member::print_members(&status.members, &free);
     Ok(())
 }

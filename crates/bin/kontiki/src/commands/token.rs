@@ -49,10 +49,7 @@ pub async fn run(args: Args) -> Result<()> {
     match args.action {
         Action::Create { role, ttl, format } => {
             let (role, ttl_s) = (role.as_str(), parse_ttl_s(&ttl)?);
-            let request = CreateTokenRequest {
-                role: role.to_owned(),
-                ttl_s,
-            };
+            let request = CreateTokenRequest { role: role.to_owned(), ttl_s };
             let token = grpc::call(cluster.create_token(request)).await?.token;
             let service = if role == "node" { "agent" } else { role };
             let endpoint = client_config.endpoint();
@@ -113,11 +110,7 @@ fn parse_ttl_s(text: &str) -> Result<u32> {
         "d" => 86400,
         _ => bail!(invalid()),
     };
-    digits
-        .parse::<u32>()
-        .ok()
-        .and_then(|number| number.checked_mul(factor))
-        .with_context(invalid)
+    digits.parse::<u32>().ok().and_then(|number| number.checked_mul(factor)).with_context(invalid)
 }
 
 #[cfg(test)]

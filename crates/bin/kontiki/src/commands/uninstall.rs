@@ -43,10 +43,7 @@ pub struct Args {
     timeout: u64,
     #[command(flatten)]
     root: RootArgs,
-    #[command(
-        flatten,
-        next_help_heading = "To delete the Node from a machine without a replica"
-    )]
+    #[command(flatten, next_help_heading = "To delete the Node from a machine without a replica")]
     kubeconfig: KubeconfigArgs,
 }
 
@@ -201,8 +198,7 @@ impl Plan {
         let (systemd, mut progress) = (machine.systemd(), Progress::default());
         if let Some(node) = &self.node {
             let timeout = Duration::from_secs(args.timeout);
-            node.remove(machine, timeout, args.force, &mut progress, left)
-                .await?;
+            node.remove(machine, timeout, args.force, &mut progress, left).await?;
         }
         if let Some(gateway) = &self.gateway {
             progress.begin("gateway");
@@ -216,9 +212,7 @@ impl Plan {
             files::remove_snapshot_timer(machine).await?;
             systemd.retire(&Role::Server.unit()).await?;
             if let Err(error) = kubeconfig::withdraw(&access::kubeconfig(config)) {
-                left.push(format!(
-                    "remove the cluster from ~/.kube/config ({error:#})"
-                ));
+                left.push(format!("remove the cluster from ~/.kube/config ({error:#})"));
             }
             files::remove_role(machine, config, left)?;
             progress.end(&outcome);

@@ -77,21 +77,15 @@ pub async fn run(args: Args) -> Result<()> {
     let layout = args.cluster.layout()?;
     check_owner(&layout)?;
     // Checked before anything is created, so that nothing is left behind if nodes are not possible.
-    let containers = args
-        .containers
-        .choose(&layout, will_have_nodes(&args, &layout)?)
-        .await?;
+    let containers = args.containers.choose(&layout, will_have_nodes(&args, &layout)?).await?;
     if containers.is_some() {
         args.host.check_for_containers()?;
     }
     let lock = layout.lock()?;
     let mut progress = Progress::default();
     let is_new = !layout.has_cluster()?;
-    let settings = if is_new {
-        new_settings(&args, &layout)
-    } else {
-        existing_settings(&args, &layout)
-    };
+    let settings =
+        if is_new { new_settings(&args, &layout) } else { existing_settings(&args, &layout) };
     let settings = settings.and_then(|mut settings| {
         let has_changed = settings.containers.is_some() && settings.containers != containers;
         ensure_down_if(has_changed, &layout)?;
@@ -130,11 +124,7 @@ pub async fn run(args: Args) -> Result<()> {
         result = start.run() => result,
         () = &mut end => Err(anyhow!("interrupted; the processes that were started have been stopped")),
     };
-    let Start {
-        mut progress,
-        started,
-        ..
-    } = start;
+    let Start { mut progress, started, .. } = start;
     if let Err(error) = result {
         progress.fail();
         println!("  logs: {}", layout.logs().display());
@@ -214,10 +204,7 @@ fn new_settings(args: &Args, layout: &Layout) -> Result<Settings> {
         ("--cluster-cidr", &args.cluster_cidr, &settings.cluster_cidr),
         ("--service-cidr", &args.service_cidr, &settings.service_cidr),
     ] {
-        if let Some(route) = used
-            .shadowed_route(cidr)
-            .filter(|_| given.is_none() && nodes > 0)
-        {
+        if let Some(route) = used.shadowed_route(cidr).filter(|_| given.is_none() && nodes > 0) {
             println!(
                 "The cluster takes {cidr} out of this machine's route to {route}. If you need hosts there, create it with another {flag}."
             );
@@ -306,9 +293,7 @@ fn ensure_no_other_files(layout: &Layout) -> Result<()> {
 
 /// Whether no process of the cluster runs. If some do, only the missing ones are started.
 fn is_down(layout: &Layout) -> bool {
-    Process::all(layout)
-        .iter()
-        .all(|process| process.pid().is_none())
+    Process::all(layout).iter().all(|process| process.pid().is_none())
 }
 
 fn print_next_steps(layout: &Layout, settings: &Settings) {
@@ -354,10 +339,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::new(&dir.path().join("new"));
         let has_nodes = |nodes| {
-            let args = Args {
-                nodes,
-                ..Args::default()
-            };
+            let args = Args { nodes, ..Args::default() };
             will_have_nodes(&args, &layout).unwrap()
         };
         assert_eq!([None, Some(0), Some(2)].map(has_nodes), [true, false, true]);

@@ -119,10 +119,7 @@ async fn upgrade(
     if let Some(problem) = checks::health_problem(&health) {
         bail!("{problem}; nothing was changed");
     }
-    let n_blocked = verdicts
-        .iter()
-        .filter(|it| matches!(it, Verdict::Blocked(_)))
-        .count();
+    let n_blocked = verdicts.iter().filter(|it| matches!(it, Verdict::Blocked(_))).count();
     if n_blocked > 0 {
         bail!(
             "{} cannot be upgraded, for the reasons above; nothing was changed",
@@ -131,11 +128,9 @@ async fn upgrade(
     }
     let steps: Vec<Step> = (found.iter().zip(&verdicts))
         .filter_map(|(found, verdict)| match (verdict, &found.status) {
-            (Verdict::Upgrade(idx), Ok(before)) => Some(Step {
-                target: &found.target,
-                before,
-                source: &sources[*idx],
-            }),
+            (Verdict::Upgrade(idx), Ok(before)) => {
+                Some(Step { target: &found.target, before, source: &sources[*idx] })
+            }
             _ => None,
         })
         .collect();
@@ -146,35 +141,24 @@ async fn upgrade(
         );
     }
     let Some(lock) = lock else {
-        println!(
-            "All checks have passed. {} would be upgraded.",
-            processes(steps.len())
-        );
+        println!("All checks have passed. {} would be upgraded.", processes(steps.len()));
         return Ok(());
     };
     // After a failure the processes keep the binary, so that the next attempt need not send it again.
     roll_out(args, cluster, lock, &steps, &mut progress).await?;
     // An installed binary may also start a process that was left out.
-    let is_complete = verdicts
-        .iter()
-        .all(|it| matches!(it, Verdict::Upgrade(_) | Verdict::Current));
+    let is_complete =
+        verdicts.iter().all(|it| matches!(it, Verdict::Upgrade(_) | Verdict::Current));
     retry(PATIENCE, async || lock.renew().await).await?;
     finish(cluster, &found, &verdicts, is_complete).await;
     let version = &sources[0].binary.build.version;
-    let n_left = verdicts
-        .iter()
-        .filter(|it| matches!(it, Verdict::LeftOut(_)))
-        .count();
+    let n_left = verdicts.iter().filter(|it| matches!(it, Verdict::LeftOut(_))).count();
     match (steps.len(), n_left) {
         (0, 0) => println!("The cluster runs Kontiki {version} already."),
-        (_, 0) => println!(
-            "The cluster runs Kontiki {version} after {}.",
-            progress.total()
-        ),
-        (n, _) => println!(
-            "Upgraded {} to Kontiki {version}, and left out {n_left}.",
-            processes(n)
-        ),
+        (_, 0) => println!("The cluster runs Kontiki {version} after {}.", progress.total()),
+        (n, _) => {
+            println!("Upgraded {} to Kontiki {version}, and left out {n_left}.", processes(n))
+        }
     }
     Ok(())
 }
@@ -251,10 +235,7 @@ async fn finish(cluster: &Cluster, found: &[Found], verdicts: &[Verdict], instal
         .collect();
     let finish = async |target: &Target| {
         let action = Action::Finish(FinishUpgrade { install });
-        match cluster
-            .call_patiently(target, action, FINISH_PATIENCE)
-            .await
-        {
+        match cluster.call_patiently(target, action, FINISH_PATIENCE).await {
             Ok(response) => response.note,
             Err(error) if install => {
                 format!("{target}: {error}; the new binary runs from its data directory")

@@ -75,10 +75,7 @@ mod tests {
     fn server_version_is_formatted_like_the_clients_or_omitted() {
         let commit = "0123456789abcdef0123456789abcdef01234567";
         let mut server = json!({"gitVersion": "v1.35.0+kontiki.0.1.0", "gitCommit": commit});
-        assert_eq!(
-            format_version(&server),
-            "v1.35.0+kontiki.0.1.0 (0123456789ab)"
-        );
+        assert_eq!(format_version(&server), "v1.35.0+kontiki.0.1.0 (0123456789ab)");
         assert_eq!(to_json(Some(server.clone()))["serverVersion"], server);
         server["gitCommit"] = "".into();
         assert_eq!(format_version(&server), "v1.35.0+kontiki.0.1.0");

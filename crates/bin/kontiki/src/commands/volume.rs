@@ -77,10 +77,7 @@ impl Orphan {
         if let Some((_, error)) = inventory.unreachable.pop() {
             return Err(error.context(format!("cannot list the directories of node {node}")));
         }
-        let found = inventory
-            .directories
-            .into_iter()
-            .find(|it| it.name == *name);
+        let found = inventory.directories.into_iter().find(|it| it.name == *name);
         let found = found.with_context(|| {
             format!("node {node} has no directory {name}; `kontiki volume list` shows them all")
         })?;
@@ -113,9 +110,7 @@ async fn list(args: List) -> Result<()> {
         output::warn(&format!("cannot list the directories of {node}: {error:#}"));
     }
     if args.format.is_document() {
-        return args
-            .format
-            .print(&json!({"directories": inventory.directories}));
+        return args.format.print(&json!({"directories": inventory.directories}));
     }
     let cell = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".to_owned());
     let rows: Vec<Vec<String>> = inventory

@@ -33,12 +33,7 @@ impl LogFile {
     /// Opens a file to append to.
     pub fn open(path: &Path, rotation: Rotation, clock: SharedClock) -> Result<Self> {
         let file = Some(open(path)?);
-        Ok(Self {
-            path: path.to_owned(),
-            rotation,
-            clock,
-            file,
-        })
+        Ok(Self { path: path.to_owned(), rotation, clock, file })
     }
 
     /// Appends whole lines.
@@ -59,8 +54,7 @@ impl LogFile {
         } else {
             (file, size_bytes)
         };
-        file.write_all(lines)
-            .with_context(|| format!("cannot write {}", self.path.display()))?;
+        file.write_all(lines).with_context(|| format!("cannot write {}", self.path.display()))?;
         self.file = Some((file, size_bytes + lines.len() as u64));
         Ok(())
     }
@@ -153,11 +147,7 @@ mod tests {
         let path = dir.path().join("audit.log");
         fs::write(dir.path().join("audit-notes.log"), "not ours").unwrap();
         let clock = ManualClock::new(1_767_225_600_000);
-        let rotation = Rotation {
-            max_size_bytes: 10,
-            max_backups: 2,
-            max_age_days: 1,
-        };
+        let rotation = Rotation { max_size_bytes: 10, max_backups: 2, max_age_days: 1 };
         let shared: SharedClock = Arc::clone(&clock) as SharedClock;
         let mut log = LogFile::open(&path, rotation, shared).unwrap();
         let mode = fs::metadata(&path).unwrap().permissions().mode();
@@ -186,11 +176,7 @@ mod tests {
     fn reopened_file_is_appended_to() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit");
-        let rotation = Rotation {
-            max_size_bytes: 0,
-            max_backups: 0,
-            max_age_days: 0,
-        };
+        let rotation = Rotation { max_size_bytes: 0, max_backups: 0, max_age_days: 0 };
         for line in ["a\n", "b\n"] {
             let clock = ManualClock::new(0);
             let mut log = LogFile::open(&path, rotation, clock).unwrap();

@@ -208,11 +208,7 @@ impl JoinService {
         let (context, target, options) = (context(), target(SECRETS, "")?, WriteOptions::default());
         let created = self.api.create(&context, &target, secret.into(), &options);
         created.await?;
-        let info = TokenInfo {
-            id: token.id.clone(),
-            role,
-            expires_unix_s,
-        };
+        let info = TokenInfo { id: token.id.clone(), role, expires_unix_s };
         Ok((token.to_string(), info))
     }
 
@@ -407,10 +403,7 @@ fn info(secret: &Value) -> Option<TokenInfo> {
     Some(TokenInfo {
         id: field(secret, "id")?,
         role: Role::parse(&field(secret, "role")?)?,
-        expires_unix_s: field(secret, "expires")?
-            .parse()
-            .ok()
-            .filter(|end| *end > 0),
+        expires_unix_s: field(secret, "expires")?.parse().ok().filter(|end| *end > 0),
     })
 }
 
@@ -421,11 +414,7 @@ fn hash_of(secret: &str) -> String {
 /// Compares in a time that does not depend on where the texts differ.
 fn constant_time_eq(left: &str, right: &str) -> bool {
     left.len() == right.len()
-        && left
-            .bytes()
-            .zip(right.bytes())
-            .fold(0, |sum, (l, r)| sum | (l ^ r))
-            == 0
+        && left.bytes().zip(right.bytes()).fold(0, |sum, (l, r)| sum | (l ^ r)) == 0
 }
 
 #[cfg(test)]
@@ -457,10 +446,7 @@ mod tests {
             let node = node(json!([{"type": "Ready", "status": status}]));
             assert_eq!(is_alive(&node), alive, "{status}");
         }
-        assert!(
-            !is_alive(&json!({})),
-            "a Node that was created by hand is not alive"
-        );
+        assert!(!is_alive(&json!({})), "a Node that was created by hand is not alive");
     }
 
     #[test]

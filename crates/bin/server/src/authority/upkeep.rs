@@ -23,10 +23,7 @@ const RETRY: Duration = Duration::from_secs(30);
 impl Authorities {
     /// Runs until it is aborted.
     pub async fn maintain(&self, consensus: &Consensus) {
-        tokio::join!(
-            self.enforce_revocations(consensus),
-            self.check_dates(consensus)
-        );
+        tokio::join!(self.enforce_revocations(consensus), self.check_dates(consensus));
     }
 
     async fn enforce_revocations(&self, consensus: &Consensus) {

@@ -27,12 +27,8 @@ impl Recipients {
             }
             // The message does not quote the entry, which may be the private key by mistake.
             let post_quantum = key.parse::<age::pq::Recipient>().ok();
-            let invalid = || {
-                format!(
-                    "entry {} is not a public key of age-keygen (age1...)",
-                    idx + 1
-                )
-            };
+            let invalid =
+                || format!("entry {} is not a public key of age-keygen (age1...)", idx + 1);
             let post_quantum = post_quantum.with_context(invalid)?;
             recipients.0.push(Arc::new(post_quantum));
         }
@@ -67,9 +63,7 @@ impl Recipients {
 /// Peeks at a stream to find out whether it is encrypted. The returned reader yields the whole stream.
 pub(super) fn detect(mut input: impl Read) -> io::Result<(bool, impl BufRead)> {
     let mut start = Vec::new();
-    (&mut input)
-        .take(MAGIC.len() as u64)
-        .read_to_end(&mut start)?;
+    (&mut input).take(MAGIC.len() as u64).read_to_end(&mut start)?;
     let is_encrypted = start == MAGIC;
     let whole = io::Cursor::new(start).chain(input);
     Ok((is_encrypted, io::BufReader::new(whole)))
@@ -102,10 +96,7 @@ mod tests {
     #[test]
     #[allow(deprecated, reason = "most operators have X25519 keys")]
     fn decryption_needs_the_right_key_and_the_whole_file() {
-        let (own, other) = (
-            age::x25519::Identity::generate(),
-            age::x25519::Identity::generate(),
-        );
+        let (own, other) = (age::x25519::Identity::generate(), age::x25519::Identity::generate());
         let recipients = Recipients::parse(&[own.to_public().to_string()]).unwrap();
         let (plain, mut encrypted) = (vec![7; 200_000], Vec::new());
         let chunks = [Ok(plain.clone().into())].into_iter();
@@ -113,10 +104,7 @@ mod tests {
         assert!(!detect(&plain[..]).unwrap().0);
         let read = |identity: &age::x25519::Identity, input: &[u8]| {
             let file = tempfile::NamedTempFile::new().unwrap();
-            let text = format!(
-                "\u{feff}# key\r\n{}\r\n",
-                identity.to_string().expose_secret()
-            );
+            let text = format!("\u{feff}# key\r\n{}\r\n", identity.to_string().expose_secret());
             std::fs::write(&file, text).unwrap();
             let (is_encrypted, input) = detect(input).unwrap();
             assert!(is_encrypted);

@@ -48,10 +48,7 @@ impl LocalSnapshot {
 
 impl Source {
     pub fn from_file(location: &Path) -> Self {
-        Self {
-            location: location.to_owned(),
-            ..Self::default()
-        }
+        Self { location: location.to_owned(), ..Self::default() }
     }
 
     /// Gets the snapshot. A temporary copy takes space on the file system of `scratch_dir`.
@@ -61,11 +58,7 @@ impl Source {
         let copy = self.copy(&path, scratch_dir).await;
         let copy = copy.with_context(|| format!("cannot read {location}"))?;
         let unnamed = |file: &File| format!("/proc/self/fd/{}", file.as_raw_fd()).into();
-        Ok(LocalSnapshot {
-            location,
-            path: copy.as_ref().map_or(path, unnamed),
-            _copy: copy,
-        })
+        Ok(LocalSnapshot { location, path: copy.as_ref().map_or(path, unnamed), _copy: copy })
     }
 
     /// Replaces a folder or prefix by the newest backup in it.

@@ -82,12 +82,7 @@ mod tests {
         };
         // The clock was ahead when the first one was taken.
         let (first, newest) = (name("a", 1, 9000), name("a", 3, 30));
-        let stored = vec![
-            newest.clone(),
-            name("b", 1, 0),
-            name("a", 2, 20),
-            first.clone(),
-        ];
+        let stored = vec![newest.clone(), name("b", 1, 0), name("a", 2, 20), first.clone()];
         assert_eq!(newest.superseded(stored.clone(), 2), [first]);
         assert_eq!(newest.superseded(stored.clone(), 1).len(), 2);
         assert_eq!(newest.superseded(stored, 0), []);

@@ -55,10 +55,7 @@ impl Policy {
                 "backup.volumes: needs backup.recipients, because the key of the volumes' backups is stored beside them"
             );
             policy.volumes = Some(VolumePolicy {
-                store: Arc::new(kontiki_backup_store::Store::open(
-                    Path::new(&config.to),
-                    &s3,
-                )?),
+                store: Arc::new(kontiki_backup_store::Store::open(Path::new(&config.to), &s3)?),
                 interval: parse_duration(interval).context("backup.volumes.interval")?,
                 keep: table.keep.unwrap_or(config.keep),
                 recipients: policy.recipients.clone(),

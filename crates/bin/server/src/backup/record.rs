@@ -80,18 +80,11 @@ impl Record {
     /// Stores the record, unless it has changed since it was read. Returns whether it was stored.
     pub(super) async fn write(&self, consensus: &Consensus) -> Result<bool> {
         // With equal uids, the store would take a second replica's creation for a retry of the first one's.
-        let uid = match consensus
-            .store()
-            .snapshot()
-            .find(CONFIGURATION, "", &self.name)
-        {
+        let uid = match consensus.store().snapshot().find(CONFIGURATION, "", &self.name) {
             Some(stored) if self.revision.is_some() => stored.header.uid.clone(),
             _ => random_hex(16).into(),
         };
-        let header = Header {
-            uid,
-            ..Header::default()
-        };
+        let header = Header { uid, ..Header::default() };
         let proposal = crate::setting::proposal(&self.name, self.revision, header, self);
         let results = consensus.propose(proposal, Lane::System);
         Ok(results.await?.iter().all(OpResult::is_done))

@@ -143,12 +143,7 @@ impl Schedule {
         let size_bytes = self.policy.store.put(name, content).await?;
         let location = self.policy.store.location(name);
         tracing::info!(location, size_bytes, "saved a backup");
-        Ok(Completed {
-            unix_ms,
-            replica: self.replica.clone(),
-            location,
-            size_bytes,
-        })
+        Ok(Completed { unix_ms, replica: self.replica.clone(), location, size_bytes })
     }
 
     async fn prune(&self, newest: &BackupName) -> Result<()> {

@@ -94,14 +94,8 @@ mod tests {
     const NOW_MS: u64 = 1_000_000_000;
 
     fn taken_at(unix_ms: u64) -> Record {
-        let last = Completed {
-            unix_ms,
-            ..Completed::default()
-        };
-        Record {
-            last: Some(last),
-            ..Record::default()
-        }
+        let last = Completed { unix_ms, ..Completed::default() };
+        Record { last: Some(last), ..Record::default() }
     }
 
     /// How long a replica waits if it starts with the record `at_start` and then sees `then`.
@@ -150,15 +144,9 @@ mod tests {
 
     #[test]
     fn others_take_over_from_a_replica_that_died_or_failed() {
-        let held_by = |holder: &str| Record {
-            holder: Some(holder.into()),
-            ..Record::default()
-        };
+        let held_by = |holder: &str| Record { holder: Some(holder.into()), ..Record::default() };
         let failed_at = |replica: &str| Record {
-            failure: Some(Failure {
-                replica: replica.into(),
-                ..Failure::default()
-            }),
+            failure: Some(Failure { replica: replica.into(), ..Failure::default() }),
             ..Record::default()
         };
         let wait = |record| wait(&Record::default(), &record);

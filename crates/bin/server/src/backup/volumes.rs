@@ -87,11 +87,7 @@ impl VolumeBackups {
             subresource: None,
         };
         let options = WriteOptions::default();
-        match self
-            .api
-            .create(&context, &target, object.into(), &options)
-            .await
-        {
+        match self.api.create(&context, &target, object.into(), &options).await {
             Err(status) if status.reason != Reason::AlreadyExists => Err(anyhow!(status.message)),
             _ => Ok(()),
         }

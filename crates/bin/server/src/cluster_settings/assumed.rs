@@ -30,11 +30,7 @@ pub(super) fn from_objects(snapshot: &Snapshot) -> InheritedSettings {
         service_cidr: services.to_string(),
         ..ServerConfig::default()
     };
-    InheritedSettings {
-        assumed: true,
-        shared: config.shared(),
-        backup: None,
-    }
+    InheritedSettings { assumed: true, shared: config.shared(), backup: None }
 }
 
 fn service_network(snapshot: &Snapshot) -> Option<ClusterNetwork> {
@@ -82,11 +78,7 @@ mod tests {
             (&[], true, "10.244.0.0/16,fd00:10:244::/56"),
             (&["10.50.3.0/24"], false, "10.50.0.0/16"),
             (&["10.48.0.0/24", "10.51.7.0/24"], false, "10.48.0.0/14"),
-            (
-                &["10.50.1.0/24", "fd07:0:0:1::/64"],
-                true,
-                "10.50.0.0/16,fd07::/56",
-            ),
+            (&["10.50.1.0/24", "fd07:0:0:1::/64"], true, "10.50.0.0/16,fd07::/56"),
         ] {
             let of_nodes: Vec<IpNet> = of_nodes.iter().map(|it| it.parse().unwrap()).collect();
             assert_eq!(pod_network(&of_nodes, has_ipv6), expected);

@@ -63,10 +63,7 @@ pub async fn announce(consensus: Consensus, connections: OpenConnections, addres
         let clients = connections.clients_of(address.into(), MAX_CLIENTS);
         if clients != sent || started >= repeat_at {
             let payload = Bytes::from(serde_json::to_vec(&clients).unwrap_or_default());
-            let others = consensus
-                .members()
-                .into_iter()
-                .filter(|it| it.id != consensus.id());
+            let others = consensus.members().into_iter().filter(|it| it.id != consensus.id());
             let calls = others.map(|it| consensus.call(it.id, METHOD, payload.clone()));
             let _ = timeout(CALL_TIMEOUT, join_all(calls)).await;
             (sent, repeat_at) = (clients, started + REPEAT_PERIOD);

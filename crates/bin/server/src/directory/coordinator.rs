@@ -86,10 +86,7 @@ async fn poll_report(consensus: &Consensus, member: &Member) -> Option<Report> {
         match consensus.call(member.id, METHOD, Bytes::new()).await {
             Ok(mut responses) => serde_json::from_slice(&responses.next().await?.ok()?).ok(),
             // An older version without this call. It is running, so assume that it serves.
-            Err(CallError::UnknownMethod(_)) => Some(Report {
-                serving: true,
-                ..Report::default()
-            }),
+            Err(CallError::UnknownMethod(_)) => Some(Report { serving: true, ..Report::default() }),
             Err(_) => None,
         }
     };
@@ -205,12 +202,7 @@ impl Directory {
             let hears_others = match result {
                 PollResult::Reported(Report {
                     serving: true,
-                    candidacy:
-                        Candidacy {
-                            can_hold,
-                            hears_others,
-                            ..
-                        },
+                    candidacy: Candidacy { can_hold, hears_others, .. },
                     ..
                 }) if *can_hold == Some(virtual_ip) => *hears_others,
                 PollResult::Missed if is_holder => None,
@@ -235,18 +227,11 @@ mod tests {
     }
 
     fn able() -> Candidacy {
-        Candidacy {
-            can_hold: virtual_ip(),
-            ..Candidacy::default()
-        }
+        Candidacy { can_hold: virtual_ip(), ..Candidacy::default() }
     }
 
     fn serving() -> PollResult {
-        PollResult::Reported(Report {
-            serving: true,
-            candidacy: able(),
-            ..Report::default()
-        })
+        PollResult::Reported(Report { serving: true, candidacy: able(), ..Report::default() })
     }
 
     fn changed(mut result: PollResult, change: impl FnOnce(&mut Report)) -> PollResult {
@@ -261,10 +246,7 @@ mod tests {
         PollResult::Reported(Report {
             serving: true,
             candidacy: able(),
-            shared: SharedAddress {
-                virtual_ip: virtual_ip(),
-                endpoint: None,
-            },
+            shared: SharedAddress { virtual_ip: virtual_ip(), endpoint: None },
             ..Report::default()
         })
     }
@@ -289,14 +271,8 @@ mod tests {
     fn the_virtual_ip_moves_only_when_its_holder_stops_serving() {
         let first = after(&Directory::default(), [(1, configured()), (2, serving())]);
         assert_eq!(first.virtual_ip_holder, Some(1));
-        assert_eq!(
-            after(&first, [(1, PollResult::Missed), (2, serving())]),
-            first
-        );
-        for gone in [
-            PollResult::Unreachable,
-            PollResult::Reported(Report::default()),
-        ] {
+        assert_eq!(after(&first, [(1, PollResult::Missed), (2, serving())]), first);
+        for gone in [PollResult::Unreachable, PollResult::Reported(Report::default())] {
             let moved = after(&first, [(1, gone), (2, configured())]);
             assert_eq!(moved.virtual_ip_holder, Some(2));
             assert!(!moved.entry(1).unwrap().serving);
@@ -316,20 +292,14 @@ mod tests {
         }
         let taken_over = after(&removed, [(2, serving()), (3, configured())]);
         let unset = after(&taken_over, [(2, serving()), (3, serving())]);
-        assert_eq!(
-            (unset.shared.virtual_ip, unset.virtual_ip_holder),
-            (None, None)
-        );
+        assert_eq!((unset.shared.virtual_ip, unset.virtual_ip_holder), (None, None));
     }
 
     #[test]
     fn nobody_holds_a_virtual_ip_that_another_machine_uses() {
         let taken = |result| {
             changed(result, |it| {
-                it.candidacy = Candidacy {
-                    is_taken: true,
-                    ..Candidacy::default()
-                }
+                it.candidacy = Candidacy { is_taken: true, ..Candidacy::default() }
             })
         };
         let first = after(&Directory::default(), [(1, configured()), (2, serving())]);
@@ -354,10 +324,7 @@ mod tests {
             (Some(false), None, 1),
             (None, Some(true), 1),
         ] {
-            let results = [
-                (1, hearing(configured(), holder)),
-                (2, hearing(serving(), other)),
-            ];
+            let results = [(1, hearing(configured(), holder)), (2, hearing(serving(), other))];
             let chosen = after(&first, results).virtual_ip_holder;
             assert_eq!(chosen, Some(expected), "{holder:?}, {other:?}");
         }

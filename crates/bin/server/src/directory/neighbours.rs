@@ -40,12 +40,7 @@ pub struct Neighbours {
 
 impl Neighbours {
     pub fn new(now: Instant) -> Self {
-        Self {
-            listening_since: now,
-            heard_at: None,
-            held_elsewhere_at: None,
-            claim: None,
-        }
+        Self { listening_since: now, heard_at: None, held_elsewhere_at: None, claim: None }
     }
 
     pub fn record(&mut self, heard: Heard, is_held_elsewhere: bool, now: Instant) {
@@ -56,9 +51,7 @@ impl Neighbours {
             (self.held_elsewhere_at, self.claim) = (Some(now), None);
         }
         if let Some(user) = heard.user
-            && self
-                .held_elsewhere_at
-                .is_none_or(|at| now - at > HANDOVER_TIME)
+            && self.held_elsewhere_at.is_none_or(|at| now - at > HANDOVER_TIME)
         {
             self.claim = Some((user, now));
         }
@@ -84,10 +77,7 @@ mod tests {
     use super::*;
 
     const OTHER: HardwareAddress = HardwareAddress([2, 0, 0, 0, 0, 1]);
-    const CLAIM: Heard = Heard {
-        user: Some(OTHER),
-        has_probe: false,
-    };
+    const CLAIM: Heard = Heard { user: Some(OTHER), has_probe: false };
 
     fn start() -> (Neighbours, impl Fn(u64) -> Instant) {
         let start = Instant::now();
@@ -118,10 +108,7 @@ mod tests {
     #[test]
     fn link_is_judged_only_after_a_while() {
         let (mut neighbours, at) = start();
-        let probe = Heard {
-            user: None,
-            has_probe: true,
-        };
+        let probe = Heard { user: None, has_probe: true };
         neighbours.record(probe, false, at(2));
         neighbours.record(Heard::default(), false, at(4));
         let judged = [4, 6, 7].map(|seconds| neighbours.hears_others(at(seconds)));

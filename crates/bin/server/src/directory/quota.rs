@@ -29,11 +29,7 @@ impl Updater {
         consensus: &Consensus,
         reporter: Arc<Reporter>,
     ) -> Result<Self> {
-        let updater = Self {
-            config: config.clone(),
-            consensus: consensus.clone(),
-            reporter,
-        };
+        let updater = Self { config: config.clone(), consensus: consensus.clone(), reporter };
         updater.follow_memory()?;
         updater.follow_members();
         Ok(updater)
@@ -58,32 +54,18 @@ impl Updater {
     fn follow_memory(&self) -> Result<()> {
         let memory_bytes = memory::of_replica(&self.config.data_dir)?;
         let budget = self.config.memory_budget(memory_bytes)?;
-        self.consensus
-            .store()
-            .set_event_budget(budget.watch_history_bytes);
-        let previous = self
-            .reporter
-            .state()
-            .quota_bytes
-            .replace(budget.quota_bytes);
+        self.consensus.store().set_event_budget(budget.watch_history_bytes);
+        let previous = self.reporter.state().quota_bytes.replace(budget.quota_bytes);
         if previous != Some(budget.quota_bytes) {
             let (memory_mib, quota_mib) = (memory_bytes >> 20, budget.quota_bytes >> 20);
-            tracing::info!(
-                memory_mib,
-                quota_mib,
-                "this replica's memory and store quota"
-            );
+            tracing::info!(memory_mib, quota_mib, "this replica's memory and store quota");
         }
         Ok(())
     }
 
     fn follow_members(&self) {
         let directory = Directory::read(&self.consensus);
-        let own = self
-            .reporter
-            .state()
-            .quota_bytes
-            .map(|it| (it, self.config.name.clone()));
+        let own = self.reporter.state().quota_bytes.map(|it| (it, self.config.name.clone()));
         let others = self
             .consensus
             .members()
@@ -92,10 +74,7 @@ impl Updater {
             .filter_map(|member| Some((directory.entry(member.id)?.quota_bytes?, member.name)));
         if let Some((size_bytes, name)) = others.chain(own).min() {
             let replica = name.into();
-            self.consensus.store().quota().set_limit(Limit {
-                size_bytes,
-                replica,
-            });
+            self.consensus.store().quota().set_limit(Limit { size_bytes, replica });
         }
     }
 }

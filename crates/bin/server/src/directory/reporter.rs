@@ -175,19 +175,13 @@ mod tests {
         let old = serde_json::json!({ "serving": true, "canHold": "10.0.0.100:6443" });
         let report: Report = serde_json::from_value(old.clone()).unwrap();
         assert_eq!(report.candidacy.can_hold, "10.0.0.100:6443".parse().ok());
-        assert_eq!(
-            serde_json::to_value(&report).unwrap()["canHold"],
-            old["canHold"]
-        );
+        assert_eq!(serde_json::to_value(&report).unwrap()["canHold"], old["canHold"]);
     }
 
     /// The resolver reads `10.1` as a name for 10.0.0.1 without asking a DNS server.
     #[tokio::test]
     async fn an_advertised_name_gives_an_address_that_pods_can_use() {
-        assert_eq!(
-            resolve("10.1:443").await.unwrap(),
-            "10.0.0.1:443".parse().ok()
-        );
+        assert_eq!(resolve("10.1:443").await.unwrap(), "10.0.0.1:443".parse().ok());
         assert_eq!(resolve("localhost:443").await.unwrap(), None);
         let own = |listen: &str| own_address(listen.parse().unwrap());
         assert_eq!(own("10.0.0.2:6443"), "10.0.0.2:6443".parse().ok());

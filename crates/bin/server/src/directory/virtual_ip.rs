@@ -151,18 +151,13 @@ impl Holder {
             Some(link) if link.virtual_ip.is_same(&virtual_ip) => (link.arp, link.neighbours),
             _ => (Arp::open(&virtual_ip)?, Neighbours::new(now)),
         };
-        let is_held_elsewhere = directory
-            .virtual_ip_holder
-            .is_some_and(|id| id != self.consensus.id());
+        let is_held_elsewhere =
+            directory.virtual_ip_holder.is_some_and(|id| id != self.consensus.id());
         neighbours.record(arp.receive(&virtual_ip)?, is_held_elsewhere, now);
         arp.probe(&virtual_ip)?;
         candidacy.hears_others = neighbours.hears_others(now);
         let usage = neighbours.usage(now);
-        self.link = Some(Link {
-            virtual_ip,
-            arp,
-            neighbours,
-        });
+        self.link = Some(Link { virtual_ip, arp, neighbours });
         match usage {
             // A new address or link always begins here, so the previous one is released first.
             Usage::Unknown => {}
@@ -186,10 +181,7 @@ impl Holder {
     }
 
     async fn hold(&mut self, address: SocketAddrV4) {
-        let Some(Link {
-            virtual_ip, arp, ..
-        }) = &self.link
-        else {
+        let Some(Link { virtual_ip, arp, .. }) = &self.link else {
             return;
         };
         if let Err(error) = virtual_ip.hold(LIFETIME).await {

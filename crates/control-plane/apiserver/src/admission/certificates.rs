@@ -46,10 +46,8 @@ impl Plugin for Attesting {
 impl Plugin for PodSigning {
     fn matchers(&self) -> &'static [OperationMatcher] {
         const {
-            &[
-                OperationMatcher::update(resources::POD_CERTIFICATE_REQUESTS)
-                    .with_subresource(Subresource::Status),
-            ]
+            &[OperationMatcher::update(resources::POD_CERTIFICATE_REQUESTS)
+                .with_subresource(Subresource::Status)]
         }
     }
 
@@ -64,10 +62,8 @@ impl Plugin for PodSigning {
 impl Plugin for Approval {
     fn matchers(&self) -> &'static [OperationMatcher] {
         const {
-            &[
-                OperationMatcher::update(resources::CERTIFICATE_SIGNING_REQUESTS)
-                    .with_subresource(Subresource::Approval),
-            ]
+            &[OperationMatcher::update(resources::CERTIFICATE_SIGNING_REQUESTS)
+                .with_subresource(Subresource::Approval)]
         }
     }
 
@@ -82,10 +78,8 @@ impl Plugin for Approval {
 impl Plugin for Signing {
     fn matchers(&self) -> &'static [OperationMatcher] {
         const {
-            &[
-                OperationMatcher::update(resources::CERTIFICATE_SIGNING_REQUESTS)
-                    .with_subresource(Subresource::Status),
-            ]
+            &[OperationMatcher::update(resources::CERTIFICATE_SIGNING_REQUESTS)
+                .with_subresource(Subresource::Status)]
         }
     }
 
@@ -125,11 +119,7 @@ fn authorize_signer(request: &Request<'_>, old: &Value, verb: &str) -> Result<()
     if is_allowed(signer) || is_allowed(&format!("{domain}/*")) {
         return Ok(());
     }
-    let what = if verb == "attest" {
-        "for"
-    } else {
-        "requests with"
-    };
+    let what = if verb == "attest" { "for" } else { "requests with" };
     let message = format!("user not permitted to {verb} {what} signerName {signer:?}");
     Err(request.forbidden(old, &message))
 }

@@ -23,19 +23,13 @@ static PLUGINS: &[(&str, &dyn Plugin)] = &[
     ("LimitRanger", &limit_ranger::LimitRanger),
     ("ServiceAccount", &service_account::ServiceAccount),
     ("PodSecurity", &pod_security::PodSecurity),
-    (
-        "StorageObjectInUseProtection",
-        &storage_in_use::StorageObjectInUseProtection,
-    ),
+    ("StorageObjectInUseProtection", &storage_in_use::StorageObjectInUseProtection),
     ("PersistentVolumeClaimResize", &claim_resize::ClaimResize),
     ("CertificateApproval", &certificates::Approval),
     ("CertificateSigning", &certificates::Signing),
     ("PodCertificateSigning", &certificates::PodSigning),
     ("ClusterTrustBundleAttest", &certificates::Attesting),
-    (
-        "DenyServiceExternalIPs",
-        &external_ips::DenyServiceExternalIps,
-    ),
+    ("DenyServiceExternalIPs", &external_ips::DenyServiceExternalIps),
     ("PodTopologyLabels", &pod_topology_labels::PodTopologyLabels),
     ("MutatingAdmissionPolicy", &policies::MutatingPolicies),
     ("MutatingAdmissionWebhook", &webhooks::Mutating),
@@ -94,9 +88,7 @@ impl Request<'_> {
         if self.operation == Operation::Delete
             && let Some(old) = self.old
         {
-            self.server
-                .registry()
-                .admit_delete(&self.target.kind, old)?;
+            self.server.registry().admit_delete(&self.target.kind, old)?;
         }
         self.validate_by_plugins(new, effects).await
     }
@@ -135,11 +127,7 @@ impl Request<'_> {
     /// The plugins that handle this request. Those that are skipped share one snapshot. After a plugin has run, the search goes on
     /// with a new one: the plugin may have waited for this replica to catch up, and later ones must see what has arrived.
     fn plugins(&self, phase: Option<Phase>) -> HandlingPlugins<'_> {
-        HandlingPlugins {
-            request: self,
-            phase,
-            remaining: PLUGINS.iter(),
-        }
+        HandlingPlugins { request: self, phase, remaining: PLUGINS.iter() }
     }
 }
 

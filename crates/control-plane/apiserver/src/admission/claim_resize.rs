@@ -11,11 +11,7 @@ pub(super) struct ClaimResize;
 
 impl Plugin for ClaimResize {
     fn matchers(&self) -> &'static [OperationMatcher] {
-        const {
-            &[OperationMatcher::update(
-                resources::PERSISTENT_VOLUME_CLAIMS,
-            )]
-        }
+        const { &[OperationMatcher::update(resources::PERSISTENT_VOLUME_CLAIMS)] }
     }
 
     fn validate_sync(&self, request: &Request<'_>, new: &Value) -> Result<(), Status> {
@@ -24,11 +20,7 @@ impl Plugin for ClaimResize {
         };
         let class_named = |name: &str| {
             let class =
-                request
-                    .server
-                    .store()
-                    .snapshot()
-                    .find(resources::STORAGE_CLASSES, "", name)?;
+                request.server.store().snapshot().find(resources::STORAGE_CLASSES, "", name)?;
             class.typed::<Value>().ok()
         };
         let checked = admit_resize(new, old, class_named);

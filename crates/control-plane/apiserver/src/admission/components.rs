@@ -20,12 +20,7 @@ impl ComponentRequest {
     fn new(write: &Attributes<'_>) -> Self {
         let user = User {
             name: write.actor.user_name(),
-            groups: write
-                .actor
-                .groups()
-                .iter()
-                .map(|&group| group.to_owned())
-                .collect(),
+            groups: write.actor.groups().iter().map(|&group| group.to_owned()).collect(),
             ..User::default()
         };
         let user_agent = match write.actor {
@@ -33,11 +28,7 @@ impl ComponentRequest {
             other => other.field_manager(),
         };
         Self {
-            context: Context {
-                user,
-                user_agent: user_agent.to_owned(),
-                ..Context::default()
-            },
+            context: Context { user, user_agent: user_agent.to_owned(), ..Context::default() },
             target: Target {
                 kind: write.kind.clone(),
                 namespace: write.namespace.to_owned(),
@@ -62,9 +53,7 @@ impl ComponentRequest {
 
 impl Admission for ApiServer {
     fn handles(&self, write: &Attributes<'_>) -> bool {
-        ComponentRequest::new(write)
-            .request(self, write)
-            .is_handled()
+        ComponentRequest::new(write).request(self, write).is_handled()
     }
 
     fn reads_managed_fields(&self) -> bool {
@@ -78,10 +67,7 @@ impl Admission for ApiServer {
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {
             let parts = ComponentRequest::new(write);
-            parts
-                .request(self, write)
-                .mutate_by_plugins(new, &mut Effects::default())
-                .await
+            parts.request(self, write).mutate_by_plugins(new, &mut Effects::default()).await
         })
     }
 
@@ -93,14 +79,8 @@ impl Admission for ApiServer {
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {
             let parts = ComponentRequest::new(write);
-            let mut effects = Effects {
-                ops: charges.clone(),
-                ..Effects::default()
-            };
-            parts
-                .request(self, write)
-                .validate_by_plugins(new, &mut effects)
-                .await?;
+            let mut effects = Effects { ops: charges.clone(), ..Effects::default() };
+            parts.request(self, write).validate_by_plugins(new, &mut effects).await?;
             *charges = effects.ops;
             Ok(())
         })

@@ -112,30 +112,18 @@ impl<'a> VariableSource<'a> {
         let check = Check {
             group: request.target.kind.group().to_owned(),
             resource: request.target.kind.plural().to_owned(),
-            subresource: request
-                .target
-                .subresource
-                .map_or("", Subresource::name)
-                .to_owned(),
+            subresource: request.target.subresource.map_or("", Subresource::name).to_owned(),
             namespace: namespace.to_owned(),
             name: name_of(request, new).to_owned(),
             ..Check::default()
         };
-        let found = (with_namespace && request.target.kind.namespaced()).then(|| {
-            request
-                .server
-                .store()
-                .snapshot()
-                .find(resources::NAMESPACES, "", namespace)
-        });
+        let found = (with_namespace && request.target.kind.namespaced())
+            .then(|| request.server.store().snapshot().find(resources::NAMESPACES, "", namespace));
         Self {
             request: Value::Object(request_json(request, versioned)),
             namespace: found.flatten().map(|namespace| namespace.value()),
             versioned,
-            authorizer: CelAuthorizer {
-                server: request.server,
-                user: &request.context.user,
-            },
+            authorizer: CelAuthorizer { server: request.server, user: &request.context.user },
             check,
         }
     }
@@ -184,15 +172,10 @@ impl Authorizer for CelAuthorizer<'_> {
             node_name: None,
         };
         match self.server.decide(&attributes) {
-            authz::Decision::Allow(message) => Decision {
-                is_allowed: true,
-                reason: message.to_string(),
-                error: None,
-            },
-            authz::Decision::NoOpinion(reason) => Decision {
-                reason,
-                ..Decision::default()
-            },
+            authz::Decision::Allow(message) => {
+                Decision { is_allowed: true, reason: message.to_string(), error: None }
+            }
+            authz::Decision::NoOpinion(reason) => Decision { reason, ..Decision::default() },
         }
     }
 }
@@ -200,9 +183,5 @@ impl Authorizer for CelAuthorizer<'_> {
 fn account_user(namespace: &str, name: &str) -> User {
     let mut groups = service_accounts::groups(namespace);
     groups.push("system:authenticated".to_owned());
-    User {
-        name: service_accounts::username(namespace, name),
-        groups,
-        ..User::default()
-    }
+    User { name: service_accounts::username(namespace, name), groups, ..User::default() }
 }

@@ -30,8 +30,6 @@ impl Plugin for DenyServiceExternalIps {
 }
 
 fn external_ips(service: &Value) -> &[Value] {
-    let ips = service
-        .pointer("/spec/externalIPs")
-        .and_then(Value::as_array);
+    let ips = service.pointer("/spec/externalIPs").and_then(Value::as_array);
     ips.map_or(&[], Vec::as_slice)
 }

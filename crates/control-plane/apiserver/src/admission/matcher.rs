@@ -28,19 +28,12 @@ impl OperationMatcher {
     }
 
     const fn operations(operations: &'static [Operation], resource: &'static ResourceId) -> Self {
-        Self {
-            operations,
-            resource,
-            subresource: None,
-        }
+        Self { operations, resource, subresource: None }
     }
 
     /// Matches a subresource instead of the main resource.
     pub(super) const fn with_subresource(self, subresource: Subresource) -> Self {
-        Self {
-            subresource: Some(subresource),
-            ..self
-        }
+        Self { subresource: Some(subresource), ..self }
     }
 }
 

@@ -233,8 +233,7 @@ pub(super) fn is_exempt(request: &Request<'_>) -> bool {
 pub(super) fn name_of<'a>(request: &'a Request<'_>, new: Option<&'a Value>) -> &'a str {
     let name = request.target.name.as_str();
     if name.is_empty() {
-        new.and_then(|new| new["metadata"].lookup("name"))
-            .unwrap_or_default()
+        new.and_then(|new| new["metadata"].lookup("name")).unwrap_or_default()
     } else {
         name
     }

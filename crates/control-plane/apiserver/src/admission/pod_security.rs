@@ -170,20 +170,13 @@ impl DecodedPod {
     }
 
     fn violations(&self, standard: Standard) -> Option<Violations> {
-        let checked = PodView {
-            annotations: &self.annotations,
-            spec: &self.spec,
-        };
+        let checked = PodView { annotations: &self.annotations, spec: &self.spec };
         evaluate(standard, &checked)
     }
 
     fn audit(&self, standard: Standard, effects: &mut Effects) {
         if let Some(violations) = self.violations(standard) {
-            annotate(
-                effects,
-                "audit-violations",
-                would_violate(standard, &violations),
-            );
+            annotate(effects, "audit-violations", would_violate(standard, &violations));
         }
     }
 
@@ -233,9 +226,7 @@ fn namespace(request: &Request<'_>, new: &Value, effects: &mut Effects) -> Resul
     let (enforce, before) = (policy.enforce, before.enforce);
     let is_less_strict = enforce.version == before.version && enforce.level <= before.level;
     if enforce != before && enforce.level != Level::Privileged && !is_less_strict {
-        effects
-            .warnings
-            .extend(existing_pod_warnings(request, enforce));
+        effects.warnings.extend(existing_pod_warnings(request, enforce));
     }
     Ok(())
 }
@@ -255,9 +246,7 @@ fn reject_invalid(
 fn existing_pod_warnings(request: &Request<'_>, enforce: Standard) -> Vec<String> {
     let namespace = &request.target.name;
     let snapshot = request.server.store().snapshot();
-    let pods: Vec<_> = snapshot
-        .list(resources::PODS, Some(namespace), None)
-        .collect();
+    let pods: Vec<_> = snapshot.list(resources::PODS, Some(namespace), None).collect();
     let n_pods = pods.len();
     // Check one pod of each owner first, because its siblings are usually identical.
     let mut owners = BTreeSet::new();
@@ -292,13 +281,11 @@ fn existing_pod_warnings(request: &Request<'_>, enforce: Standard) -> Vec<String
             "existing pods in namespace \"{namespace}\" violate the new PodSecurity enforce level \"{enforce}\""
         ));
     }
-    let per_pod = counts
-        .into_iter()
-        .map(|(reasons, (name, count))| match count {
-            1 => format!("{name}: {reasons}"),
-            2 => format!("{name} (and 1 other pod): {reasons}"),
-            count => format!("{name} (and {} other pods): {reasons}", count - 1),
-        });
+    let per_pod = counts.into_iter().map(|(reasons, (name, count))| match count {
+        1 => format!("{name}: {reasons}"),
+        2 => format!("{name} (and 1 other pod): {reasons}"),
+        count => format!("{name} (and {} other pods): {reasons}", count - 1),
+    });
     let mut per_pod: Vec<String> = per_pod.collect();
     per_pod.sort();
     warnings.extend(per_pod);

@@ -83,9 +83,8 @@ async fn validate(
         .filter_map(|object| object.typed::<Binding>().ok())
         .collect();
     let mut denials = Vec::new();
-    let policies: Vec<Arc<Object>> = snapshot
-        .list(resources::VALIDATING_ADMISSION_POLICIES, None, None)
-        .collect();
+    let policies: Vec<Arc<Object>> =
+        snapshot.list(resources::VALIDATING_ADMISSION_POLICIES, None, None).collect();
     for object in policies {
         let bound = |binding: &&Arc<Binding>| *binding.policy == *object.key.name;
         let mut bindings = bindings.iter().filter(bound).peekable();
@@ -109,11 +108,7 @@ async fn validate(
             }
         };
         for binding in bindings {
-            let bound = BoundPolicy {
-                policy: &policy,
-                binding,
-                kind: kind.clone(),
-            };
+            let bound = BoundPolicy { policy: &policy, binding, kind: kind.clone() };
             match bound.decide(request, new).await {
                 Ok(decisions) => bound.apply_actions(decisions, &mut denials, effects),
                 Err(error) => denials.extend(policy.misconfigured(Some(&binding.name), &error)),
@@ -202,10 +197,7 @@ impl BoundPolicy<'_> {
 
 /// Adds an audit annotation. Distinct values from several bindings are joined with commas.
 fn add_annotation(effects: &mut Effects, key: String, value: String) {
-    let existing = effects
-        .annotations
-        .iter_mut()
-        .find(|(existing, _)| *existing == key);
+    let existing = effects.annotations.iter_mut().find(|(existing, _)| *existing == key);
     match existing {
         None => effects.annotations.push((key, value)),
         Some((_, existing)) if existing.split(", ").any(|part| part == value) => {}
@@ -219,11 +211,7 @@ fn add_annotation(effects: &mut Effects, key: String, value: String) {
 impl Policy {
     /// The denial for a misconfigured policy or binding, unless the failure policy is `Ignore`.
     fn misconfigured(&self, binding: Option<&str>, detail: &str) -> Option<Denial> {
-        let part = if binding.is_some() {
-            "binding"
-        } else {
-            "policy"
-        };
+        let part = if binding.is_some() { "binding" } else { "policy" };
         (!self.ignores_failures).then(|| Denial {
             policy: self.name.clone(),
             binding: binding.map(str::to_owned),
@@ -241,10 +229,7 @@ fn denial_status(request: &Request<'_>, new: Option<&Value>, denial: &Denial) ->
         ),
         None => format!("ValidatingAdmissionPolicy '{policy}' denied request: {message}"),
     };
-    let target = Target {
-        name: name_of(request, new).to_owned(),
-        ..request.target.clone()
-    };
+    let target = Target { name: name_of(request, new).to_owned(), ..request.target.clone() };
     let mut status = forbidden_target(&target, &message);
     status.reason = denial.reason;
     status.details.get_or_insert_default().causes.push(Cause {

@@ -37,10 +37,9 @@ impl Plugin for ResourceQuotas {
                 !matches!(resource.as_str(), "events" | "events.events.k8s.io")
             }
             // Only updates of these resources can increase usage.
-            (Operation::Update, None) => matches!(
-                resource,
-                resources::SERVICES | resources::PERSISTENT_VOLUME_CLAIMS
-            ),
+            (Operation::Update, None) => {
+                matches!(resource, resources::SERVICES | resources::PERSISTENT_VOLUME_CLAIMS)
+            }
             (Operation::Update, Some(Subresource::Resize)) => resource == resources::PODS,
             _ => false,
         };
@@ -75,20 +74,14 @@ fn charge(request: &Request<'_>, new: &Value, effects: &mut Effects) -> Result<(
     let registry = request.server.registry();
     let quotas: Vec<PendingQuota> = registry
         .snapshot
-        .list(
-            resources::RESOURCE_QUOTAS,
-            Some(&request.target.namespace),
-            None,
-        )
+        .list(resources::RESOURCE_QUOTAS, Some(&request.target.namespace), None)
         .map(|object| pending_quota(object, effects))
         .collect::<Result<_, _>>()?;
     let resource = request.target.kind.resource();
     let new_object = OwnedSubject::decode(resource, new);
     let old_object = request.old.map(|old| OwnedSubject::decode(resource, old));
-    let change = Change {
-        new: new_object.subject(),
-        old: old_object.as_ref().map(OwnedSubject::subject),
-    };
+    let change =
+        Change { new: new_object.subject(), old: old_object.as_ref().map(OwnedSubject::subject) };
     let typed: Vec<&ResourceQuota> = quotas.iter().map(|quota| &quota.typed).collect();
     let charges = quota::charge(&typed, &change, request.server.now_unix_ms())
         .map_err(|error| request.forbidden(new, &error))?;
@@ -105,9 +98,7 @@ fn charge(request: &Request<'_>, new: &Value, effects: &mut Effects) -> Result<(
             value,
         )?;
         effects.ops.retain(|other| other.key() != &object.key);
-        effects
-            .ops
-            .extend(charged.encode()?.update(object.revision));
+        effects.ops.extend(charged.encode()?.update(object.revision));
     }
     Ok(())
 }
@@ -122,9 +113,5 @@ fn pending_quota(object: Arc<Object>, effects: &Effects) -> Result<PendingQuota,
         |error| Status::internal(format!("failed to decode {}: {error}", object.key));
     let value: Value = serde_json::from_slice(&bytes).map_err(decode_error)?;
     let typed = serde_json::from_value(value.clone()).map_err(decode_error)?;
-    Ok(PendingQuota {
-        object,
-        value,
-        typed,
-    })
+    Ok(PendingQuota { object, value, typed })
 }

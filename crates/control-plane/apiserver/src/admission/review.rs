@@ -29,11 +29,7 @@ impl<'a> Versioned<'a> {
                 Cow::Borrowed(object)
             }
         };
-        Self {
-            kind: kind.clone(),
-            new: new.map(convert),
-            old: request.old.map(convert),
-        }
+        Self { kind: kind.clone(), new: new.map(convert), old: request.old.map(convert) }
     }
 }
 
@@ -105,11 +101,7 @@ fn options_json(request: &Request<'_>) -> Value {
 }
 
 fn write_options(options: &mut Value, sent: &WriteOptions) {
-    if let Some(manager) = sent
-        .field_manager
-        .as_deref()
-        .filter(|name| !name.is_empty())
-    {
+    if let Some(manager) = sent.field_manager.as_deref().filter(|name| !name.is_empty()) {
         options["fieldManager"] = manager.into();
     }
     if let Some(validation) = sent.field_validation.name() {

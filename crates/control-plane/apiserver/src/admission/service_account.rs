@@ -82,9 +82,7 @@ fn is_mirror(pod: &Value) -> bool {
 }
 
 fn account_name(pod: &Value) -> &str {
-    pod["spec"]["serviceAccountName"]
-        .as_str()
-        .unwrap_or_default()
+    pod["spec"]["serviceAccountName"].as_str().unwrap_or_default()
 }
 
 /// Sets the pod's account, token mounts and pull secrets. Returns the account.
@@ -138,11 +136,7 @@ fn mirror_pod_violation(pod: &Value) -> Option<&'static str> {
         items(&pod["spec"]["volumes"]).flat_map(|volume| items(&volume["projected"]["sources"]));
     if !account_name(pod).is_empty() {
         Some("a mirror pod may not reference service accounts")
-    } else if PodReferences::find(pod)
-        .names(resources::SECRETS)
-        .next()
-        .is_some()
-    {
+    } else if PodReferences::find(pod).names(resources::SECRETS).next().is_some() {
         Some("a mirror pod may not reference secrets")
     } else if sources.any(|source| source["serviceAccountToken"].is_object()) {
         Some("a mirror pod may not use ServiceAccountToken volume projections")
@@ -196,9 +190,7 @@ async fn wait_for_default(request: &Request<'_>) -> Option<Arc<Value>> {
             changed.notified().await;
         }
     };
-    tokio::time::timeout(DEFAULT_ACCOUNT_TIMEOUT, created)
-        .await
-        .ok()
+    tokio::time::timeout(DEFAULT_ACCOUNT_TIMEOUT, created).await.ok()
 }
 
 /// The setting of the pod takes precedence over that of its account.

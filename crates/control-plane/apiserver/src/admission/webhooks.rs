@@ -50,11 +50,7 @@ fn has_any(request: &Request<'_>, snapshot: &Snapshot, resource: &ResourceId) ->
 
 impl Plugin for Mutating {
     fn handles(&self, request: &Request<'_>, snapshot: &Snapshot) -> bool {
-        has_any(
-            request,
-            snapshot,
-            resources::MUTATING_WEBHOOK_CONFIGURATIONS,
-        )
+        has_any(request, snapshot, resources::MUTATING_WEBHOOK_CONFIGURATIONS)
     }
 
     fn mutate<'a>(
@@ -107,10 +103,7 @@ async fn mutate(
                 Some(reply) => patch::apply(request, hook, &kind, object, &reply)?,
                 None => false,
             };
-            effects
-                .reinvocation
-                .webhooks
-                .called(uid, hook.reinvoke_if_needed, changed);
+            effects.reinvocation.webhooks.called(uid, hook.reinvoke_if_needed, changed);
         }
     }
     effects.reinvocation.webhooks.leave(object.as_ref());
@@ -123,11 +116,7 @@ impl Plugin for Validating {
     }
 
     fn handles(&self, request: &Request<'_>, snapshot: &Snapshot) -> bool {
-        has_any(
-            request,
-            snapshot,
-            resources::VALIDATING_WEBHOOK_CONFIGURATIONS,
-        )
+        has_any(request, snapshot, resources::VALIDATING_WEBHOOK_CONFIGURATIONS)
     }
 
     fn validate<'a>(
@@ -145,13 +134,9 @@ impl Plugin for Validating {
                     hooks.push((hook, kind));
                 }
             }
-            let calls: Vec<_> = (hooks.iter())
-                .map(|(hook, kind)| hook.call(request, kind, new))
-                .collect();
-            let replies: Vec<_> = stream::iter(calls)
-                .buffered(CONCURRENT_CALLS)
-                .collect()
-                .await;
+            let calls: Vec<_> =
+                (hooks.iter()).map(|(hook, kind)| hook.call(request, kind, new)).collect();
+            let replies: Vec<_> = stream::iter(calls).buffered(CONCURRENT_CALLS).collect().await;
             for ((hook, _), reply) in hooks.into_iter().zip(replies) {
                 handle_response(hook, reply, effects)?;
             }
@@ -178,19 +163,11 @@ fn handle_response(
             }
         }
         Err(CallError::Call(error)) if hook.ignores_failures => {
-            tracing::warn!(
-                webhook = hook.name,
-                error,
-                "failed calling webhook, failing open"
-            );
+            tracing::warn!(webhook = hook.name, error, "failed calling webhook, failing open");
             Ok(None)
         }
         Err(CallError::Call(error)) => {
-            tracing::warn!(
-                webhook = hook.name,
-                error,
-                "failed calling webhook, failing closed"
-            );
+            tracing::warn!(webhook = hook.name, error, "failed calling webhook, failing closed");
             let name = &hook.name;
             Err(Status::internal(format!(
                 "Internal error occurred: failed calling webhook {name:?}: {error}"

@@ -59,18 +59,16 @@ impl Entry {
         if let Some(impersonated) = &self.impersonated {
             event["impersonatedUser"] = impersonated.to_user_info();
         }
-        for (field, value) in [
-            ("objectRef", &self.object_ref),
-            ("responseStatus", &self.response_status),
-        ] {
+        for (field, value) in
+            [("objectRef", &self.object_ref), ("responseStatus", &self.response_status)]
+        {
             if let Some(value) = value {
                 event[field] = value.clone();
             }
         }
-        for (field, object) in [
-            ("requestObject", &self.request_object),
-            ("responseObject", &self.response_object),
-        ] {
+        for (field, object) in
+            [("requestObject", &self.request_object), ("responseObject", &self.response_object)]
+        {
             if let Some(object) = object {
                 event[field] = self.object(object);
             }

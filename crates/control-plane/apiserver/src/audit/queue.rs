@@ -26,14 +26,8 @@ pub struct AuditReceiver {
 pub(super) fn bounded() -> (Queue, AuditReceiver) {
     let (sender, receiver) = mpsc::channel(AUDIT_QUEUE_ENTRIES);
     let queued_bytes = Arc::new(AtomicUsize::new(0));
-    let queue = Queue {
-        sender,
-        queued_bytes: Arc::clone(&queued_bytes),
-    };
-    let entries = AuditReceiver {
-        receiver,
-        queued_bytes,
-    };
+    let queue = Queue { sender, queued_bytes: Arc::clone(&queued_bytes) };
+    let entries = AuditReceiver { receiver, queued_bytes };
     (queue, entries)
 }
 
@@ -71,8 +65,7 @@ impl AuditReceiver {
     fn render(&self, batch: Vec<Entry>) -> Vec<u8> {
         let mut lines = Vec::new();
         for entry in batch {
-            self.queued_bytes
-                .fetch_sub(entry.size_bytes(), Ordering::Relaxed);
+            self.queued_bytes.fetch_sub(entry.size_bytes(), Ordering::Relaxed);
             lines.extend_from_slice(entry.render().to_string().as_bytes());
             lines.push(b'\n');
         }

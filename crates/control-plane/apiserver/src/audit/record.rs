@@ -82,18 +82,11 @@ impl AuditContext {
     /// Drops the record if the policy's level is `None`.
     pub(super) fn or_disabled(self) -> Self {
         let level = self.level();
-        if level == Level::None {
-            Self(None)
-        } else {
-            self
-        }
+        if level == Level::None { Self(None) } else { self }
     }
 
     fn level(&self) -> Level {
-        let decision = self
-            .0
-            .as_ref()
-            .and_then(|record| record.state.lock().decision);
+        let decision = self.0.as_ref().and_then(|record| record.state.lock().decision);
         decision.map_or(Level::None, |decision| decision.level)
     }
 
@@ -105,9 +98,7 @@ impl AuditContext {
 
     /// The audit id; `None` if the request is not audited.
     pub fn id(&self) -> Option<&str> {
-        self.0
-            .as_ref()
-            .map(|record| record.received.audit_id.as_str())
+        self.0.as_ref().map(|record| record.received.audit_id.as_str())
     }
 
     /// Sets the verb and target, and evaluates the policy. Later calls do nothing.
@@ -125,11 +116,7 @@ impl AuditContext {
     /// Adds an annotation. The first value of a key wins.
     pub fn annotate(&self, key: &str, value: impl FnOnce() -> String) {
         self.update_state(|state| {
-            if !state
-                .annotations
-                .iter()
-                .any(|(existing, _)| existing == key)
-            {
+            if !state.annotations.iter().any(|(existing, _)| existing == key) {
                 state.annotations.push((key.to_owned(), value()));
             }
         });
@@ -144,10 +131,7 @@ impl AuditContext {
             if let Some(object_ref) = &mut state.object_ref {
                 complete_ref(object_ref, body);
             }
-            if state
-                .decision
-                .is_some_and(|decision| decision.level >= Level::Request)
-            {
+            if state.decision.is_some_and(|decision| decision.level >= Level::Request) {
                 let body = Bytes::from(body.to_string());
                 state.request_object = state.within_limit(body);
             }
@@ -247,10 +231,7 @@ impl Record {
         let path = self.received.uri.split('?').next().unwrap_or_default();
         let user = self.received.user.as_ref();
         let mut decision = self.auditor.policy.decide(&RequestInfo {
-            subject: user.map(|user| Subject {
-                name: &user.name,
-                groups: &user.groups,
-            }),
+            subject: user.map(|user| Subject { name: &user.name, groups: &user.groups }),
             verb: &verb,
             path,
             resource: target.as_ref().map(resource_of),
@@ -259,9 +240,7 @@ impl Record {
             |target: &Target| self.auditor.encrypted.contains(target.kind.resource());
         if decision.level > Level::Metadata && target.as_ref().is_some_and(is_encrypted) {
             decision.level = Level::Metadata;
-            state
-                .annotations
-                .push((OMITTED_AS_ENCRYPTED.into(), "true".into()));
+            state.annotations.push((OMITTED_AS_ENCRYPTED.into(), "true".into()));
         }
         state.decision = Some(decision);
         state.object_ref = target.as_ref().map(object_ref);
@@ -273,18 +252,13 @@ impl Record {
 
     fn complete(&self, code: u16, status: Option<&Value>, stage: Stage) {
         // A request that failed before its target was known is recorded as a non-resource request.
-        let attributes = || AuditAttributes {
-            verb: "post".into(),
-            target: None,
-        };
+        let attributes = || AuditAttributes { verb: "post".into(), target: None };
         self.decide(attributes, true);
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.is_complete, true) {
             return;
         }
-        let level = state
-            .decision
-            .map_or(Level::None, |decision| decision.level);
+        let level = state.decision.map_or(Level::None, |decision| decision.level);
         state.response_status = Some(match status {
             Some(status) => failure(code, status),
             None => success(code),
@@ -332,10 +306,7 @@ impl Drop for Record {
         if state.response_status.is_some() {
             return self.emit(&self.state.lock(), Stage::ResponseComplete);
         }
-        let status = Status::new(
-            Reason::Timeout,
-            "the client disconnected before the response",
-        );
+        let status = Status::new(Reason::Timeout, "the client disconnected before the response");
         self.complete(504, Some(&status.to_json()), Stage::ResponseComplete);
     }
 }

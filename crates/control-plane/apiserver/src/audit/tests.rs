@@ -15,32 +15,21 @@ use crate::testing::{NOW_UNIX_MS, collection};
 fn auditor(rules: Value) -> (Auditor, AuditReceiver) {
     let policy = json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": rules});
     let policy = Policy::from_json(policy).unwrap();
-    Auditor::new(
-        policy,
-        ManualClock::new(NOW_UNIX_MS),
-        ResourceSet::default(),
-    )
+    Auditor::new(policy, ManualClock::new(NOW_UNIX_MS), ResourceSet::default())
 }
 
 fn received() -> ReceivedRequest {
     ReceivedRequest {
         audit_id: "id".into(),
         uri: "/api/v1/namespaces/a/pods?x=1".into(),
-        user: Some(User {
-            name: "ann".into(),
-            groups: vec!["dev".into()],
-            ..User::default()
-        }),
+        user: Some(User { name: "ann".into(), groups: vec!["dev".into()], ..User::default() }),
         source_ips: vec!["1.2.3.4".into()],
         user_agent: "x\r\n{\"fake\":1}".into(),
     }
 }
 
 fn creates_pod() -> AuditAttributes {
-    AuditAttributes {
-        verb: "create".into(),
-        target: Some(collection("pods", "a")),
-    }
+    AuditAttributes { verb: "create".into(), target: Some(collection("pods", "a")) }
 }
 
 fn events(entries: &mut AuditReceiver) -> Vec<Value> {
@@ -55,10 +44,7 @@ fn event_has_user_target_and_status() {
     let trail = auditor.begin(received(), &creates_pod());
     trail.annotate("authorization.k8s.io/decision", || "allow".into());
     trail.annotate("authorization.k8s.io/decision", || "forbid".into());
-    trail.set_impersonated_user(&User {
-        name: "bob".into(),
-        ..User::default()
-    });
+    trail.set_impersonated_user(&User { name: "bob".into(), ..User::default() });
     trail.record_request(&json!({"metadata": {"name": "p"}, "spec": {"secret": "s3cret"}}));
     trail.record_response(|| Bytes::from_static(b"{\"secret\":\"s3cret\"}"));
     trail.complete(201, None);
@@ -82,11 +68,9 @@ fn event_has_user_target_and_status() {
 
 #[test]
 fn level_selects_recorded_bodies() {
-    for (level, request, response) in [
-        ("Metadata", false, false),
-        ("Request", true, false),
-        ("RequestResponse", true, true),
-    ] {
+    for (level, request, response) in
+        [("Metadata", false, false), ("Request", true, false), ("RequestResponse", true, true)]
+    {
         let rules =
             json!([{"level": level, "omitStages": ["RequestReceived"], "omitManagedFields": true}]);
         let (auditor, mut entries) = auditor(rules);
@@ -101,11 +85,7 @@ fn level_selects_recorded_bodies() {
         let sent = request.then(|| json!({"metadata": {"name": "p"}}));
         assert_eq!(events[0].get("requestObject"), sent.as_ref(), "{level}");
         let answered = response.then(|| json!({"items": [{"metadata": {}}]}));
-        assert_eq!(
-            events[0].get("responseObject"),
-            answered.as_ref(),
-            "{level}"
-        );
+        assert_eq!(events[0].get("responseObject"), answered.as_ref(), "{level}");
     }
 }
 
@@ -130,16 +110,11 @@ fn failed_cancelled_and_panicked_requests_are_recorded() {
     let long = auditor.begin(received(), &creates_pod());
     long.response_started(200);
     drop(long);
-    auditor
-        .begin_unknown(ReceivedRequest {
-            user: None,
-            ..received()
-        })
-        .record_unauthenticated(
-            creates_pod,
-            &Status::new(Reason::Unauthorized, "Unauthorized"),
-            "attempted: bearer",
-        );
+    auditor.begin_unknown(ReceivedRequest { user: None, ..received() }).record_unauthenticated(
+        creates_pod,
+        &Status::new(Reason::Unauthorized, "Unauthorized"),
+        "attempted: bearer",
+    );
     let panicked = auditor.begin(received(), &creates_pod());
     let caught = std::panic::catch_unwind(std::panic::AssertUnwindSafe(move || {
         let _held = panicked;
@@ -150,10 +125,7 @@ fn failed_cancelled_and_panicked_requests_are_recorded() {
     let stages: Vec<(&str, u64)> = events
         .iter()
         .map(|event| {
-            (
-                event["stage"].as_str().unwrap(),
-                event["responseStatus"]["code"].as_u64().unwrap(),
-            )
+            (event["stage"].as_str().unwrap(), event["responseStatus"]["code"].as_u64().unwrap())
         })
         .collect();
     assert_eq!(
@@ -187,25 +159,16 @@ fn oversized_object_is_omitted_and_annotated() {
 #[test]
 fn encrypted_resources_are_never_recorded() {
     let (auditor, mut entries) = auditor(json!([{"level": "RequestResponse"}]));
-    let about = AuditAttributes {
-        verb: "create".into(),
-        target: Some(collection("secrets", "a")),
-    };
+    let about = AuditAttributes { verb: "create".into(), target: Some(collection("secrets", "a")) };
     let trail = auditor.begin(received(), &about);
     trail.record_request(&json!({"metadata": {"name": "p"}, "data": {"x": "czNjcmV0"}}));
     trail.record_response(|| Bytes::from_static(b"{\"data\":\"czNjcmV0\"}"));
     trail.complete(201, None);
     let events = events(&mut entries);
-    assert!(
-        !json!(events).to_string().contains("czNjcmV0"),
-        "{events:?}"
-    );
+    assert!(!json!(events).to_string().contains("czNjcmV0"), "{events:?}");
     assert_eq!(events[1]["level"], "Metadata");
     assert_eq!(events[1]["objectRef"]["name"], "p");
-    assert_eq!(
-        events[1]["annotations"]["kontiki.io/sealed-at-rest"],
-        "true"
-    );
+    assert_eq!(events[1]["annotations"]["kontiki.io/sealed-at-rest"], "true");
 }
 
 #[test]
@@ -214,15 +177,11 @@ fn full_queue_drops_and_counts_events() {
         auditor(json!([{"level": "Metadata", "omitStages": ["RequestReceived"]}]));
     let dropped = METRICS.audit_dropped_total.get();
     for _ in 0..AUDIT_QUEUE_ENTRIES + 3 {
-        auditor
-            .begin(received(), &creates_pod())
-            .complete(200, None);
+        auditor.begin(received(), &creates_pod()).complete(200, None);
     }
     assert_eq!(METRICS.audit_dropped_total.get() - dropped, 3);
     assert_eq!(events(&mut entries).len(), AUDIT_QUEUE_ENTRIES);
-    auditor
-        .begin(received(), &creates_pod())
-        .complete(200, None);
+    auditor.begin(received(), &creates_pod()).complete(200, None);
     assert_eq!(events(&mut entries).len(), 1);
 }
 
@@ -236,10 +195,7 @@ fn batch_operations_have_separate_records() {
     part.complete(201, None);
     whole.complete(200, None);
     let events = events(&mut entries);
-    assert_eq!(
-        (&events[0]["verb"], &events[1]["verb"]),
-        (&json!("create"), &json!("post"))
-    );
+    assert_eq!((&events[0]["verb"], &events[1]["verb"]), (&json!("create"), &json!("post")));
     assert_eq!(events[1].get("objectRef"), None);
 }
 
@@ -248,16 +204,8 @@ fn source_ips_list_proxies_before_peer() {
     let peer: Option<IpAddr> = Some("::ffff:10.0.0.9".parse().unwrap());
     for (forwarded, real, expected) in [
         (None, None, vec!["10.0.0.9"]),
-        (
-            Some("1.1.1.1, 2.2.2.2"),
-            Some("3.3.3.3"),
-            vec!["1.1.1.1", "2.2.2.2", "10.0.0.9"],
-        ),
-        (
-            Some("nonsense"),
-            Some("3.3.3.3"),
-            vec!["3.3.3.3", "10.0.0.9"],
-        ),
+        (Some("1.1.1.1, 2.2.2.2"), Some("3.3.3.3"), vec!["1.1.1.1", "2.2.2.2", "10.0.0.9"]),
+        (Some("nonsense"), Some("3.3.3.3"), vec!["3.3.3.3", "10.0.0.9"]),
         (Some("10.0.0.9"), None, vec!["10.0.0.9"]),
     ] {
         assert_eq!(source_ips(forwarded, real, peer), expected);

@@ -51,11 +51,7 @@ impl Impersonation {
                     let Some(key) = field.strip_prefix("extra-") else {
                         continue;
                     };
-                    parsed
-                        .extra
-                        .entry(unescaped(key))
-                        .or_default()
-                        .push(value.to_owned());
+                    parsed.extra.entry(unescaped(key)).or_default().push(value.to_owned());
                 }
             }
             n_values += 1;
@@ -92,12 +88,7 @@ impl ApiServer {
                 name,
                 path: None,
             };
-            self.require_unaudited(&Attributes {
-                user: requestor,
-                namespace,
-                ask,
-                node_name: None,
-            })
+            self.require_unaudited(&Attributes { user: requestor, namespace, ask, node_name: None })
         };
         let account = split_username(&requested.user);
         match account {
@@ -119,15 +110,8 @@ impl ApiServer {
         if let (true, Some((namespace, _))) = (user_groups.is_empty(), account) {
             user_groups = groups(namespace);
         }
-        let implied = if requested.user == ANONYMOUS {
-            UNAUTHENTICATED
-        } else {
-            AUTHENTICATED
-        };
-        if !user_groups
-            .iter()
-            .any(|group| group == AUTHENTICATED || group == UNAUTHENTICATED)
-        {
+        let implied = if requested.user == ANONYMOUS { UNAUTHENTICATED } else { AUTHENTICATED };
+        if !user_groups.iter().any(|group| group == AUTHENTICATED || group == UNAUTHENTICATED) {
             user_groups.push(implied.to_owned());
         }
         Ok(User {

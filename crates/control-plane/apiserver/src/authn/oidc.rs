@@ -81,9 +81,7 @@ impl OidcIssuers {
         let build = |entry: config::Authenticator| {
             // Keeping the keys lets users log in after a reload even while their provider is down.
             let mut providers = issuers.iter().map(|issuer| &issuer.provider);
-            let running = providers
-                .find(|existing| existing.source == entry.source)
-                .cloned();
+            let running = providers.find(|existing| existing.source == entry.source).cloned();
             Arc::new(Issuer {
                 provider: running.unwrap_or_else(|| Arc::new(Provider::start(entry.source))),
                 audiences: entry.audiences,
@@ -137,9 +135,7 @@ impl OidcIssuers {
             other => other,
         };
         let issuers = self.0.read();
-        let issuer = issuers
-            .iter()
-            .find(|issuer| issuer.provider.source.issuer == named);
+        let issuer = issuers.iter().find(|issuer| issuer.provider.source.issuer == named);
         Some((Arc::clone(issuer?), token))
     }
 }

@@ -158,16 +158,12 @@ pub struct Record {
 
 impl Record {
     pub fn find(snapshot: &Snapshot, name: &str) -> Option<Arc<Self>> {
-        snapshot
-            .find(RESOURCE, "", name)
-            .map(|object| Self::decode(&object))
+        snapshot.find(RESOURCE, "", name).map(|object| Self::decode(&object))
     }
 
     /// All records, sorted by name.
     pub fn all(snapshot: &Snapshot) -> impl Iterator<Item = Arc<Self>> {
-        snapshot
-            .list(RESOURCE, None, None)
-            .map(|object| Self::decode(&object))
+        snapshot.list(RESOURCE, None, None).map(|object| Self::decode(&object))
     }
 
     fn decode(object: &Object) -> Arc<Self> {
@@ -187,25 +183,17 @@ impl Record {
     pub fn replacing(&self, previous: Option<&Self>) -> Op {
         let key = Key::new(RESOURCE, "", self.name.as_str());
         // The store skips an update that changes nothing, but a repeated revocation needs a new revision.
-        let distinct = Self {
-            revision: previous.map_or(0, |record| record.revision),
-            ..self.clone()
-        };
+        let distinct =
+            Self { revision: previous.map_or(0, |record| record.revision), ..self.clone() };
         let bytes = Bytes::from(serde_json::to_vec(&distinct).unwrap_or_default());
         // The store takes a create with the uid of the existing object for a repetition, so racing creates need different ones.
         let uid = previous.map_or_else(|| key_fingerprint(&bytes), |record| record.uid.clone());
-        let header = Header {
-            uid: uid.into(),
-            ..Header::default()
-        };
+        let header = Header { uid: uid.into(), ..Header::default() };
         match previous {
             None => Op::Create { key, header, bytes },
-            Some(previous) => Op::Update {
-                key,
-                pre: Precondition::revision(previous.revision),
-                header,
-                bytes,
-            },
+            Some(previous) => {
+                Op::Update { key, pre: Precondition::revision(previous.revision), header, bytes }
+            }
         }
     }
 
@@ -217,10 +205,7 @@ impl Record {
 
     /// Whether this record voids a certificate.
     pub fn voids(&self, cert: &ClientCert) -> bool {
-        let Some(holder) = cert
-            .subject
-            .as_ref()
-            .filter(|subject| subject.user.name == self.name)
+        let Some(holder) = cert.subject.as_ref().filter(|subject| subject.user.name == self.name)
         else {
             return false;
         };
@@ -252,15 +237,10 @@ impl Record {
         let (holder, advice) = match (node, self.name.strip_prefix(GATEWAY_PREFIX)) {
             (Some(node), _) => (format!("node {node:?}"), "it needs a new join token"),
             (_, Some(name)) => (format!("gateway {name:?}"), "it needs a new join token"),
-            _ => (
-                format!("user {:?}", self.name),
-                "ask an administrator for a new one",
-            ),
+            _ => (format!("user {:?}", self.name), "ask an administrator for a new one"),
         };
         let when = self.revoked.as_ref();
-        let when = when.map_or_else(String::new, |revoked| {
-            format!(" at {}", date(revoked.unix_s))
-        });
+        let when = when.map_or_else(String::new, |revoked| format!(" at {}", date(revoked.unix_s)));
         format!("the certificate of {holder} was revoked{when}; {advice}")
     }
 }
@@ -275,14 +255,11 @@ pub struct Changes {
 impl Changes {
     /// The oldest records after a revision.
     pub fn after(snapshot: &Snapshot, revision: Revision) -> Self {
-        let mut newer: Vec<_> = Record::all(snapshot)
-            .filter(|record| record.revision > revision)
-            .collect();
+        let mut newer: Vec<_> =
+            Record::all(snapshot).filter(|record| record.revision > revision).collect();
         newer.sort_by_key(|record| record.revision);
         let page = newer.into_iter().take(CHANGES_PER_PAGE);
-        Self {
-            records: page.map(Arc::unwrap_or_clone).collect(),
-        }
+        Self { records: page.map(Arc::unwrap_or_clone).collect() }
     }
 }
 
@@ -300,9 +277,7 @@ impl ApiServer {
         } else {
             Some(cert.explain_dates(now_unix_ms))
         };
-        refusal.map_or(Ok(()), |error| {
-            Err(Status::new(Reason::Unauthorized, error))
-        })
+        refusal.map_or(Ok(()), |error| Err(Status::new(Reason::Unauthorized, error)))
     }
 
     /// The user of a certificate that passes [`Self::check_certificate`].

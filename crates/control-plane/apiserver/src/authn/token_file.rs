@@ -89,10 +89,8 @@ fn join_record<'a>(first: &'a str, mut rest: impl Iterator<Item = &'a str>) -> O
 /// The columns of a record, of which there are at least three.
 fn split_columns(record: &str) -> Option<StringRecord> {
     let parse = |text: &str| {
-        let mut reader = ReaderBuilder::new()
-            .has_headers(false)
-            .trim(Trim::All)
-            .from_reader(text.as_bytes());
+        let mut reader =
+            ReaderBuilder::new().has_headers(false).trim(Trim::All).from_reader(text.as_bytes());
         let mut records = reader.records();
         records.next()?.ok().filter(|_| records.next().is_none())
     };
@@ -142,17 +140,12 @@ mod tests {
     #[test]
     fn token_file_reloads_and_reports_malformed_line() {
         let tokens = Tokens::default();
-        tokens
-            .load("# staff\nt1,ann,u1,\"dev,ops\"\nt2, bob ,u2\n")
-            .unwrap();
+        tokens.load("# staff\nt1,ann,u1,\"dev,ops\"\nt2, bob ,u2\n").unwrap();
         let ann = tokens.find("t1").unwrap();
         assert_eq!((ann.name.as_str(), ann.uid.as_str()), ("ann", "u1"));
         assert_eq!(ann.groups, ["dev", "ops"]);
         assert_eq!(tokens.find("t2").unwrap().groups, Vec::<String>::new());
-        assert_eq!(
-            tokens.load("t3,cy,u3\nnonsense"),
-            Err(TokensError { line: 2 })
-        );
+        assert_eq!(tokens.load("t3,cy,u3\nnonsense"), Err(TokensError { line: 2 }));
         assert!(tokens.find("t1").is_some(), "a bad list replaces nothing");
         let cut_off = tokens.load("t3,cy,u3,\"dev,op");
         assert_eq!(cut_off, Err(TokensError { line: 1 }));
@@ -172,17 +165,11 @@ mod tests {
     #[test]
     fn columns_are_read_as_csv() {
         for (csv, expected) in [
-            (
-                r#"t,"Doe, Ann","CN=ann,O=acme","dev,ops""#,
-                "Doe, Ann|CN=ann,O=acme|dev|ops",
-            ),
+            (r#"t,"Doe, Ann","CN=ann,O=acme","dev,ops""#, "Doe, Ann|CN=ann,O=acme|dev|ops"),
             (r#"t,"Ann ""Root"" Doe",1"#, r#"Ann "Root" Doe|1"#),
             (r#"t,ann,1,"dev",system:masters"#, "ann|1|dev"),
             ("t,ann,1,,a note", "ann|1"),
-            (
-                "u,bob,2,dev,\"a note\r\n# of\r\n\r\nlines\"\r\nt,ann,1,dev,,",
-                "ann|1|dev",
-            ),
+            ("u,bob,2,dev,\"a note\r\n# of\r\n\r\nlines\"\r\nt,ann,1,dev,,", "ann|1|dev"),
             ("\u{feff}\"t\",ann,1\r\n,,,\r\n", "ann|1"),
             ("t,bob,2\nt,ann,1", "ann|1"),
         ] {

@@ -70,11 +70,7 @@ fn check_binding(
 ) -> Result<(), Status> {
     let text = |field: &str| new["roleRef"][field].as_str().unwrap_or_default();
     let (kind, name) = (text("kind"), text("name"));
-    let plural = if kind == "Role" {
-        "roles"
-    } else {
-        "clusterroles"
-    };
+    let plural = if kind == "Role" { "roles" } else { "clusterroles" };
     let mut bind = Attributes::new(&context.user, "bind", target);
     bind.ask.resource = plural;
     bind.ask.name = name;
@@ -124,11 +120,7 @@ fn everything() -> [PolicyRule; 2] {
         resources: Some(all()),
         ..PolicyRule::default()
     };
-    let urls = PolicyRule {
-        verbs: all(),
-        non_resource_urls: Some(all()),
-        ..PolicyRule::default()
-    };
+    let urls = PolicyRule { verbs: all(), non_resource_urls: Some(all()), ..PolicyRule::default() };
     [resources, urls]
 }
 
@@ -136,16 +128,9 @@ fn everything() -> [PolicyRule; 2] {
 fn changes_only_gc_fields(old: &Value, new: &Value) -> bool {
     let without_gc_fields = |object: &Value| {
         let mut without_gc_fields = object.clone();
-        if let Some(metadata) = without_gc_fields
-            .get_mut("metadata")
-            .and_then(Value::as_object_mut)
+        if let Some(metadata) = without_gc_fields.get_mut("metadata").and_then(Value::as_object_mut)
         {
-            for field in [
-                "ownerReferences",
-                "finalizers",
-                "managedFields",
-                "resourceVersion",
-            ] {
+            for field in ["ownerReferences", "finalizers", "managedFields", "resourceVersion"] {
                 metadata.remove(field);
             }
         }

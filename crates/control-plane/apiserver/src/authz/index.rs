@@ -123,22 +123,11 @@ impl Index {
         user: &'a User,
         namespace: &str,
     ) -> impl Iterator<Item = &'a (Arc<Grant>, usize)> {
-        let local = self
-            .namespaces
-            .get(namespace)
-            .filter(|_| !namespace.is_empty());
+        let local = self.namespaces.get(namespace).filter(|_| !namespace.is_empty());
         let scopes = std::iter::once(&self.cluster).chain(local);
         scopes.flat_map(move |scope| {
-            let groups = user
-                .groups
-                .iter()
-                .filter_map(|group| scope.groups.get(group));
-            scope
-                .users
-                .get(&user.name)
-                .into_iter()
-                .chain(groups)
-                .flatten()
+            let groups = user.groups.iter().filter_map(|group| scope.groups.get(group));
+            scope.users.get(&user.name).into_iter().chain(groups).flatten()
         })
     }
 }
@@ -149,10 +138,7 @@ impl ScopeGrants {
             return;
         };
         let namespace = Arc::clone(&object.key.namespace);
-        let reference = (
-            binding.role_ref.kind.as_str(),
-            binding.role_ref.name.as_str(),
-        );
+        let reference = (binding.role_ref.kind.as_str(), binding.role_ref.name.as_str());
         let grant = Arc::new(Grant {
             name: Arc::clone(&object.key.name),
             rules: rules_of(snapshot, reference, &namespace),
@@ -169,10 +155,7 @@ impl ScopeGrants {
                 }
                 _ => continue,
             };
-            subjects
-                .entry(name)
-                .or_default()
-                .push((Arc::clone(&grant), idx));
+            subjects.entry(name).or_default().push((Arc::clone(&grant), idx));
         }
     }
 }
@@ -181,16 +164,10 @@ impl Grant {
     /// The rules, or upstream's message for a missing role.
     pub(super) fn rules(&self) -> Result<&[PolicyRule], String> {
         let reference = &self.binding.role_ref;
-        self.rules
-            .as_ref()
-            .map(|rules| rules.rules())
-            .ok_or_else(|| {
-                let kind = reference.kind.to_lowercase();
-                format!(
-                    "{kind}.rbac.authorization.k8s.io {:?} not found",
-                    reference.name
-                )
-            })
+        self.rules.as_ref().map(|rules| rules.rules()).ok_or_else(|| {
+            let kind = reference.kind.to_lowercase();
+            format!("{kind}.rbac.authorization.k8s.io {:?} not found", reference.name)
+        })
     }
 
     /// Describes the binding and one of its subjects as upstream does.
@@ -199,20 +176,12 @@ impl Grant {
             "" => ("ClusterRoleBinding", self.name.to_string()),
             namespace => ("RoleBinding", format!("{}/{namespace}", self.name)),
         };
-        let RoleRef {
-            kind: role_kind,
-            name: role,
-            ..
-        } = &self.binding.role_ref;
+        let RoleRef { kind: role_kind, name: role, .. } = &self.binding.role_ref;
         let subject = self.binding.subjects.iter().flatten().nth(subject);
         let subject = subject.map_or_else(String::new, |subject| match subject.kind.as_str() {
             "ServiceAccount" => {
                 let namespace = subject.namespace.as_deref().unwrap_or(&self.namespace);
-                format!(
-                    "{} {:?}",
-                    subject.kind,
-                    format!("{}/{namespace}", subject.name)
-                )
+                format!("{} {:?}", subject.kind, format!("{}/{namespace}", subject.name))
             }
             kind => format!("{kind} {:?}", subject.name),
         });

@@ -33,16 +33,8 @@ const RULES: &[(&str, &str, &[&str])] = &[
     ("", "endpoints", &["get"]),
     ("authentication.k8s.io", "tokenreviews", &["create"]),
     ("authorization.k8s.io", "subjectaccessreviews", &["create"]),
-    (
-        "authorization.k8s.io",
-        "localsubjectaccessreviews",
-        &["create"],
-    ),
-    (
-        "certificates.k8s.io",
-        "certificatesigningrequests",
-        &["create", "get", "list", "watch"],
-    ),
+    ("authorization.k8s.io", "localsubjectaccessreviews", &["create"]),
+    ("certificates.k8s.io", "certificatesigningrequests", &["create", "get", "list", "watch"]),
     ("certificates.k8s.io", "clustertrustbundles", READ),
     ("storage.k8s.io", "csidrivers", READ),
     ("node.k8s.io", "runtimeclasses", READ),
@@ -59,19 +51,9 @@ pub(super) fn decide(snapshot: &Snapshot, node: &str, attributes: &Attributes<'_
     if node.is_empty() {
         return no_opinion(format!("unknown node for user {:?}", attributes.user.name));
     }
-    let request = NodeAttributes {
-        snapshot,
-        node,
-        namespace: attributes.namespace,
-        ask: attributes.ask,
-    };
-    let RequestAttributes {
-        group,
-        resource,
-        subresource,
-        path,
-        ..
-    } = attributes.ask;
+    let request =
+        NodeAttributes { snapshot, node, namespace: attributes.namespace, ask: attributes.ask };
+    let RequestAttributes { group, resource, subresource, path, .. } = attributes.ask;
     if path.is_some() {
         return no_opinion("");
     }
@@ -106,23 +88,13 @@ struct NodeAttributes<'a> {
 
 impl NodeAttributes<'_> {
     fn by_static_rule(&self) -> Decision {
-        let RequestAttributes {
-            verb,
-            group,
-            resource,
-            subresource,
-            ..
-        } = self.ask;
+        let RequestAttributes { verb, group, resource, subresource, .. } = self.ask;
         let allows = |rule: &(&str, &str, &[&str])| {
             (rule.0, rule.1) == (group, resource)
                 && subresource.is_empty()
                 && rule.2.contains(&verb)
         };
-        if RULES.iter().any(allows) {
-            ALLOW
-        } else {
-            no_opinion("")
-        }
+        if RULES.iter().any(allows) { ALLOW } else { no_opinion("") }
     }
 
     fn read_referenced(&self) -> Decision {
@@ -200,12 +172,12 @@ impl NodeAttributes<'_> {
         match (self.ask.subresource, self.ask.verb) {
             ("", "create" | "update" | "patch") | ("status", "update" | "patch") => ALLOW,
             ("", "get" | "list" | "watch") if name == node => ALLOW,
-            ("", "get" | "list" | "watch") if name.is_empty() => no_opinion(format!(
-                "node '{node}' cannot read all nodes, only its own Node object"
-            )),
-            ("", "get" | "list" | "watch") => no_opinion(format!(
-                "node '{node}' cannot read '{name}', only its own Node object"
-            )),
+            ("", "get" | "list" | "watch") if name.is_empty() => {
+                no_opinion(format!("node '{node}' cannot read all nodes, only its own Node object"))
+            }
+            ("", "get" | "list" | "watch") => {
+                no_opinion(format!("node '{node}' cannot read '{name}', only its own Node object"))
+            }
             _ => no_opinion(""),
         }
     }
@@ -227,11 +199,8 @@ impl NodeAttributes<'_> {
 
     /// `node_restriction` checks the pod that a new request is for.
     fn pod_certificate(&self, selected_node: Option<&str>) -> Decision {
-        let stored = self.snapshot.find(
-            resources::POD_CERTIFICATE_REQUESTS,
-            self.namespace,
-            self.ask.name,
-        );
+        let stored =
+            self.snapshot.find(resources::POD_CERTIFICATE_REQUESTS, self.namespace, self.ask.name);
         let is_own = stored.is_some_and(|it| it.header.field("spec.nodeName") == Some(self.node));
         match (self.ask.subresource, self.ask.verb) {
             ("", "create") => ALLOW,
@@ -248,9 +217,7 @@ impl NodeAttributes<'_> {
             return no_opinion("No Object name found");
         }
         let is_related = match resource {
-            "pods" => self
-                .pods()
-                .any(|pod| self.is_in_namespace(&pod) && *pod.key.name == *name),
+            "pods" => self.pods().any(|pod| self.is_in_namespace(&pod) && *pod.key.name == *name),
             "persistentvolumes" => self.mounts_volume(name),
             "volumeattachments" => self.attaches(name),
             _ => {
@@ -263,16 +230,11 @@ impl NodeAttributes<'_> {
         if is_related {
             return ALLOW;
         }
-        no_opinion(format!(
-            "no relationship found between node '{}' and this object",
-            self.node
-        ))
+        no_opinion(format!("no relationship found between node '{}' and this object", self.node))
     }
 
     fn pods(&self) -> impl Iterator<Item = Arc<Object>> {
-        self.snapshot
-            .by_field(resources::PODS, "spec.nodeName", self.node)
-            .into_iter()
+        self.snapshot.by_field(resources::PODS, "spec.nodeName", self.node).into_iter()
     }
 
     fn is_in_namespace(&self, pod: &Object) -> bool {
@@ -283,13 +245,9 @@ impl NodeAttributes<'_> {
     fn volumes(&self) -> impl Iterator<Item = Value> {
         let claims = self.pods().flat_map(|pod| {
             let references = PodReferences::cached(&pod);
-            let claims: Vec<String> = references
-                .names(resources::PERSISTENT_VOLUME_CLAIMS)
-                .map(str::to_owned)
-                .collect();
-            claims
-                .into_iter()
-                .map(move |claim| (Arc::clone(&pod.key.namespace), claim))
+            let claims: Vec<String> =
+                references.names(resources::PERSISTENT_VOLUME_CLAIMS).map(str::to_owned).collect();
+            claims.into_iter().map(move |claim| (Arc::clone(&pod.key.namespace), claim))
         });
         claims.filter_map(|(namespace, claim)| {
             let claim = self
@@ -297,10 +255,7 @@ impl NodeAttributes<'_> {
                 .find(resources::PERSISTENT_VOLUME_CLAIMS, &namespace, &claim)?
                 .value();
             let volume = claim["spec"]["volumeName"].as_str()?;
-            let volume = self
-                .snapshot
-                .find(resources::PERSISTENT_VOLUMES, "", volume)?
-                .value();
+            let volume = self.snapshot.find(resources::PERSISTENT_VOLUMES, "", volume)?.value();
             // A claim must not give access to a volume that is bound to another claim.
             let bound = &volume["spec"]["claimRef"];
             let is_bound =
@@ -310,8 +265,7 @@ impl NodeAttributes<'_> {
     }
 
     fn mounts_volume(&self, name: &str) -> bool {
-        self.volumes()
-            .any(|volume| Meta::new(&volume).name() == name)
+        self.volumes().any(|volume| Meta::new(&volume).name() == name)
     }
 
     /// Secrets that the volume driver needs on the node.
@@ -349,14 +303,8 @@ impl PodReferences {
             let mut references = Self::find(&value);
             if is_mirror {
                 references.0.clear();
-            } else if references
-                .names(resources::SERVICE_ACCOUNTS)
-                .next()
-                .is_none()
-            {
-                references
-                    .0
-                    .insert((resources::SERVICE_ACCOUNTS, "default".to_owned()));
+            } else if references.names(resources::SERVICE_ACCOUNTS).next().is_none() {
+                references.0.insert((resources::SERVICE_ACCOUNTS, "default".to_owned()));
             }
             Ok::<_, Infallible>(references)
         };
@@ -391,20 +339,10 @@ impl PodReferences {
             self.add(resources::SECRETS, &source["secret"]["name"]);
         }
         // Volume sources from before CSI contain the names of their secrets.
-        for driver in [
-            "cephfs",
-            "rbd",
-            "flexVolume",
-            "iscsi",
-            "scaleIO",
-            "storageos",
-        ] {
+        for driver in ["cephfs", "rbd", "flexVolume", "iscsi", "scaleIO", "storageos"] {
             self.add(resources::SECRETS, &volume[driver]["secretRef"]["name"]);
         }
-        self.add(
-            resources::SECRETS,
-            &volume["csi"]["nodePublishSecretRef"]["name"],
-        );
+        self.add(resources::SECRETS, &volume["csi"]["nodePublishSecretRef"]["name"]);
         self.add(resources::SECRETS, &volume["azureFile"]["secretName"]);
         if volume["ephemeral"].is_object() {
             let claim = format!(

@@ -34,15 +34,8 @@ pub(super) fn check(
     let Some(node) = node_of(&context.user) else {
         return Ok(());
     };
-    let write = NodeWrite {
-        server,
-        target,
-        node,
-        operation,
-    };
-    let subresource = target
-        .subresource
-        .map_or("", kontiki_scheme::kind::Subresource::name);
+    let write = NodeWrite { server, target, node, operation };
+    let subresource = target.subresource.map_or("", kontiki_scheme::kind::Subresource::name);
     match (target.kind.group(), target.kind.plural(), subresource) {
         ("", "pods", "") => write.pod(),
         ("", "pods", "status") => write.pod_status(),
@@ -130,10 +123,7 @@ impl NodeWrite<'_> {
             (resources::SERVICE_ACCOUNTS, "a service account"),
             (resources::SECRETS, "secrets"),
             (resources::CONFIG_MAPS, "configmaps"),
-            (
-                resources::PERSISTENT_VOLUME_CLAIMS,
-                "persistentvolumeclaims",
-            ),
+            (resources::PERSISTENT_VOLUME_CLAIMS, "persistentvolumeclaims"),
         ] {
             if references.names(resource).next().is_some() {
                 let message = format!("node {node:?} can not create pods that reference {what}");
@@ -141,9 +131,8 @@ impl NodeWrite<'_> {
             }
         }
         if !pod["spec"]["resourceClaims"][0].is_null() {
-            return self.deny(format!(
-                "node {node:?} can not create pods that reference resourceclaims"
-            ));
+            return self
+                .deny(format!("node {node:?} can not create pods that reference resourceclaims"));
         }
         let volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
         let mut sources = volumes.flat_map(|volume| {
@@ -197,10 +186,7 @@ impl NodeWrite<'_> {
         if *stored.header.uid == *uid {
             return Ok(());
         }
-        self.deny(format!(
-            "node {node} UID mismatch: expected {uid} got {}",
-            stored.header.uid
-        ))
+        self.deny(format!("node {node} UID mismatch: expected {uid} got {}", stored.header.uid))
     }
 
     fn pod_status(&self) -> Result<(), Status> {
@@ -214,24 +200,18 @@ impl NodeWrite<'_> {
             ));
         }
         if labels(old) != labels(new) {
-            return self.deny(format!(
-                "node {node:?} cannot update labels through pod status"
-            ));
+            return self.deny(format!("node {node:?} cannot update labels through pod status"));
         }
         let is_changed = |field: &&str| old["status"][field] != new["status"][field];
         if PROTECTED_POD_STATUS_FIELDS.iter().any(is_changed) {
-            return self.deny(format!(
-                "node {node:?} cannot update resource claim statues"
-            ));
+            return self.deny(format!("node {node:?} cannot update resource claim statues"));
         }
         Ok(())
     }
 
     fn eviction(&self) -> Result<(), Status> {
         let snapshot = self.server.store().snapshot();
-        let Target {
-            namespace, name, ..
-        } = self.target;
+        let Target { namespace, name, .. } = self.target;
         let pod = snapshot
             .find(resources::PODS, namespace, name)
             .ok_or_else(|| Status::not_found("", "pods", name))?;
@@ -248,9 +228,7 @@ impl NodeWrite<'_> {
         let node = self.node;
         let name = self.name();
         if name != node {
-            return self.deny(format!(
-                "node {node:?} is not allowed to modify node {name:?}"
-            ));
+            return self.deny(format!("node {node:?} is not allowed to modify node {name:?}"));
         }
         match self.operation {
             Operation::Create(new) => self.new_node(new),
@@ -262,9 +240,7 @@ impl NodeWrite<'_> {
     fn new_node(&self, new: &Value) -> Result<(), Status> {
         let node = self.node;
         if !Meta::new(new).owners().is_empty() {
-            return self.deny(format!(
-                "node {node:?} is not allowed to set ownerReferences"
-            ));
+            return self.deny(format!("node {node:?} is not allowed to set ownerReferences"));
         }
         if !new["spec"]["configSource"].is_null() {
             return self.deny(format!(
@@ -283,19 +259,13 @@ impl NodeWrite<'_> {
 
     fn changed_node(&self, old: &Value, new: &Value) -> Result<(), Status> {
         let node = self.node;
-        let taints = |value: &Value| {
-            value["spec"]["taints"]
-                .as_array()
-                .cloned()
-                .unwrap_or_default()
-        };
+        let taints =
+            |value: &Value| value["spec"]["taints"].as_array().cloned().unwrap_or_default();
         if taints(old) != taints(new) {
             return self.deny(format!("node {node:?} is not allowed to modify taints"));
         }
         if Meta::new(old).owners() != Meta::new(new).owners() {
-            return self.deny(format!(
-                "node {node:?} is not allowed to modify ownerReferences"
-            ));
+            return self.deny(format!("node {node:?} is not allowed to modify ownerReferences"));
         }
         // A node may read what its objects refer to, so it must not add references itself.
         let source = |value: &Value| value["spec"]["configSource"].clone();
@@ -308,10 +278,7 @@ impl NodeWrite<'_> {
         let changed = old.symmetric_difference(&new).map(|(key, _)| *key);
         match forbidden_labels(changed.collect()).as_slice() {
             [] => Ok(()),
-            labels => self.deny(format!(
-                "is not allowed to modify labels: {}",
-                labels.join(", ")
-            )),
+            labels => self.deny(format!("is not allowed to modify labels: {}", labels.join(", "))),
         }
     }
 
@@ -325,12 +292,7 @@ impl NodeWrite<'_> {
                 ("metadata", &["resourceVersion", "managedFields"][..]),
                 (
                     "status",
-                    &[
-                        "capacity",
-                        "conditions",
-                        "allocatedResourceStatuses",
-                        "allocatedResources",
-                    ],
+                    &["capacity", "conditions", "allocatedResourceStatuses", "allocatedResources"],
                 ),
             ] {
                 if let Some(part) = claim.get_mut(part).and_then(Value::as_object_mut) {

@@ -16,11 +16,7 @@ pub(super) enum Refusal {
     #[error("spec.nodeName {0:?} is not the requesting node")]
     OtherNode(String),
     #[error("{kind} {name:?} does not exist with the UID in spec.{field}")]
-    NoSuchObject {
-        kind: &'static str,
-        name: String,
-        field: &'static str,
-    },
+    NoSuchObject { kind: &'static str, name: String, field: &'static str },
     #[error("pod {0:?} is not running on the requesting node")]
     PodElsewhere(String),
     #[error("pod {0:?} is a mirror pod")]
@@ -47,15 +43,14 @@ pub(super) fn check(
     let find = |resource, kind, namespace: &str, name: &str, field| {
         let found = snapshot.find(resource, namespace, name);
         let name = name.to_owned();
-        found
-            .filter(|it| *it.header.uid == *stated(field))
-            .ok_or(Refusal::NoSuchObject { kind, name, field })
+        found.filter(|it| *it.header.uid == *stated(field)).ok_or(Refusal::NoSuchObject {
+            kind,
+            name,
+            field,
+        })
     };
-    let (name, account, signer) = (
-        stated("podName"),
-        stated("serviceAccountName"),
-        stated("signerName"),
-    );
+    let (name, account, signer) =
+        (stated("podName"), stated("serviceAccountName"), stated("signerName"));
     find(NODES, "node", "", node, "nodeUID")?;
     let pod = find(PODS, "pod", namespace, name, "podUID")?.value();
     if text(&pod, "/spec/nodeName") != node {
@@ -67,16 +62,9 @@ pub(super) fn check(
     if text(&pod, "/spec/serviceAccountName") != account {
         return Err(Refusal::OtherAccount(account.to_owned()));
     }
-    find(
-        SERVICE_ACCOUNTS,
-        "service account",
-        namespace,
-        account,
-        "serviceAccountUID",
-    )?;
-    let mut sources = list(&pod, "/spec/volumes")
-        .iter()
-        .flat_map(|volume| list(volume, "/projected/sources"));
+    find(SERVICE_ACCOUNTS, "service account", namespace, account, "serviceAccountUID")?;
+    let mut sources =
+        list(&pod, "/spec/volumes").iter().flat_map(|volume| list(volume, "/projected/sources"));
     if !sources.any(|source| source["podCertificate"]["signerName"] == signer) {
         return Err(Refusal::OtherSigner(signer.to_owned()));
     }

@@ -106,9 +106,8 @@ impl Aggregation {
 
 fn delegations(snapshot: &Snapshot) -> Vec<Delegation> {
     let objects = snapshot.list(RESOURCE, None, None);
-    let mut found: Vec<Delegation> = objects
-        .filter_map(|object| object.typed::<DecodedApiService>().ok()?.0.clone())
-        .collect();
+    let mut found: Vec<Delegation> =
+        objects.filter_map(|object| object.typed::<DecodedApiService>().ok()?.0.clone()).collect();
     found.sort_by_key(|delegation| {
         let priorities = (delegation.group_priority, delegation.version_priority);
         (-priorities.0, delegation.group.clone(), -priorities.1)

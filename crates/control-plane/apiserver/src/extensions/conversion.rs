@@ -71,15 +71,13 @@ impl ApiServer {
             "request": {"uid": uid, "desiredAPIVersion": api_version, "objects": objects},
         });
         let peer = Peer::from_client_config(&webhook["clientConfig"]);
-        let reply = self
-            .0
-            .outbound
-            .post_json(&peer, review.to_string().into(), TIMEOUT)
-            .await
-            .map_err(|error| {
-                let url = peer.destination.display_url(TIMEOUT);
-                format!("Post {url:?}: {error}")
-            })?;
+        let reply =
+            self.0.outbound.post_json(&peer, review.to_string().into(), TIMEOUT).await.map_err(
+                |error| {
+                    let url = peer.destination.display_url(TIMEOUT);
+                    format!("Post {url:?}: {error}")
+                },
+            )?;
         let mut reply: Value = serde_json::from_slice(&reply).map_err(|error| error.to_string())?;
         let response = reply["response"].take();
         // Upstream does not compare the uid in v1beta1, so those webhooks may omit it.
@@ -120,9 +118,7 @@ fn check(
     let converted = converted.cloned().unwrap_or_default();
     if converted.len() != objects.len() {
         let (expected, given) = (objects.len(), converted.len());
-        return Err(format!(
-            "webhook returned {given} objects, expected {expected}"
-        ));
+        return Err(format!("webhook returned {given} objects, expected {expected}"));
     }
     for (idx, (after, before)) in converted.iter().zip(objects).enumerate() {
         if after["apiVersion"] != api_version {
@@ -139,8 +135,7 @@ fn check(
             }
         }
         let size = Size::measure(after);
-        size.check("the converted object")
-            .map_err(|error| error.0)?;
+        size.check("the converted object").map_err(|error| error.0)?;
         if size.depth > NESTING_DEPTH && size.depth > Size::measure(before).depth {
             return Err(format!(
                 "invalid converted object at index {idx}: nested deeper than {NESTING_DEPTH}"

@@ -53,10 +53,7 @@ pub struct OutboundOptions {
 
 impl Default for OutboundOptions {
     fn default() -> Self {
-        Self {
-            dialer: Arc::new(Direct),
-            allow_loopback: false,
-        }
+        Self { dialer: Arc::new(Direct), allow_loopback: false }
     }
 }
 
@@ -76,13 +73,7 @@ impl Client {
         random: Arc<dyn Random>,
         options: OutboundOptions,
     ) -> Self {
-        Self {
-            store,
-            clock,
-            random,
-            options,
-            pool: Arc::default(),
-        }
+        Self { store, clock, random, options, pool: Arc::default() }
     }
 
     /// POSTs JSON and reads the body of a successful response, all within `timeout`.
@@ -93,15 +84,11 @@ impl Client {
         timeout: Duration,
     ) -> Result<Bytes, Error> {
         let url = peer.destination.path_with_timeout(timeout);
-        let mut request = Request::new(
-            Full::new(body)
-                .map_err(|never| match never {})
-                .boxed_unsync(),
-        );
+        let mut request =
+            Request::new(Full::new(body).map_err(|never| match never {}).boxed_unsync());
         *request.method_mut() = Method::POST;
-        *request.uri_mut() = url
-            .parse::<Uri>()
-            .map_err(|error| Error::Unreachable(error.to_string()))?;
+        *request.uri_mut() =
+            url.parse::<Uri>().map_err(|error| Error::Unreachable(error.to_string()))?;
         let headers = request.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
@@ -113,9 +100,7 @@ impl Client {
             }
             read_body(response.into_body(), limits::WEBHOOK_REPLY_BYTES).await
         };
-        tokio::time::timeout(timeout, exchange)
-            .await
-            .unwrap_or(Err(Error::Timeout))
+        tokio::time::timeout(timeout, exchange).await.unwrap_or(Err(Error::Timeout))
     }
 
     /// Sends a request and returns the head of its response. The URI must be a path; `Host` is set here.

@@ -84,17 +84,10 @@ impl Config {
             ]
         });
         let gauges = gauges.collect();
-        for family in [
-            &FAMILIES.flow_nominal,
-            &FAMILIES.flow_lower,
-            &FAMILIES.flow_upper,
-        ] {
+        for family in [&FAMILIES.flow_nominal, &FAMILIES.flow_lower, &FAMILIES.flow_upper] {
             family.remove_unused();
         }
-        Self {
-            flows,
-            _levels: gauges,
-        }
+        Self { flows, _levels: gauges }
     }
 
     /// The first flow whose schema matches the request.
@@ -119,11 +112,8 @@ fn flow(schema: Schema, level: &StoredLevel, level_idx: usize, limit: LimitRespo
         executing: FAMILIES.flow_executing.with_labels(&labels),
         seats: FAMILIES.flow_seats.with_labels(&labels[..1]),
         inqueue: FAMILIES.flow_inqueue.with_labels(&labels),
-        waits: ["false", "true"].map(|execute| {
-            FAMILIES
-                .flow_wait
-                .with_labels(&[labels[0], labels[1], execute])
-        }),
+        waits: ["false", "true"]
+            .map(|execute| FAMILIES.flow_wait.with_labels(&[labels[0], labels[1], execute])),
         schema,
     }
 }
@@ -166,11 +156,7 @@ fn stored_levels(snapshot: &Snapshot) -> Vec<StoredLevel> {
         if let Some(spec) = mandatory_priority_level(name).filter(|_| !is_known)
             && let Some(spec) = ok_or_warn(serde_json::from_value(spec))
         {
-            levels.push(StoredLevel {
-                name: name.to_owned(),
-                uid: String::new(),
-                spec,
-            });
+            levels.push(StoredLevel { name: name.to_owned(), uid: String::new(), spec });
         }
     }
     levels

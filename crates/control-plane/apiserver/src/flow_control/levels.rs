@@ -61,11 +61,7 @@ pub struct Seated<T> {
     pub charge: Charge,
 }
 
-const NO_QUEUES: QueuingConfig = QueuingConfig {
-    n_queues: 0,
-    hand_size: 0,
-    max_length: 0,
-};
+const NO_QUEUES: QueuingConfig = QueuingConfig { n_queues: 0, hand_size: 0, max_length: 0 };
 
 impl<T> Level<T> {
     /// The number of occupied seats beyond those that are reserved for the level.
@@ -80,12 +76,7 @@ impl<T> Level<T> {
 
 impl<T> Levels<T> {
     pub fn new(total: u32) -> Self {
-        Self {
-            levels: Vec::new(),
-            total,
-            pool: 0,
-            pool_taken: 0,
-        }
+        Self { levels: Vec::new(), total, pool: 0, pool_taken: 0 }
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Level<T>> {
@@ -128,10 +119,7 @@ impl<T> Levels<T> {
             pool += lendable;
         }
         self.pool = pool;
-        let taken = self
-            .levels
-            .iter()
-            .map(|level| level.borrowed(level.executing));
+        let taken = self.levels.iter().map(|level| level.borrowed(level.executing));
         self.pool_taken = taken.sum();
         indexes
     }
@@ -142,10 +130,7 @@ impl<T> Levels<T> {
             LimitResponse::Queue(shape) => shape,
             LimitResponse::Exempt | LimitResponse::Reject => NO_QUEUES,
         };
-        let same = self
-            .levels
-            .iter()
-            .position(|level| level.config.name == config.name);
+        let same = self.levels.iter().position(|level| level.config.name == config.name);
         if let Some(idx) = same {
             let level = &mut self.levels[idx];
             level.config = config;
@@ -161,10 +146,7 @@ impl<T> Levels<T> {
             queues: Queues::new(shape),
             is_removed: false,
         };
-        let free = self
-            .levels
-            .iter()
-            .position(|level| level.is_removed && level.is_idle());
+        let free = self.levels.iter().position(|level| level.is_removed && level.is_idle());
         match free {
             Some(idx) => {
                 self.levels[idx] = level;
@@ -266,10 +248,7 @@ impl<T> Levels<T> {
                 after if after <= level.nominal => 1,
                 _ => 2,
             };
-            (
-                class,
-                u64::from(level.executing) * 1000 / u64::from(level.nominal.max(1)),
-            )
+            (class, u64::from(level.executing) * 1000 / u64::from(level.nominal.max(1)))
         };
         waiting.min_by_key(priority).map(|(idx, ..)| idx)
     }
@@ -285,11 +264,7 @@ fn percent_of(seats: u32, percent: u32) -> u32 {
 mod tests {
     use super::*;
 
-    const SHAPE: QueuingConfig = QueuingConfig {
-        n_queues: 8,
-        hand_size: 2,
-        max_length: 5,
-    };
+    const SHAPE: QueuingConfig = QueuingConfig { n_queues: 8, hand_size: 2, max_length: 5 };
 
     fn config(name: &str, shares: u32, lendable_percent: u32) -> Config {
         Config {
@@ -312,11 +287,8 @@ mod tests {
     #[test]
     fn seats_follow_shares_and_idle_seats_are_lent() {
         let mut levels: Levels<u32> = Levels::new(100);
-        let indexes = levels.configure(vec![
-            config("a", 30, 50),
-            config("b", 70, 100),
-            config("c", 0, 0),
-        ]);
+        let indexes =
+            levels.configure(vec![config("a", 30, 50), config("b", 70, 100), config("c", 0, 0)]);
         let limits = |idx: usize| {
             let level = &levels.levels[idx];
             (level.lower, level.nominal, level.upper)
@@ -348,15 +320,8 @@ mod tests {
         levels.release(b, 1, None);
         levels.release(b, 1, None);
         let seated: Vec<u32> = levels.dispatch().iter().map(|level| level.item).collect();
-        assert_eq!(
-            seated,
-            [1, 1],
-            "the lender gets both seats, the borrower none"
-        );
-        assert_eq!(
-            (levels.levels[a].executing, levels.levels[b].executing),
-            (3, 7)
-        );
+        assert_eq!(seated, [1, 1], "the lender gets both seats, the borrower none");
+        assert_eq!((levels.levels[a].executing, levels.levels[b].executing), (3, 7));
         levels.release(b, 1, None);
         assert_eq!(levels.dispatch().len(), 1);
         assert_eq!(levels.levels[b].queues.n_waiting(), 2);
@@ -365,10 +330,7 @@ mod tests {
     #[test]
     fn borrowing_limit_is_enforced() {
         let mut levels: Levels<u32> = Levels::new(100);
-        let limited = Config {
-            borrowing_limit_percent: Some(20),
-            ..config("a", 50, 0)
-        };
+        let limited = Config { borrowing_limit_percent: Some(20), ..config("a", 50, 0) };
         let indexes = levels.configure(vec![limited, config("b", 50, 100)]);
         assert_eq!(fill(&mut levels, indexes[0]), 60);
     }
@@ -377,10 +339,7 @@ mod tests {
     fn maximum_shares_do_not_overflow() {
         const MAX: u32 = i32::MAX as u32;
         let mut levels: Levels<u32> = Levels::new(1024);
-        let all = Config {
-            borrowing_limit_percent: Some(MAX),
-            ..config("a", MAX, 0)
-        };
+        let all = Config { borrowing_limit_percent: Some(MAX), ..config("a", MAX, 0) };
         let indexes = levels.configure(vec![all, config("b", 1, 0), config("c", MAX, 0)]);
         let level = |idx: usize| &levels.levels[indexes[idx]];
         assert_eq!((level(0).nominal, level(0).upper), (512, 1024));
@@ -409,9 +368,7 @@ mod tests {
     #[test]
     fn wide_request_waits_for_all_its_seats() {
         let mut levels: Levels<u32> = Levels::new(10);
-        let [a] = levels.configure(vec![config("a", 1, 0)])[..] else {
-            panic!("one level")
-        };
+        let [a] = levels.configure(vec![config("a", 1, 0)])[..] else { panic!("one level") };
         assert_eq!(levels.clamp_width(a, 99), 10);
         assert!(levels.take(a, 6));
         assert!(!levels.take(a, 6));

@@ -63,13 +63,8 @@ pub struct Charge {
 
 impl<T> Queues<T> {
     pub fn new(shape: QueuingConfig) -> Self {
-        let mut queues = Self {
-            queues: Vec::new(),
-            shape,
-            now: 0,
-            average_us: MIN_DURATION_US,
-            n_waiting: 0,
-        };
+        let mut queues =
+            Self { queues: Vec::new(), shape, now: 0, average_us: MIN_DURATION_US, n_waiting: 0 };
         queues.reconfigure(shape);
         queues
     }
@@ -78,10 +73,7 @@ impl<T> Queues<T> {
     pub fn reconfigure(&mut self, shape: QueuingConfig) {
         self.shape = shape;
         let n_queues = shape.n_queues.max(self.queues.len());
-        self.queues.resize_with(n_queues, || Queue {
-            waiting: VecDeque::new(),
-            next_start: 0,
-        });
+        self.queues.resize_with(n_queues, || Queue { waiting: VecDeque::new(), next_start: 0 });
         let needed = |queue: &Queue<T>| !queue.waiting.is_empty();
         while self.queues.len() > shape.n_queues && !self.queues.last().is_some_and(needed) {
             self.queues.pop();
@@ -107,11 +99,7 @@ impl<T> Queues<T> {
             // An idle queue earns no credit.
             queue.next_start = queue.next_start.max(self.now);
         }
-        queue.waiting.push_back(Waiting {
-            ticket,
-            width,
-            item,
-        });
+        queue.waiting.push_back(Waiting { ticket, width, item });
         self.n_waiting += 1;
         Ok(())
     }
@@ -131,14 +119,7 @@ impl<T> Queues<T> {
         let estimate_us = self.average_us.max(MIN_DURATION_US);
         queue.next_start += u64::from(width) * estimate_us;
         self.n_waiting -= 1;
-        Some(Dispatched {
-            item,
-            width,
-            charge: Charge {
-                queue_idx,
-                estimate_us,
-            },
-        })
+        Some(Dispatched { item, width, charge: Charge { queue_idx, estimate_us } })
     }
 
     /// Corrects a queue's estimated charge by the actual duration of the request.
@@ -157,10 +138,7 @@ impl<T> Queues<T> {
     /// Removes a cancelled request.
     pub fn remove(&mut self, ticket: u64) -> bool {
         for queue in &mut self.queues {
-            let idx = queue
-                .waiting
-                .iter()
-                .position(|request| request.ticket == ticket);
+            let idx = queue.waiting.iter().position(|request| request.ticket == ticket);
             if let Some(idx) = idx {
                 queue.waiting.remove(idx);
                 self.n_waiting -= 1;
@@ -210,11 +188,7 @@ fn deal(hash: u64, n_queues: usize, hand_size: usize) -> impl Iterator<Item = us
 mod tests {
     use super::*;
 
-    const SHAPE: QueuingConfig = QueuingConfig {
-        n_queues: 16,
-        hand_size: 4,
-        max_length: 3,
-    };
+    const SHAPE: QueuingConfig = QueuingConfig { n_queues: 16, hand_size: 4, max_length: 3 };
 
     #[test]
     fn hand_has_distinct_queues() {
@@ -232,16 +206,13 @@ mod tests {
     #[test]
     fn flood_fills_only_its_own_hand() {
         let mut queues = Queues::new(SHAPE);
-        let n_queued = (0..100)
-            .filter(|n| queues.push(1, *n, 1, "flood").is_ok())
-            .count();
+        let n_queued = (0..100).filter(|n| queues.push(1, *n, 1, "flood").is_ok()).count();
         assert_eq!(n_queued, SHAPE.hand_size * SHAPE.max_length);
         let other = 0x1234_5678_9ABC;
         assert_eq!(queues.push(other, 100, 1, "other"), Ok(()));
         // At most one request from each of the flood's queues comes before it.
-        let order: Vec<&str> = std::iter::from_fn(|| queues.pop())
-            .map(|request| request.item)
-            .collect();
+        let order: Vec<&str> =
+            std::iter::from_fn(|| queues.pop()).map(|request| request.item).collect();
         let idx = order.iter().position(|item| *item == "other").unwrap();
         assert!(idx <= SHAPE.hand_size, "{order:?}");
         assert_eq!(queues.n_waiting(), 0);
@@ -249,11 +220,7 @@ mod tests {
 
     #[test]
     fn slow_flow_is_dispatched_less_often() {
-        let one_queue_each = QueuingConfig {
-            n_queues: 2,
-            hand_size: 1,
-            max_length: 100,
-        };
+        let one_queue_each = QueuingConfig { n_queues: 2, hand_size: 1, max_length: 100 };
         let mut queues = Queues::new(one_queue_each);
         for n in 0..40 {
             queues.push(0, n, 1, "slow").unwrap();
@@ -262,11 +229,7 @@ mod tests {
         let mut slow = 0;
         for _ in 0..22 {
             let next = queues.pop().unwrap();
-            let took_us = if next.item == "slow" {
-                10 * MIN_DURATION_US
-            } else {
-                MIN_DURATION_US
-            };
+            let took_us = if next.item == "slow" { 10 * MIN_DURATION_US } else { MIN_DURATION_US };
             slow += usize::from(next.item == "slow");
             queues.settle(next.charge, next.width, took_us);
         }
@@ -292,10 +255,7 @@ mod tests {
             }
         }
         let n_waiting = (SHAPE.hand_size * SHAPE.max_length) as u64;
-        assert!(
-            longest <= 2 * n_waiting,
-            "one has waited for {longest} turns"
-        );
+        assert!(longest <= 2 * n_waiting, "one has waited for {longest} turns");
     }
 
     #[test]
@@ -313,14 +273,9 @@ mod tests {
         for n in 0..9 {
             queues.push(n * 977, n, 1, n).unwrap();
         }
-        queues.reconfigure(QueuingConfig {
-            n_queues: 1,
-            hand_size: 1,
-            max_length: 1,
-        });
-        let mut left: Vec<u64> = std::iter::from_fn(|| queues.pop())
-            .map(|request| request.item)
-            .collect();
+        queues.reconfigure(QueuingConfig { n_queues: 1, hand_size: 1, max_length: 1 });
+        let mut left: Vec<u64> =
+            std::iter::from_fn(|| queues.pop()).map(|request| request.item).collect();
         left.sort_unstable();
         assert_eq!(left, (0..9).collect::<Vec<_>>());
     }

@@ -13,15 +13,11 @@ use crate::testing::{self, MemoryStore, collection};
 
 /// A server with `n_seats` and the default flow control configuration.
 async fn server(n_seats: u32) -> ApiServer {
-    let options = Options {
-        requests_in_flight: n_seats,
-        ..Options::default()
-    };
+    let options = Options { requests_in_flight: n_seats, ..Options::default() };
     let server = testing::server_with_options(MemoryStore::default(), options).await;
-    for (resource, objects) in [
-        (PRIORITY_LEVEL_CONFIGURATIONS, priority_levels()),
-        (FLOW_SCHEMAS, flow_schemas()),
-    ] {
+    for (resource, objects) in
+        [(PRIORITY_LEVEL_CONFIGURATIONS, priority_levels()), (FLOW_SCHEMAS, flow_schemas())]
+    {
         for (name, spec) in objects {
             let object = json!({"metadata": {"name": name}, "spec": spec});
             testing::create(&server, resource, "", object).await;
@@ -32,14 +28,7 @@ async fn server(n_seats: u32) -> ApiServer {
 
 fn user_context(name: &str, group: &str) -> Context {
     let groups = vec![group.to_owned(), "system:authenticated".to_owned()];
-    Context {
-        user: User {
-            name: name.into(),
-            groups,
-            ..User::default()
-        },
-        ..Context::default()
-    }
+    Context { user: User { name: name.into(), groups, ..User::default() }, ..Context::default() }
 }
 
 async fn take(
@@ -49,10 +38,7 @@ async fn take(
     resource: &str,
 ) -> Result<Option<Seat>, Status> {
     let target = collection(resource, "default");
-    server
-        .acquire_seat(context, verb, "", Some(&target), None)
-        .await
-        .1
+    server.acquire_seat(context, verb, "", Some(&target), None).await.1
 }
 
 #[tokio::test]
@@ -77,16 +63,8 @@ async fn flood_of_one_user_does_not_starve_others() {
     assert!(!held.is_empty() && !waiting.is_empty() && n_refused > 0);
     // System traffic is served at once, from seats that are never lent.
     for (context, verb, resource) in [
-        (
-            user_context("system:node:n1", "system:nodes"),
-            "update",
-            "leases.coordination.k8s.io",
-        ),
-        (
-            user_context("system:node:n1", "system:nodes"),
-            "get",
-            "secrets",
-        ),
+        (user_context("system:node:n1", "system:nodes"), "update", "leases.coordination.k8s.io"),
+        (user_context("system:node:n1", "system:nodes"), "get", "secrets"),
         (
             user_context("system:kube-controller-manager", ""),
             "update",
@@ -106,8 +84,7 @@ async fn flood_of_one_user_does_not_starve_others() {
         if let Some(seat) = ann.as_mut().now_or_never() {
             break seat;
         }
-        held.pop()
-            .expect("ann is served long before the flood is over");
+        held.pop().expect("ann is served long before the flood is over");
         n_released += 1;
         // Flood requests that got the seat keep it.
         waiting.retain_mut(|one| {
@@ -128,9 +105,8 @@ async fn cancelled_requests_release_seats() {
     let ann = user_context("ann", "dev");
     let executing = || {
         let levels = server.0.flow_control.levels.lock();
-        let n_requests = levels
-            .iter()
-            .map(|level| level.executing as usize + level.queues.n_waiting());
+        let n_requests =
+            levels.iter().map(|level| level.executing as usize + level.queues.n_waiting());
         n_requests.sum::<usize>()
     };
     let mut held = Vec::new();
@@ -145,11 +121,7 @@ async fn cancelled_requests_release_seats() {
     assert!(late.as_mut().now_or_never().is_none());
     assert_eq!(executing(), held.len() + 1);
     held.pop();
-    assert_eq!(
-        executing(),
-        held.len() + 1,
-        "the seat was sent but not received"
-    );
+    assert_eq!(executing(), held.len() + 1, "the seat was sent but not received");
     drop(late);
     assert_eq!(executing(), held.len());
     held.clear();
@@ -179,12 +151,8 @@ async fn concurrency_limit_holds_under_load() {
             if let Ok(Some(seat)) = take(&server, &user, "get", "pods").await {
                 tokio::task::yield_now().await;
                 let flow_control = &server.0.flow_control;
-                let executing: u32 = flow_control
-                    .levels
-                    .lock()
-                    .iter()
-                    .map(|level| level.executing)
-                    .sum();
+                let executing: u32 =
+                    flow_control.levels.lock().iter().map(|level| level.executing).sum();
                 // Each of the 8 levels may exceed the total by one request.
                 assert!(executing <= 20 + 8, "{executing}");
                 drop(seat);
@@ -195,11 +163,7 @@ async fn concurrency_limit_holds_under_load() {
         task.await.unwrap();
     }
     let levels = server.0.flow_control.levels.lock();
-    assert!(
-        levels
-            .iter()
-            .all(|level| level.executing == 0 && level.queues.n_waiting() == 0)
-    );
+    assert!(levels.iter().all(|level| level.executing == 0 && level.queues.n_waiting() == 0));
 }
 
 #[tokio::test]
@@ -213,14 +177,9 @@ async fn new_flow_schema_applies_immediately() {
             "resourceRules": [{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "namespaces": ["*"]}]}]}});
     let schema = testing::create(&server, FLOW_SCHEMAS, "", schema).await;
     let target = collection("pods", "default");
-    let (classification, seat) = server
-        .acquire_seat(&ann, "get", "", Some(&target), None)
-        .await;
+    let (classification, seat) = server.acquire_seat(&ann, "get", "", Some(&target), None).await;
     assert!(matches!(seat, Ok(None)));
-    assert_eq!(
-        *classification.schema_uid,
-        *schema["metadata"]["uid"].as_str().unwrap()
-    );
+    assert_eq!(*classification.schema_uid, *schema["metadata"]["uid"].as_str().unwrap());
     assert!(!classification.level_uid.is_empty());
 }
 

@@ -44,11 +44,8 @@ impl<'a> Entry<'a> {
         let resource = &self.key_and_revision().0.resource;
         described["resource"] = json!(resource);
         let stored = kinds.by_resource(resource);
-        let served = stored.filter(|it| {
-            kinds
-                .by_path(it.group(), it.version(), it.plural())
-                .is_some()
-        });
+        let served =
+            stored.filter(|it| kinds.by_path(it.group(), it.version(), it.plural()).is_some());
         if let Some(kind) = served.or_else(|| kinds.iter().find(|it| it.resource() == resource)) {
             described["apiVersion"] = json!(kind.api_version());
         }
@@ -92,9 +89,8 @@ impl ApiServer {
         };
         let since_unix_ms = (self.now_unix_ms()).saturating_sub(RETENTION.as_millis() as u64);
         let newest = selected.iter().take(limit + 1);
-        let mut items: Vec<Value> = newest
-            .filter_map(|entry| entry.describe(&kinds, since_unix_ms))
-            .collect();
+        let mut items: Vec<Value> =
+            newest.filter_map(|entry| entry.describe(&kinds, since_unix_ms)).collect();
         let metadata =
             json!({"more": items.len() > limit, "kept": snapshot.format() >= format::HISTORY});
         items.truncate(limit);

@@ -57,8 +57,7 @@ impl ApiServer {
         options: &HistoryOptions,
     ) -> Result<Bytes, Status> {
         for verb in VERBS {
-            self.authorize_selection(context, verb, target, field_selector)
-                .await?;
+            self.authorize_selection(context, verb, target, field_selector).await?;
         }
         let name = field_selector.map(selected_name).transpose()?;
         let after = token.map(parse_token).transpose()?;
@@ -79,11 +78,7 @@ impl ApiServer {
             // Defaults can make custom objects much larger than their records.
             let versions = after.iter().chain([&before]);
             size_bytes += versions.map(|it| it.object.get().len()).sum::<usize>();
-            items.push(Item {
-                change: describe(change),
-                before,
-                after,
-            });
+            items.push(Item { change: describe(change), before, after });
             if size_bytes >= PAGE_BYTES || items.len() == options.limit {
                 break;
             }
@@ -99,15 +94,8 @@ impl ApiServer {
         };
         let metadata = json!({"revision": snapshot.revision(), "continue": token, "remaining": n_remaining,
             "kept": snapshot.format() >= format::HISTORY});
-        let response = Response {
-            kind: "History",
-            metadata,
-            current,
-            items,
-        };
-        serde_json::to_vec(&response)
-            .map(Bytes::from)
-            .map_err(not_json)
+        let response = Response { kind: "History", metadata, current, items };
+        serde_json::to_vec(&response).map(Bytes::from).map_err(not_json)
     }
 
     fn select(
@@ -145,18 +133,12 @@ impl ApiServer {
     async fn version(&self, kind: &Kind, stored: Arc<Object>) -> Result<Version, Status> {
         let (created, creator) = (stored.created, stored.creator.clone());
         let json = self.to_version(kind, stored).await?.json();
-        Ok(Version {
-            object: serde_json::from_slice(&json).map_err(not_json)?,
-            created,
-            creator,
-        })
+        Ok(Version { object: serde_json::from_slice(&json).map_err(not_json)?, created, creator })
     }
 }
 
 fn position(change: &Change) -> Position<'_> {
-    let Key {
-        namespace, name, ..
-    } = &change.key;
+    let Key { namespace, name, .. } = &change.key;
     (Reverse(change.revision), namespace, name)
 }
 

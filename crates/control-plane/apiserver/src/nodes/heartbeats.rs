@@ -25,20 +25,12 @@ impl ApiServer {
             return object;
         };
         for condition in conditions {
-            let stored_ms = condition["lastHeartbeatTime"]
-                .as_str()
-                .and_then(time::parse);
+            let stored_ms = condition["lastHeartbeatTime"].as_str().and_then(time::parse);
             if stored_ms.is_some_and(|stored_ms| stored_ms < heartbeat_ms) {
                 condition["lastHeartbeatTime"] = time::rfc3339(heartbeat_ms).into();
             }
         }
-        render(
-            object.key.clone(),
-            object.header.clone(),
-            value,
-            object.revision,
-            object.created,
-        )
+        render(object.key.clone(), object.header.clone(), value, object.revision, object.created)
     }
 
     pub(super) fn heartbeat_ms(&self, node: &str) -> Option<u64> {

@@ -75,10 +75,7 @@ impl Lease {
             },
             "spec": spec,
         });
-        let header = Header {
-            uid: Arc::clone(uid),
-            ..Header::default()
-        };
+        let header = Header { uid: Arc::clone(uid), ..Header::default() };
         let key = Key::new(LEASES, NAMESPACE, name);
         render(key, header, value, revision, self.node.created)
     }
@@ -178,13 +175,7 @@ impl LeaseWatch {
                 }
             }
         }
-        Self {
-            server: server.clone(),
-            selection,
-            name,
-            seen,
-            revision,
-        }
+        Self { server: server.clone(), selection, name, seen, revision }
     }
 
     /// Adds the events of the computed Leases to those of the stored ones. `stored` must have bookmarks, which advance the

@@ -47,10 +47,7 @@ impl ApiServer {
     ) -> Result<Page, Status> {
         let selection = Selection::for_list(target, options)?;
         let items = self.collect_metrics(target, Some(&selection)).await?;
-        Ok(Page {
-            items: items.into(),
-            ..Page::default()
-        })
+        Ok(Page { items: items.into(), ..Page::default() })
     }
 
     /// The metrics of one node or pod.
@@ -105,11 +102,7 @@ impl ApiServer {
     async fn summary(&self, node: &str) -> Result<Value, Status> {
         let failed =
             |error: &dyn std::fmt::Display| Status::internal(format!("node {node:?}: {error}"));
-        let tunnel = self
-            .options()
-            .node_tunnel
-            .open(node, None, NodeRequest::Http)
-            .await?;
+        let tunnel = self.options().node_tunnel.open(node, None, NodeRequest::Http).await?;
         let handshake = http1::handshake(TokioIo::new(TunnelIo::from(tunnel))).await;
         let (mut sender, connection) = handshake.map_err(|error| failed(&error))?;
         spawn(TaskKind::Connection, async move {
@@ -144,10 +137,7 @@ impl Subject {
         if !object["metadata"]["labels"].is_null() {
             metadata["labels"] = object["metadata"]["labels"].clone();
         }
-        Self {
-            uid: meta.uid().to_owned(),
-            metadata,
-        }
+        Self { uid: meta.uid().to_owned(), metadata }
     }
 
     fn to_metrics(&self, target: &Target, mut fields: Value) -> Arc<Object> {
@@ -165,10 +155,7 @@ fn subjects(snapshot: &Snapshot, target: &Target) -> Vec<(Subject, String)> {
     let namespace = (!target.namespace.is_empty()).then_some(target.namespace.as_str());
     let objects: Vec<Arc<Object>> = match target.name.as_str() {
         "" => snapshot.list(resource, namespace, None).collect(),
-        name => snapshot
-            .find(resource, &target.namespace, name)
-            .into_iter()
-            .collect(),
+        name => snapshot.find(resource, &target.namespace, name).into_iter().collect(),
     };
     let subjects = objects.into_iter().filter_map(|object| {
         let value = object.value();
@@ -194,9 +181,8 @@ fn pod_metrics_fields(summary: &Value, uid: &str) -> Option<Value> {
     let mut pods = summary["pods"].as_array()?.iter();
     let pod = pods.find(|pod| pod["podRef"]["uid"] == uid)?;
     let containers = pod["containers"].as_array()?.iter();
-    let containers: Option<Vec<Value>> = containers
-        .map(|used| Some(json!({"name": used["name"], "usage": usage(used)?})))
-        .collect();
+    let containers: Option<Vec<Value>> =
+        containers.map(|used| Some(json!({"name": used["name"], "usage": usage(used)?}))).collect();
     Some(json!({
         "timestamp": seconds(&pod["cpu"]["time"]),
         "window": WINDOW,
@@ -213,9 +199,7 @@ fn usage(used: &Value) -> Option<Value> {
 /// Truncates a timestamp to whole seconds, as in all API objects.
 fn seconds(time: &Value) -> Value {
     let unix_ms = time.as_str().and_then(kontiki_apimachinery::time::parse);
-    unix_ms.map_or(Value::Null, |ms| {
-        kontiki_apimachinery::time::rfc3339(ms).into()
-    })
+    unix_ms.map_or(Value::Null, |ms| kontiki_apimachinery::time::rfc3339(ms).into())
 }
 
 #[cfg(test)]

@@ -104,19 +104,11 @@ pub struct Frame {
 
 impl Frame {
     pub fn data(channel: u8, data: impl Into<Bytes>) -> Self {
-        Self {
-            channel,
-            data: data.into(),
-            is_end: false,
-        }
+        Self { channel, data: data.into(), is_end: false }
     }
 
     pub fn end(channel: u8) -> Self {
-        Self {
-            channel,
-            data: Bytes::new(),
-            is_end: true,
-        }
+        Self { channel, data: Bytes::new(), is_end: true }
     }
 }
 

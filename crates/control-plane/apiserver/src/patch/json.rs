@@ -117,9 +117,7 @@ fn decode(patch: &Value) -> Result<&[Value], Status> {
         }
         let is_mistyped = |field: &&str| !op[*field].is_string() && !op[*field].is_null();
         if let Some(field) = TEXT_FIELDS.into_iter().find(is_mistyped) {
-            return Err(malformed(&format!(
-                "{field} of operation {idx} must be a string"
-            )));
+            return Err(malformed(&format!("{field} of operation {idx} must be a string")));
         }
     }
     Ok(ops)
@@ -182,9 +180,7 @@ impl<'a> Patcher<'a> {
                     path => get(self.document, path)?,
                 };
                 let is_equal = actual == value;
-                is_equal
-                    .then_some(())
-                    .ok_or_else(|| Error::TestFailed(shown(path)))
+                is_equal.then_some(()).ok_or_else(|| Error::TestFailed(shown(path)))
             }
             _ => Err(Error::UnknownOperation),
         }
@@ -205,9 +201,9 @@ impl<'a> Patcher<'a> {
 
     fn remove(&mut self, path: &str) -> Result<Value, Error> {
         match parent(self.document, path)? {
-            (Parent::Object(fields), key) => fields
-                .remove(&key)
-                .ok_or_else(|| Error::NotFound(shown(path))),
+            (Parent::Object(fields), key) => {
+                fields.remove(&key).ok_or_else(|| Error::NotFound(shown(path)))
+            }
             (Parent::List(items), key) => {
                 let idx = index(&key, items.len(), path)?;
                 charge_shift(&mut self.n_shifted_items, items.len() - idx)?;
@@ -273,8 +269,7 @@ fn index(step: &str, len: usize, path: &str) -> Result<usize, Error> {
         ..0 => len.checked_add_signed(idx),
         _ => Some(idx.unsigned_abs()),
     });
-    idx.filter(|idx| *idx < len)
-        .ok_or_else(|| Error::NotFound(shown(path)))
+    idx.filter(|idx| *idx < len).ok_or_else(|| Error::NotFound(shown(path)))
 }
 
 /// Counts the list items that an insertion or a removal shifts.
@@ -313,30 +308,18 @@ mod tests {
     #[test]
     fn operations_follow_rfc_6902() {
         let cases = [
-            (
-                json!([{"op": "add", "path": "/a/-", "value": 3}]),
-                json!({"a": [1, 2, 3], "b": "x"}),
-            ),
-            (
-                json!([{"op": "remove", "path": "/a/0"}]),
-                json!({"a": [2], "b": "x"}),
-            ),
+            (json!([{"op": "add", "path": "/a/-", "value": 3}]), json!({"a": [1, 2, 3], "b": "x"})),
+            (json!([{"op": "remove", "path": "/a/0"}]), json!({"a": [2], "b": "x"})),
             (
                 json!([{"op": "replace", "path": "/b", "value": "y"}]),
                 json!({"a": [1, 2], "b": "y"}),
             ),
-            (
-                json!([{"op": "move", "from": "/b", "path": "/c"}]),
-                json!({"a": [1, 2], "c": "x"}),
-            ),
+            (json!([{"op": "move", "from": "/b", "path": "/c"}]), json!({"a": [1, 2], "c": "x"})),
             (
                 json!([{"op": "copy", "from": "/b", "path": "/c"}]),
                 json!({"a": [1, 2], "b": "x", "c": "x"}),
             ),
-            (
-                json!([{"op": "test", "path": "/b", "value": "x"}]),
-                json!({"a": [1, 2], "b": "x"}),
-            ),
+            (json!([{"op": "test", "path": "/b", "value": "x"}]), json!({"a": [1, 2], "b": "x"})),
             (
                 json!([{"op": "test", "path": "/none", "value": null}]),
                 json!({"a": [1, 2], "b": "x"}),
@@ -352,23 +335,14 @@ mod tests {
     #[test]
     fn error_codes_match_upstream() {
         let cases = [
-            (
-                json!([{"op": "test", "path": "/b", "value": 2}]),
-                Reason::Invalid,
-            ),
+            (json!([{"op": "test", "path": "/b", "value": 2}]), Reason::Invalid),
             (json!([{"op": "remove", "path": "/none"}]), Reason::Invalid),
-            (
-                json!([{"op": "test", "path": "/none/deeper", "value": null}]),
-                Reason::Invalid,
-            ),
+            (json!([{"op": "test", "path": "/none/deeper", "value": null}]), Reason::Invalid),
             (json!({"op": "add"}), Reason::BadRequest),
             (json!([{"op": "frobnicate", "path": "/b"}]), Reason::Invalid),
             (json!([{"op": "remove"}]), Reason::Invalid),
             (json!([{"op": "remove", "path": 1}]), Reason::BadRequest),
-            (
-                json!([{"op": "add", "path": "/b/c", "value": 1}]),
-                Reason::Invalid,
-            ),
+            (json!([{"op": "add", "path": "/b/c", "value": 1}]), Reason::Invalid),
         ];
         for (patch, reason) in cases {
             let status = apply(&mut json!({"b": 1}), &patch).unwrap_err();
@@ -383,38 +357,17 @@ mod tests {
                 json!({"op": "replace", "path": "/b", "value": 3}),
                 Some(json!({"a": [1, 2], "b": 3})),
             ),
-            (
-                json!({"op": "add", "path": "/b~1~01"}),
-                Some(json!({"a": [1, 2], "b/~1": null})),
-            ),
+            (json!({"op": "add", "path": "/b~1~01"}), Some(json!({"a": [1, 2], "b/~1": null}))),
             (
                 json!({"op": "copy", "from": "/c", "path": "/b"}),
                 Some(json!({"a": [1, 2], "b": null})),
             ),
-            (
-                json!({"op": "remove", "path": "/a/-1"}),
-                Some(json!({"a": [1]})),
-            ),
-            (
-                json!({"op": "remove", "path": "/a/01"}),
-                Some(json!({"a": [1]})),
-            ),
-            (
-                json!({"op": "replace", "path": "/a/-2", "value": 3}),
-                Some(json!({"a": [3, 2]})),
-            ),
-            (
-                json!({"op": "add", "path": "/a/-1", "value": 3}),
-                Some(json!({"a": [1, 2, 3]})),
-            ),
-            (
-                json!({"op": "add", "path": "/a/-3", "value": 3}),
-                Some(json!({"a": [3, 1, 2]})),
-            ),
-            (
-                json!({"op": "replace", "path": "", "value": {}}),
-                Some(json!({})),
-            ),
+            (json!({"op": "remove", "path": "/a/-1"}), Some(json!({"a": [1]}))),
+            (json!({"op": "remove", "path": "/a/01"}), Some(json!({"a": [1]}))),
+            (json!({"op": "replace", "path": "/a/-2", "value": 3}), Some(json!({"a": [3, 2]}))),
+            (json!({"op": "add", "path": "/a/-1", "value": 3}), Some(json!({"a": [1, 2, 3]}))),
+            (json!({"op": "add", "path": "/a/-3", "value": 3}), Some(json!({"a": [3, 1, 2]}))),
+            (json!({"op": "replace", "path": "", "value": {}}), Some(json!({}))),
             (json!({"op": "remove", "path": "/a/-3"}), None),
             (json!({"op": "remove", "path": "/a/-"}), None),
             (json!({"op": "replace", "path": "/a/2", "value": 3}), None),
@@ -483,9 +436,8 @@ mod tests {
             .collect();
         let status = apply(&mut json!({}), &Value::Array(many)).unwrap_err();
         assert_eq!(status.reason, Reason::RequestEntityTooLarge);
-        let doubling: Vec<Value> = (0..40)
-            .map(|_| json!({"op": "copy", "from": "/a", "path": "/a/-"}))
-            .collect();
+        let doubling: Vec<Value> =
+            (0..40).map(|_| json!({"op": "copy", "from": "/a", "path": "/a/-"})).collect();
         let status = apply(&mut json!({"a": ["x"]}), &Value::Array(doubling)).unwrap_err();
         assert_eq!(status.reason, Reason::RequestEntityTooLarge);
     }

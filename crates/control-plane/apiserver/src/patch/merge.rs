@@ -32,8 +32,7 @@ fn without_nulls(value: &Value) -> Value {
     match value {
         Value::Object(fields) => {
             let set = fields.iter().filter(|(_, value)| !value.is_null());
-            set.map(|(name, value)| (name.clone(), without_nulls(value)))
-                .collect()
+            set.map(|(name, value)| (name.clone(), without_nulls(value))).collect()
         }
         Value::Array(items) => items.iter().map(without_nulls).collect(),
         scalar => scalar.clone(),
@@ -56,17 +55,9 @@ mod tests {
                 json!({"a": {"b": 3, "c": 2}}),
             ),
             (json!({"a": [1, 2]}), json!({"a": [3]}), json!({"a": [3]})),
-            (
-                json!({"a": 1}),
-                json!({"a": {"b": {"c": null}}}),
-                json!({"a": {"b": {}}}),
-            ),
+            (json!({"a": 1}), json!({"a": {"b": {"c": null}}}), json!({"a": {"b": {}}})),
             (json!({}), json!({"a": null}), json!({})),
-            (
-                json!({}),
-                json!({"a": [null, {"b": null}]}),
-                json!({"a": [null, {}]}),
-            ),
+            (json!({}), json!({"a": [null, {"b": null}]}), json!({"a": [null, {}]})),
         ];
         for (mut document, patch, expected) in cases {
             apply(&mut document, &patch).unwrap();

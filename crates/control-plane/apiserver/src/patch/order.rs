@@ -11,10 +11,8 @@ pub(crate) fn normalize(
     before: &[Value],
     merge_key: Option<&str>,
 ) -> Vec<Value> {
-    let (patch_order, before) = (
-        Positions::new(patch_order, merge_key),
-        Positions::new(before, merge_key),
-    );
+    let (patch_order, before) =
+        (Positions::new(patch_order, merge_key), Positions::new(before, merge_key));
     let (mut from_patch, mut server) = (Vec::new(), Vec::new());
     for item in merged {
         let old = before.find(&item);
@@ -26,10 +24,8 @@ pub(crate) fn normalize(
     from_patch.sort_by_key(|(position, ..)| *position);
     server.sort_by_key(|(old, _)| *old);
     let mut out = Vec::with_capacity(from_patch.len() + server.len());
-    let (mut from_patch, mut server) = (
-        from_patch.into_iter().peekable(),
-        server.into_iter().peekable(),
-    );
+    let (mut from_patch, mut server) =
+        (from_patch.into_iter().peekable(), server.into_iter().peekable());
     loop {
         let takes_server = match (server.peek(), from_patch.peek()) {
             (Some((Some(left), _)), Some((_, Some(right), _))) => left < right,
@@ -69,10 +65,7 @@ impl<'a> Positions<'a> {
                 positions.entry(identity).or_insert(position);
             }
         }
-        Self {
-            positions,
-            merge_key,
-        }
+        Self { positions, merge_key }
     }
 
     pub(crate) fn find(&self, item: &Value) -> Option<usize> {
@@ -99,18 +92,8 @@ mod tests {
     fn unpatched_items_keep_relative_order() {
         let list = |value: Value| value.as_array().unwrap().clone();
         let cases = [
-            (
-                json!([1, 2, 3]),
-                json!([3, 1]),
-                json!([1, 2, 3]),
-                json!([2, 3, 1]),
-            ),
-            (
-                json!([1, 2, 9]),
-                json!([9, 1]),
-                json!([1, 2]),
-                json!([9, 1, 2]),
-            ),
+            (json!([1, 2, 3]), json!([3, 1]), json!([1, 2, 3]), json!([2, 3, 1])),
+            (json!([1, 2, 9]), json!([9, 1]), json!([1, 2]), json!([9, 1, 2])),
             (json!([5, 1]), json!([1]), json!([5]), json!([1, 5])),
         ];
         for (merged, patch_order, before, expected) in cases {

@@ -40,10 +40,8 @@ fn merge_fields(
     match patch.remove(PATCH) {
         None => {}
         Some(Value::String(directive)) if directive == "replace" => {
-            *original = without_directives(Value::Object(patch))
-                .as_object()
-                .cloned()
-                .unwrap_or_default();
+            *original =
+                without_directives(Value::Object(patch)).as_object().cloned().unwrap_or_default();
             return Ok(());
         }
         Some(Value::String(directive)) if directive == "delete" => {
@@ -76,10 +74,7 @@ fn retain(original: &mut Fields, patch: &Fields, retained: &Value) -> Result<(),
     let names: HashSet<&str> = names.iter().filter_map(Value::as_str).collect();
     let is_named = |name: &str| names.contains(name);
     let is_set = |(name, value): (&String, &Value)| !value.is_null() && !name.starts_with('$');
-    if patch
-        .iter()
-        .any(|field| is_set(field) && !is_named(field.0))
-    {
+    if patch.iter().any(|field| is_set(field) && !is_named(field.0)) {
         return Err(malformed());
     }
     original.retain(|name, _| is_named(name));
@@ -148,13 +143,7 @@ fn merge_ordered(
     let before = original.get(name).and_then(Value::as_array).cloned();
     let deleted = patch.remove(&format!("{DELETE_PRIMITIVES}{name}"));
     if let Some(deleted) = deleted {
-        merge_field(
-            shape,
-            original,
-            format!("{DELETE_PRIMITIVES}{name}"),
-            deleted,
-            repeats,
-        )?;
+        merge_field(shape, original, format!("{DELETE_PRIMITIVES}{name}"), deleted, repeats)?;
     }
     match patch.remove(name) {
         Some(value @ Value::Array(_)) => {
@@ -195,9 +184,7 @@ fn merge_items(
                 deleted.insert(key_of(&item, merge_key)?);
             }
             Some("merge") => {
-                return Err(bad_request(
-                    "merging list cannot yet be specified in the patch",
-                ));
+                return Err(bad_request("merging list cannot yet be specified in the patch"));
             }
             Some(other) => return Err(bad_request(format!("unknown patch type found: {other}"))),
         }
@@ -216,9 +203,7 @@ fn merge_items(
     let mut named = HashSet::with_capacity(plain.len());
     for item in plain {
         let key = key_of(&item, merge_key)?;
-        let current = positions
-            .get(&key)
-            .and_then(|position| items.get_mut(*position));
+        let current = positions.get(&key).and_then(|position| items.get_mut(*position));
         if !named.insert(key.clone()) {
             repeats.charge(current.as_deref().map(Size::measure).unwrap_or_default())?;
         }
@@ -264,9 +249,7 @@ fn stripped(value: Value, keeps_nulls: bool) -> Value {
             };
             let fields = fields.into_iter().filter(is_plain);
             Value::Object(
-                fields
-                    .map(|(name, value)| (name, stripped(value, keeps_nulls)))
-                    .collect(),
+                fields.map(|(name, value)| (name, stripped(value, keeps_nulls))).collect(),
             )
         }
         Value::Array(items) => {
@@ -324,10 +307,7 @@ mod tests {
                 json!({"containers": [{"name": "a", "$patch": "delete"}]}),
                 json!([{"name": "b", "image": "2"}]),
             ),
-            (
-                json!({"containers": [{"$patch": "replace"}, {"name": "c"}]}),
-                json!([{"name": "c"}]),
-            ),
+            (json!({"containers": [{"$patch": "replace"}, {"name": "c"}]}), json!([{"name": "c"}])),
             (
                 json!({"$setElementOrder/containers": [{"name": "b"}, {"name": "a"}],
                 "containers": [{"name": "b", "image": "3"}]}),
@@ -348,25 +328,16 @@ mod tests {
             json!({"l": "w", "m": "x"})
         );
         let map = json!({"spec": {"nodeSelector": {"$patch": "replace", "m": "x"}}});
-        assert_eq!(
-            patched(&spec, &map).unwrap()["spec"]["nodeSelector"],
-            json!({"m": "x"})
-        );
+        assert_eq!(patched(&spec, &map).unwrap()["spec"]["nodeSelector"], json!({"m": "x"}));
         let map = json!({"spec": {"nodeSelector": {"$retainKeys": ["k"], "k": "z"}}});
-        assert_eq!(
-            patched(&spec, &map).unwrap()["spec"]["nodeSelector"],
-            json!({"k": "z"})
-        );
+        assert_eq!(patched(&spec, &map).unwrap()["spec"]["nodeSelector"], json!({"k": "z"}));
     }
 
     #[test]
     fn merges_deletes_and_orders_primitive_lists() {
         let cases = [
             (json!({"finalizers": ["c", "a"]}), json!(["c", "a", "b"])),
-            (
-                json!({"$deleteFromPrimitiveList/finalizers": ["a"]}),
-                json!(["b"]),
-            ),
+            (json!({"$deleteFromPrimitiveList/finalizers": ["a"]}), json!(["b"])),
             (
                 json!({"$setElementOrder/finalizers": ["c", "b"], "finalizers": ["c"],
                 "$deleteFromPrimitiveList/finalizers": ["a"]}),
@@ -384,19 +355,10 @@ mod tests {
         let spec = pod(json!({"containers": [{"name": "a"}]}));
         let cases = [
             (json!({"containers": [{"image": "x"}]}), Reason::Invalid),
-            (
-                json!({"containers": [{"name": "a", "$patch": "frob"}]}),
-                Reason::BadRequest,
-            ),
+            (json!({"containers": [{"name": "a", "$patch": "frob"}]}), Reason::BadRequest),
             (json!({"$patch": "frob"}), Reason::BadRequest),
-            (
-                json!({"$retainKeys": ["a"], "hostname": "h"}),
-                Reason::BadRequest,
-            ),
-            (
-                json!({"$setElementOrder/containers": 1}),
-                Reason::BadRequest,
-            ),
+            (json!({"$retainKeys": ["a"], "hostname": "h"}), Reason::BadRequest),
+            (json!({"$setElementOrder/containers": 1}), Reason::BadRequest),
         ];
         for (patch, reason) in cases {
             let status = patched(&spec, &json!({"spec": patch})).unwrap_err();

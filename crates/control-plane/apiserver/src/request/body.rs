@@ -33,10 +33,7 @@ impl Body {
         if bytes.len() > limits::REQUEST_BYTES {
             return Err(Status::new(
                 Reason::RequestEntityTooLarge,
-                format!(
-                    "Request entity too large: limit is {}",
-                    limits::REQUEST_BYTES
-                ),
+                format!("Request entity too large: limit is {}", limits::REQUEST_BYTES),
             ));
         }
         let duplicates = RefCell::new(Vec::new());
@@ -55,20 +52,14 @@ impl Body {
         let value = value.map_err(|error| {
             Status::bad_request(format!("the object provided is unrecognized: {error}"))
         })?;
-        Ok(Self {
-            value,
-            duplicates: duplicates.into_inner(),
-            ..Self::default()
-        })
+        Ok(Self { value, duplicates: duplicates.into_inner(), ..Self::default() })
     }
 
     /// Strict decoding errors for duplicate fields: one per field for JSON, a single one for YAML.
     pub(crate) fn duplicate_errors(&self) -> Vec<String> {
         if self.repeated_keys.is_empty() {
             let paths = self.duplicates.iter();
-            return paths
-                .map(|path| format!("duplicate field \"{path}\""))
-                .collect();
+            return paths.map(|path| format!("duplicate field \"{path}\"")).collect();
         }
         let lines = self.repeated_keys.iter();
         let lines: String = lines.map(|line| format!("\n  {line}")).collect();
@@ -78,10 +69,7 @@ impl Body {
 
 impl From<Value> for Body {
     fn from(value: Value) -> Self {
-        Self {
-            value,
-            ..Self::default()
-        }
+        Self { value, ..Self::default() }
     }
 }
 
@@ -170,10 +158,7 @@ impl ValueSeed<'_> {
 
     fn depth_below<E: Error>(&self) -> Result<usize, E> {
         if self.depth >= limits::NESTING_DEPTH {
-            return Err(E::custom(format!(
-                "nested deeper than {}",
-                limits::NESTING_DEPTH
-            )));
+            return Err(E::custom(format!("nested deeper than {}", limits::NESTING_DEPTH)));
         }
         Ok(self.depth + 1)
     }
@@ -226,10 +211,7 @@ impl<'de> Visitor<'de> for ValueSeed<'_> {
         let depth = self.depth_below()?;
         let mut items = Vec::new();
         loop {
-            let field_path = FieldPath {
-                parent: self.field_path,
-                step: Step::Index(items.len()),
-            };
+            let field_path = FieldPath { parent: self.field_path, step: Step::Index(items.len()) };
             let item = access.next_element_seed(ValueSeed {
                 field_path: Some(&field_path),
                 depth,
@@ -249,10 +231,7 @@ impl<'de> Visitor<'de> for ValueSeed<'_> {
             if fields.is_empty() {
                 self.count_object()?;
             }
-            let field_path = FieldPath {
-                parent: self.field_path,
-                step: Step::Field(&name),
-            };
+            let field_path = FieldPath { parent: self.field_path, step: Step::Field(&name) };
             let value = access.next_value_seed(ValueSeed {
                 field_path: Some(&field_path),
                 depth,
@@ -263,10 +242,8 @@ impl<'de> Visitor<'de> for ValueSeed<'_> {
                     entry.insert(value);
                 }
                 Entry::Occupied(mut entry) => {
-                    let field_path = FieldPath {
-                        parent: self.field_path,
-                        step: Step::Field(entry.key()),
-                    };
+                    let field_path =
+                        FieldPath { parent: self.field_path, step: Step::Field(entry.key()) };
                     field_path.report(&mut self.duplicates.borrow_mut());
                     entry.insert(value);
                 }
@@ -295,28 +272,20 @@ mod tests {
     fn duplicate_reports_are_bounded() {
         let many = format!("{{{}\"a\":1}}", "\"a\":1,".repeat(1000));
         assert_eq!(Body::from_json(many.as_bytes()).unwrap().duplicates, ["a"]);
-        let fields: String = (0..1000)
-            .map(|n| format!("\"f{n}\":1,\"f{n}\":2,"))
-            .collect();
+        let fields: String = (0..1000).map(|n| format!("\"f{n}\":1,\"f{n}\":2,")).collect();
         let body = Body::from_json(format!("{{{fields}\"a\":1}}").as_bytes()).unwrap();
         assert_eq!(body.duplicates.len(), MAX_DUPLICATES);
         let parent = "p".repeat(1 << 20);
         let long = format!("{{\"{parent}\":{{\"a\":1,\"a\":2}}}}");
         let body = Body::from_json(long.as_bytes()).unwrap();
-        assert_eq!(
-            body.duplicates,
-            [format!("{}...", &parent[..DUPLICATE_BYTES])]
-        );
+        assert_eq!(body.duplicates, [format!("{}...", &parent[..DUPLICATE_BYTES])]);
     }
 
     #[test]
     fn rejects_malformed_deep_and_large_bodies() {
         let deep = format!("{}{}", "[".repeat(101), "]".repeat(101));
         for bad in ["", "{", "{} {}", deep.as_str()] {
-            assert_eq!(
-                Body::from_json(bad.as_bytes()).unwrap_err().reason,
-                Reason::BadRequest
-            );
+            assert_eq!(Body::from_json(bad.as_bytes()).unwrap_err().reason, Reason::BadRequest);
         }
         let large = vec![b' '; limits::REQUEST_BYTES + 1];
         let status = Body::from_json(&large).unwrap_err();

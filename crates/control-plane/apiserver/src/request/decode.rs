@@ -63,16 +63,13 @@ pub(crate) fn strict_errors(kind: &Kind, object: &mut Value) -> Result<Vec<Strin
         object["metadata"] = json!({});
     }
     let unknown = unknown.iter();
-    Ok(unknown
-        .map(|path| format!("unknown field \"{path}\""))
-        .collect())
+    Ok(unknown.map(|path| format!("unknown field \"{path}\"")).collect())
 }
 
 /// Prunes and defaults a custom object again after admission has changed it.
 pub(crate) fn recheck(kind: &Kind, object: &mut Value) -> Result<(), Status> {
     if kind.definition().is_some() {
-        kind.prune(object)
-            .map_err(|error| cannot_be_handled(kind, &error))?;
+        kind.prune(object).map_err(|error| cannot_be_handled(kind, &error))?;
         kind.from_stored(object);
     }
     Ok(())
@@ -151,10 +148,7 @@ pub(crate) fn match_namespace(target: &Target, object: &mut Value) -> Result<(),
         metadata.remove("namespace");
         return Ok(());
     }
-    let sent = metadata
-        .get("namespace")
-        .and_then(Value::as_str)
-        .unwrap_or_default();
+    let sent = metadata.get("namespace").and_then(Value::as_str).unwrap_or_default();
     if !sent.is_empty() && sent != target.namespace {
         let message =
             "the namespace of the provided object does not match the namespace sent on the request";
@@ -167,10 +161,7 @@ pub(crate) fn match_namespace(target: &Target, object: &mut Value) -> Result<(),
 /// The body's name must be absent or match the URL.
 pub(crate) fn match_name(target: &Target, object: &mut Value) -> Result<(), Status> {
     let metadata = metadata_mut(object);
-    let sent = metadata
-        .get("name")
-        .and_then(Value::as_str)
-        .unwrap_or_default();
+    let sent = metadata.get("name").and_then(Value::as_str).unwrap_or_default();
     if !sent.is_empty() && sent != target.name {
         return Err(Status::bad_request(format!(
             "the name of the object ({sent}) does not match the name on the URL ({})",

@@ -20,15 +20,9 @@ pub fn metric_labels<'a>(verb: &str, target: Option<&'a Target>) -> Request<'a> 
         _ => "other",
     };
     let Some(target) = target else {
-        return Request {
-            verb,
-            ..Request::default()
-        };
+        return Request { verb, ..Request::default() };
     };
-    let scope = match (
-        target.name.is_empty() && verb != "POST",
-        target.namespace.is_empty(),
-    ) {
+    let scope = match (target.name.is_empty() && verb != "POST", target.namespace.is_empty()) {
         (false, _) => "resource",
         (true, false) => "namespace",
         (true, true) => "cluster",

@@ -55,18 +55,11 @@ impl Selection {
         let name = (!target.name.is_empty()).then(|| target.name.clone());
         let is_custom = |term: &FieldTerm| !term.field.starts_with("metadata.");
         let custom_kind = target.kind.definition().is_some() && fields.terms.iter().any(is_custom);
-        Ok(Self {
-            labels,
-            fields,
-            name,
-            custom_kind: custom_kind.then(|| target.kind.clone()),
-        })
+        Ok(Self { labels, fields, name, custom_kind: custom_kind.then(|| target.kind.clone()) })
     }
 
     pub(crate) fn matches(&self, object: &Object) -> bool {
-        self.name
-            .as_deref()
-            .is_none_or(|name| *object.key.name == *name)
+        self.name.as_deref().is_none_or(|name| *object.key.name == *name)
             && (self.labels.is_everything() || self.labels.matches(&object.header.labels))
             && (self.fields.is_everything() || self.fields_match(object))
     }
@@ -94,10 +87,7 @@ impl Selection {
 
     /// Namespace and name, when only one object can be selected.
     pub(crate) fn single(&self, target: &Target) -> Option<(String, String)> {
-        let name = self
-            .name
-            .as_deref()
-            .or_else(|| self.fields.requires("metadata.name"))?;
+        let name = self.name.as_deref().or_else(|| self.fields.requires("metadata.name"))?;
         let namespace = match target.namespace.as_str() {
             "" if target.kind.namespaced() => self.fields.requires("metadata.namespace")?,
             namespace => namespace,

@@ -181,15 +181,9 @@ mod tests {
             assert_eq!(message(&[sent], None, ""), format!("{prefix}{error}"));
         }
         let both = message(&[], Some("\0"), "x");
-        assert!(
-            both.starts_with(&format!("{prefix}[fieldManager: Invalid value")),
-            "{both}"
-        );
+        assert!(both.starts_with(&format!("{prefix}[fieldManager: Invalid value")), "{both}");
         let none: &[&str] = &[];
         let options = WriteOptions::checked("CreateOptions", none, None, "Strict").unwrap();
-        assert_eq!(
-            (options.dry_run, options.field_validation),
-            (false, FieldValidation::Strict)
-        );
+        assert_eq!((options.dry_run, options.field_validation), (false, FieldValidation::Strict));
     }
 }

@@ -41,16 +41,9 @@ pub enum Operation {
         options: WriteOptions,
     },
     /// As `ApiServer::update`.
-    Update {
-        target: Target,
-        body: Body,
-        options: WriteOptions,
-    },
+    Update { target: Target, body: Body, options: WriteOptions },
     /// As `ApiServer::delete`.
-    Delete {
-        target: Target,
-        options: DeleteOptions,
-    },
+    Delete { target: Target, options: DeleteOptions },
 }
 
 /// The result of one operation of a batch.
@@ -82,13 +75,8 @@ impl ApiServer {
         operations: Vec<Operation>,
     ) -> Result<Vec<Outcome>, Status> {
         let dry_run = check(&operations)?;
-        let contexts: Vec<Context> = operations
-            .iter()
-            .map(|_| context.for_batch_item())
-            .collect();
-        let outcomes = self
-            .commit_with_retries(context, &contexts, &operations, dry_run)
-            .await?;
+        let contexts: Vec<Context> = operations.iter().map(|_| context.for_batch_item()).collect();
+        let outcomes = self.commit_with_retries(context, &contexts, &operations, dry_run).await?;
         for (context, outcome) in contexts.iter().zip(&outcomes) {
             context.audit.complete_with(match outcome {
                 Outcome::Done(written) => {
@@ -164,10 +152,7 @@ impl ApiServer {
             last.ops.append(&mut charges);
         }
         if let Some((first, second, key)) = find_duplicate_key(&staged) {
-            let detail = format!(
-                "{} is taken by operations[{first}] of the same batch",
-                key.name
-            );
+            let detail = format!("{} is taken by operations[{first}] of the same batch", key.name);
             let (kind, name) = named(operations, &staged, second);
             return Ok(Attempt::Conflicted(second, conflict(kind, &name, &detail)));
         }
@@ -199,9 +184,7 @@ impl ApiServer {
                 result,
             ));
         }
-        Ok(Attempt::Done(staging::finish(
-            staged, &ops, &origins, &results,
-        )))
+        Ok(Attempt::Done(staging::finish(staged, &ops, &origins, &results)))
     }
 }
 
@@ -225,9 +208,7 @@ fn check(operations: &[Operation]) -> Result<bool, Status> {
         }
     }
     let dry_run = operations.first().is_some_and(Operation::dry_run);
-    let mismatch = operations
-        .iter()
-        .position(|operation| operation.dry_run() != dry_run);
+    let mismatch = operations.iter().position(|operation| operation.dry_run() != dry_run);
     if let Some(idx) = mismatch {
         let message = format!(
             "operations[{idx}].options.validate_only: must be the same for all operations of an atomic batch"
@@ -253,10 +234,8 @@ fn merge_ops(staged: &[Staged]) -> (Vec<Op>, Vec<usize>) {
             .flat_map(|(idx, operation_ops)| operation_ops.ops.iter().map(move |op| (op, idx)))
     };
     let creates = |op: &Op| matches!(op, Op::Create { .. });
-    let mut checked: BTreeSet<&Key> = all()
-        .filter(|(op, _)| creates(op))
-        .map(|(op, _)| op.key())
-        .collect();
+    let mut checked: BTreeSet<&Key> =
+        all().filter(|(op, _)| creates(op)).map(|(op, _)| op.key()).collect();
     let mut ops = Vec::new();
     let mut origins = Vec::new();
     for (op, idx) in all() {
@@ -301,10 +280,7 @@ fn interpret_failure(
 ) -> Attempt {
     let (kind, name) = named(operations, staged, idx);
     let target = operations[idx].target();
-    let is_main_op = staged[idx]
-        .ops
-        .first()
-        .is_some_and(|first| first.key() == op.key());
+    let is_main_op = staged[idx].ops.first().is_some_and(|first| first.key() == op.key());
     match (op, result) {
         (Op::Check { key, .. }, OpResult::NotFound) => {
             Attempt::Failed(idx, namespace_not_found(&key.name))
@@ -354,13 +330,7 @@ impl Operation {
             }
             _ => &target.name,
         };
-        let key = || {
-            Key::new(
-                target.kind.resource().clone(),
-                target.namespace.as_str(),
-                name,
-            )
-        };
+        let key = || Key::new(target.kind.resource().clone(), target.namespace.as_str(), name);
         (!name.is_empty()).then(key)
     }
 }

@@ -26,10 +26,7 @@ impl ApiServer {
         let selection = Selection::for_list(target, options)?;
         let mut items = self.component_statuses(target).await;
         items.retain(|object| selection.matches(object));
-        Ok(Page {
-            items: items.into(),
-            ..Page::default()
-        })
+        Ok(Page { items: items.into(), ..Page::default() })
     }
 
     pub(super) async fn get_computed(&self, target: &Target) -> Result<Arc<Object>, Status> {

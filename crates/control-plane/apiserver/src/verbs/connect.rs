@@ -26,11 +26,7 @@ pub struct RemoteOptions {
 impl RemoteOptions {
     /// The `PodExecOptions` or `PodAttachOptions` for admission.
     fn to_object(&self, is_exec: bool) -> Value {
-        let kind = if is_exec {
-            "PodExecOptions"
-        } else {
-            "PodAttachOptions"
-        };
+        let kind = if is_exec { "PodExecOptions" } else { "PodAttachOptions" };
         let mut object = json!({
             "apiVersion": "v1",
             "kind": kind,
@@ -54,9 +50,7 @@ impl RemoteOptions {
         let command = object["command"].as_array().into_iter().flatten();
         Self {
             container: object["container"].as_str().map(str::to_owned),
-            command: command
-                .filter_map(|word| word.as_str().map(str::to_owned))
-                .collect(),
+            command: command.filter_map(|word| word.as_str().map(str::to_owned)).collect(),
             stdin: flag("stdin"),
             stdout: flag("stdout"),
             stderr: flag("stderr"),
@@ -98,10 +92,7 @@ impl ApiServer {
             stderr: options.stderr,
             tty: options.tty,
         };
-        Ok(NodeStreamRequest {
-            node,
-            request: NodeRequest::RemoteCommand(command),
-        })
+        Ok(NodeStreamRequest { node, request: NodeRequest::RemoteCommand(command) })
     }
 
     /// Resolves the pod of a port-forward, and authorizes it. The port of the result is 0, because connections name their ports
@@ -119,10 +110,8 @@ impl ApiServer {
         self.admit_connect(context, target, &mut options).await?;
         let pod = self.find_or_catch_up(context, target).await?;
         let node = node_of(&pod)?;
-        let request = NodeRequest::PortForward(PodPort {
-            pod_uid: pod.header.uid.to_string(),
-            port: 0,
-        });
+        let request =
+            NodeRequest::PortForward(PodPort { pod_uid: pod.header.uid.to_string(), port: 0 });
         Ok(NodeStreamRequest { node, request })
     }
 

@@ -89,20 +89,10 @@ impl ApiServer {
         target.kind.to_stored(&mut object);
         let unknown = warnings.clone();
         let answer = self
-            .create_object(
-                context,
-                target,
-                object,
-                managed_fields.as_ref(),
-                options,
-                &mut warnings,
-            )
+            .create_object(context, target, object, managed_fields.as_ref(), options, &mut warnings)
             .await
             .map_err(|refused| refused.with_warnings(&unknown))?;
-        Ok(WriteResponse::created(
-            self.convert_response(&target.kind, answer).await?,
-            warnings,
-        ))
+        Ok(WriteResponse::created(self.convert_response(&target.kind, answer).await?, warnings))
     }
 
     /// Admits, validates and stores a new object. Its defaults are set already, and so are its managed fields unless they
@@ -144,9 +134,7 @@ impl ApiServer {
         self.authorize_content(context, target, Operation::Create(&object))?;
         let revision = Meta::new(&object).get("resourceVersion");
         let revision = revision.filter(|_| options.dry_run).cloned();
-        let answer = self
-            .name_and_store(&request, object, managed_fields, warnings)
-            .await?;
+        let answer = self.name_and_store(&request, object, managed_fields, warnings).await?;
         Ok(echo(answer, "resourceVersion", revision))
     }
 
@@ -168,28 +156,18 @@ impl ApiServer {
             // Drop the warnings of the previous attempt, which this one repeats.
             warnings.truncate(n_warnings);
             // A copy is only needed if there may be another attempt: with another name or address, or with new quota usage.
-            let attempt = if may_choose_again {
-                object.clone()
-            } else {
-                std::mem::take(&mut object)
-            };
+            let attempt =
+                if may_choose_again { object.clone() } else { std::mem::take(&mut object) };
             let mut validated =
-                self.registry()
-                    .validate_create(&target.kind, attempt, Some(warnings))?;
+                self.registry().validate_create(&target.kind, attempt, Some(warnings))?;
             let mut effects = Effects::for_request(request);
-            request
-                .validate(Some(&validated.object), &mut effects)
-                .await?;
+            request.validate(Some(&validated.object), &mut effects).await?;
             warnings.append(&mut effects.warnings);
             if !effects.ops.is_empty() && !may_choose_again {
                 object = validated.object.clone();
             }
-            self.fill_token_secret(context, target, &mut validated.object)
-                .await?;
-            match self
-                .store_new(request, validated, managed_fields, effects.ops)
-                .await?
-            {
+            self.fill_token_secret(context, target, &mut validated.object).await?;
+            match self.store_new(request, validated, managed_fields, effects.ops).await? {
                 Attempt::Created(answer) => return Ok(answer),
                 Attempt::NameTaken(status) if !generates => return Err(status),
                 Attempt::NameTaken(_) => {
@@ -225,16 +203,11 @@ impl ApiServer {
             Some(_) => object.encode_with(managed_fields)?,
             None => Box::pin(self.encode(&target.kind, object)).await?,
         };
-        let named = Target {
-            name: encoded.key().name.to_string(),
-            ..target.clone()
-        };
+        let named = Target { name: encoded.key().name.to_string(), ..target.clone() };
         if request.dry_run {
             return match self.find(&named) {
                 Some(_) => Err(already_exists(&target.kind, &named.name)),
-                None => Ok(Attempt::Created(ResponseObject::Rendered(
-                    encoded.into_value(None)?,
-                ))),
+                None => Ok(Attempt::Created(ResponseObject::Rendered(encoded.into_value(None)?))),
             };
         }
         let mut ops = encoded.create();
@@ -273,11 +246,7 @@ impl ApiServer {
         if !target.kind.namespaced() {
             return Ok(());
         }
-        match self
-            .store()
-            .snapshot()
-            .find(resources::NAMESPACES, "", &target.namespace)
-        {
+        match self.store().snapshot().find(resources::NAMESPACES, "", &target.namespace) {
             None => Err(namespace_not_found(&target.namespace)),
             Some(namespace) if namespace.header.deleting => {
                 Err(namespace_terminating(target, &target.namespace))

@@ -60,17 +60,12 @@ impl ApiServer {
         select: &ListOptions,
     ) -> Result<Page, Status> {
         let fields = select.field_selector.as_deref();
-        self.authorize_selection(context, "deletecollection", target, fields)
-            .await?;
+        self.authorize_selection(context, "deletecollection", target, fields).await?;
         let page = self.list_unchecked(context, target, select).await?;
         for object in page.items.iter() {
             let name = object.key.name.to_string();
             let namespace = object.key.namespace.to_string();
-            let one = Target {
-                name,
-                namespace,
-                ..target.clone()
-            };
+            let one = Target { name, namespace, ..target.clone() };
             match self.delete_unchecked(context, &one, options).await {
                 Err(status) if status.reason == Reason::NotFound => {}
                 deleted => drop(deleted?),
@@ -121,9 +116,7 @@ impl ApiServer {
                 Some(precheck) => effects.ops = precheck(&mut base)?,
                 None => request.validate(None, &mut effects).await?,
             }
-            let foreground = Meta::new(&base)
-                .finalizers()
-                .contains(&meta::FOREGROUND_FINALIZER);
+            let foreground = Meta::new(&base).finalizers().contains(&meta::FOREGROUND_FINALIZER);
             let default =
                 (target.kind.orphans_dependents() && !foreground).then_some(Propagation::Orphan);
             let marked = self.registry().mark_deleted(
@@ -135,8 +128,7 @@ impl ApiServer {
             );
             let outcome = match marked {
                 Deletion::Remove => {
-                    self.remove(context, target, options, &object, effects.ops)
-                        .await?
+                    self.remove(context, target, options, &object, effects.ops).await?
                 }
                 Deletion::Mark(value) if options.dry_run => {
                     let encoded = self.encode(&target.kind, value).await?;
@@ -147,18 +139,14 @@ impl ApiServer {
                 }
                 Deletion::Mark(value) => {
                     let ops = effects.ops;
-                    self.mark(context, target, options, &object, value, ops)
-                        .await?
+                    self.mark(context, target, options, &object, value, ops).await?
                 }
                 Deletion::Unchanged => Some(pending(ResponseObject::Object(object), options)),
             };
             if let Some(written) = outcome {
                 let mut warnings = effects.warnings;
                 warnings.extend(default_warning(target, options));
-                return Ok(WriteResponse {
-                    warnings,
-                    ..written
-                });
+                return Ok(WriteResponse { warnings, ..written });
             }
             self.read_barrier(context).await?;
         }
@@ -257,11 +245,7 @@ fn check_preconditions(
     options: &DeleteOptions,
     object: &Object,
 ) -> Result<(), Status> {
-    if let Some(uid) = options
-        .uid
-        .as_deref()
-        .filter(|uid| **uid != *object.header.uid)
-    {
+    if let Some(uid) = options.uid.as_deref().filter(|uid| **uid != *object.header.uid) {
         let message = format!(
             "the UID in the precondition ({uid}) does not match the UID in record ({}). The object might have been \
              deleted and then recreated",
@@ -270,11 +254,7 @@ fn check_preconditions(
         return Err(conflict(&target.kind, &target.name, &message));
     }
     let stored = object.revision.to_string();
-    if let Some(sent) = options
-        .resource_version
-        .as_deref()
-        .filter(|sent| *sent != stored)
-    {
+    if let Some(sent) = options.resource_version.as_deref().filter(|sent| *sent != stored) {
         let message = format!(
             "the ResourceVersion in the precondition ({sent}) does not match the ResourceVersion in record ({stored}). \
              The object might have been modified"

@@ -22,9 +22,7 @@ impl ApiServer {
         self.authorize(context, "get", target).await?;
         // Rare branches are boxed, so that they do not add to the size of every read's future.
         if target.kind.is_virtual() {
-            return Ok(ResponseObject::Object(
-                Box::pin(self.get_computed(target)).await?,
-            ));
+            return Ok(ResponseObject::Object(Box::pin(self.get_computed(target)).await?));
         }
         match ReadConsistency::parse(options.resource_version.as_deref())? {
             ReadConsistency::Linearizable => self.read_barrier(context).await?,
@@ -37,9 +35,9 @@ impl ApiServer {
         };
         let object = object.ok_or_else(|| not_found(target))?;
         match target.subresource {
-            Some(Subresource::Scale) => Ok(ResponseObject::Rendered(
-                Box::pin(self.scale_of(&target.kind, &object)).await?,
-            )),
+            Some(Subresource::Scale) => {
+                Ok(ResponseObject::Rendered(Box::pin(self.scale_of(&target.kind, &object)).await?))
+            }
             _ => {
                 let object = self.to_version(&target.kind, object).await?;
                 Ok(ResponseObject::Object(self.with_heartbeat(object)))
@@ -50,8 +48,6 @@ impl ApiServer {
     /// Looks up the target in the local store.
     pub(crate) fn find(&self, target: &Target) -> Option<Arc<Object>> {
         let resource = target.kind.resource();
-        self.store()
-            .snapshot()
-            .find(resource, &target.namespace, &target.name)
+        self.store().snapshot().find(resource, &target.namespace, &target.name)
     }
 }

@@ -66,13 +66,8 @@ impl ApiServer {
     ) -> Result<Page, Status> {
         check(options)?;
         let selection = Selection::for_list(target, options)?;
-        let token = options
-            .continue_
-            .as_deref()
-            .filter(|token| !token.is_empty());
-        let token = token
-            .map(|token| PageToken::decode(token, target))
-            .transpose()?;
+        let token = options.continue_.as_deref().filter(|token| !token.is_empty());
+        let token = token.map(|token| PageToken::decode(token, target)).transpose()?;
         let view = match &token {
             Some(token) => self.view_of_token(context, target, token).await?,
             None => self.view_of_options(context, target, options).await?,
@@ -87,8 +82,7 @@ impl ApiServer {
         }
         let now_ms = self.now_unix_ms();
         let page = if selection.needs_webhook(&target.kind) {
-            self.list_converted(&view, target, &selection, token.as_ref(), options)
-                .await?
+            self.list_converted(&view, target, &selection, token.as_ref(), options).await?
         } else {
             take_page(&view, target, &selection, token.as_ref(), options, now_ms)
         };
@@ -153,11 +147,7 @@ impl ApiServer {
             // The list continues, at its old revision.
             tracing::debug!(error = %cause.message, "failed to advance the revision for an expired list");
         }
-        let restart = PageToken {
-            revision: None,
-            left: None,
-            ..token.clone()
-        };
+        let restart = PageToken { revision: None, left: None, ..token.clone() };
         let mut status = Status::new(Reason::Expired, TOO_OLD);
         status.details.get_or_insert_default().continue_ = restart.encode(target);
         Err(status)
@@ -172,10 +162,7 @@ impl ApiServer {
             header: Header::default(),
             bytes: Bytes::from_static(b"{}"),
         };
-        let delete = Op::Delete {
-            key,
-            pre: Precondition::NONE,
-        };
+        let delete = Op::Delete { key, pre: Precondition::NONE };
         for op in [create, delete] {
             self.propose(context, &[op], Lane::System).await?;
         }
@@ -223,10 +210,7 @@ fn take_page(
     now_ms: u64,
 ) -> Page {
     let mut items: Vec<Arc<Object>> = Vec::new();
-    let mut page = Page {
-        revision: view.revision(),
-        ..Page::default()
-    };
+    let mut page = Page { revision: view.revision(), ..Page::default() };
     if let Some((namespace, name)) = selection.single(target) {
         let found = view.find(target.kind.resource(), &namespace, &name);
         items.extend(found.filter(|object| selection.matches(object)));

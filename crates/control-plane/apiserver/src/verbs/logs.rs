@@ -25,10 +25,7 @@ impl ApiServer {
         let pod_uid = pod.header.uid.to_string();
         let pod = pod.value();
         let container = container_of(&pod, options.container.as_deref(), &target.name)?;
-        let node = pod
-            .pointer("/spec/nodeName")
-            .and_then(Value::as_str)
-            .unwrap_or_default();
+        let node = pod.pointer("/spec/nodeName").and_then(Value::as_str).unwrap_or_default();
         if node.is_empty() {
             return Ok(Box::pin(futures::stream::empty()));
         }
@@ -37,10 +34,7 @@ impl ApiServer {
             namespace: target.namespace.clone(),
             pod: target.name.clone(),
             pod_uid,
-            options: LogOptions {
-                container: Some(container),
-                ..options
-            },
+            options: LogOptions { container: Some(container), ..options },
         };
         let user = Some(limit_key(&context.user.name));
         let tunnel = &self.options().node_tunnel;
@@ -67,20 +61,12 @@ fn check_options(options: &LogOptions) -> Result<(), Status> {
         let detail = "at most one of `sinceTime` or `sinceSeconds` may be specified";
         errors.push(FieldError::forbidden("", detail));
     }
-    if errors.is_empty() {
-        Ok(())
-    } else {
-        Err(invalid_status("", "PodLogOptions", "", &errors))
-    }
+    if errors.is_empty() { Ok(()) } else { Err(invalid_status("", "PodLogOptions", "", &errors)) }
 }
 
 fn names<'a>(pod: &'a Value, list: &str) -> Vec<&'a str> {
     let containers = pod["spec"][list].as_array();
-    containers
-        .into_iter()
-        .flatten()
-        .filter_map(|container| container["name"].as_str())
-        .collect()
+    containers.into_iter().flatten().filter_map(|container| container["name"].as_str()).collect()
 }
 
 /// The container of a request. It can only be omitted if the pod has a single one.
@@ -90,17 +76,9 @@ pub(super) fn container_of(
     name: &str,
 ) -> Result<String, Status> {
     let main = names(pod, "containers");
-    let (init, ephemeral) = (
-        names(pod, "initContainers"),
-        names(pod, "ephemeralContainers"),
-    );
+    let (init, ephemeral) = (names(pod, "initContainers"), names(pod, "ephemeralContainers"));
     if let Some(requested) = requested.filter(|requested| !requested.is_empty()) {
-        if main
-            .iter()
-            .chain(&init)
-            .chain(&ephemeral)
-            .any(|existing| *existing == requested)
-        {
+        if main.iter().chain(&init).chain(&ephemeral).any(|existing| *existing == requested) {
             return Ok(requested.to_owned());
         }
         return Err(Status::bad_request(format!(
@@ -114,10 +92,7 @@ pub(super) fn container_of(
         many => {
             message.push_str(&format!(", choose one of: [{}]", many.join(" ")));
             if !init.is_empty() {
-                message.push_str(&format!(
-                    " or one of the init containers: [{}]",
-                    init.join(" ")
-                ));
+                message.push_str(&format!(" or one of the init containers: [{}]", init.join(" ")));
             }
             if !ephemeral.is_empty() {
                 let names = ephemeral.join(" ");
@@ -130,20 +105,11 @@ pub(super) fn container_of(
 
 /// Like upstream's kubelet, fails for a container that has no logs yet, and says what it is waiting for.
 fn check_started(pod: &Value, container: &str, name: &str, previous: bool) -> Result<(), Status> {
-    let lists = [
-        "containerStatuses",
-        "initContainerStatuses",
-        "ephemeralContainerStatuses",
-    ];
-    let mut statuses = lists
-        .iter()
-        .filter_map(|list| pod["status"][*list].as_array())
-        .flatten();
+    let lists = ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"];
+    let mut statuses = lists.iter().filter_map(|list| pod["status"][*list].as_array()).flatten();
     let refuse = |message: String| Err(Status::bad_request(message));
     let Some(status) = statuses.find(|status| status["name"] == container) else {
-        return refuse(format!(
-            "container \"{container}\" in pod \"{name}\" is not available"
-        ));
+        return refuse(format!("container \"{container}\" in pod \"{name}\" is not available"));
     };
     let has_ended = !status["lastState"]["terminated"].is_null();
     let state = &status["state"];
@@ -189,10 +155,7 @@ mod tests {
             (&one, Some("no"), "container no is not valid for pod x"),
         ];
         for (pod, requested, message) in cases {
-            assert_eq!(
-                container_of(pod, requested, "x").unwrap_err().message,
-                message
-            );
+            assert_eq!(container_of(pod, requested, "x").unwrap_err().message, message);
         }
     }
 
@@ -208,9 +171,6 @@ mod tests {
         let running = pod(json!({"running": {}}));
         assert!(check_started(&running, "a", "x", false).is_ok());
         let status = check_started(&running, "a", "x", true).unwrap_err();
-        assert_eq!(
-            status.message,
-            "previous terminated container \"a\" in pod \"x\" not found"
-        );
+        assert_eq!(status.message, "previous terminated container \"a\" in pod \"x\" not found");
     }
 }

@@ -99,9 +99,7 @@ impl ApiServer {
             let change = change(&old, &object)?;
             let has_revision = change.has_revision;
             let self_link = Meta::new(&change.value).get("selfLink").cloned();
-            let admitted = self
-                .admit_change(context, target, options, &old, change)
-                .await?;
+            let admitted = self.admit_change(context, target, options, &old, change).await?;
             let stored = self.store_change(context, target, options, &object, &old, admitted);
             match stored.await? {
                 Ok(mut modified) => {
@@ -134,16 +132,8 @@ impl ApiServer {
         old: &Value,
         admitted: Admitted,
     ) -> Result<Result<Modified, OpResult>, Status> {
-        let Admitted {
-            mut validated,
-            ops: extra,
-            warnings,
-            _quota_lock,
-        } = admitted;
-        let modified = |answer| Modified {
-            response: answer,
-            warnings,
-        };
+        let Admitted { mut validated, ops: extra, warnings, _quota_lock } = admitted;
+        let modified = |answer| Modified { response: answer, warnings };
         let revision = object.revision;
         metadata_mut(&mut validated.object)
             .insert("resourceVersion".into(), revision.to_string().into());
@@ -154,9 +144,7 @@ impl ApiServer {
         let is_gone = is_finalized(&validated.object);
         let encoded = self.encode(&target.kind, validated).await?;
         if options.dry_run {
-            return Ok(Ok(modified(ResponseObject::Rendered(
-                encoded.into_value(Some(revision))?,
-            ))));
+            return Ok(Ok(modified(ResponseObject::Rendered(encoded.into_value(Some(revision))?))));
         }
         let mut ops = if is_gone {
             self.registry().remove(&target.kind, object, old)
@@ -165,9 +153,9 @@ impl ApiServer {
         };
         ops.extend(extra);
         Ok(match self.commit(context, target, ops).await? {
-            OpResult::Done { revision, .. } if is_gone => Ok(modified(ResponseObject::Rendered(
-                encoded.into_value(Some(revision))?,
-            ))),
+            OpResult::Done { revision, .. } if is_gone => {
+                Ok(modified(ResponseObject::Rendered(encoded.into_value(Some(revision))?)))
+            }
             done @ OpResult::Done { .. } => {
                 let stored = encoded.into_object(&done, Some(object.created));
                 Ok(modified(ResponseObject::Object(stored)))

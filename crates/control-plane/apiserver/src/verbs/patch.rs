@@ -46,18 +46,14 @@ impl ApiServer {
             return Err(invalid_status("meta.k8s.io", "PatchOptions", "", &[error]));
         }
         if target.subresource == Some(Subresource::Scale) {
-            return self
-                .patch_scale(context, target, patch, body, options)
-                .await;
+            return self.patch_scale(context, target, patch, body, options).await;
         }
         if let PatchType::Apply { force } = patch {
             return self.apply(context, target, force, body, options).await;
         }
         let (manager, now) = (field_manager(context, options), self.now_rfc3339());
-        if let Some(revision) = body
-            .value
-            .pointer("/metadata/resourceVersion")
-            .and_then(Value::as_str)
+        if let Some(revision) =
+            body.value.pointer("/metadata/resourceVersion").and_then(Value::as_str)
         {
             self.catch_up(revision).await;
         }
@@ -82,9 +78,7 @@ impl ApiServer {
                 })
             })
             .await?;
-        let answer = self
-            .convert_response(&target.kind, modified.response)
-            .await?;
+        let answer = self.convert_response(&target.kind, modified.response).await?;
         Ok(write_response(answer, deduplicated(modified.warnings)))
     }
 
@@ -104,19 +98,10 @@ impl ApiServer {
                 _ => new.to_string(),
             };
             let message = format!("Invalid value: {tree:?}: {error}");
-            let cause = Cause {
-                reason: "FieldValueInvalid".into(),
-                message,
-                field: "patch".into(),
-            };
-            Status::new(
-                Reason::Invalid,
-                format!(" \"\" is invalid: patch: {}", cause.message),
-            )
-            .with_details(Details {
-                causes: vec![cause],
-                ..Details::default()
-            })
+            let cause =
+                Cause { reason: "FieldValueInvalid".into(), message, field: "patch".into() };
+            Status::new(Reason::Invalid, format!(" \"\" is invalid: patch: {}", cause.message))
+                .with_details(Details { causes: vec![cause], ..Details::default() })
         };
         check_type(&target.kind, &mut new).map_err(|status| match target.kind.definition() {
             None => invalid(&new, status.message),
@@ -183,9 +168,7 @@ impl ApiServer {
             }
             let modified = modified?;
             warnings.extend(modified.warnings);
-            let answer = self
-                .convert_response(&target.kind, modified.response)
-                .await?;
+            let answer = self.convert_response(&target.kind, modified.response).await?;
             return Ok(write_response(answer, deduplicated(warnings)));
         }
     }
@@ -205,20 +188,13 @@ impl ApiServer {
             let message = format!(
                 "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
             );
-            return Err(crate::errors::conflict(
-                &target.kind,
-                &target.name,
-                &message,
-            ));
+            return Err(crate::errors::conflict(&target.kind, &target.name, &message));
         }
         let now = self.now_rfc3339();
-        let mut new = self
-            .writer(target, manager, &now)
-            .apply(None, config, true)?;
+        let mut new = self.writer(target, manager, &now).apply(None, config, true)?;
         self.apply_defaults(target, &target.kind, &mut new)?;
         target.kind.to_stored(&mut new);
-        self.create_object(context, target, new, None, options, warnings)
-            .await
+        self.create_object(context, target, new, None, options, warnings).await
     }
 
     /// Decodes an applied configuration. Unknown fields are always rejected, because they could not have an owner.
@@ -238,10 +214,7 @@ impl ApiServer {
         self.check_item_count(target, &target.kind, &config)?;
         // The merge copies the default of a list's key for each item that lacks it.
         target.kind.check_defaults(&config)?;
-        if config
-            .pointer("/metadata/managedFields")
-            .is_some_and(|entries| !entries.is_null())
-        {
+        if config.pointer("/metadata/managedFields").is_some_and(|entries| !entries.is_null()) {
             return Err(Status::bad_request("metadata.managedFields must be nil"));
         }
         let kind = &target.kind;
@@ -255,13 +228,10 @@ impl ApiServer {
                 kind.kind()
             ))
         };
-        let unknown = kind
-            .prune_applied(&mut config)
-            .map_err(|error| broken(&error))?;
+        let unknown = kind.prune_applied(&mut config).map_err(|error| broken(&error))?;
         let unknown = unknown.iter();
-        let mut wrong: Vec<String> = unknown
-            .map(|path| format!(".{path}: field not declared in schema"))
-            .collect();
+        let mut wrong: Vec<String> =
+            unknown.map(|path| format!(".{path}: field not declared in schema")).collect();
         wrong.extend(duplicate_keys(Shape::new(kind.schema()), &config));
         match wrong.as_slice() {
             [] => {}
@@ -290,9 +260,7 @@ fn strict_errors_of(patch: PatchType, body: &Body) -> Vec<String> {
         return duplicates;
     }
     let duplicates = duplicates.iter().map(|error| format!("json patch {error}"));
-    duplicates
-        .chain(json::unknown_fields(&body.value))
-        .collect()
+    duplicates.chain(json::unknown_fields(&body.value)).collect()
 }
 
 fn apply_patch(
@@ -307,9 +275,9 @@ fn apply_patch(
         PatchType::Strategic => preserving_type(document, |document| {
             strategic::apply(Shape::new(target.kind.schema()), document, body)
         }),
-        PatchType::Apply { .. } => Err(Status::internal(
-            "server-side apply cannot be used as a plain patch",
-        )),
+        PatchType::Apply { .. } => {
+            Err(Status::internal("server-side apply cannot be used as a plain patch"))
+        }
     }
 }
 
@@ -336,12 +304,9 @@ pub(crate) fn preserving_type(
 /// Whether the patch contains a revision.
 pub(crate) fn has_resource_version(patch: PatchType, body: &Value) -> bool {
     match patch {
-        PatchType::Json => body.as_array().is_some_and(|ops| {
-            ops.iter()
-                .any(|op| op["path"] == "/metadata/resourceVersion")
-        }),
-        _ => body
-            .pointer("/metadata/resourceVersion")
-            .is_some_and(Value::is_string),
+        PatchType::Json => body
+            .as_array()
+            .is_some_and(|ops| ops.iter().any(|op| op["path"] == "/metadata/resourceVersion")),
+        _ => body.pointer("/metadata/resourceVersion").is_some_and(Value::is_string),
     }
 }

@@ -91,19 +91,14 @@ impl ApiServer {
         let invalid =
             || Status::bad_request(format!("invalid {singular} request {:?}", target.name));
         let named = named(&target.name).ok_or_else(invalid)?;
-        let object = Target {
-            name: named.name.to_owned(),
-            ..target.clone()
-        };
+        let object = Target { name: named.name.to_owned(), ..target.clone() };
         let found = self.find_or_catch_up(context, &object).await?;
         let way = match kind {
             "pods" => {
                 let port = pod_port(&named, &found.value()).ok_or_else(invalid)?;
                 check_pod(&found.value())?;
-                let request = NodeRequest::DialPod(PodPort {
-                    pod_uid: found.header.uid.to_string(),
-                    port,
-                });
+                let request =
+                    NodeRequest::DialPod(PodPort { pod_uid: found.header.uid.to_string(), port });
                 let node = node_of(&found)?;
                 ProxyRoute::Node(NodeStreamRequest { node, request })
             }
@@ -121,10 +116,7 @@ impl ApiServer {
         };
         // The tunnel to an agent is already encrypted.
         let is_agent = matches!(&way, ProxyRoute::Node(to) if to.request == NodeRequest::Http);
-        Ok(ProxyTarget {
-            route: way,
-            is_tls: named.is_tls && !is_agent,
-        })
+        Ok(ProxyTarget { route: way, is_tls: named.is_tls && !is_agent })
     }
 
     /// A ready endpoint of a service.
@@ -142,39 +134,22 @@ impl ApiServer {
                 let service_port =
                     ports.find(|service_port| service_port["port"].as_u64() == Some(number.into()));
                 let service_port = service_port.ok_or_else(|| {
-                    unavailable(format!(
-                        "no service port {number} found for service {name:?}"
-                    ))
+                    unavailable(format!("no service port {number} found for service {name:?}"))
                 })?;
                 service_port["name"].as_str().unwrap_or_default().to_owned()
             }
         };
-        let mut ready = endpoints(
-            &self.store().snapshot(),
-            &target.namespace,
-            name,
-            &port_name,
-        );
+        let mut ready = endpoints(&self.store().snapshot(), &target.namespace, name, &port_name);
         if ready.is_empty() {
-            return Err(unavailable(format!(
-                "no endpoints available for service {name:?}"
-            )));
+            return Err(unavailable(format!("no endpoints available for service {name:?}")));
         }
         let chosen = self.options().random.below(ready.len() as u64) as usize;
-        let Address {
-            ip,
-            port,
-            node,
-            pod_uid,
-        } = ready.swap_remove(chosen);
+        let Address { ip, port, node, pod_uid } = ready.swap_remove(chosen);
         check(ip)?;
         Ok(match (node, pod_uid) {
             (Some(node), Some(pod_uid)) => ProxyRoute::Node(NodeStreamRequest {
                 node: node.to_string(),
-                request: NodeRequest::DialPod(PodPort {
-                    pod_uid: pod_uid.to_string(),
-                    port,
-                }),
+                request: NodeRequest::DialPod(PodPort { pod_uid: pod_uid.to_string(), port }),
             }),
             _ => ProxyRoute::Direct(SocketAddr::new(ip, port)),
         })
@@ -186,17 +161,11 @@ impl ApiServer {
         let stream: Box<dyn Io> = match &to.route {
             ProxyRoute::Node(on_node) => {
                 let opened = self.connect_node(user, on_node.clone()).await;
-                Box::new(TunnelIo::from(
-                    opened.map_err(|status| failed(status.message))?,
-                ))
+                Box::new(TunnelIo::from(opened.map_err(|status| failed(status.message))?))
             }
             ProxyRoute::Direct(address) => {
-                let address = Address {
-                    ip: address.ip(),
-                    port: address.port(),
-                    node: None,
-                    pod_uid: None,
-                };
+                let address =
+                    Address { ip: address.ip(), port: address.port(), node: None, pod_uid: None };
                 let dialing = self.options().outbound.dialer.dial(&address);
                 let dialed = tokio::time::timeout(OUTBOUND_CONNECT_TIMEOUT, dialing).await;
                 let dialed = dialed.map_err(|_| failed("i/o timeout".into()))?;
@@ -215,9 +184,7 @@ impl ApiServer {
         let opening = TlsConnector::from(Arc::new(config)).connect(name, stream);
         let opened = tokio::time::timeout(OUTBOUND_CONNECT_TIMEOUT, opening).await;
         let opened = opened.map_err(|_| failed("tls: i/o timeout".into()))?;
-        Ok(Box::new(
-            opened.map_err(|error| failed(format!("tls: {error}")))?,
-        ))
+        Ok(Box::new(opened.map_err(|error| failed(format!("tls: {error}")))?))
     }
 }
 
@@ -308,10 +275,7 @@ mod tests {
         assert!(node_port("n", &json!({}), 80).is_err());
         let way = node_port("n", &node("10.0.0.7"), 9100).unwrap();
         assert_eq!(way, ProxyRoute::Direct("10.0.0.7:9100".parse().unwrap()));
-        assert!(matches!(
-            node_port("n", &node("10.0.0.7"), 10250),
-            Ok(ProxyRoute::Node(_))
-        ));
+        assert!(matches!(node_port("n", &node("10.0.0.7"), 10250), Ok(ProxyRoute::Node(_))));
         assert!(check_pod(&json!({"status": {"podIP": "127.0.0.1"}})).is_err());
         assert!(check_pod(&json!({"status": {}})).is_err());
     }

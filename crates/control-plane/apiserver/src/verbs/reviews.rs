@@ -39,8 +39,7 @@ impl ApiServer {
         }
         target.kind.complete(&mut object);
         let (manager, now) = (field_manager(context, options), self.now_rfc3339());
-        self.writer(target, &manager, &now)
-            .update(None, &mut object);
+        self.writer(target, &manager, &now).update(None, &mut object);
         let status = match review {
             Review::Token => self.token_review(&object).await?,
             Review::SelfSubject => json!({"userInfo": user_info(&context.user)}),
@@ -53,25 +52,18 @@ impl ApiServer {
         };
         object["status"] = status;
         target.kind.complete(&mut object);
-        Ok(WriteResponse::created(
-            ResponseObject::Rendered(object),
-            warnings,
-        ))
+        Ok(WriteResponse::created(ResponseObject::Rendered(object), warnings))
     }
 
     /// The status of a TokenReview: the user that the token belongs to.
     async fn token_review(&self, object: &Value) -> Result<Value, Status> {
         let token = object["spec"]["token"].as_str().unwrap_or_default();
         if token.is_empty() {
-            return Err(Status::bad_request(
-                "token is required for TokenReview in authentication",
-            ));
+            return Err(Status::bad_request("token is required for TokenReview in authentication"));
         }
         let requested = object["spec"]["audiences"].as_array().into_iter().flatten();
-        let mut audiences: Vec<String> = requested
-            .filter_map(Value::as_str)
-            .map(str::to_owned)
-            .collect();
+        let mut audiences: Vec<String> =
+            requested.filter_map(Value::as_str).map(str::to_owned).collect();
         if audiences.is_empty() {
             audiences = self.options().issuer.audiences().to_vec();
         }

@@ -30,8 +30,7 @@ fn scale_of(kind: &Kind, object: &Value) -> Result<Value, Status> {
 fn scale_to_change(kind: &Kind, object: &Value) -> Result<Value, Status> {
     scale_of(kind, object).or_else(|error| {
         let mut object = object.clone();
-        kind.apply_scale(&mut object, &json!({}))
-            .map_err(|_| error)?;
+        kind.apply_scale(&mut object, &json!({})).map_err(|_| error)?;
         scale_of(kind, &object)
     })
 }
@@ -100,16 +99,9 @@ impl ApiServer {
             }
             let warnings = decode_scale(target, &mut scale, options.field_validation)?;
             if scale["spec"]["replicas"].is_null() && scale_of(&target.kind, old).is_err() {
-                return Err(Status::bad_request(
-                    "the spec replicas field cannot be empty",
-                ));
+                return Err(Status::bad_request("the spec replicas field cannot be empty"));
             }
-            Ok(Change {
-                writer: Some(writer),
-                has_revision,
-                warnings,
-                ..Change::to(scale)
-            })
+            Ok(Change { writer: Some(writer), has_revision, warnings, ..Change::to(scale) })
         })
         .await
     }
@@ -123,20 +115,14 @@ impl ApiServer {
         change: impl for<'w> Fn(&Value, FieldManager<'w>) -> Result<Change<'w>, Status>,
     ) -> Result<WriteResponse, Status> {
         let (manager, now) = (field_manager(context, options), self.now_rfc3339());
-        let Modified {
-            response: answer,
-            warnings,
-        } = self
+        let Modified { response: answer, warnings } = self
             .modify(context, target, options, |old, _| {
                 change(old, self.writer(target, &manager, &now))
             })
             .await?;
         let answer = self.convert_response(&target.kind, answer).await?;
         let scale = scale_of(&target.kind, &answer.value())?;
-        Ok(write_response(
-            ResponseObject::Rendered(scale),
-            deduplicated(warnings),
-        ))
+        Ok(write_response(ResponseObject::Rendered(scale), deduplicated(warnings)))
     }
 
     /// Admission of a Scale and of the workload that it changes. Admission plugins see the Scale; the workload's own validation
@@ -151,10 +137,7 @@ impl ApiServer {
     ) -> Result<Admitted, Status> {
         let (target, kind) = (request.target, &request.target.kind);
         let old_scale = scale_to_change(kind, old)?;
-        let request = Request {
-            old: Some(&old_scale),
-            ..*request
-        };
+        let request = Request { old: Some(&old_scale), ..*request };
         let mut effects = Effects::for_request(&request);
         request.mutate_by_plugins(&mut scale, &mut effects).await?;
         decode_scale(target, &mut scale, FieldValidation::Ignore)?;
@@ -175,16 +158,9 @@ impl ApiServer {
         let validated = self.registry().validate_update(kind, None, new, old)?;
         let mut warnings = kind.warnings(&validated.object, Some(old));
         let scale = scale_of(kind, &validated.object)?;
-        request
-            .validate_by_plugins(Some(&scale), &mut effects)
-            .await?;
+        request.validate_by_plugins(Some(&scale), &mut effects).await?;
         warnings.append(&mut effects.warnings);
-        Ok(Admitted {
-            validated,
-            ops: effects.ops,
-            warnings,
-            _quota_lock: effects.quota_lock,
-        })
+        Ok(Admitted { validated, ops: effects.ops, warnings, _quota_lock: effects.quota_lock })
     }
 }
 
@@ -200,8 +176,7 @@ fn apply_scale<'w>(
     decode_scale(target, &mut sent, FieldValidation::Strict)?;
     let mut config = json!({"apiVersion": kind.api_version(), "kind": kind.kind()});
     if !sent["spec"]["replicas"].is_null() {
-        kind.apply_scale(&mut config, &sent)
-            .map_err(|errors| invalid_scale(target, &errors))?;
+        kind.apply_scale(&mut config, &sent).map_err(|errors| invalid_scale(target, &errors))?;
     }
     let mut applied = writer.apply(Some(&versions::in_version(kind, old)), &config, force)?;
     sent["spec"] = scale_to_change(kind, &applied)?["spec"].take();

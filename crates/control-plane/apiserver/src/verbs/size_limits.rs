@@ -45,13 +45,7 @@ impl ApiServer {
         object: &mut Value,
     ) -> Result<(), Status> {
         match kind.try_default(object) {
-            Err(_)
-                if self
-                    .find(target)
-                    .is_some_and(|stored| stored.header.deleting) =>
-            {
-                Ok(())
-            }
+            Err(_) if self.find(target).is_some_and(|stored| stored.header.deleting) => Ok(()),
             result => Ok(result?),
         }
     }

@@ -43,10 +43,7 @@ impl ApiServer {
         body: Body,
         options: &WriteOptions,
     ) -> Result<WriteResponse, Status> {
-        let pod = Target {
-            subresource: None,
-            ..target.clone()
-        };
+        let pod = Target { subresource: None, ..target.clone() };
         self.bind_pod(context, target, &pod, body, options).await
     }
 
@@ -63,18 +60,12 @@ impl ApiServer {
         let mut binding = decode(&binding::KIND, body, validation, &mut warnings)?;
         check_name(pod, &binding, "Binding")?;
         copy_topology_labels(&self.store().snapshot(), &mut binding);
-        warnings.extend(
-            self.admit_action(context, target, &mut binding, options)
-                .await?,
-        );
+        warnings.extend(self.admit_action(context, target, &mut binding, options).await?);
         validate_binding(&pod.name, &binding)?;
         let pod = &pod.clone().with(kontiki_scheme::kind::Subresource::Binding);
         for _ in 0..limits::UPDATE_RETRIES {
             let stored = self.find_or_catch_up(context, pod).await?;
-            let ops = self
-                .registry()
-                .bind(&stored, &binding)?
-                .update(stored.revision);
+            let ops = self.registry().bind(&stored, &binding)?.update(stored.revision);
             if options.dry_run || self.commit(context, pod, ops).await?.is_done() {
                 return Ok(created_success(warnings));
             }

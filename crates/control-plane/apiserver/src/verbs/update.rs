@@ -51,10 +51,7 @@ impl ApiServer {
                 .await?
         {
             let warnings = deduplicated(warnings);
-            return Ok(WriteResponse {
-                created: true,
-                ..write_response(created, warnings)
-            });
+            return Ok(WriteResponse { created: true, ..write_response(created, warnings) });
         }
         let has_revision = !Meta::new(&object).resource_version().is_empty();
         // A status update with a revision is never retried, so it needs no copy of the object.
@@ -82,9 +79,7 @@ impl ApiServer {
             .await
             .map_err(|refused| refused.with_warnings(&warnings))?;
         warnings.extend(modified.warnings);
-        let answer = self
-            .convert_response(&target.kind, modified.response)
-            .await?;
+        let answer = self.convert_response(&target.kind, modified.response).await?;
         Ok(write_response(answer, deduplicated(warnings)))
     }
 
@@ -108,9 +103,7 @@ impl ApiServer {
         let now = self.now_rfc3339();
         self.writer(target, manager, &now).update(None, &mut object);
         target.kind.to_stored(&mut object);
-        let created = self
-            .create_object(context, target, object, None, options, warnings)
-            .await;
+        let created = self.create_object(context, target, object, None, options, warnings).await;
         match created {
             // Someone else has just created it, so it can be updated.
             Err(status) if status.has_local_reason(Reason::AlreadyExists) => Ok(None),
@@ -134,14 +127,8 @@ impl ApiServer {
         let (mut new, mut warnings) = (change.value, change.warnings);
         if change.skips_admission {
             let validated =
-                self.registry()
-                    .validate_component_update(kind, target.subresource, new, old)?;
-            return Ok(Admitted {
-                validated,
-                ops: Vec::new(),
-                warnings,
-                _quota_lock: None,
-            });
+                self.registry().validate_component_update(kind, target.subresource, new, old)?;
+            return Ok(Admitted { validated, ops: Vec::new(), warnings, _quota_lock: None });
         }
         if change.is_uid_precondition {
             check_identity(target, old, &new)?;
@@ -183,31 +170,19 @@ impl ApiServer {
         if target.subresource.is_none() {
             warnings.extend(kind.dropped_warnings(&new));
         }
-        let validated = self
-            .registry()
-            .validate_update(kind, target.subresource, new, old)?;
+        let validated = self.registry().validate_update(kind, target.subresource, new, old)?;
         if target.subresource.is_none() {
             warnings.extend(kind.warnings(&validated.object, Some(old)));
         }
-        request
-            .validate(Some(&validated.object), &mut effects)
-            .await?;
+        request.validate(Some(&validated.object), &mut effects).await?;
         warnings.append(&mut effects.warnings);
-        Ok(Admitted {
-            validated,
-            ops: effects.ops,
-            warnings,
-            _quota_lock: effects.quota_lock,
-        })
+        Ok(Admitted { validated, ops: effects.ops, warnings, _quota_lock: effects.quota_lock })
     }
 }
 
 /// Whether a subresource is a part of the object's spec.
 fn is_part_of_spec(subresource: Subresource) -> bool {
-    matches!(
-        subresource,
-        Subresource::EphemeralContainers | Subresource::Resize
-    )
+    matches!(subresource, Subresource::EphemeralContainers | Subresource::Resize)
 }
 
 /// A change that may be stored.
@@ -244,17 +219,8 @@ fn check_identity(target: &Target, old: &Value, new: &Value) -> Result<(), Statu
 }
 
 fn registry_key(target: &Target) -> String {
-    let parts = [
-        "/registry",
-        target.kind.plural(),
-        &target.namespace,
-        &target.name,
-    ];
-    parts
-        .into_iter()
-        .filter(|part| !part.is_empty())
-        .collect::<Vec<_>>()
-        .join("/")
+    let parts = ["/registry", target.kind.plural(), &target.namespace, &target.name];
+    parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/")
 }
 
 /// Removes duplicate warnings, which arise when a change is retried.

@@ -96,10 +96,7 @@ impl ApiServer {
             return Err(not_supported(&target.kind, "watch"));
         }
         let selection = Selection::for_watch(target, options)?;
-        let permit = self
-            .0
-            .watches
-            .try_acquire(Some(limit_key(&context.user.name)))?;
+        let permit = self.0.watches.try_acquire(Some(limit_key(&context.user.name)))?;
         let consistency = ReadConsistency::parse(options.resource_version.as_deref())?;
         let sends_initial = match (options.send_initial_events, consistency) {
             (Some(sends), _) => sends,
@@ -124,13 +121,7 @@ impl ApiServer {
             marks_initial_end: options.bookmarks && options.send_initial_events == Some(true),
             ..Plan::following(options, &*self.options().random)
         };
-        Ok(StartedWatch {
-            permit,
-            hold: reader.hold(cursor),
-            reader,
-            cursor,
-            plan,
-        })
+        Ok(StartedWatch { permit, hold: reader.hold(cursor), reader, cursor, plan })
     }
 
     /// The events of a watch, in the version of its kind.
@@ -212,13 +203,7 @@ impl Plan {
 fn stream(
     started: StartedWatch,
 ) -> impl futures::Stream<Item = Result<WatchEvent, Status>> + Send + 'static {
-    let StartedWatch {
-        permit,
-        reader,
-        mut cursor,
-        hold,
-        plan,
-    } = started;
+    let StartedWatch { permit, reader, mut cursor, hold, plan } = started;
     async_stream::stream! {
         let _permit = permit;
         let mut hold = Some(hold);

@@ -54,11 +54,7 @@ pub(crate) fn quota_writer(context: &Context, ops: &[Op]) -> Writer {
 
 /// The field manager that a request's changes are tracked under: the one that it names, or else its client's user agent.
 pub(crate) fn field_manager(context: &Context, options: &WriteOptions) -> String {
-    if let Some(manager) = options
-        .field_manager
-        .as_deref()
-        .filter(|name| !name.is_empty())
-    {
+    if let Some(manager) = options.field_manager.as_deref().filter(|name| !name.is_empty()) {
         return manager.to_owned();
     }
     let product = context.user_agent.split('/').next().unwrap_or_default();
@@ -90,9 +86,7 @@ impl ApiServer {
         mut ops: Vec<Op>,
     ) -> Result<OpResult, Status> {
         ops.extend(self.attribution(context, target, &ops[0]));
-        let results = self
-            .propose(context, &ops, lane(context, &target.kind))
-            .await?;
+        let results = self.propose(context, &ops, lane(context, &target.kind)).await?;
         if let Some((idx, failure)) = first_failure(&results) {
             return match (&ops[idx], failure) {
                 (Op::Check { key, .. }, failure) if key.resource == CRD_RESOURCE => {
@@ -107,10 +101,7 @@ impl ApiServer {
                 _ => Ok(OpResult::Aborted),
             };
         }
-        results
-            .into_iter()
-            .next()
-            .ok_or_else(|| Status::internal("a proposal without results"))
+        results.into_iter().next().ok_or_else(|| Status::internal("a proposal without results"))
     }
 }
 
@@ -148,12 +139,7 @@ pub(crate) fn computed(kind: &Kind, value: Value) -> Arc<Object> {
 
 /// The response to a write that created nothing.
 pub(crate) fn write_response(object: ResponseObject, warnings: Vec<String>) -> WriteResponse {
-    WriteResponse {
-        object,
-        created: false,
-        accepted: false,
-        warnings,
-    }
+    WriteResponse { object, created: false, accepted: false, warnings }
 }
 
 /// Puts a field of the metadata that the client has sent into the response of a dry run. Upstream only clears `selfLink`, and

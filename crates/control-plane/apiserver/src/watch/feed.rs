@@ -113,10 +113,7 @@ impl ApiServer {
                 }
             }
         };
-        Ok(Feed {
-            start_revision: floor,
-            chunks: Box::pin(pieces),
-        })
+        Ok(Feed { start_revision: floor, chunks: Box::pin(pieces) })
     }
 
     pub(crate) async fn convert_feed_objects(
@@ -140,10 +137,8 @@ impl ApiServer {
         for event in events {
             let mut event = (*event).clone();
             let objects = std::iter::once(event.object.clone()).chain(event.previous.clone());
-            let mut converted = self
-                .convert_feed_objects(kind, objects.collect())
-                .await?
-                .into_iter();
+            let mut converted =
+                self.convert_feed_objects(kind, objects.collect()).await?.into_iter();
             event.object = converted.next().unwrap_or(event.object);
             event.previous = converted.next();
             converted_events.push(event);

@@ -123,28 +123,14 @@ impl WatchReader {
             runtime: Handle::current(),
         });
         let subscription = history.listen(&interest, notifications.clone());
-        Self {
-            history,
-            resource,
-            namespace,
-            selection,
-            single,
-            notifications,
-            subscription,
-        }
+        Self { history, resource, namespace, selection, single, notifications, subscription }
     }
 
     pub(crate) fn check_history(&self, revision: Revision) -> Result<(), Status> {
         let found = self.history.events_since(&self.resource, revision, 1);
-        found
-            .map(|_| ())
-            .map_err(|error| too_old_revision(revision, error.oldest))?;
+        found.map(|_| ()).map_err(|error| too_old_revision(revision, error.oldest))?;
         let current = self.history.revision();
-        if revision > current {
-            Err(too_large_revision(revision, current))
-        } else {
-            Ok(())
-        }
+        if revision > current { Err(too_large_revision(revision, current)) } else { Ok(()) }
     }
 
     /// Keeps the events after a revision from expiring.
@@ -194,11 +180,7 @@ impl WatchReader {
         poll_fn(|context| {
             // Register before checking, so that no notification is lost.
             self.notifications.task.register(context.waker());
-            if self.notifications.is_empty() {
-                Poll::Pending
-            } else {
-                Poll::Ready(())
-            }
+            if self.notifications.is_empty() { Poll::Pending } else { Poll::Ready(()) }
         })
         .await;
     }
@@ -210,9 +192,7 @@ impl WatchReader {
         };
         // The cursor of a watch without relevant events may be older than the ring.
         *cursor = (*cursor).max(after);
-        let events = self
-            .history
-            .events_since(&self.resource, *cursor, limits::WATCH_BATCH);
+        let events = self.history.events_since(&self.resource, *cursor, limits::WATCH_BATCH);
         let events = events.map_err(|error| too_old_revision(*cursor, error.oldest))?;
         if let Some(last) = events.last() {
             *cursor = last.revision;
@@ -222,10 +202,7 @@ impl WatchReader {
             self.notifications.notify(*cursor);
         }
         let events = events.iter().filter_map(|event| self.translate(event));
-        Ok(Batch {
-            events: events.collect(),
-            has_more,
-        })
+        Ok(Batch { events: events.collect(), has_more })
     }
 
     /// Advances the cursor of a watch that has no unread events.
@@ -244,18 +221,12 @@ impl WatchReader {
             Some((namespace, name)) => {
                 *object.key.namespace == **namespace && *object.key.name == **name
             }
-            None => self
-                .namespace
-                .as_deref()
-                .is_none_or(|ns| *object.key.namespace == *ns),
+            None => self.namespace.as_deref().is_none_or(|ns| *object.key.namespace == *ns),
         };
         if !is_in_scope {
             return None;
         }
-        let matched = event
-            .previous
-            .as_deref()
-            .filter(|previous| self.selection.matches(previous));
+        let matched = event.previous.as_deref().filter(|previous| self.selection.matches(previous));
         let matches = event.kind != EventKind::Deleted && self.selection.matches(object);
         match (matched, matches) {
             (None, false) => None,
@@ -266,9 +237,7 @@ impl WatchReader {
             }
             (Some(previous), false) => {
                 // Send the last matching state, with the revision at which the object stopped matching.
-                Some(WatchEvent::Deleted(Arc::new(
-                    previous.with_revision(event.revision),
-                )))
+                Some(WatchEvent::Deleted(Arc::new(previous.with_revision(event.revision))))
             }
         }
     }

@@ -18,16 +18,8 @@ use super::{assert_status, create_as, exists, fetch, get, get_as, list_as, post}
 async fn bearer_tokens_authenticate_and_others_get_401() {
     let server = testing::server().await;
     let user = |bearer| server.authenticate(Credentials { cert: None, bearer });
-    assert!(
-        user(Some(ADMIN_TOKEN))
-            .unwrap()
-            .groups
-            .contains(&"system:masters".to_owned())
-    );
-    assert_eq!(
-        user(Some(PLAIN_TOKEN)).unwrap().groups,
-        ["system:authenticated"]
-    );
+    assert!(user(Some(ADMIN_TOKEN)).unwrap().groups.contains(&"system:masters".to_owned()));
+    assert_eq!(user(Some(PLAIN_TOKEN)).unwrap().groups, ["system:authenticated"]);
     for bearer in [None, Some("wrong"), Some("")] {
         let status = user(bearer).unwrap_err();
         assert_status(&status, Reason::Unauthorized, "Unauthorized");
@@ -73,15 +65,11 @@ async fn no_leader_is_retried_and_other_propose_errors_are_returned() {
     let server = testing::server_over(memory.clone()).await;
     let maps = collection("configmaps", "default");
     memory.fail_next(ProposeError::NoLeader);
-    post(&server, &maps, json!({"metadata": {"name": "a"}}))
-        .await
-        .unwrap();
+    post(&server, &maps, json!({"metadata": {"name": "a"}})).await.unwrap();
     let cases = [
         (ProposeError::Unknown, Reason::Timeout, 0),
         (
-            ProposeError::LaneFull {
-                retry_after: Duration::from_millis(1500),
-            },
+            ProposeError::LaneFull { retry_after: Duration::from_millis(1500) },
             Reason::TooManyRequests,
             2,
         ),
@@ -90,13 +78,9 @@ async fn no_leader_is_retried_and_other_propose_errors_are_returned() {
     ];
     for (error, reason, seconds) in cases {
         memory.fail_next(error);
-        let status = post(&server, &maps, json!({"metadata": {"name": "b"}}))
-            .await
-            .unwrap_err();
+        let status = post(&server, &maps, json!({"metadata": {"name": "b"}})).await.unwrap_err();
         assert_eq!(status.reason, reason);
-        let after = status
-            .details
-            .map_or(0, |details| details.retry_after_seconds);
+        let after = status.details.map_or(0, |details| details.retry_after_seconds);
         assert_eq!(after, seconds, "{reason:?}");
     }
     assert!(!exists(&server, "configmaps", "default", "b").await);
@@ -107,9 +91,7 @@ async fn events_and_system_users_use_separate_lanes() {
     let memory = MemoryStore::default();
     let server = testing::server_over(memory.clone()).await;
     let event = json!({"metadata": {"name": "e"}, "involvedObject": {"kind": "Pod", "namespace": "default"}});
-    post(&server, &collection("events", "default"), event)
-        .await
-        .unwrap();
+    post(&server, &collection("events", "default"), event).await.unwrap();
     let mut system: Context = admin();
     system.user.name = "system:kontiki".into();
     let body = Body::from(json!({"metadata": {"name": "a"}}));
@@ -137,17 +119,11 @@ async fn node_lease_and_heartbeat_come_from_memory() {
         "status": "True", "lastHeartbeatTime": "2026-01-01T00:00:00Z"}]}});
     let node = create(&server, "nodes", "", node).await;
     let got = fetch(&server, "nodes", "", "n").await;
-    assert_eq!(
-        got["status"]["conditions"][0]["lastHeartbeatTime"],
-        "2096-10-02T07:06:40Z"
-    );
+    assert_eq!(got["status"]["conditions"][0]["lastHeartbeatTime"], "2096-10-02T07:06:40Z");
     let leases = "leases.coordination.k8s.io";
     let lease = fetch(&server, leases, "kube-node-lease", "n").await;
     assert_eq!(lease["spec"]["renewTime"], "2096-10-02T07:06:40.000000Z");
-    assert_eq!(
-        lease["metadata"]["ownerReferences"][0]["uid"],
-        node["metadata"]["uid"]
-    );
+    assert_eq!(lease["metadata"]["ownerReferences"][0]["uid"], node["metadata"]["uid"]);
     let other = get(&server, &object(leases, "default", "n")).await;
     assert_eq!(other.unwrap_err().reason, Reason::NotFound);
     for (namespace, n_leases) in [("kube-node-lease", 1), ("", 1), ("default", 0)] {

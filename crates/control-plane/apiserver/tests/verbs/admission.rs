@@ -49,11 +49,7 @@ async fn default_priority_class_is_unique_and_system_classes_are_protected() {
     assert_eq!(plain["spec"]["priorityClassName"], "usual");
     let system = class("system-node-critical", 2_000_001_000);
     post(&server, &classes, system).await.unwrap();
-    let target = object(
-        "priorityclasses.scheduling.k8s.io",
-        "",
-        "system-node-critical",
-    );
+    let target = object("priorityclasses.scheduling.k8s.io", "", "system-node-critical");
     let status = delete_as(&server, &admin(), &target).await.unwrap_err();
     assert_eq!(
         status.message,
@@ -73,9 +69,7 @@ async fn new_node_gets_not_ready_taint() {
     assert_eq!(node["spec"]["taints"], json!([taint]), "once");
     let mut bare = node.clone();
     bare["spec"]["taints"] = json!([]);
-    let updated = put(&server, &object("nodes", "", "n2"), bare)
-        .await
-        .unwrap();
+    let updated = put(&server, &object("nodes", "", "n2"), bare).await.unwrap();
     let taints = &updated["spec"]["taints"];
     assert!(taints.as_array().is_none_or(Vec::is_empty), "{taints}");
 }
@@ -141,10 +135,7 @@ async fn csr_status_changes_only_through_subresources() {
     }});
     let created = create(&server, resource, "", request).await;
     assert_eq!(created["spec"]["username"], "kubernetes-admin");
-    assert_eq!(
-        created["spec"]["groups"],
-        json!(["system:masters", "system:authenticated"])
-    );
+    assert_eq!(created["spec"]["groups"], json!(["system:masters", "system:authenticated"]));
     let target = object(resource, "", "n1");
     let approval = target.clone().with(Subresource::Approval);
     let mut approved = created.clone();
@@ -176,13 +167,7 @@ async fn approving_and_signing_require_signer_permission() {
         "signerName": "kubernetes.io/kubelet-serving",
         "usages": ["digital signature", "server auth"],
     });
-    create(
-        &server,
-        requests,
-        "",
-        json!({"metadata": {"name": "n1"}, "spec": spec}),
-    )
-    .await;
+    create(&server, requests, "", json!({"metadata": {"name": "n1"}, "spec": spec})).await;
     let rights = "rbac.authorization.k8s.io";
     let grant = async |name: &str, rules: serde_json::Value| {
         let role = json!({"metadata": {"name": name}, "rules": rules});
@@ -192,38 +177,20 @@ async fn approving_and_signing_require_signer_permission() {
             "roleRef": {"apiGroup": rights, "kind": "ClusterRole", "name": name},
             "subjects": [{"apiGroup": rights, "kind": "User", "name": "jane"}],
         });
-        create(
-            &server,
-            &format!("clusterrolebindings.{rights}"),
-            "",
-            binding,
-        )
-        .await;
+        create(&server, &format!("clusterrolebindings.{rights}"), "", binding).await;
     };
     let group = ["certificates.k8s.io"];
-    let parts = [
-        "certificatesigningrequests/approval",
-        "certificatesigningrequests/status",
-    ];
-    grant(
-        "change",
-        json!([{"apiGroups": group, "resources": parts, "verbs": ["update"]}]),
-    )
-    .await;
+    let parts = ["certificatesigningrequests/approval", "certificatesigningrequests/status"];
+    grant("change", json!([{"apiGroups": group, "resources": parts, "verbs": ["update"]}])).await;
 
     let change = async |part: Subresource, word: &str| {
         let target = object(requests, "", "n1").with(part);
         let mut new = fetch(&server, requests, "", "n1").await;
-        let mut conditions = new["status"]["conditions"]
-            .as_array()
-            .cloned()
-            .unwrap_or_default();
+        let mut conditions = new["status"]["conditions"].as_array().cloned().unwrap_or_default();
         conditions.push(json!({"type": word, "status": "True", "reason": "X"}));
         new["status"] = json!({"conditions": conditions});
         let options = WriteOptions::default();
-        let updated = server
-            .update(&jane(), &target, Body::from(new), &options)
-            .await;
+        let updated = server.update(&jane(), &target, Body::from(new), &options).await;
         updated.err().map(|status| status.message)
     };
     let error = |verb: &str| {
@@ -232,10 +199,7 @@ async fn approving_and_signing_require_signer_permission() {
              with signerName \"kubernetes.io/kubelet-serving\""
         ))
     };
-    assert_eq!(
-        change(Subresource::Approval, "Approved").await,
-        error("approve")
-    );
+    assert_eq!(change(Subresource::Approval, "Approved").await, error("approve"));
     assert_eq!(change(Subresource::Status, "Failed").await, error("sign"));
     let signers = json!([
         {"apiGroups": group, "resources": ["signers"], "verbs": ["approve"], "resourceNames": ["kubernetes.io/*"]},

@@ -9,11 +9,7 @@ use serde_json::{Value, json};
 use super::{assert_contains, fetch, get, revision};
 
 fn creation(resource: &str, value: Value) -> Operation {
-    let namespace = if resource == "namespaces" {
-        ""
-    } else {
-        "default"
-    };
+    let namespace = if resource == "namespaces" { "" } else { "default" };
     Operation::Create {
         target: collection(resource, namespace),
         body: Body::from(value),
@@ -100,11 +96,7 @@ async fn batch_commits_at_consecutive_revisions() {
     )
     .await;
     let first = revision(&values[0]);
-    assert_eq!(
-        revision(&values[1]),
-        first + 1,
-        "in a namespace of the same batch"
-    );
+    assert_eq!(revision(&values[1]), first + 1, "in a namespace of the same batch");
     assert_eq!(revision(&values[2]), first + 2);
     let kept = fetch(&server, "configmaps", "default", "kept").await;
     assert_eq!(kept, values[2]);
@@ -128,15 +120,9 @@ async fn one_failure_aborts_whole_batch() {
         target.namespace = "nowhere".into();
     }
     for (bad, reason) in [
-        (
-            creation("configmaps", map("taken", "2")),
-            Reason::AlreadyExists,
-        ),
+        (creation("configmaps", map("taken", "2")), Reason::AlreadyExists),
         (replacement("configmaps", "taken", stale), Reason::Conflict),
-        (
-            replacement("configmaps", "absent", map("absent", "1")),
-            Reason::NotFound,
-        ),
+        (replacement("configmaps", "absent", map("absent", "1")), Reason::NotFound),
         (creation("pods", invalid), Reason::Invalid),
         (deletion("configmaps", "absent"), Reason::NotFound),
         (elsewhere, Reason::NotFound),
@@ -166,17 +152,9 @@ async fn conflict_is_retried_unless_revision_is_given() {
     let overtake = |label: &str| testing::overtake(&memory, &target, &stored, label);
     overtake("someone");
     let other = creation("configmaps", map("b", "1"));
-    let values = commit(
-        &server,
-        vec![other, replacement("configmaps", "a", map("a", "2"))],
-    )
-    .await;
+    let values = commit(&server, vec![other, replacement("configmaps", "a", map("a", "2"))]).await;
     assert_eq!(values[1]["data"]["x"], "2");
-    assert_eq!(
-        revision(&values[0]),
-        revision(&stored) + 2,
-        "after the concurrent write"
-    );
+    assert_eq!(revision(&values[0]), revision(&stored) + 2, "after the concurrent write");
 
     let mut pinned = map("a", "3");
     pinned["metadata"]["resourceVersion"] = values[1]["metadata"]["resourceVersion"].clone();
@@ -184,12 +162,7 @@ async fn conflict_is_retried_unless_revision_is_given() {
     let other = creation("configmaps", map("c", "1"));
     let update = replacement("configmaps", "a", pinned);
     let (idx, status) = failure(&server, vec![other, update]).await;
-    assert_eq!(
-        (idx, status.reason),
-        (1, Reason::Conflict),
-        "{}",
-        status.message
-    );
+    assert_eq!((idx, status.reason), (1, Reason::Conflict), "{}", status.message);
 }
 
 #[tokio::test]
@@ -219,16 +192,10 @@ async fn rejects_duplicate_keys_mixed_dry_runs_and_oversized_batches() {
         "{}",
         status.message
     );
-    let mixed = vec![
-        creation("configmaps", map("a", "1")),
-        dry(creation("configmaps", map("b", "1"))),
-    ];
+    let mixed =
+        vec![creation("configmaps", map("a", "1")), dry(creation("configmaps", map("b", "1")))];
     let status = server.transact(&admin(), mixed).await.unwrap_err();
-    assert!(
-        status
-            .message
-            .starts_with("operations[1].options.validate_only: ")
-    );
+    assert!(status.message.starts_with("operations[1].options.validate_only: "));
     let large: Vec<Operation> = (0..10)
         .map(|n| creation("configmaps", map(&format!("m{n}"), &"x".repeat(1 << 20))))
         .collect();
@@ -242,10 +209,7 @@ async fn addresses_are_claimed_in_the_same_transaction() {
     let server = testing::server().await;
     let values = commit(
         &server,
-        vec![
-            creation("services", service("a")),
-            creation("services", service("b")),
-        ],
+        vec![creation("services", service("a")), creation("services", service("b"))],
     )
     .await;
     let ip = |value: &Value| value["spec"]["clusterIP"].as_str().unwrap().to_owned();
@@ -259,10 +223,7 @@ async fn addresses_are_claimed_in_the_same_transaction() {
     };
     let (idx, status) = failure(&server, vec![fixed("c"), fixed("d")]).await;
     assert_eq!((idx, status.reason), (1, Reason::Conflict));
-    assert_contains(
-        &status,
-        "10.96.0.77 is taken by operations[0] of the same batch",
-    );
+    assert_contains(&status, "10.96.0.77 is taken by operations[0] of the same batch");
     assert!(claim("10.96.0.77").is_none());
     commit(&server, vec![deletion("services", "a")]).await;
     assert!(claim(&ip(&values[0])).is_none(), "the address is released");
@@ -292,9 +253,8 @@ async fn dry_run_returns_objects_without_writing() {
 async fn size_limit_stops_batch_early() {
     let server = testing::server().await;
     let value = "x".repeat(1_000_000);
-    let mut operations: Vec<Operation> = (0..5)
-        .map(|idx| creation("configmaps", map(&format!("m{idx}"), &value)))
-        .collect();
+    let mut operations: Vec<Operation> =
+        (0..5).map(|idx| creation("configmaps", map(&format!("m{idx}"), &value))).collect();
     // This one would fail the batch in another way if it were reached.
     operations.push(creation("configmaps", map("invalid name", "")));
     let status = server.transact(&admin(), operations).await.unwrap_err();

@@ -12,9 +12,7 @@ use super::{assert_contains, assert_status, create_error, exists, fetch, post, p
 #[tokio::test]
 async fn create_sets_uid_defaults_and_managed_fields() {
     let server = testing::server().await;
-    let written = post(&server, &collection("pods", "default"), pod("web"))
-        .await
-        .unwrap();
+    let written = post(&server, &collection("pods", "default"), pod("web")).await.unwrap();
     assert!(written.created);
     let pod = written.object.value();
     assert_eq!(pod["metadata"]["namespace"], "default");
@@ -25,10 +23,7 @@ async fn create_sets_uid_defaults_and_managed_fields() {
     let entry = &pod["metadata"]["managedFields"][0];
     assert_eq!(entry["manager"], "kubectl");
     assert_eq!(entry["operation"], "Update");
-    assert_eq!(
-        entry["fieldsV1"]["f:metadata"],
-        json!({"f:labels": {".": {}, "f:app": {}}})
-    );
+    assert_eq!(entry["fieldsV1"]["f:metadata"], json!({"f:labels": {".": {}, "f:app": {}}}));
     let containers = &entry["fieldsV1"]["f:spec"]["f:containers"]["k:{\"name\":\"app\"}"];
     assert_eq!(containers["f:image"], json!({}));
     assert!(entry["fieldsV1"].get("f:status").is_none());
@@ -62,12 +57,7 @@ async fn names_are_unique_and_generated_like_upstream() {
     let name = created["metadata"]["name"].as_str().unwrap();
     let suffix = name.strip_prefix("job-").unwrap();
     assert_eq!(suffix.len(), 5);
-    assert!(
-        suffix
-            .chars()
-            .all(|c| "bcdfghjklmnpqrstvwxz2456789".contains(c)),
-        "{name}"
-    );
+    assert!(suffix.chars().all(|c| "bcdfghjklmnpqrstvwxz2456789".contains(c)), "{name}");
     let mut dotted = pod("x");
     dotted["metadata"] = json!({"generateName": "my.job-"});
     let warnings = post(&server, &pods, dotted).await.unwrap().warnings;
@@ -77,10 +67,9 @@ async fn names_are_unique_and_generated_like_upstream() {
 #[tokio::test]
 async fn copied_trace_annotation_is_removed() {
     let server = testing::server().await;
-    for (name, mut annotations, kept) in [
-        ("noted", json!({"a": "b"}), json!({"a": "b"})),
-        ("plain", json!({}), json!(null)),
-    ] {
+    for (name, mut annotations, kept) in
+        [("noted", json!({"a": "b"}), json!({"a": "b"})), ("plain", json!({}), json!(null))]
+    {
         annotations[trace::ANNOTATION] = json!("00-1-2-01");
         let mut saved = pod(name);
         saved["metadata"]["annotations"] = annotations;
@@ -110,11 +99,7 @@ async fn namespace_of_cluster_scoped_object_is_ignored() {
     let class = json!({"metadata": {"name": "fast", "namespace": "release"}, "value": 5});
     let classes = collection("priorityclasses.scheduling.k8s.io", "");
     let created = post(&server, &classes, class.clone()).await.unwrap();
-    assert!(
-        created.object.value()["metadata"]
-            .get("namespace")
-            .is_none()
-    );
+    assert!(created.object.value()["metadata"].get("namespace").is_none());
     let named = object("priorityclasses.scheduling.k8s.io", "", "fast");
     let kept = put(&server, &named, class).await.unwrap();
     assert!(kept["metadata"].get("namespace").is_none());
@@ -129,10 +114,7 @@ async fn bodies_of_another_kind_or_type_are_rejected() {
     let mut wrong_type = deployment("web", 1);
     wrong_type["spec"]["replicas"] = json!("three");
     let cases = [
-        (
-            pod("web"),
-            "Pod in version \"v1\" cannot be handled as a Deployment",
-        ),
+        (pod("web"), "Pod in version \"v1\" cannot be handled as a Deployment"),
         (
             wrong_version,
             "the API version in the data (apps/v1beta1) does not match the expected API version (apps/v1)",
@@ -155,14 +137,8 @@ async fn unknown_and_duplicate_fields_follow_field_validation() {
     let target = collection("configmaps", "default");
     let json = br#"{"metadata":{"name":"a"},"data":{"k":"v"},"datum":1,"data":{"k":"w"}}"#;
     let send = async |field_validation, dry_run| {
-        let options = WriteOptions {
-            field_validation,
-            dry_run,
-            ..WriteOptions::default()
-        };
-        server
-            .create(&admin(), &target, Body::from_json(json).unwrap(), &options)
-            .await
+        let options = WriteOptions { field_validation, dry_run, ..WriteOptions::default() };
+        server.create(&admin(), &target, Body::from_json(json).unwrap(), &options).await
     };
     let status = send(FieldValidation::Strict, false).await.unwrap_err();
     assert_eq!(
@@ -171,14 +147,8 @@ async fn unknown_and_duplicate_fields_follow_field_validation() {
          \"datum\", duplicate field \"data\""
     );
     let warned = send(FieldValidation::Warn, true).await.unwrap();
-    assert_eq!(
-        warned.warnings,
-        ["unknown field \"datum\"", "duplicate field \"data\""]
-    );
-    assert!(
-        !exists(&server, "configmaps", "default", "a").await,
-        "a dry run"
-    );
+    assert_eq!(warned.warnings, ["unknown field \"datum\"", "duplicate field \"data\""]);
+    assert!(!exists(&server, "configmaps", "default", "a").await, "a dry run");
     let ignored = send(FieldValidation::Ignore, false).await.unwrap();
     assert!(ignored.warnings.is_empty());
     assert_eq!(ignored.object.value()["data"], json!({"k": "w"}));
@@ -189,21 +159,13 @@ async fn unknown_and_duplicate_fields_follow_field_validation() {
 async fn validation_errors_have_causes() {
     let server = testing::server().await;
     let target = collection("deployments.apps", "default");
-    let status = post(&server, &target, deployment("web", -1))
-        .await
-        .unwrap_err();
+    let status = post(&server, &target, deployment("web", -1)).await.unwrap_err();
     assert_eq!(status.reason, Reason::Invalid);
     let details = status.details.unwrap();
-    assert_eq!(
-        (details.kind.as_str(), details.group.as_str()),
-        ("Deployment", "apps")
-    );
+    assert_eq!((details.kind.as_str(), details.group.as_str()), ("Deployment", "apps"));
     assert_eq!(details.causes[0].field, "spec.replicas");
     let status = create_error(&server, "pods", "default", json!({"spec": {}})).await;
-    assert_contains(
-        &status,
-        "metadata.name: Required value: name or generateName is required",
-    );
+    assert_contains(&status, "metadata.name: Required value: name or generateName is required");
 }
 
 #[tokio::test]
@@ -212,18 +174,12 @@ async fn job_template_labels_have_uid_and_generated_name() {
     let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"generateName": "once-"},
         "spec": {"template": {"spec": {"restartPolicy": "Never",
             "containers": [{"name": "c", "image": "i"}]}}}});
-    let created = post(&server, &collection("jobs.batch", "default"), job)
-        .await
-        .unwrap()
-        .object
-        .value();
+    let created =
+        post(&server, &collection("jobs.batch", "default"), job).await.unwrap().object.value();
     let metadata = &created["metadata"];
     let labels = &created["spec"]["template"]["metadata"]["labels"];
     assert_eq!(labels["batch.kubernetes.io/job-name"], metadata["name"]);
-    assert_eq!(
-        labels["batch.kubernetes.io/controller-uid"],
-        metadata["uid"]
-    );
+    assert_eq!(labels["batch.kubernetes.io/controller-uid"], metadata["uid"]);
     assert_eq!(
         created["spec"]["selector"]["matchLabels"]["batch.kubernetes.io/controller-uid"],
         metadata["uid"]
@@ -236,13 +192,8 @@ async fn resource_version_is_rejected_except_in_dry_run() {
     let target = collection("configmaps", "default");
     let send = async |dry_run| {
         let object = json!({"metadata": {"name": "a", "resourceVersion": "5"}});
-        let options = WriteOptions {
-            dry_run,
-            ..WriteOptions::default()
-        };
-        server
-            .create(&admin(), &target, Body::from(object), &options)
-            .await
+        let options = WriteOptions { dry_run, ..WriteOptions::default() };
+        server.create(&admin(), &target, Body::from(object), &options).await
     };
     assert!(send(true).await.is_ok());
     assert_eq!(

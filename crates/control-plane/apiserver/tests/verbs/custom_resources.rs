@@ -60,11 +60,7 @@ fn crontab(name: &str, spec: Value) -> Value {
 
 async fn server() -> ApiServer {
     let server = testing::server().await;
-    define(
-        &server,
-        definition(&[version("v1", true), version("v2", false)]),
-    )
-    .await;
+    define(&server, definition(&[version("v1", true), version("v2", false)])).await;
     server
 }
 
@@ -77,9 +73,7 @@ async fn create_crontab(server: &ApiServer, name: &str, spec: Value) -> Result<V
 #[tokio::test]
 async fn objects_are_pruned_defaulted_and_checked() {
     let server = server().await;
-    let created = create_crontab(&server, "a", json!({"cron": "* *", "x": 1}))
-        .await
-        .unwrap();
+    let created = create_crontab(&server, "a", json!({"cron": "* *", "x": 1})).await.unwrap();
     assert_eq!(created["spec"], json!({"cron": "* *", "replicas": 1}));
     assert_eq!(created["metadata"]["generation"], 1);
     for (spec, expected) in [
@@ -92,10 +86,7 @@ async fn objects_are_pruned_defaulted_and_checked() {
             json!({"cron": "a", "replicas": 11}),
             "spec.replicas: Invalid value: 11: spec.replicas in body should be less than or equal to 10",
         ),
-        (
-            json!({"cron": "a", "replicas": 7}),
-            "spec: Invalid value: too many",
-        ),
+        (json!({"cron": "a", "replicas": 7}), "spec: Invalid value: too many"),
         (
             json!({"cron": "a", "ports": [{"name": "x"}, {"name": "x"}]}),
             "spec.ports[1]: Duplicate value: {\"name\":\"x\"}",
@@ -105,14 +96,10 @@ async fn objects_are_pruned_defaulted_and_checked() {
         assert_eq!(error.reason, Reason::Invalid);
         assert_contains(&error, expected);
     }
-    let strict = WriteOptions {
-        field_validation: FieldValidation::Strict,
-        ..WriteOptions::default()
-    };
+    let strict =
+        WriteOptions { field_validation: FieldValidation::Strict, ..WriteOptions::default() };
     let body = Body::from(crontab("c", json!({"cron": "a", "x": 1})));
-    let error = server
-        .create(&admin(), &target(&server, "v1", ""), body, &strict)
-        .await;
+    let error = server.create(&admin(), &target(&server, "v1", ""), body, &strict).await;
     assert_eq!(
         error.unwrap_err().message,
         "CronTab in version \"v1\" cannot be handled as a CronTab: strict decoding error: unknown field \"spec.x\""
@@ -122,14 +109,8 @@ async fn objects_are_pruned_defaulted_and_checked() {
     let mut held = crontab("d", json!({"cron": "a"}));
     held["metadata"]["finalizers"] = finalizers.clone();
     let options = WriteOptions::default();
-    let written = server
-        .create(
-            &admin(),
-            &target(&server, "v1", ""),
-            Body::from(held),
-            &options,
-        )
-        .await;
+    let written =
+        server.create(&admin(), &target(&server, "v1", ""), Body::from(held), &options).await;
     let warnings = written.unwrap().warnings;
     assert!(warnings[0].contains("including a path (/)"), "{warnings:?}");
     let map = json!({"metadata": {"name": "d", "finalizers": finalizers}});
@@ -141,9 +122,7 @@ async fn objects_are_pruned_defaulted_and_checked() {
 #[tokio::test]
 async fn updates_bump_generation_and_status_is_separate() {
     let server = server().await;
-    let mut object = create_crontab(&server, "a", json!({"cron": "a"}))
-        .await
-        .unwrap();
+    let mut object = create_crontab(&server, "a", json!({"cron": "a"})).await.unwrap();
     let object_target = target(&server, "v1", "a");
     object["spec"]["color"] = json!("red");
     object["status"] = json!({"replicas": 9});
@@ -159,10 +138,7 @@ async fn updates_bump_generation_and_status_is_separate() {
     assert_eq!(updated["spec"]["color"], "red");
     assert_eq!(updated["metadata"]["generation"], 2);
     let mut unpinned = updated;
-    unpinned["metadata"]
-        .as_object_mut()
-        .unwrap()
-        .remove("resourceVersion");
+    unpinned["metadata"].as_object_mut().unwrap().remove("resourceVersion");
     let error = put(&server, &object_target, unpinned).await.unwrap_err();
     assert_contains(&error, "must be specified for an update");
 }
@@ -170,24 +146,14 @@ async fn updates_bump_generation_and_status_is_separate() {
 #[tokio::test]
 async fn supports_json_and_merge_but_not_strategic_patch() {
     let server = server().await;
-    create_crontab(&server, "a", json!({"cron": "a"}))
-        .await
-        .unwrap();
+    create_crontab(&server, "a", json!({"cron": "a"})).await.unwrap();
     let object_target = target(&server, "v1", "a");
-    let merged = patch(
-        &server,
-        &object_target,
-        Merge,
-        json!({"spec": {"color": "red"}}),
-    )
-    .await;
+    let merged = patch(&server, &object_target, Merge, json!({"spec": {"color": "red"}})).await;
     assert_eq!(merged.unwrap()["spec"]["color"], "red");
     let ops = json!([{"op": "replace", "path": "/spec/color", "value": "blue"}]);
     let patched = patch(&server, &object_target, Json, ops).await;
     assert_eq!(patched.unwrap()["spec"]["color"], "blue");
-    let error = patch(&server, &object_target, Strategic, json!({}))
-        .await
-        .unwrap_err();
+    let error = patch(&server, &object_target, Strategic, json!({})).await.unwrap_err();
     assert_eq!(error.reason, Reason::UnsupportedMediaType);
 }
 
@@ -203,17 +169,13 @@ async fn apply_owns_entries_of_map_lists() {
     let both = apply(&server, &object_target, "two", two).await.unwrap();
     assert_eq!(both["spec"]["ports"].as_array().unwrap().len(), 2);
     let taken = ports(json!([{"name": "y", "port": 3}]));
-    let conflict = apply(&server, &object_target, "one", taken.clone())
-        .await
-        .unwrap_err();
+    let conflict = apply(&server, &object_target, "one", taken.clone()).await.unwrap_err();
     assert_eq!(conflict.reason, Reason::Conflict);
     assert_eq!(
         conflict.message,
         "Apply failed with 1 conflict: conflict with \"two\": .spec.ports[name=\"y\"].port"
     );
-    let forced = force_apply(&server, &object_target, "one", taken)
-        .await
-        .unwrap();
+    let forced = force_apply(&server, &object_target, "one", taken).await.unwrap();
     assert_eq!(forced["spec"]["ports"], json!([{"name": "y", "port": 3}]));
 }
 
@@ -229,18 +191,14 @@ async fn apply_prunes_objects_without_properties() {
     let applied = apply(&server, &object_target, "m", config).await.unwrap();
     assert_eq!(applied["spec"]["free"], json!([{}]));
     let config = crontab("a", json!({"cron": "a", "other": 1}));
-    let error = apply(&server, &object_target, "m", config)
-        .await
-        .unwrap_err();
+    let error = apply(&server, &object_target, "m", config).await.unwrap_err();
     assert_contains(&error, ".spec.other: field not declared in schema");
 }
 
 #[tokio::test]
 async fn scale_uses_paths_from_definition() {
     let server = server().await;
-    create_crontab(&server, "a", json!({"cron": "a"}))
-        .await
-        .unwrap();
+    create_crontab(&server, "a", json!({"cron": "a"})).await.unwrap();
     let scale = target(&server, "v1", "a").with(Subresource::Scale);
     let read = get(&server, &scale).await.unwrap();
     assert_eq!(read["spec"]["replicas"], 1);
@@ -255,19 +213,14 @@ async fn scale_uses_paths_from_definition() {
 #[tokio::test]
 async fn objects_are_returned_in_requested_version() {
     let server = server().await;
-    create_crontab(&server, "a", json!({"cron": "a"}))
-        .await
-        .unwrap();
+    create_crontab(&server, "a", json!({"cron": "a"})).await.unwrap();
     let converted = get(&server, &target(&server, "v2", "a")).await.unwrap();
     assert_eq!(converted["apiVersion"], "stable.example.com/v2");
     let second = target(&server, "v2", "");
     let mut body = crontab("b", json!({"cron": "b"}));
     body["apiVersion"] = json!("stable.example.com/v2");
     let create_crontab = post(&server, &second, body).await.unwrap();
-    assert_eq!(
-        create_crontab.object.value()["apiVersion"],
-        "stable.example.com/v2"
-    );
+    assert_eq!(create_crontab.object.value()["apiVersion"], "stable.example.com/v2");
     let all = target(&server, "v1", "");
     let page = list_as(&server, &admin(), &all).await;
     for item in page.unwrap().items.iter_lazy() {
@@ -284,9 +237,7 @@ async fn defaults_of_the_stored_version_show_in_the_others() {
     define(&server, definition(&[stored, version("v2", false)])).await;
     let mut body = crontab("a", json!({"cron": "a"}));
     body["apiVersion"] = json!("stable.example.com/v2");
-    let create_crontab = post(&server, &target(&server, "v2", ""), body)
-        .await
-        .unwrap();
+    let create_crontab = post(&server, &target(&server, "v2", ""), body).await.unwrap();
     assert_eq!(create_crontab.object.value()["spec"]["color"], "red");
     let read = get(&server, &target(&server, "v2", "a")).await.unwrap();
     assert_eq!(read["spec"]["color"], "red");
@@ -295,9 +246,7 @@ async fn defaults_of_the_stored_version_show_in_the_others() {
 #[tokio::test]
 async fn new_defaults_apply_to_existing_objects() {
     let server = server().await;
-    create_crontab(&server, "a", json!({"cron": "a"}))
-        .await
-        .unwrap();
+    create_crontab(&server, "a", json!({"cron": "a"})).await.unwrap();
     let object_target = object(CRD_RESOURCE, "", "crontabs.stable.example.com");
     let mut changed = get(&server, &object_target).await.unwrap();
     let properties = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties";
@@ -316,24 +265,16 @@ async fn new_defaults_apply_to_existing_objects() {
 async fn selectable_fields_filter_lists_and_watches() {
     let server = server().await;
     for (name, color) in [("a", "red"), ("b", "blue")] {
-        create_crontab(&server, name, json!({"cron": "a", "color": color}))
-            .await
-            .unwrap();
+        create_crontab(&server, name, json!({"cron": "a", "color": color})).await.unwrap();
     }
     let select = |field: &str| ListOptions {
         field_selector: Some(field.to_owned()),
         ..ListOptions::default()
     };
     let all = target(&server, "v1", "");
-    let page = server
-        .list(&admin(), &all, &select("spec.color=red"))
-        .await
-        .unwrap();
+    let page = server.list(&admin(), &all, &select("spec.color=red")).await.unwrap();
     assert_eq!(page.items.len(), 1);
-    let error = server
-        .list(&admin(), &all, &select("spec.cron=a"))
-        .await
-        .unwrap_err();
+    let error = server.list(&admin(), &all, &select("spec.cron=a")).await.unwrap_err();
     assert_eq!(error.message, "field label not supported: spec.cron");
     let options = WatchOptions {
         field_selector: Some("spec.color=blue".to_owned()),
@@ -343,9 +284,7 @@ async fn selectable_fields_filter_lists_and_watches() {
     let first = events.next().await.unwrap().unwrap();
     assert!(matches!(first, WatchEvent::Added(object) if &*object.key.name == "b"));
     let blue = json!({"spec": {"color": "blue"}});
-    patch(&server, &target(&server, "v1", "a"), Merge, blue)
-        .await
-        .unwrap();
+    patch(&server, &target(&server, "v1", "a"), Merge, blue).await.unwrap();
     let second = events.next().await.unwrap().unwrap();
     assert!(matches!(second, WatchEvent::Added(object) if &*object.key.name == "a"));
 }
@@ -353,9 +292,7 @@ async fn selectable_fields_filter_lists_and_watches() {
 #[tokio::test]
 async fn terminating_definition_rejects_creates() {
     let server = server().await;
-    create_crontab(&server, "a", json!({"cron": "a"}))
-        .await
-        .unwrap();
+    create_crontab(&server, "a", json!({"cron": "a"})).await.unwrap();
     let collection = target(&server, "v1", "");
     let object_target = object(CRD_RESOURCE, "", "crontabs.stable.example.com");
     let terminating = delete(&server, &object_target).await.unwrap();
@@ -366,38 +303,23 @@ async fn terminating_definition_rejects_creates() {
     // A request that resolved its kind before the deletion is rejected too.
     let error = post(&server, &collection, crontab("b", json!({"cron": "b"}))).await;
     assert_eq!(error.unwrap_err().reason, Reason::MethodNotAllowed);
-    let error = create_crontab(&server, "b", json!({"cron": "b"}))
-        .await
-        .unwrap_err();
-    assert_eq!(
-        error.message,
-        "create not allowed while custom resource definition is terminating"
-    );
+    let error = create_crontab(&server, "b", json!({"cron": "b"})).await.unwrap_err();
+    assert_eq!(error.message, "create not allowed while custom resource definition is terminating");
     assert!(get(&server, &target(&server, "v1", "a")).await.is_ok());
     let free = json!({"metadata": {"finalizers": null}});
     merge(&server, &object_target, free).await;
-    assert!(
-        server
-            .kinds()
-            .by_resource(&ResourceId::new("crontabs.stable.example.com"))
-            .is_none()
-    );
+    assert!(server.kinds().by_resource(&ResourceId::new("crontabs.stable.example.com")).is_none());
 }
 
 #[tokio::test]
 async fn dry_runs_and_unknown_versions_write_nothing() {
     let server = server().await;
-    let options = WriteOptions {
-        dry_run: true,
-        ..WriteOptions::default()
-    };
+    let options = WriteOptions { dry_run: true, ..WriteOptions::default() };
     let body = Body::from(crontab("a", json!({"cron": "a"})));
     let collection = target(&server, "v2", "");
     let mut value = body.value.clone();
     value["apiVersion"] = json!("stable.example.com/v2");
-    let rendered = server
-        .create(&admin(), &collection, Body::from(value), &options)
-        .await;
+    let rendered = server.create(&admin(), &collection, Body::from(value), &options).await;
     let rendered = rendered.unwrap().object.value();
     assert_eq!(rendered["apiVersion"], "stable.example.com/v2");
     assert_eq!(rendered["spec"]["replicas"], 1);

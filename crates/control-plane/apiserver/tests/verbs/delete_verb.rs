@@ -20,16 +20,10 @@ async fn immediate_deletion_returns_success_status() {
     let created = create(&server, "configmaps", "default", map("a")).await;
     let target = object("configmaps", "default", "a");
     let status = delete(&server, &target).await.unwrap();
-    assert_eq!(
-        (&status["kind"], &status["status"]),
-        (&json!("Status"), &json!("Success"))
-    );
+    assert_eq!((&status["kind"], &status["status"]), (&json!("Status"), &json!("Success")));
     let details = json!({"name": "a", "kind": "configmaps", "uid": created["metadata"]["uid"]});
     assert_eq!(status["details"], details);
-    assert_eq!(
-        delete(&server, &target).await.unwrap_err().reason,
-        Reason::NotFound
-    );
+    assert_eq!(delete(&server, &target).await.unwrap_err().reason, Reason::NotFound);
 }
 
 #[tokio::test]
@@ -40,11 +34,7 @@ async fn job_deletion_without_propagation_policy_warns() {
     create(&server, "jobs.batch", "default", job).await;
     let target = object("jobs.batch", "default", "once");
     let warnings = async |propagation| {
-        let options = DeleteOptions {
-            propagation,
-            dry_run: true,
-            ..DeleteOptions::default()
-        };
+        let options = DeleteOptions { propagation, dry_run: true, ..DeleteOptions::default() };
         let deleted = server.delete(&admin(), &target, &options).await;
         deleted.unwrap().warnings
     };
@@ -52,9 +42,7 @@ async fn job_deletion_without_propagation_policy_warns() {
     assert_eq!(warnings(Some(Propagation::Background)).await, [""; 0]);
     let (all, select) = (collection("jobs.batch", "default"), ListOptions::default());
     let options = DeleteOptions::default();
-    let deleted = server
-        .delete_collection(&admin(), &all, &options, &select)
-        .await;
+    let deleted = server.delete_collection(&admin(), &all, &options, &select).await;
     let warnings = deleted.unwrap().warnings;
     assert!(warnings[0].starts_with("child pods are preserved by default"));
 }
@@ -80,27 +68,15 @@ async fn failed_preconditions_and_dry_runs_delete_nothing() {
     create(&server, "configmaps", "default", map("a")).await;
     let target = object("configmaps", "default", "a");
     let cases = [
-        DeleteOptions {
-            uid: Some("other".into()),
-            ..DeleteOptions::default()
-        },
-        DeleteOptions {
-            resource_version: Some("1".into()),
-            ..DeleteOptions::default()
-        },
+        DeleteOptions { uid: Some("other".into()), ..DeleteOptions::default() },
+        DeleteOptions { resource_version: Some("1".into()), ..DeleteOptions::default() },
     ];
     for options in cases {
-        let status = server
-            .delete(&admin(), &target, &options)
-            .await
-            .unwrap_err();
+        let status = server.delete(&admin(), &target, &options).await.unwrap_err();
         assert_eq!(status.reason, Reason::Conflict);
         assert_contains(&status, "in the precondition");
     }
-    let dry = DeleteOptions {
-        dry_run: true,
-        ..DeleteOptions::default()
-    };
+    let dry = DeleteOptions { dry_run: true, ..DeleteOptions::default() };
     server.delete(&admin(), &target, &dry).await.unwrap();
     assert!(get(&server, &target).await.is_ok());
 }
@@ -117,33 +93,16 @@ async fn only_bound_pods_get_grace_period() {
     let target = object("pods", "default", "bound");
     let marked = delete(&server, &target).await.unwrap();
     assert_eq!(marked["metadata"]["deletionGracePeriodSeconds"], 30);
-    assert_eq!(
-        marked["metadata"]["deletionTimestamp"],
-        "2026-01-01T00:00:30Z"
-    );
+    assert_eq!(marked["metadata"]["deletionTimestamp"], "2026-01-01T00:00:30Z");
     assert_eq!(
         delete(&server, &target).await.unwrap(),
         marked,
         "a repeated deletion changes nothing"
     );
-    let shorter = DeleteOptions {
-        grace_period_seconds: Some(5),
-        ..DeleteOptions::default()
-    };
-    let sooner = server
-        .delete(&admin(), &target, &shorter)
-        .await
-        .unwrap()
-        .object
-        .value();
-    assert_eq!(
-        sooner["metadata"]["deletionTimestamp"],
-        "2026-01-01T00:00:05Z"
-    );
-    let now = DeleteOptions {
-        grace_period_seconds: Some(0),
-        ..DeleteOptions::default()
-    };
+    let shorter = DeleteOptions { grace_period_seconds: Some(5), ..DeleteOptions::default() };
+    let sooner = server.delete(&admin(), &target, &shorter).await.unwrap().object.value();
+    assert_eq!(sooner["metadata"]["deletionTimestamp"], "2026-01-01T00:00:05Z");
+    let now = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::default() };
     server.delete(&admin(), &target, &now).await.unwrap();
     assert!(get(&server, &target).await.is_err());
 }
@@ -152,19 +111,14 @@ async fn only_bound_pods_get_grace_period() {
 async fn negative_and_huge_grace_periods_are_clamped() {
     let server = testing::server().await;
     let most = i64::from(i32::MAX);
-    for (name, own, requested, expected) in [
-        ("own", -1, None, 1),
-        ("asked", 30, Some(-5), 1),
-        ("long", 30, Some(i64::MAX), most),
-    ] {
+    for (name, own, requested, expected) in
+        [("own", -1, None, 1), ("asked", 30, Some(-5), 1), ("long", 30, Some(i64::MAX), most)]
+    {
         let mut bound = pod(name);
         bound["spec"]["nodeName"] = json!("n1");
         bound["spec"]["terminationGracePeriodSeconds"] = json!(own);
         create(&server, "pods", "default", bound).await;
-        let options = DeleteOptions {
-            grace_period_seconds: requested,
-            ..DeleteOptions::default()
-        };
+        let options = DeleteOptions { grace_period_seconds: requested, ..DeleteOptions::default() };
         let target = object("pods", "default", name);
         let marked = server.delete(&admin(), &target, &options).await.unwrap();
         let marked = marked.object.value();
@@ -190,21 +144,14 @@ async fn removing_last_finalizer_deletes_object() {
 #[tokio::test]
 async fn propagation_becomes_a_finalizer() {
     let server = testing::server().await;
-    for (policy, name, finalizer) in [
-        (Propagation::Foreground, "f", "foregroundDeletion"),
-        (Propagation::Orphan, "o", "orphan"),
-    ] {
+    for (policy, name, finalizer) in
+        [(Propagation::Foreground, "f", "foregroundDeletion"), (Propagation::Orphan, "o", "orphan")]
+    {
         create(&server, "configmaps", "default", map(name)).await;
         let target = object("configmaps", "default", name);
-        let options = DeleteOptions {
-            propagation: Some(policy),
-            ..DeleteOptions::default()
-        };
+        let options = DeleteOptions { propagation: Some(policy), ..DeleteOptions::default() };
         let written = server.delete(&admin(), &target, &options).await.unwrap();
-        assert_eq!(
-            written.object.value()["metadata"]["finalizers"],
-            json!([finalizer])
-        );
+        assert_eq!(written.object.value()["metadata"]["finalizers"], json!([finalizer]));
         assert!(!written.accepted);
     }
     let mut held = map("held");
@@ -234,10 +181,7 @@ async fn terminating_namespace_rejects_creates() {
         status.message,
         "pods \"web\" is forbidden: unable to create new content in namespace team because it is being terminated"
     );
-    assert_eq!(
-        status.details.unwrap().causes[0].reason,
-        "NamespaceTerminating"
-    );
+    assert_eq!(status.details.unwrap().causes[0].reason, "NamespaceTerminating");
     let finalize = target.clone().with(Subresource::Finalize);
     let mut done = marked;
     done["spec"]["finalizers"] = json!(["odd"]);
@@ -254,10 +198,7 @@ async fn delete_collection_uses_selector() {
     for name in ["a", "b"] {
         create(&server, "configmaps", "default", map(name)).await;
     }
-    let select = ListOptions {
-        label_selector: Some("app=a".into()),
-        ..ListOptions::default()
-    };
+    let select = ListOptions { label_selector: Some("app=a".into()), ..ListOptions::default() };
     let target = collection("configmaps", "default");
     let gone = server
         .delete_collection(&admin(), &target, &DeleteOptions::default(), &select)
@@ -277,10 +218,7 @@ async fn eviction_deletes_pod() {
         json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "web"}});
     let to = target.clone().with(Subresource::Eviction);
     let options = WriteOptions::default();
-    let written = server
-        .create(&admin(), &to, Body::from(eviction), &options)
-        .await
-        .unwrap();
+    let written = server.create(&admin(), &to, Body::from(eviction), &options).await.unwrap();
     assert!(written.created);
     assert_eq!(written.object.value()["status"], "Success");
     assert!(get(&server, &target).await.is_err());
@@ -291,20 +229,13 @@ async fn replication_controller_orphans_pods_by_default() {
     let server = testing::server().await;
     for (name, propagation, finalizers) in [
         ("left", None, json!(["orphan"])),
-        (
-            "taken",
-            Some(Propagation::Foreground),
-            json!(["foregroundDeletion"]),
-        ),
+        ("taken", Some(Propagation::Foreground), json!(["foregroundDeletion"])),
     ] {
         let template = json!({"metadata": {"labels": {"app": name}}, "spec": pod("x")["spec"]});
         let controller = json!({"metadata": {"name": name}, "spec": {"template": template}});
         create(&server, "replicationcontrollers", "default", controller).await;
         let target = object("replicationcontrollers", "default", name);
-        let options = DeleteOptions {
-            propagation,
-            ..DeleteOptions::default()
-        };
+        let options = DeleteOptions { propagation, ..DeleteOptions::default() };
         server.delete(&admin(), &target, &options).await.unwrap();
         let found = get(&server, &target).await.unwrap();
         assert_eq!(found["metadata"]["finalizers"], finalizers);

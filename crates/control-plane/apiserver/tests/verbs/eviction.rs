@@ -48,9 +48,7 @@ async fn evict_with(server: &ApiServer, name: &str, options: Value) -> Result<()
         "apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}, "deleteOptions": options,
     });
     let options = WriteOptions::default();
-    let evicted = server
-        .create(&admin(), &target, Body::from(body), &options)
-        .await;
+    let evicted = server.create(&admin(), &target, Body::from(body), &options).await;
     evicted.map(drop)
 }
 
@@ -73,18 +71,12 @@ async fn eviction_uses_up_budget_atomically() {
     let counts = json!({"disruptionsAllowed": 1, "currentHealthy": 2, "desiredHealthy": 1});
     let pods = [("a", true), ("b", true)];
     setup(&server, &pods, json!({"minAvailable": 1}), counts).await;
-    evict_with(&server, "a", json!({"dryRun": ["All"]}))
-        .await
-        .unwrap();
+    evict_with(&server, "a", json!({"dryRun": ["All"]})).await.unwrap();
     assert_eq!(status(&server).await["disruptionsAllowed"], 1);
 
     let before = server.store().revision();
     evict(&server, "a").await.unwrap();
-    assert_eq!(
-        server.store().revision(),
-        before + 2,
-        "the pod and its budget"
-    );
+    assert_eq!(server.store().revision(), before + 2, "the pod and its budget");
     let a = fetch(&server, "pods", "default", "a").await;
     assert!(is_deleting(&a));
     let conditions = a["status"]["conditions"].as_array().unwrap();
@@ -97,16 +89,10 @@ async fn eviction_uses_up_budget_atomically() {
 
     let error = evict(&server, "b").await.unwrap_err();
     assert_eq!(error.reason, Reason::TooManyRequests);
-    assert_eq!(
-        error.message,
-        "Cannot evict pod as it would violate the pod's disruption budget."
-    );
+    assert_eq!(error.message, "Cannot evict pod as it would violate the pod's disruption budget.");
     let cause = &error.details.unwrap().causes[0];
     assert_eq!(cause.reason, "DisruptionBudget");
-    assert_eq!(
-        cause.message,
-        "The disruption budget web needs 1 healthy pods and has 2 currently"
-    );
+    assert_eq!(cause.message, "The disruption budget web needs 1 healthy pods and has 2 currently");
     let b = fetch(&server, "pods", "default", "b").await;
     assert!(!is_deleting(&b));
     // A terminating pod can be evicted again.
@@ -118,20 +104,12 @@ async fn unready_pods_follow_unhealthy_eviction_policy() {
     for (spec, healthy, is_evicted) in [
         (json!({"minAvailable": 1}), 0, false),
         (json!({"minAvailable": 1}), 1, true),
-        (
-            json!({"minAvailable": 1, "unhealthyPodEvictionPolicy": "AlwaysAllow"}),
-            0,
-            true,
-        ),
+        (json!({"minAvailable": 1, "unhealthyPodEvictionPolicy": "AlwaysAllow"}), 0, true),
     ] {
         let server = testing::server().await;
         let counts = json!({"currentHealthy": healthy, "desiredHealthy": 1});
         setup(&server, &[("a", false)], spec.clone(), counts).await;
-        assert_eq!(
-            evict(&server, "a").await.is_ok(),
-            is_evicted,
-            "{spec} {healthy}"
-        );
+        assert_eq!(evict(&server, "a").await.is_ok(), is_evicted, "{spec} {healthy}");
         assert_eq!(status(&server).await["disruptedPods"], Value::Null);
     }
 }
@@ -151,18 +129,12 @@ async fn stale_or_multiple_budgets_block_all_but_finished_pods() {
     budget(&server, "all", json!({}), json!({}), json!({})).await;
     let error = evict(&server, "a").await.unwrap_err();
     assert_eq!(error.reason, Reason::InternalError);
-    assert!(
-        error
-            .message
-            .starts_with("This pod has more than one PodDisruptionBudget")
-    );
+    assert!(error.message.starts_with("This pod has more than one PodDisruptionBudget"));
 
     let target = object("pods", "default", "over");
     let mut finished = get(&server, &target).await.unwrap();
     finished["status"]["phase"] = json!("Succeeded");
-    put(&server, &target.clone().with(Subresource::Status), finished)
-        .await
-        .unwrap();
+    put(&server, &target.clone().with(Subresource::Status), finished).await.unwrap();
     evict(&server, "over").await.unwrap();
     assert!(get(&server, &target).await.is_err());
 }
@@ -174,11 +146,8 @@ async fn eviction_rechecks_budget_after_conflict() {
     let counts = json!({"disruptionsAllowed": 1, "currentHealthy": 2, "desiredHealthy": 1});
     let pods = [("a", true), ("b", true)];
     setup(&server, &pods, json!({"minAvailable": 1}), counts).await;
-    let stored = server
-        .store()
-        .snapshot()
-        .find(&ResourceId::new(BUDGETS), "default", "web")
-        .unwrap();
+    let stored =
+        server.store().snapshot().find(&ResourceId::new(BUDGETS), "default", "web").unwrap();
     let mut taken = stored.value();
     taken["status"]["disruptionsAllowed"] = json!(0);
     let kind = kontiki_kinds::by_resource(&ResourceId::new(BUDGETS)).unwrap();
@@ -188,8 +157,5 @@ async fn eviction_rechecks_budget_after_conflict() {
     let error = evict(&server, "a").await.unwrap_err();
     assert_eq!(error.reason, Reason::TooManyRequests);
     let a = fetch(&server, "pods", "default", "a").await;
-    assert!(
-        !is_deleting(&a),
-        "the pod must not be deleted without its budget"
-    );
+    assert!(!is_deleting(&a), "the pod must not be deleted without its budget");
 }

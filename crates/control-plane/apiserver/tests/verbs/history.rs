@@ -21,19 +21,13 @@ async fn server_with_history() -> (ApiServer, MemoryStore) {
 async fn recent(server: &ApiServer, user: &Context) -> Vec<String> {
     let options = HistoryOptions::default();
     let list = server.recent_changes(user, None, &options).await.unwrap();
-    let line = |it: &Value| {
-        ["user", "change", "name"]
-            .map(|field| it[field].as_str().unwrap())
-            .join(" ")
-    };
+    let line =
+        |it: &Value| ["user", "change", "name"].map(|field| it[field].as_str().unwrap()).join(" ");
     list["items"].as_array().unwrap().iter().map(line).collect()
 }
 
 async fn secrets(server: &ApiServer, user: &Context, token: Option<&str>) -> Result<Value, Status> {
-    let options = HistoryOptions {
-        revision: None,
-        limit: 1,
-    };
+    let options = HistoryOptions { revision: None, limit: 1 };
     let target = collection("secrets", "shop");
     let page = server.history(user, &target, None, token, &options).await?;
     Ok(serde_json::from_slice(&page).unwrap())
@@ -47,11 +41,7 @@ async fn create_and_delete(server: &ApiServer, resource: &str, namespace: &str, 
 
 /// Grants jane a rule in a namespace, or everywhere.
 async fn grant(server: &ApiServer, namespace: &str, name: &str, rule: Value) {
-    let kind = if namespace.is_empty() {
-        "ClusterRole"
-    } else {
-        "Role"
-    };
+    let kind = if namespace.is_empty() { "ClusterRole" } else { "Role" };
     let (group, metadata) = ("rbac.authorization.k8s.io", json!({"name": name}));
     let resource = |suffix: &str| format!("{}{suffix}.{group}", kind.to_lowercase());
     let role = json!({"metadata": metadata, "rules": [rule]});
@@ -75,24 +65,14 @@ async fn statuses_leases_and_components_are_not_recorded() {
     let mut web = create(&server, "deployments.apps", "default", deployment("web", 1)).await;
     web["status"]["replicas"] = json!(1);
     let target = object("deployments.apps", "default", "web");
-    let (status, options) = (
-        target.clone().with(Subresource::Status),
-        WriteOptions::default(),
-    );
-    server
-        .update(&admin(), &status, web.into(), &options)
-        .await
-        .unwrap();
+    let (status, options) = (target.clone().with(Subresource::Status), WriteOptions::default());
+    server.update(&admin(), &status, web.into(), &options).await.unwrap();
     create_and_delete(&server, "leases.coordination.k8s.io", "default", "lock").await;
     let mut scheduler = admin();
     scheduler.user.name = "system:kube-scheduler".into();
-    let (settings, body) = (
-        collection("configmaps", "default"),
-        json!({"metadata": {"name": "own"}}),
-    );
-    create_as(&server, &scheduler, &settings, body)
-        .await
-        .unwrap();
+    let (settings, body) =
+        (collection("configmaps", "default"), json!({"metadata": {"name": "own"}}));
+    create_as(&server, &scheduler, &settings, body).await.unwrap();
 
     let batch = vec![
         Operation::Create {
@@ -100,10 +80,7 @@ async fn statuses_leases_and_components_are_not_recorded() {
             body: json!({"metadata": {"name": "batched"}}).into(),
             options,
         },
-        Operation::Delete {
-            target,
-            options: DeleteOptions::default(),
-        },
+        Operation::Delete { target, options: DeleteOptions::default() },
     ];
     server.transact(&admin(), batch).await.unwrap();
     let expected = ["deleted web", "created batched", "created web"];
@@ -115,13 +92,7 @@ async fn statuses_leases_and_components_are_not_recorded() {
 async fn history_needs_the_rights_to_list_and_watch() {
     let (server, memory) = server_with_history().await;
     let rule = |verb: &str| json!({"apiGroups": [""], "resources": ["secrets"], "verbs": [verb]});
-    grant(
-        &server,
-        "",
-        "discover",
-        json!({"nonResourceURLs": ["/api"], "verbs": ["get"]}),
-    )
-    .await;
+    grant(&server, "", "discover", json!({"nonResourceURLs": ["/api"], "verbs": ["get"]})).await;
     create_empty(&server, "namespaces", "", "shop").await;
     create_and_delete(&server, "secrets", "shop", "former").await;
     let removal = kontiki_state::Op::Delete {
@@ -140,10 +111,7 @@ async fn history_needs_the_rights_to_list_and_watch() {
         assert!(recent(&server, &jane()).await.is_empty());
         grant(&server, "shop", verb, rule(verb)).await;
     }
-    let expected = [
-        "kubernetes-admin deleted own",
-        "kubernetes-admin created own",
-    ];
+    let expected = ["kubernetes-admin deleted own", "kubernetes-admin created own"];
     assert_eq!(recent(&server, &jane()).await, expected);
     let page = secrets(&server, &jane(), None).await.unwrap();
     assert_eq!(page["items"][0]["change"]["time"], "2026-01-01T00:00:00Z");
@@ -152,8 +120,5 @@ async fn history_needs_the_rights_to_list_and_watch() {
     let page = secrets(&server, &admin(), None).await.unwrap();
     let token = page["metadata"]["continue"].as_str();
     let page = secrets(&server, &admin(), token).await.unwrap();
-    assert_eq!(
-        page["items"][0]["before"]["object"]["metadata"]["name"],
-        "former"
-    );
+    assert_eq!(page["items"][0]["before"]["object"]["metadata"]["name"], "former");
 }

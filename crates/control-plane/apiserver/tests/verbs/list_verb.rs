@@ -11,9 +11,7 @@ use serde_json::json;
 use super::{assert_contains, create_empty, merge, remove};
 
 async fn list(server: &ApiServer, resource: &str, options: ListOptions) -> Result<Page, Status> {
-    server
-        .list(&admin(), &collection(resource, "default"), &options)
-        .await
+    server.list(&admin(), &collection(resource, "default"), &options).await
 }
 
 fn names(page: &Page) -> Vec<&str> {
@@ -30,10 +28,7 @@ async fn create_five_config_maps(server: &ApiServer) {
 async fn page_is_limited_by_bytes() {
     let server = testing::server().await;
     create_five_config_maps(&server).await;
-    let options = ListOptions {
-        max_bytes: 1,
-        ..ListOptions::default()
-    };
+    let options = ListOptions { max_bytes: 1, ..ListOptions::default() };
     let page = list(&server, "configmaps", options).await.unwrap();
     assert_eq!((names(&page), page.remaining), (vec!["a"], Some(4)));
     assert!(!page.continue_.is_empty());
@@ -43,61 +38,31 @@ async fn page_is_limited_by_bytes() {
 async fn pages_are_consistent_despite_writes() {
     let server = testing::server().await;
     create_five_config_maps(&server).await;
-    let options = |continue_: Option<String>| ListOptions {
-        limit: 2,
-        continue_,
-        ..ListOptions::default()
-    };
+    let options =
+        |continue_: Option<String>| ListOptions { limit: 2, continue_, ..ListOptions::default() };
     let first = list(&server, "configmaps", options(None)).await.unwrap();
     assert_eq!((names(&first), first.remaining), (vec!["a", "b"], Some(3)));
     remove(&server, "configmaps", "default", "d").await;
     create_empty(&server, "configmaps", "default", "bb").await;
     let e = object("configmaps", "default", "e");
     merge(&server, &e, json!({"data": {"new": "x"}})).await;
-    let second = list(
-        &server,
-        "configmaps",
-        options(Some(first.continue_.clone())),
-    )
-    .await
-    .unwrap();
-    assert_eq!(
-        (names(&second), second.remaining),
-        (vec!["c", "d"], Some(1))
-    );
+    let second = list(&server, "configmaps", options(Some(first.continue_.clone()))).await.unwrap();
+    assert_eq!((names(&second), second.remaining), (vec!["c", "d"], Some(1)));
     assert_eq!(second.revision, first.revision);
-    let last = list(&server, "configmaps", options(Some(second.continue_)))
-        .await
-        .unwrap();
-    assert_eq!(
-        (names(&last), last.continue_.as_str(), last.remaining),
-        (vec!["e"], "", None)
-    );
-    assert!(
-        last.items[0].value().get("data").is_none(),
-        "as it was at the first page"
-    );
+    let last = list(&server, "configmaps", options(Some(second.continue_))).await.unwrap();
+    assert_eq!((names(&last), last.continue_.as_str(), last.remaining), (vec!["e"], "", None));
+    assert!(last.items[0].value().get("data").is_none(), "as it was at the first page");
 }
 
 #[tokio::test]
 async fn rejects_continue_token_of_another_list() {
     let server = testing::server().await;
     create_five_config_maps(&server).await;
-    let page = list(
-        &server,
-        "configmaps",
-        ListOptions {
-            limit: 1,
-            ..ListOptions::default()
-        },
-    )
-    .await;
+    let page =
+        list(&server, "configmaps", ListOptions { limit: 1, ..ListOptions::default() }).await;
     let continue_ = Some(page.unwrap().continue_);
     for (resource, token) in [("pods", continue_), ("configmaps", Some("x".into()))] {
-        let options = ListOptions {
-            continue_: token,
-            ..ListOptions::default()
-        };
+        let options = ListOptions { continue_: token, ..ListOptions::default() };
         let status = list(&server, resource, options).await.unwrap_err();
         assert_eq!(status.reason, Reason::BadRequest);
     }
@@ -107,11 +72,8 @@ async fn rejects_continue_token_of_another_list() {
 async fn expired_token_continues_at_later_revision() {
     let (server, clock) = testing::server_timed().await;
     create_five_config_maps(&server).await;
-    let options = |continue_: Option<String>| ListOptions {
-        limit: 2,
-        continue_,
-        ..ListOptions::default()
-    };
+    let options =
+        |continue_: Option<String>| ListOptions { limit: 2, continue_, ..ListOptions::default() };
     let first = list(&server, "configmaps", options(None)).await.unwrap();
     clock.advance(CONTINUE_TTL - Duration::from_millis(1));
     let token = || options(Some(first.continue_.clone()));
@@ -148,34 +110,15 @@ async fn exact_revision_is_reconstructed_from_history() {
         resource_version_match: Some(matching),
         ..ListOptions::default()
     };
-    let exact = list(&server, "configmaps", at(RevisionMatch::Exact, then))
-        .await
-        .unwrap();
-    assert_eq!(
-        (names(&exact), exact.revision),
-        (vec!["a", "b", "c", "d", "e"], then)
-    );
-    let newer = list(&server, "configmaps", at(RevisionMatch::NotOlderThan, then))
-        .await
-        .unwrap();
+    let exact = list(&server, "configmaps", at(RevisionMatch::Exact, then)).await.unwrap();
+    assert_eq!((names(&exact), exact.revision), (vec!["a", "b", "c", "d", "e"], then));
+    let newer = list(&server, "configmaps", at(RevisionMatch::NotOlderThan, then)).await.unwrap();
     assert_eq!(names(&newer), ["b", "c", "d", "e", "z"]);
-    let status = list(
-        &server,
-        "configmaps",
-        at(RevisionMatch::NotOlderThan, 1_000),
-    )
-    .await
-    .unwrap_err();
+    let status =
+        list(&server, "configmaps", at(RevisionMatch::NotOlderThan, 1_000)).await.unwrap_err();
     assert_eq!(status.reason, Reason::Timeout);
-    assert!(
-        status
-            .message
-            .starts_with("Timeout: Too large resource version: 1000, current: ")
-    );
-    assert_eq!(
-        status.details.unwrap().causes[0].reason,
-        "ResourceVersionTooLarge"
-    );
+    assert!(status.message.starts_with("Timeout: Too large resource version: 1000, current: "));
+    assert_eq!(status.details.unwrap().causes[0].reason, "ResourceVersionTooLarge");
 }
 
 #[tokio::test]
@@ -189,11 +132,7 @@ async fn selectors_select_by_labels_and_fields() {
     let cases = [
         (Some("app in (a,b)"), None, vec!["a", "b"]),
         (None, Some("spec.nodeName=n1"), vec!["a", "c"]),
-        (
-            Some("app!=a"),
-            Some("spec.nodeName=n1,status.phase=Pending"),
-            vec!["c"],
-        ),
+        (Some("app!=a"), Some("spec.nodeName=n1,status.phase=Pending"), vec!["c"]),
         (None, Some("metadata.name=b"), vec!["b"]),
         (None, Some("metadata.name!=b"), vec!["a", "c"]),
     ];
@@ -217,24 +156,12 @@ async fn option_errors_match_upstream() {
     let none = ListOptions::default;
     let cases = [
         (
-            ListOptions {
-                field_selector: Some("spec.x=1".into()),
-                ..none()
-            },
+            ListOptions { field_selector: Some("spec.x=1".into()), ..none() },
             "field label not supported: spec.x",
         ),
+        (ListOptions { resource_version: Some("x".into()), ..none() }, "invalid resource version"),
         (
-            ListOptions {
-                resource_version: Some("x".into()),
-                ..none()
-            },
-            "invalid resource version",
-        ),
-        (
-            ListOptions {
-                label_selector: Some("a in".into()),
-                ..none()
-            },
+            ListOptions { label_selector: Some("a in".into()), ..none() },
             "unable to parse requirement",
         ),
     ];

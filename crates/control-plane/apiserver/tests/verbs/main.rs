@@ -118,9 +118,7 @@ async fn remove(server: &ApiServer, resource: &str, namespace: &str, name: &str)
 
 async fn put(server: &ApiServer, target: &Target, value: Value) -> Result<Value, Status> {
     let options = WriteOptions::default();
-    let written = server
-        .update(&admin(), target, Body::from(value), &options)
-        .await?;
+    let written = server.update(&admin(), target, Body::from(value), &options).await?;
     Ok(written.object.value())
 }
 
@@ -131,9 +129,7 @@ async fn patch(
     value: Value,
 ) -> Result<Value, Status> {
     let options = WriteOptions::default();
-    let written = server
-        .patch(&admin(), target, format, Body::from(value), &options)
-        .await?;
+    let written = server.patch(&admin(), target, format, Body::from(value), &options).await?;
     Ok(written.object.value())
 }
 
@@ -162,14 +158,9 @@ async fn apply_with(
     force: bool,
     value: Value,
 ) -> Result<Value, Status> {
-    let options = WriteOptions {
-        field_manager: Some(manager.into()),
-        ..WriteOptions::default()
-    };
+    let options = WriteOptions { field_manager: Some(manager.into()), ..WriteOptions::default() };
     let format = PatchType::Apply { force };
-    let written = server
-        .patch(&admin(), target, format, Body::from(value), &options)
-        .await?;
+    let written = server.patch(&admin(), target, format, Body::from(value), &options).await?;
     Ok(written.object.value())
 }
 
@@ -178,9 +169,5 @@ async fn delete(server: &ApiServer, target: &Target) -> Result<Value, Status> {
 }
 
 fn revision(object: &Value) -> u64 {
-    object["metadata"]["resourceVersion"]
-        .as_str()
-        .unwrap()
-        .parse()
-        .unwrap()
+    object["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap()
 }

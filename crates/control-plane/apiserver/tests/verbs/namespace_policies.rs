@@ -68,9 +68,7 @@ async fn pod_security_enforces_namespace_level() {
     );
     let mut changed = created.object.value();
     changed["spec"]["containers"][0]["image"] = json!("other");
-    put(&server, &object("pods", "safe", "a"), changed)
-        .await
-        .unwrap();
+    put(&server, &object("pods", "safe", "a"), changed).await.unwrap();
     // Other namespaces are not restricted.
     create(&server, "pods", "default", privileged("a")).await;
 }
@@ -82,18 +80,14 @@ async fn pod_security_rechecks_image_changes() {
     let created = create(&server, "pods", "later", privileged("a")).await;
     let mut strict = fetch(&server, "namespaces", "", "later").await;
     strict["metadata"]["labels"][ENFORCE] = json!("baseline");
-    put(&server, &object("namespaces", "", "later"), strict)
-        .await
-        .unwrap();
+    put(&server, &object("namespaces", "", "later"), strict).await.unwrap();
     let target = object("pods", "later", "a");
     let mut labelled = created.clone();
     labelled["metadata"]["labels"]["more"] = json!("labels");
     let labelled = put(&server, &target, labelled).await.unwrap();
     let mut status = labelled.clone();
     status["status"]["phase"] = json!("Running");
-    put(&server, &target.clone().with(Subresource::Status), status)
-        .await
-        .unwrap();
+    put(&server, &target.clone().with(Subresource::Status), status).await.unwrap();
     let mut changed = get(&server, &target).await.unwrap();
     changed["spec"]["containers"][0]["image"] = json!("other");
     let error = put(&server, &target, changed).await.unwrap_err();
@@ -103,21 +97,13 @@ async fn pod_security_rechecks_image_changes() {
 #[tokio::test]
 async fn pod_security_warns_about_templates() {
     let server = testing::server().await;
-    create(
-        &server,
-        "namespaces",
-        "",
-        namespace("safe", json!({ENFORCE: "baseline"})),
-    )
-    .await;
+    create(&server, "namespaces", "", namespace("safe", json!({ENFORCE: "baseline"}))).await;
     let mut template = privileged("x");
     template.as_object_mut().unwrap().remove("kind");
     let template = json!({"metadata": {"labels": {"app": "x"}}, "spec": template["spec"]});
     let deployment = json!({"metadata": {"name": "d"}, "spec": {
         "selector": {"matchLabels": {"app": "x"}}, "template": template}});
-    let created = post(&server, &collection("deployments.apps", "safe"), deployment)
-        .await
-        .unwrap();
+    let created = post(&server, &collection("deployments.apps", "safe"), deployment).await.unwrap();
     assert_eq!(
         created.warnings,
         [
@@ -166,10 +152,7 @@ async fn external_ips_are_denied_by_default() {
     let status = post(&server, &services, service.clone()).await.unwrap_err();
     let message = "services \"s\" is forbidden: Use of external IPs is denied by admission control";
     assert_status(&status, Reason::Forbidden, message);
-    let options = Options {
-        allow_service_external_ips: true,
-        ..Options::default()
-    };
+    let options = Options { allow_service_external_ips: true, ..Options::default() };
     let server = testing::server_with_options(MemoryStore::default(), options).await;
     post(&server, &services, service).await.unwrap();
 }
@@ -177,9 +160,7 @@ async fn external_ips_are_denied_by_default() {
 #[tokio::test]
 async fn default_namespace_cannot_be_deleted() {
     let server = testing::server().await;
-    let status = delete(&server, &object("namespaces", "", "default"))
-        .await
-        .unwrap_err();
+    let status = delete(&server, &object("namespaces", "", "default")).await.unwrap_err();
     let message = "namespaces \"default\" is forbidden: this namespace may not be deleted";
     assert_status(&status, Reason::Forbidden, message);
 }

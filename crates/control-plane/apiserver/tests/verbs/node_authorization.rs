@@ -43,9 +43,7 @@ fn reason<T>(outcome: Result<T, Status>) -> Option<Reason> {
 async fn patch(server: &ApiServer, target: &Target, value: Value) -> Result<(), Status> {
     let options = WriteOptions::default();
     let (n1, body) = (node("n1"), Body::from(value));
-    let patched = server
-        .patch(&n1, target, PatchType::Merge, body, &options)
-        .await;
+    let patched = server.patch(&n1, target, PatchType::Merge, body, &options).await;
     patched.map(|_| ())
 }
 
@@ -80,13 +78,8 @@ async fn node_reads_only_objects_referenced_by_its_pods() {
         ("pods", "spec.nodeName=n1", None),
         ("pods", "spec.nodeName=n2", forbidden),
     ] {
-        let options = ListOptions {
-            field_selector: Some(fields.into()),
-            ..ListOptions::default()
-        };
-        let listed = server
-            .list(&n1, &collection(resource, "default"), &options)
-            .await;
+        let options = ListOptions { field_selector: Some(fields.into()), ..ListOptions::default() };
+        let listed = server.list(&n1, &collection(resource, "default"), &options).await;
         assert_eq!(reason(listed), expected, "{resource} {fields}");
     }
     let error = get_as(&server, &n1, &object("secrets", "default", "s2")).await;
@@ -116,10 +109,7 @@ async fn node_updates_are_restricted() {
         ),
     ] {
         let error = patch(&server, &own, change).await.unwrap_err();
-        assert_eq!(
-            error.message,
-            format!("nodes \"n1\" is forbidden: {message}")
-        );
+        assert_eq!(error.message, format!("nodes \"n1\" is forbidden: {message}"));
     }
     let label = json!({"metadata": {"labels": {"kubernetes.io/hostname": "n1", "mine": "x"}}});
     patch(&server, &own, label.clone()).await.unwrap();
@@ -128,11 +118,7 @@ async fn node_updates_are_restricted() {
     patch(&server, &status, ready.clone()).await.unwrap();
     let other = object("nodes", "", "n2");
     let error = patch(&server, &other, label).await.unwrap_err();
-    assert!(
-        error
-            .message
-            .ends_with("node \"n1\" is not allowed to modify node \"n2\"")
-    );
+    assert!(error.message.ends_with("node \"n1\" is not allowed to modify node \"n2\""));
     let error = patch(&server, &other.with(Subresource::Status), ready).await;
     assert_eq!(reason(error), Some(Reason::Forbidden));
     let removed = delete_as(&server, &node("n1"), &object("nodes", "", "n1")).await;
@@ -144,13 +130,8 @@ async fn node_writes_only_its_own_pods_and_lease() {
     let server = setup().await;
     let status = json!({"status": {"phase": "Running"}});
     let status_of = |name: &str| object("pods", "default", name).with(Subresource::Status);
-    patch(&server, &status_of("p1"), status.clone())
-        .await
-        .unwrap();
-    assert_eq!(
-        reason(patch(&server, &status_of("p2"), status).await),
-        Some(Reason::Forbidden)
-    );
+    patch(&server, &status_of("p1"), status.clone()).await.unwrap();
+    assert_eq!(reason(patch(&server, &status_of("p2"), status).await), Some(Reason::Forbidden));
     let evict = async |name: &str| {
         let target = object("pods", "default", name).with(Subresource::Eviction);
         let body = Body::from(json!({"metadata": {"name": name}}));
@@ -169,10 +150,7 @@ async fn node_writes_only_its_own_pods_and_lease() {
         let created = create_as(&server, &node("n1"), &target, body).await;
         reason(created)
     };
-    assert_eq!(
-        post("pods", "default", pod("x")).await,
-        Some(Reason::Forbidden)
-    );
+    assert_eq!(post("pods", "default", pod("x")).await, Some(Reason::Forbidden));
     let uid = fetch(&server, "nodes", "", "n1").await["metadata"]["uid"].clone();
     let mut mirror = pod("mirror");
     mirror["spec"]["nodeName"] = "n1".into();
@@ -183,26 +161,14 @@ async fn node_writes_only_its_own_pods_and_lease() {
     mirror["metadata"]["name"] = "thief".into();
     let mut with_claim = mirror.clone();
     with_claim["spec"]["resourceClaims"] = json!([{"name": "gpu", "resourceClaimName": "other"}]);
-    assert_eq!(
-        post("pods", "default", with_claim).await,
-        Some(Reason::Forbidden)
-    );
+    assert_eq!(post("pods", "default", with_claim).await, Some(Reason::Forbidden));
     mirror["spec"]["containers"][0]["envFrom"] = json!([{"secretRef": {"name": "s2"}}]);
-    assert_eq!(
-        post("pods", "default", mirror).await,
-        Some(Reason::Forbidden)
-    );
+    assert_eq!(post("pods", "default", mirror).await, Some(Reason::Forbidden));
     let leases = "leases.coordination.k8s.io";
     let lease = |name: &str| json!({"metadata": {"name": name}});
     assert_eq!(post(leases, "kube-node-lease", lease("n1")).await, None);
-    assert_eq!(
-        post(leases, "kube-node-lease", lease("n2")).await,
-        Some(Reason::Forbidden)
-    );
-    assert_eq!(
-        post(leases, "default", lease("n1")).await,
-        Some(Reason::Forbidden)
-    );
+    assert_eq!(post(leases, "kube-node-lease", lease("n2")).await, Some(Reason::Forbidden));
+    assert_eq!(post(leases, "default", lease("n1")).await, Some(Reason::Forbidden));
 }
 
 #[tokio::test]
@@ -223,8 +189,5 @@ async fn node_gets_tokens_only_for_its_own_pods() {
     assert_eq!(request_token(&n1, "a1", pod("p1", "")).await, forbidden);
     assert_eq!(request_token(&n1, "a1", pod("p1", &p2)).await, forbidden);
     assert_eq!(request_token(&n1, "a2", pod("p2", &p2)).await, forbidden);
-    assert_eq!(
-        request_token(&admin(), "a2", pod("p1", &p1)).await,
-        Some(Reason::BadRequest)
-    );
+    assert_eq!(request_token(&admin(), "a2", pod("p1", &p1)).await, Some(Reason::BadRequest));
 }

@@ -29,9 +29,7 @@ async fn next(events: &mut WatchStream) -> String {
         WatchEvent::Bookmark { .. } => return "bookmark".to_owned(),
     };
     let value = lease.value();
-    let seconds = value["spec"]["renewTime"]
-        .as_str()
-        .map(|time| &time[17..19]);
+    let seconds = value["spec"]["renewTime"].as_str().map(|time| &time[17..19]);
     format!("{sign}{} {}", lease.key.name, seconds.unwrap_or("stored"))
 }
 

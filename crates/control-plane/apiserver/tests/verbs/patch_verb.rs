@@ -16,32 +16,18 @@ async fn json_merge_and_strategic_patches_apply() {
     let web = object("deployments.apps", "default", "web");
     let ops = json!([{"op": "test", "path": "/spec/replicas", "value": 1},
         {"op": "replace", "path": "/spec/replicas", "value": 2}]);
-    assert_eq!(
-        patch(&server, &web, Json, ops.clone()).await.unwrap()["spec"]["replicas"],
-        2
-    );
+    assert_eq!(patch(&server, &web, Json, ops.clone()).await.unwrap()["spec"]["replicas"], 2);
     let status = patch(&server, &web, Json, ops).await.unwrap_err();
     assert_eq!(status.reason, Reason::Invalid);
     let merged = merge(&server, &web, json!({"metadata": {"labels": {"a": "b"}}})).await;
     assert_eq!(merged["metadata"]["labels"], json!({"a": "b"}));
     let sidecar = json!({"spec": {"template": {"spec": {"containers": [{"name": "side", "image": "busybox"}]}}}});
-    let both = patch(&server, &web, Strategic, sidecar.clone())
-        .await
-        .unwrap();
-    let containers = both["spec"]["template"]["spec"]["containers"]
-        .as_array()
-        .unwrap();
-    let names: Vec<&str> = containers
-        .iter()
-        .map(|c| c["name"].as_str().unwrap())
-        .collect();
+    let both = patch(&server, &web, Strategic, sidecar.clone()).await.unwrap();
+    let containers = both["spec"]["template"]["spec"]["containers"].as_array().unwrap();
+    let names: Vec<&str> = containers.iter().map(|c| c["name"].as_str().unwrap()).collect();
     assert_eq!(names, ["side", "app"]);
     let again = patch(&server, &web, Strategic, sidecar).await.unwrap();
-    assert_eq!(
-        revision(&again),
-        revision(&both),
-        "the same patch again writes nothing"
-    );
+    assert_eq!(revision(&again), revision(&both), "the same patch again writes nothing");
 }
 
 #[tokio::test]
@@ -53,10 +39,7 @@ async fn strategic_patch_ignores_kind_and_api_version() {
     // As Ansible's k8s_scale sends it.
     let change = |replicas: i64| json!({"kind": "Deployment", "metadata": {"name": "web"}, "spec": {"replicas": replicas}});
     let scaled = patch(&server, &scale, Strategic, change(3)).await.unwrap();
-    assert_eq!(
-        (&scaled["kind"], &scaled["spec"]["replicas"]),
-        (&json!("Scale"), &json!(3))
-    );
+    assert_eq!((&scaled["kind"], &scaled["spec"]["replicas"]), (&json!("Scale"), &json!(3)));
     let error = patch(&server, &scale, Merge, change(4)).await;
     assert_eq!(error.unwrap_err().reason, Reason::BadRequest);
 
@@ -74,9 +57,7 @@ async fn resource_version_in_patch_is_precondition() {
     let with = |value: &str, data: &str| json!({"metadata": {"resourceVersion": value}, "data": {"k": data}});
     let current = old["metadata"]["resourceVersion"].as_str().unwrap();
     merge(&server, &target, with(current, "1")).await;
-    let status = patch(&server, &target, Merge, with(current, "2"))
-        .await
-        .unwrap_err();
+    let status = patch(&server, &target, Merge, with(current, "2")).await.unwrap_err();
     assert_eq!(status.reason, Reason::Conflict);
 }
 
@@ -85,16 +66,13 @@ async fn patched_objects_are_validated_again() {
     let server = testing::server().await;
     create(&server, "pods", "default", pod("web")).await;
     let web = object("pods", "default", "web");
-    let status = patch(&server, &web, Merge, json!({"spec": {"nodeName": 3}}))
-        .await
-        .unwrap_err();
+    let status = patch(&server, &web, Merge, json!({"spec": {"nodeName": 3}})).await.unwrap_err();
     assert_eq!(status.reason, Reason::Invalid, "{}", status.message);
     let none = object("pods", "default", "none");
     let status = patch(&server, &none, Merge, json!({})).await.unwrap_err();
     assert_eq!(status.message, "pods \"none\" not found");
-    let status = patch(&server, &web, Strategic, json!({"metadata": {"name": "b"}}))
-        .await
-        .unwrap_err();
+    let status =
+        patch(&server, &web, Strategic, json!({"metadata": {"name": "b"}})).await.unwrap_err();
     assert_eq!(status.reason, Reason::BadRequest);
     for nothing in [json!([]), json!("x"), json!(null)] {
         let whole = json!([{"op": "replace", "path": "", "value": nothing}]);
@@ -116,41 +94,20 @@ async fn patched_metadata_is_validated() {
             Reason::Invalid,
             "metadata.generateName: Invalid value",
         ),
-        (
-            json!({"name": null}),
-            Reason::BadRequest,
-            "name must be provided",
-        ),
-        (
-            json!({"uid": "other"}),
-            Reason::Invalid,
-            "metadata.uid: Invalid value",
-        ),
-        (
-            json!({"finalizers": ["a b/c"]}),
-            Reason::Invalid,
-            "metadata.finalizers: Invalid value",
-        ),
-        (
-            json!({"finalizers": ["mine"]}),
-            Reason::Invalid,
-            "nor is it fully qualified",
-        ),
+        (json!({"name": null}), Reason::BadRequest, "name must be provided"),
+        (json!({"uid": "other"}), Reason::Invalid, "metadata.uid: Invalid value"),
+        (json!({"finalizers": ["a b/c"]}), Reason::Invalid, "metadata.finalizers: Invalid value"),
+        (json!({"finalizers": ["mine"]}), Reason::Invalid, "nor is it fully qualified"),
     ] {
-        let status = patch(&server, &target, Merge, json!({"metadata": metadata}))
-            .await
-            .unwrap_err();
+        let status =
+            patch(&server, &target, Merge, json!({"metadata": metadata})).await.unwrap_err();
         assert_eq!(status.reason, reason, "{status}");
         assert!(status.message.contains(message), "{status}");
     }
     let owner =
         json!({"apiVersion": "v1", "kind": "Node", "name": "n", "uid": "u", "controller": true});
-    let patched = merge(
-        &server,
-        &target,
-        json!({"metadata": {"ownerReferences": [owner, owner]}}),
-    )
-    .await;
+    let patched =
+        merge(&server, &target, json!({"metadata": {"ownerReferences": [owner, owner]}})).await;
     assert_eq!(patched["metadata"]["ownerReferences"], json!([owner]));
 }
 
@@ -175,10 +132,7 @@ async fn patched_budget_keeps_its_revision_and_the_nulls_of_its_selector() {
     let refused = patch(&server, &web, Merge, unconditional).await;
     assert_eq!(refused.unwrap_err().reason, Reason::Invalid);
     let patched = patch(&server, &web, Strategic, selecting(json!(null))).await;
-    assert_eq!(
-        patched.unwrap()["spec"]["selector"],
-        json!({"matchLabels": {"app": ""}})
-    );
+    assert_eq!(patched.unwrap()["spec"]["selector"], json!({"matchLabels": {"app": ""}}));
 }
 
 #[tokio::test]

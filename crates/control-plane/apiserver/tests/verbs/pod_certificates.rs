@@ -31,13 +31,8 @@ async fn refusal(
     value: &Value,
 ) -> String {
     let (target, body) = (collection(resource, namespace), Body::from(value.clone()));
-    let created = server
-        .create(context, &target, body, &WriteOptions::default())
-        .await;
-    created
-        .err()
-        .map(|status| status.message)
-        .unwrap_or_default()
+    let created = server.create(context, &target, body, &WriteOptions::default()).await;
+    created.err().map(|status| status.message).unwrap_or_default()
 }
 
 async fn allow_jane(server: &ApiServer, verb: &str, resource: &str, names: &[&str]) {
@@ -53,13 +48,7 @@ async fn allow_jane(server: &ApiServer, verb: &str, resource: &str, names: &[&st
     let binding = json!({
         "metadata": metadata, "roleRef": {"kind": "ClusterRole", "name": verb}, "subjects": [{"kind": "User", "name": "jane"}],
     });
-    create(
-        server,
-        "clusterrolebindings.rbac.authorization.k8s.io",
-        "",
-        binding,
-    )
-    .await;
+    create(server, "clusterrolebindings.rbac.authorization.k8s.io", "", binding).await;
 }
 
 /// Creates the pod `web` on the node `n1`, and returns a true request for it.
@@ -73,9 +62,8 @@ async fn request_for_new_pod(server: &ApiServer) -> Value {
     web["spec"]["volumes"] = json!([{"name": "v", "projected": {"sources": [source]}}]);
     (web["spec"]["nodeName"], web["spec"]["serviceAccountName"]) = (json!("n1"), json!("web"));
     create(server, "pods", "default", web).await;
-    let stub = CertificateParams::default()
-        .serialize_request(&KeyPair::generate().unwrap())
-        .unwrap();
+    let stub =
+        CertificateParams::default().serialize_request(&KeyPair::generate().unwrap()).unwrap();
     json!({"metadata": {"name": "r"}, "spec": {
         "signerName": SIGNER, "stubPKCS10Request": STANDARD.encode(stub.der()),
         "podName": "web", "podUID": uid(server, "pods", "default", "web"),
@@ -99,72 +87,37 @@ async fn node_requests_certificates_only_as_its_pods_ask_for_them() {
         ("n2", json!({}), "is not the requesting node"),
         ("n2", other_node, "is not running on the requesting node"),
         ("n1", json!({"podUID": "x"}), "the UID in spec.podUID"),
-        (
-            "n1",
-            json!({"serviceAccountUID": "x"}),
-            "the UID in spec.serviceAccountUID",
-        ),
-        (
-            "n1",
-            json!({"serviceAccountName": "default"}),
-            "is not the service account of the pod",
-        ),
-        (
-            "n1",
-            json!({"signerName": "example.com/admin"}),
-            "no podCertificate volume source",
-        ),
+        ("n1", json!({"serviceAccountUID": "x"}), "the UID in spec.serviceAccountUID"),
+        ("n1", json!({"serviceAccountName": "default"}), "is not the service account of the pod"),
+        ("n1", json!({"signerName": "example.com/admin"}), "no podCertificate volume source"),
     ] {
         let mut request = valid.clone();
-        request["spec"]
-            .as_object_mut()
-            .unwrap()
-            .extend(changes.as_object().unwrap().clone());
+        request["spec"].as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
         let message = refusal(&server, &node(asker), REQUESTS, "default", &request).await;
         assert!(message.contains(expected), "{changes}: {message}");
     }
-    assert_eq!(
-        refusal(&server, &node("n1"), REQUESTS, "default", &valid).await,
-        ""
-    );
+    assert_eq!(refusal(&server, &node("n1"), REQUESTS, "default", &valid).await, "");
     let target = object(REQUESTS, "default", "r");
     assert!(get_as(&server, &node("n1"), &target).await.is_ok());
     let refused = get_as(&server, &node("n2"), &target).await;
-    assert_eq!(
-        refused.err().map(|status| status.reason),
-        Some(Reason::Forbidden)
-    );
+    assert_eq!(refused.err().map(|status| status.reason), Some(Reason::Forbidden));
 }
 
 #[tokio::test]
 async fn answering_a_request_requires_the_right_to_sign() {
     let server = testing::server().await;
     let request = request_for_new_pod(&server).await;
-    assert_eq!(
-        refusal(&server, &admin(), REQUESTS, "default", &request).await,
-        ""
-    );
+    assert_eq!(refusal(&server, &admin(), REQUESTS, "default", &request).await, "");
     let target = object(REQUESTS, "default", "r").with(Subresource::Status);
     let deny = async || {
         let condition = json!({"type": "Denied", "status": "True", "reason": "No", "lastTransitionTime": "2026-01-01T00:00:00Z"});
         let body = Body::from(json!({"status": {"conditions": [condition]}}));
-        let patched = server
-            .patch(
-                &jane(),
-                &target,
-                PatchType::Merge,
-                body,
-                &WriteOptions::default(),
-            )
-            .await;
+        let patched =
+            server.patch(&jane(), &target, PatchType::Merge, body, &WriteOptions::default()).await;
         patched.err().map(|status| status.message)
     };
     allow_jane(&server, "patch", "podcertificaterequests/status", &[]).await;
-    assert!(
-        deny()
-            .await
-            .is_some_and(|message| message.contains("not permitted to sign"))
-    );
+    assert!(deny().await.is_some_and(|message| message.contains("not permitted to sign")));
     allow_jane(&server, "sign", "signers", &[SIGNER]).await;
     assert_eq!(deny().await, None);
 }
@@ -174,10 +127,7 @@ async fn bundle_of_a_signer_requires_the_right_to_attest() {
     let server = testing::server().await;
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let pem = params
-        .self_signed(&KeyPair::generate().unwrap())
-        .unwrap()
-        .pem();
+    let pem = params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem();
     let plain = json!({"metadata": {"name": "a"}, "spec": {"trustBundle": pem}});
     let signed = json!({"metadata": {"name": "example.com:mesh:a"}, "spec": {"signerName": SIGNER, "trustBundle": pem}});
     allow_jane(&server, "create", "clustertrustbundles", &[]).await;

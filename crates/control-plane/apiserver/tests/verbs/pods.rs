@@ -66,18 +66,12 @@ async fn pod_is_bound_only_once() {
     let status = object("pods", "default", "web").with(Subresource::Status);
     let nominated = json!({"status": {"nominatedNodeName": "n1"}});
     merge(&server, &status, nominated).await;
-    assert_eq!(
-        bind(&server, "web", binding_to("n1")).await.unwrap()["status"],
-        "Success"
-    );
+    assert_eq!(bind(&server, "web", binding_to("n1")).await.unwrap()["status"], "Success");
     let web = fetch(&server, "pods", "default", "web").await;
     assert_eq!(web["spec"]["nodeName"], "n1");
     assert!(web["status"]["nominatedNodeName"].is_null());
     let conditions = web["status"]["conditions"].as_array().unwrap();
-    let scheduled = conditions
-        .iter()
-        .find(|c| c["type"] == "PodScheduled")
-        .unwrap();
+    let scheduled = conditions.iter().find(|c| c["type"] == "PodScheduled").unwrap();
     assert_eq!(scheduled["status"], "True");
     let status = bind(&server, "web", binding_to("n2")).await.unwrap_err();
     assert_eq!(status.reason, Reason::Conflict);
@@ -114,16 +108,10 @@ async fn rejects_invalid_bindings() {
         (json!({"kind": "Pod"}), Reason::BadRequest),
     ];
     for (binding, reason) in cases {
-        assert_eq!(
-            bind(&server, "web", binding).await.unwrap_err().reason,
-            reason
-        );
+        assert_eq!(bind(&server, "web", binding).await.unwrap_err().reason, reason);
     }
     assert_eq!(
-        bind(&server, "none", json!({"target": {"name": "n1"}}))
-            .await
-            .unwrap_err()
-            .reason,
+        bind(&server, "none", json!({"target": {"name": "n1"}})).await.unwrap_err().reason,
         Reason::NotFound
     );
 }
@@ -135,10 +123,7 @@ async fn logs_of_a_pod_without_a_node_are_empty_and_options_are_checked() {
     let web = object("pods", "default", "web");
     let logs = async |options| server.logs(&admin(), &web, options).await;
     assert!(logs(LogOptions::default()).await.is_ok());
-    let bad = LogOptions {
-        tail_lines: Some(-1),
-        ..LogOptions::default()
-    };
+    let bad = LogOptions { tail_lines: Some(-1), ..LogOptions::default() };
     let status = logs(bad).await.err().unwrap();
     assert_eq!(status.details.unwrap().causes[0].field, "tailLines");
     bind(&server, "web", binding_to("n1")).await.unwrap();
@@ -154,40 +139,27 @@ async fn ephemeral_container_is_added_and_immutable() {
     // What kubectl debug sends.
     let patch = json!({"spec": {"ephemeralContainers": [{"name": "d", "image": "busybox", "stdin": true, "tty": true,
         "targetContainerName": "app", "resources": {}}]}});
-    let options = WriteOptions {
-        field_manager: Some("kubectl-debug".into()),
-        ..WriteOptions::default()
-    };
+    let options =
+        WriteOptions { field_manager: Some("kubectl-debug".into()), ..WriteOptions::default() };
     let strategic = PatchType::Strategic;
-    let patched = server
-        .patch(&admin(), &target, strategic, Body::from(patch), &options)
-        .await;
+    let patched = server.patch(&admin(), &target, strategic, Body::from(patch), &options).await;
     let web = patched.unwrap().object.value();
     assert_eq!(web["kind"], "Pod");
-    assert_eq!(
-        web["spec"]["ephemeralContainers"][0]["imagePullPolicy"],
-        "Always"
-    );
+    assert_eq!(web["spec"]["ephemeralContainers"][0]["imagePullPolicy"], "Always");
     assert_eq!(web["metadata"]["generation"], 2);
     let entries = web["metadata"]["managedFields"].as_array().unwrap();
-    let entry = entries
-        .iter()
-        .find(|entry| entry["manager"] == "kubectl-debug");
+    let entry = entries.iter().find(|entry| entry["manager"] == "kubectl-debug");
     assert_eq!(entry.unwrap()["subresource"], "ephemeralcontainers");
     let mut changed = web.clone();
     changed["spec"]["ephemeralContainers"][0]["image"] = json!("other");
-    let updated = server
-        .update(&admin(), &target, Body::from(changed.clone()), &options)
-        .await;
+    let updated = server.update(&admin(), &target, Body::from(changed.clone()), &options).await;
     let error = updated.unwrap_err();
     assert_eq!(error.reason, Reason::Invalid);
     let message = "existing ephemeral containers \"d\" may not be changed";
     assert_contains(&error, message);
     // An update of the main resource cannot change it either.
     let target = object("pods", "default", "web");
-    let updated = server
-        .update(&admin(), &target, Body::from(changed), &options)
-        .await;
+    let updated = server.update(&admin(), &target, Body::from(changed), &options).await;
     let error = updated.unwrap_err();
     let message = "pod updates may not change fields other than";
     assert_contains(&error, message);
@@ -228,10 +200,7 @@ async fn resize_respects_quotas_and_limit_ranges() {
                 "exceeded quota: q, requested: requests.cpu=1, used: requests.cpu=2, limited: requests.cpu=2",
             ),
         ),
-        (
-            "50m",
-            Some("minimum cpu usage per Container is 100m, but request is 50m"),
-        ),
+        ("50m", Some("minimum cpu usage per Container is 100m, but request is 50m")),
     ] {
         let patch = json!({"spec": {"containers": [{"name": "app", "resources": {"requests": {"cpu": cpu}}}]}});
         let patched = super::patch(&server, &target, PatchType::Strategic, patch).await;

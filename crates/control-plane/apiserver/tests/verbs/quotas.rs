@@ -42,16 +42,10 @@ async fn concurrent_creates_on_two_replicas_never_exceed_quota() {
     quota(&server, json!({"pods": "10", "count/pods": "50"})).await;
     let other = ApiServer::new(memory, server.options().clone());
     let creates = (0..100).map(|number| {
-        let server = if number % 2 == 0 {
-            server.clone()
-        } else {
-            other.clone()
-        };
+        let server = if number % 2 == 0 { server.clone() } else { other.clone() };
         spawn(TaskKind::Request, async move {
             let pods = collection("pods", "default");
-            post(&server, &pods, pod(&format!("p{number}")))
-                .await
-                .map(drop)
+            post(&server, &pods, pod(&format!("p{number}"))).await.map(drop)
         })
     });
     let mut n_created = 0;
@@ -63,10 +57,7 @@ async fn concurrent_creates_on_two_replicas_never_exceed_quota() {
     }
     assert_eq!(n_created, 10);
     assert_eq!(server.store().snapshot().count(PODS), 10);
-    assert_eq!(
-        used(&server).await,
-        json!({"pods": "10", "count/pods": "10"})
-    );
+    assert_eq!(used(&server).await, json!({"pods": "10", "count/pods": "10"}));
 }
 
 #[tokio::test]
@@ -95,14 +86,9 @@ async fn create_rechecks_quota_after_conflict() {
     let server = testing::server_over(memory.clone()).await;
     quota(&server, json!({"pods": "1"})).await;
     let snapshot = server.store().snapshot();
-    let stored = snapshot
-        .find(&ResourceId::new(QUOTAS), "default", "q")
-        .unwrap();
+    let stored = snapshot.find(&ResourceId::new(QUOTAS), "default", "q").unwrap();
     let mut taken = stored.value();
-    taken["metadata"]
-        .as_object_mut()
-        .unwrap()
-        .remove("resourceVersion");
+    taken["metadata"].as_object_mut().unwrap().remove("resourceVersion");
     taken["status"]["used"]["pods"] = json!("1");
     let update = kontiki_registry::testing::update_op(
         &kontiki_kinds::core::resource_quota::KIND,
@@ -121,29 +107,17 @@ async fn updates_are_charged_and_dry_runs_only_checked() {
     quota(&server, json!({"services": "2", "services.nodeports": "1"})).await;
     let services = collection("services", "default");
     let service_of_type = |name: &str, kind: &str| json!({"metadata": {"name": name}, "spec": {"type": kind, "ports": [{"port": 80}]}});
-    let created = post(&server, &services, service_of_type("a", "ClusterIP"))
-        .await
-        .unwrap();
+    let created = post(&server, &services, service_of_type("a", "ClusterIP")).await.unwrap();
     let mut service = created.object.value();
     service["spec"]["type"] = json!("NodePort");
-    put(&server, &object("services", "default", "a"), service)
-        .await
-        .unwrap();
+    put(&server, &object("services", "default", "a"), service).await.unwrap();
     let expected = json!({"services": "1", "services.nodeports": "1"});
     assert_eq!(used(&server).await, expected);
-    let dry = WriteOptions {
-        dry_run: true,
-        ..WriteOptions::default()
-    };
+    let dry = WriteOptions { dry_run: true, ..WriteOptions::default() };
     let attempt = |kind: &str| Body::from(service_of_type("b", kind));
-    server
-        .create(&admin(), &services, attempt("ClusterIP"), &dry)
-        .await
-        .unwrap();
+    server.create(&admin(), &services, attempt("ClusterIP"), &dry).await.unwrap();
     assert_eq!(used(&server).await, expected);
-    let error = server
-        .create(&admin(), &services, attempt("NodePort"), &dry)
-        .await;
+    let error = server.create(&admin(), &services, attempt("NodePort"), &dry).await;
     assert!(is_exceeded(&error.unwrap_err()));
 }
 
@@ -159,20 +133,11 @@ async fn batch_is_charged_atomically() {
         };
         names.iter().map(create).collect()
     };
-    let outcomes = server
-        .transact(&admin(), batch(&["a", "b", "c"]))
-        .await
-        .unwrap();
-    assert!(
-        matches!(&outcomes[2], Outcome::Failed(status) if is_exceeded(status)),
-        "{outcomes:?}"
-    );
+    let outcomes = server.transact(&admin(), batch(&["a", "b", "c"])).await.unwrap();
+    assert!(matches!(&outcomes[2], Outcome::Failed(status) if is_exceeded(status)), "{outcomes:?}");
     assert_eq!(used(&server).await, json!({"pods": "0"}));
     let outcomes = server.transact(&admin(), batch(&["a", "b"])).await.unwrap();
-    assert!(
-        matches!(outcomes[..], [Outcome::Done(_), Outcome::Done(_)]),
-        "{outcomes:?}"
-    );
+    assert!(matches!(outcomes[..], [Outcome::Done(_), Outcome::Done(_)]), "{outcomes:?}");
     assert_eq!(used(&server).await, json!({"pods": "2"}));
 }
 
@@ -180,10 +145,7 @@ async fn batch_is_charged_atomically() {
 async fn writes_of_one_plan_are_charged_together() {
     let server = testing::server().await;
     quota(&server, json!({"pods": "2"})).await;
-    let actor = Actor::Controller {
-        name: "replicaset-controller",
-        field_manager: "test",
-    };
+    let actor = Actor::Controller { name: "replicaset-controller", field_manager: "test" };
     let registry = component(&server.store().snapshot(), 0, 0, actor.clone()).registry;
     let mut controller = Component::new(registry, actor, std::sync::Arc::new(server));
     let mut admitted = Vec::new();
@@ -191,20 +153,13 @@ async fn writes_of_one_plan_are_charged_together() {
     for name in ["a", "Invalid", "b", "c"] {
         let mut object = pod(name);
         object["metadata"]["namespace"] = "default".into();
-        let created = controller
-            .create(
-                &kontiki_kinds::core::pod::KIND,
-                object,
-                Ownership::AllFields,
-            )
-            .await;
+        let created =
+            controller.create(&kontiki_kinds::core::pod::KIND, object, Ownership::AllFields).await;
         admitted.push(created.is_ok());
     }
     let ops = controller.charges;
     assert_eq!((admitted, ops.len()), (vec![true, false, true, false], 1));
-    let kontiki_state::Op::Update { bytes, .. } = &ops[0] else {
-        panic!("{ops:?}")
-    };
+    let kontiki_state::Op::Update { bytes, .. } = &ops[0] else { panic!("{ops:?}") };
     let quota: Value = serde_json::from_slice(bytes).unwrap();
     assert_eq!(quota["status"]["used"], json!({"pods": "2"}));
 }

@@ -38,13 +38,8 @@ async fn list(
     namespace: &str,
     fields: &str,
 ) -> Result<(), Reason> {
-    let options = ListOptions {
-        field_selector: Some(fields.to_owned()),
-        ..ListOptions::default()
-    };
-    let listed = server
-        .list(&jane(), &collection(resource, namespace), &options)
-        .await;
+    let options = ListOptions { field_selector: Some(fields.to_owned()), ..ListOptions::default() };
+    let listed = server.list(&jane(), &collection(resource, namespace), &options).await;
     listed.map(|_| ()).map_err(|status| status.reason)
 }
 
@@ -59,43 +54,25 @@ async fn lagging_replica_catches_up_before_denying() {
     bound["subjects"][0]["apiGroup"] = json!("rbac.authorization.k8s.io");
     let mut granted = role("pods", rules);
     granted["metadata"]["uid"] = json!("u1");
-    let ops = vec![
-        creation(ROLES, "default", granted),
-        creation(BINDINGS, "default", bound),
-    ];
+    let ops = vec![creation(ROLES, "default", granted), creation(BINDINGS, "default", bound)];
     memory.lag_behind(Proposal::batch(ops));
     let listed = list(&server, "pods", "default", "").await;
     assert_eq!(listed, Ok(()));
-    assert_eq!(
-        list(&server, "secrets", "default", "").await,
-        Err(Reason::Forbidden)
-    );
+    assert_eq!(list(&server, "secrets", "default", "").await, Err(Reason::Forbidden));
 }
 
 #[tokio::test]
 async fn bindings_apply_immediately_until_role_is_deleted() {
     let server = testing::server().await;
-    assert_eq!(
-        list(&server, "pods", "default", "").await,
-        Err(Reason::Forbidden)
-    );
+    assert_eq!(list(&server, "pods", "default", "").await, Err(Reason::Forbidden));
     let rules = json!([{"verbs": ["list"], "apiGroups": [""], "resources": ["pods"]},
         {"verbs": ["get", "list"], "apiGroups": [""], "resources": ["secrets"], "resourceNames": ["a"]}]);
     grant(&server, "reader", rules).await;
     assert_eq!(list(&server, "pods", "default", "").await, Ok(()));
     assert_eq!(list(&server, "pods", "", "").await, Err(Reason::Forbidden));
-    assert_eq!(
-        list(&server, "pods", "other", "").await,
-        Err(Reason::Forbidden)
-    );
-    assert_eq!(
-        list(&server, "secrets", "default", "").await,
-        Err(Reason::Forbidden)
-    );
-    assert_eq!(
-        list(&server, "secrets", "default", "metadata.name=a").await,
-        Ok(())
-    );
+    assert_eq!(list(&server, "pods", "other", "").await, Err(Reason::Forbidden));
+    assert_eq!(list(&server, "secrets", "default", "").await, Err(Reason::Forbidden));
+    assert_eq!(list(&server, "secrets", "default", "metadata.name=a").await, Ok(()));
     assert_eq!(
         list(&server, "secrets", "default", "metadata.name=b").await,
         Err(Reason::Forbidden)
@@ -122,9 +99,7 @@ async fn delete_collection_ignores_resource_name_grants() {
         ..ListOptions::default()
     };
     let delete = async || {
-        let deleted = server
-            .delete_collection(&jane(), &secrets, &options, &select)
-            .await;
+        let deleted = server.delete_collection(&jane(), &secrets, &options, &select).await;
         deleted.map(|_| ()).map_err(|status| status.reason)
     };
     let rule = json!({"verbs": ["deletecollection"], "apiGroups": [""], "resources": ["secrets"]});
@@ -188,12 +163,8 @@ async fn rbac_rejects_privilege_escalation() {
     let more =
         json!([{"verbs": ["get", "list"], "apiGroups": [""], "resources": ["pods", "secrets"]}]);
     let roles = collection(ROLES, "default");
-    create_as(&server, &jane(), &roles, role("own", own))
-        .await
-        .unwrap();
-    let error = create_as(&server, &jane(), &roles, role("more", more.clone()))
-        .await
-        .unwrap_err();
+    create_as(&server, &jane(), &roles, role("own", own)).await.unwrap();
+    let error = create_as(&server, &jane(), &roles, role("more", more.clone())).await.unwrap_err();
     assert_eq!(error.reason, Reason::Forbidden);
     assert_eq!(
         error.message,
@@ -204,22 +175,12 @@ async fn rbac_rejects_privilege_escalation() {
     );
     let patch = Body::from(json!({"rules": more}));
     let target = object(ROLES, "default", "own");
-    let patched = server
-        .patch(
-            &jane(),
-            &target,
-            PatchType::Merge,
-            patch,
-            &WriteOptions::default(),
-        )
-        .await;
+    let patched =
+        server.patch(&jane(), &target, PatchType::Merge, patch, &WriteOptions::default()).await;
     assert_eq!(patched.unwrap_err().reason, Reason::Forbidden);
     let labelled = Body::from(json!({"metadata": {"finalizers": ["example.com/x"]}}));
     let options = WriteOptions::default();
-    server
-        .patch(&jane(), &target, PatchType::Merge, labelled, &options)
-        .await
-        .unwrap();
+    server.patch(&jane(), &target, PatchType::Merge, labelled, &options).await.unwrap();
 
     create(&server, ROLES, "default", role("strong", more)).await;
     let bindings = collection(BINDINGS, "default");
@@ -242,27 +203,15 @@ async fn aggregation_rule_requires_cluster_admin() {
     let rules = json!([{"verbs": ["create"], "apiGroups": ["rbac.authorization.k8s.io"],
         "resources": ["clusterroles"]}]);
     create(&server, CLUSTER_ROLES, "", role("maker", rules)).await;
-    create(
-        &server,
-        CLUSTER_BINDINGS,
-        "",
-        binding("maker", "ClusterRole", "maker"),
-    )
-    .await;
+    create(&server, CLUSTER_BINDINGS, "", binding("maker", "ClusterRole", "maker")).await;
     let mut aggregating = role("all", json!([]));
     aggregating["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": {"a": "b"}}]});
     let roles = collection(CLUSTER_ROLES, "");
-    let error = create_as(&server, &jane(), &roles, aggregating.clone())
-        .await
-        .unwrap_err();
+    let error = create_as(&server, &jane(), &roles, aggregating.clone()).await.unwrap_err();
     assert!(
-        error
-            .message
-            .ends_with("must have cluster-admin privileges to use the aggregationRule")
+        error.message.ends_with("must have cluster-admin privileges to use the aggregationRule")
     );
-    create_as(&server, &admin(), &roles, aggregating)
-        .await
-        .unwrap();
+    create_as(&server, &admin(), &roles, aggregating).await.unwrap();
 }
 
 async fn review(
@@ -284,41 +233,23 @@ async fn access_reviews_match_authorizer() {
     grant(&server, "reader", rules).await;
     let access = "subjectaccessreviews.authorization.k8s.io";
     let spec_for = |verb: &str| json!({"user": "jane", "resourceAttributes": {"namespace": "default", "verb": verb, "resource": "pods"}});
-    let yes = review(&server, &admin(), access, "", spec_for("get"))
-        .await
-        .unwrap();
+    let yes = review(&server, &admin(), access, "", spec_for("get")).await.unwrap();
     let reason =
         "RBAC: allowed by RoleBinding \"reader/default\" of Role \"reader\" to User \"jane\"";
     assert_eq!(yes, json!({"allowed": true, "reason": reason}));
-    let no = review(&server, &admin(), access, "", spec_for("list"))
-        .await
-        .unwrap();
+    let no = review(&server, &admin(), access, "", spec_for("list")).await.unwrap();
     assert_eq!(no, json!({"allowed": false}));
-    let wrong = review(&server, &admin(), access, "", json!({"user": "x"}))
-        .await
-        .unwrap_err();
+    let wrong = review(&server, &admin(), access, "", json!({"user": "x"})).await.unwrap_err();
     assert_eq!(wrong.reason, Reason::Invalid);
-    assert_contains(
-        &wrong,
-        "exactly one of nonResourceAttributes or resourceAttributes",
-    );
+    assert_contains(&wrong, "exactly one of nonResourceAttributes or resourceAttributes");
     let local = "localsubjectaccessreviews.authorization.k8s.io";
-    let elsewhere = review(&server, &admin(), local, "other", spec_for("get"))
-        .await
-        .unwrap_err();
+    let elsewhere = review(&server, &admin(), local, "other", spec_for("get")).await.unwrap_err();
     assert_contains(&elsewhere, "must match metadata.namespace");
     // Creating a SelfSubjectAccessReview needs a permission too.
     let own = "selfsubjectaccessreviews.authorization.k8s.io";
     let path = json!({"nonResourceAttributes": {"verb": "get", "path": "/metrics"}});
-    assert!(
-        review(&server, &jane(), own, "", path.clone())
-            .await
-            .is_err()
-    );
-    assert_eq!(
-        review(&server, &admin(), own, "", path).await.unwrap(),
-        json!({"allowed": true})
-    );
+    assert!(review(&server, &jane(), own, "", path.clone()).await.is_err());
+    assert_eq!(review(&server, &admin(), own, "", path).await.unwrap(), json!({"allowed": true}));
 }
 
 #[tokio::test]
@@ -327,44 +258,22 @@ async fn rules_and_token_reviews_return_status() {
     let all = json!([{"verbs": ["create"], "apiGroups": ["authorization.k8s.io"], "resources": ["*"]},
         {"verbs": ["get"], "nonResourceURLs": ["/metrics"]}]);
     create(&server, CLUSTER_ROLES, "", role("asker", all)).await;
-    create(
-        &server,
-        CLUSTER_BINDINGS,
-        "",
-        binding("asker", "ClusterRole", "asker"),
-    )
-    .await;
+    create(&server, CLUSTER_BINDINGS, "", binding("asker", "ClusterRole", "asker")).await;
     let rules = "selfsubjectrulesreviews.authorization.k8s.io";
-    let status = review(&server, &jane(), rules, "", json!({"namespace": "default"}))
+    let status =
+        review(&server, &jane(), rules, "", json!({"namespace": "default"})).await.unwrap();
+    assert_eq!(status["resourceRules"][0]["resources"], json!(["*"]));
+    assert_eq!(status["nonResourceRules"][0]["nonResourceURLs"], json!(["/metrics"]));
+    assert_eq!(status["incomplete"], false);
+    assert!(review(&server, &jane(), rules, "", json!({})).await.is_err());
+    let tokens = "tokenreviews.authentication.k8s.io";
+    let existing = review(&server, &admin(), tokens, "", json!({"token": testing::PLAIN_TOKEN}))
         .await
         .unwrap();
-    assert_eq!(status["resourceRules"][0]["resources"], json!(["*"]));
-    assert_eq!(
-        status["nonResourceRules"][0]["nonResourceURLs"],
-        json!(["/metrics"])
-    );
-    assert_eq!(status["incomplete"], false);
-    assert!(
-        review(&server, &jane(), rules, "", json!({}))
-            .await
-            .is_err()
-    );
-    let tokens = "tokenreviews.authentication.k8s.io";
-    let existing = review(
-        &server,
-        &admin(),
-        tokens,
-        "",
-        json!({"token": testing::PLAIN_TOKEN}),
-    )
-    .await
-    .unwrap();
     assert_eq!(
         (&existing["authenticated"], &existing["user"]["username"]),
         (&json!(true), &json!("jane"))
     );
-    let unknown = review(&server, &admin(), tokens, "", json!({"token": "x"}))
-        .await
-        .unwrap();
+    let unknown = review(&server, &admin(), tokens, "", json!({"token": "x"})).await.unwrap();
     assert_eq!(unknown["error"], "invalid bearer token");
 }

@@ -19,9 +19,7 @@ async fn applied_scale_conflicts_with_the_owner_of_the_replicas() {
     let web = object("deployments.apps", "default", "web");
     let target = web.clone().with(Subresource::Scale);
     let one = scale(json!({"replicas": 1}));
-    let conflict = apply(&server, &target, "scaler", one.clone())
-        .await
-        .unwrap_err();
+    let conflict = apply(&server, &target, "scaler", one.clone()).await.unwrap_err();
     assert_eq!(conflict.reason, Reason::Conflict);
     assert_contains(&conflict, "using apps/v1: .spec.replicas");
 
@@ -37,9 +35,7 @@ async fn applied_scale_conflicts_with_the_owner_of_the_replicas() {
     assert_eq!(entry["fieldsV1"], json!({"f:spec": {"f:replicas": {}}}));
     assert_eq!(stored["spec"]["replicas"], 1);
 
-    apply(&server, &target, "scaler", scale(json!({"replicas": 0})))
-        .await
-        .unwrap();
+    apply(&server, &target, "scaler", scale(json!({"replicas": 0}))).await.unwrap();
     assert_eq!(get(&server, &web).await.unwrap()["spec"]["replicas"], 0);
 }
 
@@ -53,13 +49,7 @@ async fn misspelled_and_oversized_replicas_are_reported() {
     let oversized = json!({"spec": {"replicas": 1_u64 << 31}});
     let error = patch(&server, &target, PatchType::Merge, oversized).await;
     assert_eq!(error.unwrap_err().reason, Reason::Invalid);
-    let (body, options) = (
-        Body::from(scale(json!({"replica": 3}))),
-        WriteOptions::default(),
-    );
+    let (body, options) = (Body::from(scale(json!({"replica": 3}))), WriteOptions::default());
     let written = server.update(&admin(), &target, body, &options).await;
-    assert_eq!(
-        written.unwrap().warnings,
-        ["unknown field \"spec.replica\""]
-    );
+    assert_eq!(written.unwrap().warnings, ["unknown field \"spec.replica\""]);
 }

@@ -13,33 +13,22 @@ fn map(data: Value) -> Value {
 
 fn owned(object: &Value, manager: &str) -> Value {
     let entries = object["metadata"]["managedFields"].as_array().unwrap();
-    entries
-        .iter()
-        .find(|e| e["manager"] == manager)
-        .map_or(Value::Null, |e| e["fieldsV1"].clone())
+    entries.iter().find(|e| e["manager"] == manager).map_or(Value::Null, |e| e["fieldsV1"].clone())
 }
 
 #[tokio::test]
 async fn apply_creates_and_is_idempotent() {
     let server = testing::server().await;
     let target = object("configmaps", "default", "a");
-    let options = WriteOptions {
-        field_manager: Some("m".into()),
-        ..WriteOptions::default()
-    };
+    let options = WriteOptions { field_manager: Some("m".into()), ..WriteOptions::default() };
     let body = Body::from(map(json!({"x": "1"})));
     let format = PatchType::Apply { force: false };
-    let written = server
-        .patch(&testing::admin(), &target, format, body, &options)
-        .await
-        .unwrap();
+    let written = server.patch(&testing::admin(), &target, format, body, &options).await.unwrap();
     assert!(written.created);
     let first = written.object.value();
     assert_eq!(owned(&first, "m"), json!({"f:data": {"f:x": {}}}));
     assert_eq!(first["metadata"]["managedFields"][0]["operation"], "Apply");
-    let again = apply(&server, &target, "m", map(json!({"x": "1"})))
-        .await
-        .unwrap();
+    let again = apply(&server, &target, "m", map(json!({"x": "1"}))).await.unwrap();
     assert_eq!(again, first);
 }
 
@@ -47,21 +36,10 @@ async fn apply_creates_and_is_idempotent() {
 async fn omitted_fields_are_removed_unless_shared() {
     let server = testing::server().await;
     let target = object("configmaps", "default", "a");
-    apply(
-        &server,
-        &target,
-        "one",
-        map(json!({"x": "1", "y": "1", "z": "1"})),
-    )
-    .await
-    .unwrap();
-    let shared = apply(&server, &target, "two", map(json!({"y": "1"})))
-        .await
-        .unwrap();
+    apply(&server, &target, "one", map(json!({"x": "1", "y": "1", "z": "1"}))).await.unwrap();
+    let shared = apply(&server, &target, "two", map(json!({"y": "1"}))).await.unwrap();
     assert_eq!(owned(&shared, "two"), json!({"f:data": {"f:y": {}}}));
-    let fewer = apply(&server, &target, "one", map(json!({"z": "2"})))
-        .await
-        .unwrap();
+    let fewer = apply(&server, &target, "one", map(json!({"z": "2"}))).await.unwrap();
     assert_eq!(fewer["data"], json!({"y": "1", "z": "2"}));
     assert_eq!(owned(&fewer, "one"), json!({"f:data": {"f:z": {}}}));
 }
@@ -73,9 +51,7 @@ async fn conflict_names_manager_and_force_takes_ownership() {
     let web = object("deployments.apps", "default", "web");
     let config = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
         "spec": {"replicas": 3}});
-    let status = apply(&server, &web, "me", config.clone())
-        .await
-        .unwrap_err();
+    let status = apply(&server, &web, "me", config.clone()).await.unwrap_err();
     assert_eq!(status.reason, Reason::Conflict);
     assert_eq!(
         status.message,
@@ -88,11 +64,7 @@ async fn conflict_names_manager_and_force_takes_ownership() {
     let forced = force_apply(&server, &web, "me", config).await.unwrap();
     assert_eq!(forced["spec"]["replicas"], 3);
     assert_eq!(owned(&forced, "me"), json!({"f:spec": {"f:replicas": {}}}));
-    assert!(
-        owned(&forced, "kubectl")["f:spec"]
-            .get("f:replicas")
-            .is_none()
-    );
+    assert!(owned(&forced, "kubectl")["f:spec"].get("f:replicas").is_none());
 }
 
 #[tokio::test]
@@ -120,19 +92,13 @@ async fn applied_zero_value_clears_and_owns_field() {
 async fn update_takes_ownership_of_changed_fields() {
     let server = testing::server().await;
     let target = object("configmaps", "default", "a");
-    apply(&server, &target, "one", map(json!({"x": "1", "y": "1"})))
-        .await
-        .unwrap();
+    apply(&server, &target, "one", map(json!({"x": "1", "y": "1"}))).await.unwrap();
     let patched = merge(&server, &target, json!({"data": {"x": "2"}})).await;
     assert_eq!(owned(&patched, "one"), json!({"f:data": {"f:y": {}}}));
     assert_eq!(owned(&patched, "kubectl"), json!({"f:data": {"f:x": {}}}));
-    let status = apply(&server, &target, "one", map(json!({"x": "1"})))
-        .await
-        .unwrap_err();
+    let status = apply(&server, &target, "one", map(json!({"x": "1"}))).await.unwrap_err();
     assert!(
-        status
-            .message
-            .ends_with("conflict with \"kubectl\" using v1: .data.x"),
+        status.message.ends_with("conflict with \"kubectl\" using v1: .data.x"),
         "{}",
         status.message
     );
@@ -146,12 +112,8 @@ async fn keyed_lists_merge_by_key() {
         json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"},
             "spec": {"ports": [{"port": port, "name": name}]}})
     };
-    apply(&server, &web, "one", service(80, "http"))
-        .await
-        .unwrap();
-    let both = apply(&server, &web, "two", service(443, "https"))
-        .await
-        .unwrap();
+    apply(&server, &web, "one", service(80, "http")).await.unwrap();
+    let both = apply(&server, &web, "two", service(443, "https")).await.unwrap();
     let ports: Vec<u64> = both["spec"]["ports"]
         .as_array()
         .unwrap()
@@ -222,16 +184,8 @@ async fn untracked_fields_belong_to_before_first_apply() {
     let reset = json!({"metadata": {"managedFields": [{}]}});
     let bare = merge(&server, &target, reset).await;
     assert!(bare["metadata"].get("managedFields").is_none(), "{bare}");
-    let applied = apply(&server, &target, "m", map(json!({"x": "1", "y": "2"})))
-        .await
-        .unwrap();
-    assert_eq!(
-        owned(&applied, "before-first-apply"),
-        json!({"f:data": {".": {}, "f:x": {}}})
-    );
-    assert_eq!(
-        owned(&applied, "m"),
-        json!({"f:data": {"f:x": {}, "f:y": {}}})
-    );
+    let applied = apply(&server, &target, "m", map(json!({"x": "1", "y": "2"}))).await.unwrap();
+    assert_eq!(owned(&applied, "before-first-apply"), json!({"f:data": {".": {}, "f:x": {}}}));
+    assert_eq!(owned(&applied, "m"), json!({"f:data": {"f:x": {}, "f:y": {}}}));
     assert!(revision(&applied) > revision(&bare));
 }

@@ -17,12 +17,7 @@ fn token_mounts(pod: &Value, list: &str) -> Vec<usize> {
         let mounts = container["volumeMounts"].as_array();
         let mounts = mounts.into_iter().flatten();
         mounts
-            .filter(|mount| {
-                mount["name"]
-                    .as_str()
-                    .unwrap()
-                    .starts_with("kube-api-access-")
-            })
+            .filter(|mount| mount["name"].as_str().unwrap().starts_with("kube-api-access-"))
             .count()
     };
     containers.map(count).collect()
@@ -48,20 +43,14 @@ async fn token_is_mounted_in_every_container() {
     assert_eq!(token_mounts(&web, "containers"), [1, 0]);
     let volume = &web["spec"]["volumes"][1];
     let mount = &web["spec"]["containers"][0]["volumeMounts"][0];
-    assert_eq!(
-        mount,
-        &json!({"name": volume["name"], "readOnly": true, "mountPath": PATH})
-    );
+    assert_eq!(mount, &json!({"name": volume["name"], "readOnly": true, "mountPath": PATH}));
     let sources = json!([
         {"serviceAccountToken": {"expirationSeconds": 3607, "path": "token"}},
         {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
         {"downwardAPI": {"items": [
             {"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}]}},
     ]);
-    assert_eq!(
-        volume["projected"],
-        json!({"defaultMode": 420, "sources": sources})
-    );
+    assert_eq!(volume["projected"], json!({"defaultMode": 420, "sources": sources}));
 
     let plain = create(&server, "pods", "default", pod("plain")).await;
     assert_eq!(plain["spec"]["serviceAccountName"], "default");
@@ -94,9 +83,7 @@ async fn missing_service_account_rejects_pod() {
     let mut unresolvable = pod("lost");
     unresolvable["spec"]["serviceAccountName"] = json!("ghost");
     let pods = collection("pods", "default");
-    let status = post(&server, &pods, unresolvable.clone())
-        .await
-        .unwrap_err();
+    let status = post(&server, &pods, unresolvable.clone()).await.unwrap_err();
     let message = "pods \"lost\" is forbidden: error looking up service account default/ghost: serviceaccount \"ghost\" not \
              found";
     assert_status(&status, Reason::Forbidden, message);
@@ -149,14 +136,9 @@ async fn mirror_pods_cannot_reference_api_objects() {
         ),
     ] {
         let status = post(&server, &pods, mirror(spec)).await.unwrap_err();
-        assert_eq!(
-            status.message,
-            format!("pods \"m\" is forbidden: {message}")
-        );
+        assert_eq!(status.message, format!("pods \"m\" is forbidden: {message}"));
     }
-    post(&server, &pods, mirror(json!({"nodeName": "n1"})))
-        .await
-        .unwrap();
+    post(&server, &pods, mirror(json!({"nodeName": "n1"}))).await.unwrap();
     let created = fetch(&server, "pods", "default", "m").await;
     assert!(created["spec"].get("serviceAccountName").is_none());
     assert_eq!(token_mounts(&created, "containers"), [0]);

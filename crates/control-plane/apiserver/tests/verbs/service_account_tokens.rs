@@ -24,10 +24,7 @@ async fn token(server: &ApiServer, spec: Value) -> String {
 }
 
 fn user(server: &ApiServer, token: &str) -> Option<User> {
-    let credentials = Credentials {
-        cert: None,
-        bearer: Some(token),
-    };
+    let credentials = Credentials { cert: None, bearer: Some(token) };
     server.authenticate(credentials).ok()
 }
 
@@ -40,40 +37,25 @@ async fn setup() -> ApiServer {
 #[tokio::test]
 async fn token_is_valid_until_account_is_deleted() {
     let server = setup().await;
-    let answer = request(&server, json!({"expirationSeconds": 600}))
-        .await
-        .unwrap();
+    let answer = request(&server, json!({"expirationSeconds": 600})).await.unwrap();
     assert_eq!(answer["kind"], "TokenRequest");
     let unset = json!({"audiences": null, "expirationSeconds": null, "boundObjectRef": null});
     let answer_to_unset = request(&server, unset).await.unwrap();
     assert_eq!(answer_to_unset["spec"]["expirationSeconds"], 3600);
-    assert_eq!(
-        answer["status"]["expirationTimestamp"],
-        "2026-01-01T00:10:00Z"
-    );
+    assert_eq!(answer["status"]["expirationTimestamp"], "2026-01-01T00:10:00Z");
     let token = answer["status"]["token"].as_str().unwrap();
     let found = user(&server, token).unwrap();
     assert_eq!(found.name, "system:serviceaccount:default:web");
     assert_eq!(
         found.groups,
-        [
-            "system:serviceaccounts",
-            "system:serviceaccounts:default",
-            "system:authenticated"
-        ]
+        ["system:serviceaccounts", "system:serviceaccounts:default", "system:authenticated"]
     );
     assert!(found.extra["authentication.kubernetes.io/credential-id"][0].starts_with("JTI="));
-    assert!(
-        user(&testing::server().await, token).is_none(),
-        "another cluster's key"
-    );
+    assert!(user(&testing::server().await, token).is_none(), "another cluster's key");
     remove(&server, "serviceaccounts", "default", "web").await;
     assert!(user(&server, token).is_none());
     create_empty(&server, "serviceaccounts", "default", "web").await;
-    assert!(
-        user(&server, token).is_none(),
-        "a recreated account has another uid"
-    );
+    assert!(user(&server, token).is_none(), "a recreated account has another uid");
 }
 
 #[tokio::test]
@@ -89,18 +71,9 @@ async fn bound_token_is_valid_until_pod_is_deleted() {
     let token = token(&server, bound).await;
     let found = user(&server, &token).unwrap();
     let extra = |key: &str| found.extra[&format!("authentication.kubernetes.io/{key}")][0].clone();
-    assert_eq!(
-        (extra("pod-name"), extra("node-name")),
-        ("web".into(), "n1".into())
-    );
-    let now = DeleteOptions {
-        grace_period_seconds: Some(0),
-        ..DeleteOptions::default()
-    };
-    server
-        .delete(&admin(), &object("pods", "default", "web"), &now)
-        .await
-        .unwrap();
+    assert_eq!((extra("pod-name"), extra("node-name")), ("web".into(), "n1".into()));
+    let now = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::default() };
+    server.delete(&admin(), &object("pods", "default", "web"), &now).await.unwrap();
     assert!(user(&server, &token).is_none());
 }
 
@@ -111,14 +84,9 @@ async fn legacy_token_is_valid_until_secret_is_deleted() {
         "type": "kubernetes.io/service-account-token"});
     let created = create(&server, "secrets", "default", secret).await;
     assert!(created["metadata"]["annotations"]["kubernetes.io/service-account.uid"].is_string());
-    let token = STANDARD
-        .decode(created["data"]["token"].as_str().unwrap())
-        .unwrap();
+    let token = STANDARD.decode(created["data"]["token"].as_str().unwrap()).unwrap();
     let token = String::from_utf8(token).unwrap();
-    assert_eq!(
-        user(&server, &token).unwrap().name,
-        "system:serviceaccount:default:web"
-    );
+    assert_eq!(user(&server, &token).unwrap().name, "system:serviceaccount:default:web");
     remove(&server, "secrets", "default", "old").await;
     assert!(user(&server, &token).is_none());
 }
@@ -147,11 +115,7 @@ async fn rejects_invalid_requests_and_foreign_audiences() {
             Reason::BadRequest,
             "cannot bind token for serviceaccount to object of type v1, Kind=ConfigMap",
         ),
-        (
-            json!("much"),
-            Reason::BadRequest,
-            "cannot be handled as a TokenRequest: spec:",
-        ),
+        (json!("much"), Reason::BadRequest, "cannot be handled as a TokenRequest: spec:"),
         (
             json!({"expirationSeconds": "600"}),
             Reason::BadRequest,

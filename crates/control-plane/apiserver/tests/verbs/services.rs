@@ -26,25 +26,15 @@ async fn cluster_ip_is_allocated_stable_and_unique() {
     let ip = created["spec"]["clusterIP"].as_str().unwrap();
     assert!(ip.starts_with("10.96."), "{ip}");
     assert_eq!(created["spec"]["clusterIPs"], json!([ip]));
-    let again = put(
-        &server,
-        &object("services", "default", "a"),
-        service("a", json!({})),
-    )
-    .await
-    .unwrap();
-    assert_eq!(
-        again["spec"]["clusterIP"], ip,
-        "an update that omits the address keeps it"
-    );
+    let again =
+        put(&server, &object("services", "default", "a"), service("a", json!({}))).await.unwrap();
+    assert_eq!(again["spec"]["clusterIP"], ip, "an update that omits the address keeps it");
     let requested = service("b", json!({"clusterIP": ip}));
     let status = create_error(&server, "services", "default", requested.clone()).await;
     assert_eq!(status.reason, Reason::Invalid);
     assert_contains(&status, "provided IP is already allocated");
     remove(&server, "services", "default", "a").await;
-    post(&server, &collection("services", "default"), requested)
-        .await
-        .unwrap();
+    post(&server, &collection("services", "default"), requested).await.unwrap();
 }
 
 #[tokio::test]
@@ -76,10 +66,7 @@ async fn headless_and_external_services_have_no_address() {
     let headless = service("a", json!({"clusterIP": "None"}));
     let headless = create(&server, "services", "default", headless).await;
     assert_eq!(headless["spec"]["clusterIPs"], json!(["None"]));
-    let external = service(
-        "b",
-        json!({"type": "ExternalName", "externalName": "example.com"}),
-    );
+    let external = service("b", json!({"type": "ExternalName", "externalName": "example.com"}));
     let external = create(&server, "services", "default", external).await;
     assert!(external["spec"].get("clusterIP").is_none(), "{external}");
     assert_eq!(server.store().snapshot().count(CLUSTER_IP_CLAIMS), 0);
@@ -132,9 +119,7 @@ async fn rejects_invalid_and_out_of_range_addresses() {
     ];
     for (spec, message) in cases {
         let target = collection("services", "default");
-        let status = post(&server, &target, service("a", spec))
-            .await
-            .unwrap_err();
+        let status = post(&server, &target, service("a", spec)).await.unwrap_err();
         assert_eq!(status.reason, Reason::Invalid);
         assert_contains(&status, message);
     }
@@ -158,10 +143,7 @@ async fn dual_stack_follows_policy_and_cluster_ranges() {
             json!({"ipFamilies": ["IPv6"]}),
             "spec.ipFamilies[0]: Invalid value: \"IPv6\": not configured on this cluster",
         ),
-        (
-            json!({"ipFamilies": ["ipv4"]}),
-            "spec.ipFamilies[0]: Unsupported value: \"ipv4\"",
-        ),
+        (json!({"ipFamilies": ["ipv4"]}), "spec.ipFamilies[0]: Unsupported value: \"ipv4\""),
     ] {
         let error = post(&server, &target, service("b", spec)).await;
         let message_of = error.unwrap_err().message;
@@ -180,10 +162,7 @@ async fn dual_stack_follows_policy_and_cluster_ranges() {
     let created = create(&server, "services", "default", created).await;
     assert_eq!(created["spec"]["ipFamilies"], json!(["IPv4", "IPv6"]));
     let ip = |created: &Value, idx: usize| {
-        created["spec"]["clusterIPs"][idx]
-            .as_str()
-            .unwrap()
-            .to_owned()
+        created["spec"]["clusterIPs"][idx].as_str().unwrap().to_owned()
     };
     assert!(ip(&created, 0).starts_with("10.96.") && ip(&created, 1).starts_with("fd00:1::"));
     assert_eq!(created["spec"]["clusterIP"], ip(&created, 0).as_str());
@@ -246,10 +225,9 @@ async fn ready_service_cidr_adds_addresses() {
 async fn ip_address_object_reserves_address() {
     let server = testing::server().await;
     let target = collection("services", "default");
-    for (ip, manager, is_reserved) in [
-        ("10.96.1.1", "somebody.example.com", true),
-        ("10.96.1.2", "ipallocator.k8s.io", false),
-    ] {
+    for (ip, manager, is_reserved) in
+        [("10.96.1.1", "somebody.example.com", true), ("10.96.1.2", "ipallocator.k8s.io", false)]
+    {
         let address = json!({
             "metadata": {"name": ip, "labels": {"ipaddress.kubernetes.io/managed-by": manager}},
             "spec": {"parentRef": {"resource": "services", "namespace": "default", "name": "a"}},
@@ -266,13 +244,8 @@ async fn requested_node_ports_must_be_possible_and_free() {
     let with_port =
         |port: i64| json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": port}]});
     for port in [70_000, -1] {
-        let status = create_error(
-            &server,
-            "services",
-            "default",
-            service("a", with_port(port)),
-        )
-        .await;
+        let status =
+            create_error(&server, "services", "default", service("a", with_port(port))).await;
         assert_contains(
             &status,
             &format!("nodePort: Invalid value: {port}: provided port is not in the valid range"),
@@ -284,10 +257,7 @@ async fn requested_node_ports_must_be_possible_and_free() {
     let target = object("services", "default", "a");
     for allocates in [true, false] {
         let patch = json!({"spec": {"allocateLoadBalancerNodePorts": allocates}});
-        assert_eq!(
-            merge(&server, &target, patch).await["spec"]["ports"][0]["nodePort"],
-            30_001
-        );
+        assert_eq!(merge(&server, &target, patch).await["spec"]["ports"][0]["nodePort"], 30_001);
     }
     let health_check = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": 30_001});
     for spec in [with_port(30_001), health_check] {

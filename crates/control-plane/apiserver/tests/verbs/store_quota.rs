@@ -16,27 +16,19 @@ async fn full_store_refuses_growth_and_serves_everything_that_makes_room() {
     create(&server, "deployments.apps", "default", deployment("web", 9)).await;
     let size_bytes = server.store().snapshot().usage().object_bytes;
     let replica = "small".into();
-    server.store().quota().set_limit(Limit {
-        size_bytes,
-        replica,
-    });
+    server.store().quota().set_limit(Limit { size_bytes, replica });
 
     let new = json!({"metadata": {"name": "new"}});
     let large = object("configmaps", "default", "large");
     let growth = json!({"data": {"c": text}});
     for refusal in [
         create_error(&server, "configmaps", "default", new.clone()).await,
-        patch(&server, &large, PatchType::Merge, growth)
-            .await
-            .unwrap_err(),
+        patch(&server, &large, PatchType::Merge, growth).await.unwrap_err(),
     ] {
         assert_eq!(refusal.reason, Reason::Forbidden);
         assert_contains(&refusal, "store is full");
         assert_contains(&refusal, "replica small");
-        assert_eq!(
-            refusal.details.unwrap().causes[0].reason,
-            "StoreQuotaExceeded"
-        );
+        assert_eq!(refusal.details.unwrap().causes[0].reason, "StoreQuotaExceeded");
     }
 
     create(&server, "secrets", "kube-system", new.clone()).await;

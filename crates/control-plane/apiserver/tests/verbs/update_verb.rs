@@ -95,10 +95,7 @@ async fn uid_and_name_must_match() {
     other["metadata"]["uid"] = json!("11111111-1111-4111-8111-111111111111");
     let status = put(&server, &web, other).await.unwrap_err();
     assert_eq!(status.reason, Reason::Conflict);
-    assert_contains(
-        &status,
-        "Precondition failed: UID in precondition: 11111111",
-    );
+    assert_contains(&status, "Precondition failed: UID in precondition: 11111111");
     let mut renamed = old;
     renamed["metadata"]["name"] = json!("other");
     let status = put(&server, &web, renamed).await.unwrap_err();
@@ -107,9 +104,7 @@ async fn uid_and_name_must_match() {
         "the name of the object (other) does not match the name on the URL (web)"
     );
     let gone = object("deployments.apps", "default", "gone");
-    let status = put(&server, &gone, deployment("gone", 1))
-        .await
-        .unwrap_err();
+    let status = put(&server, &gone, deployment("gone", 1)).await.unwrap_err();
     assert_eq!(status.reason, Reason::NotFound);
 }
 
@@ -121,16 +116,11 @@ async fn status_update_changes_only_status() {
     let mut new = old.clone();
     new["spec"]["replicas"] = json!(9);
     new["status"] = json!({"replicas": 1, "observedGeneration": 1});
-    let new = put(&server, &web.clone().with(Subresource::Status), new)
-        .await
-        .unwrap();
+    let new = put(&server, &web.clone().with(Subresource::Status), new).await.unwrap();
     assert_eq!(new["spec"], old["spec"]);
     assert_eq!(new["status"]["replicas"], 1);
     let entries = new["metadata"]["managedFields"].as_array().unwrap();
-    let status = entries
-        .iter()
-        .find(|entry| entry["subresource"] == "status")
-        .unwrap();
+    let status = entries.iter().find(|entry| entry["subresource"] == "status").unwrap();
     assert_eq!(
         status["fieldsV1"],
         json!({"f:status": {"f:observedGeneration": {}, "f:replicas": {}}})
@@ -138,10 +128,7 @@ async fn status_update_changes_only_status() {
     let mut main = get(&server, &web).await.unwrap();
     main["status"] = json!({"replicas": 7});
     main["spec"]["replicas"] = json!(2);
-    assert_eq!(
-        put(&server, &web, main).await.unwrap()["status"]["replicas"],
-        1
-    );
+    assert_eq!(put(&server, &web, main).await.unwrap()["status"]["replicas"], 1);
 }
 
 #[tokio::test]
@@ -150,29 +137,20 @@ async fn scale_reads_and_writes_replicas() {
     create(&server, "deployments.apps", "default", deployment("web", 1)).await;
     let scale_target = object("deployments.apps", "default", "web").with(Subresource::Scale);
     let mut scale = get(&server, &scale_target).await.unwrap();
-    assert_eq!(
-        (&scale["kind"], &scale["spec"]["replicas"]),
-        (&json!("Scale"), &json!(1))
-    );
+    assert_eq!((&scale["kind"], &scale["spec"]["replicas"]), (&json!("Scale"), &json!(1)));
     assert_eq!(scale["status"]["selector"], "app=web");
     let stale = scale.clone();
     scale["spec"]["replicas"] = json!(4);
     let scaled = put(&server, &scale_target, scale).await.unwrap();
     assert_eq!(scaled["spec"]["replicas"], 4);
-    assert_eq!(
-        put(&server, &scale_target, stale).await.unwrap_err().reason,
-        Reason::Conflict
-    );
+    assert_eq!(put(&server, &scale_target, stale).await.unwrap_err().reason, Reason::Conflict);
     for no_scale in [json!([]), json!("x"), json!({"spec": "x"})] {
         let error = put(&server, &scale_target, no_scale).await.unwrap_err();
         assert_eq!(error.reason, Reason::BadRequest);
     }
     let web = fetch(&server, "deployments.apps", "default", "web").await;
     let entries = web["metadata"]["managedFields"].as_array().unwrap();
-    let entry = entries
-        .iter()
-        .find(|entry| entry["subresource"] == "scale")
-        .unwrap();
+    let entry = entries.iter().find(|entry| entry["subresource"] == "scale").unwrap();
     assert_eq!(entry["fieldsV1"], json!({"f:spec": {"f:replicas": {}}}));
 }
 
@@ -184,13 +162,8 @@ async fn scale_patch_retries_after_conflict() {
     let stored = create(&server, "deployments.apps", "default", deployment("web", 1)).await;
     testing::overtake(&memory, &web, &stored, "controller");
     let target = web.clone().with(Subresource::Scale);
-    let (body, options) = (
-        Body::from(json!({"spec": {"replicas": 5}})),
-        WriteOptions::default(),
-    );
-    let patched = server
-        .patch(&admin(), &target, PatchType::Merge, body, &options)
-        .await;
+    let (body, options) = (Body::from(json!({"spec": {"replicas": 5}})), WriteOptions::default());
+    let patched = server.patch(&admin(), &target, PatchType::Merge, body, &options).await;
     assert_eq!(patched.unwrap().object.value()["spec"]["replicas"], 5);
     let web = get(&server, &web).await.unwrap();
     assert_eq!(web["metadata"]["labels"], json!({"by": "controller"}));
@@ -202,10 +175,7 @@ async fn dry_run_changes_nothing() {
     let server = testing::server().await;
     let old = create(&server, "deployments.apps", "default", deployment("web", 1)).await;
     let web = object("deployments.apps", "default", "web");
-    let options = WriteOptions {
-        dry_run: true,
-        ..WriteOptions::default()
-    };
+    let options = WriteOptions { dry_run: true, ..WriteOptions::default() };
     let body = Body::from(deployment("web", 5));
     let written = server.update(&admin(), &web, body, &options).await.unwrap();
     assert_eq!(written.object.value()["spec"]["replicas"], 5);
@@ -216,9 +186,7 @@ async fn dry_run_changes_nothing() {
 async fn update_creates_if_kind_allows_it() {
     let server = testing::server().await;
     let lease = object("leases.coordination.k8s.io", "default", "l");
-    let created = put(&server, &lease, json!({"spec": {"holderIdentity": "a"}}))
-        .await
-        .unwrap();
+    let created = put(&server, &lease, json!({"spec": {"holderIdentity": "a"}})).await.unwrap();
     assert_eq!(created["spec"]["holderIdentity"], "a");
     let again = json!({"spec": {"holderIdentity": "b"}});
     let error = put(&server, &lease, again).await.unwrap_err();

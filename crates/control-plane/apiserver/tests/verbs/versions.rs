@@ -58,10 +58,7 @@ async fn objects_are_read_in_each_version() {
     let old = get(&server, &autoscaler("v1", "web")).await.unwrap();
     assert_eq!(old["spec"]["targetCPUUtilizationPercentage"], 60);
     assert_eq!(old["metadata"]["uid"], new["metadata"]["uid"]);
-    assert_eq!(
-        old["metadata"]["resourceVersion"],
-        new["metadata"]["resourceVersion"]
-    );
+    assert_eq!(old["metadata"]["resourceVersion"], new["metadata"]["resourceVersion"]);
 }
 
 #[tokio::test]
@@ -76,9 +73,7 @@ async fn writes_in_old_version_preserve_newer_fields() {
     ));
     put(&server, &new, tree).await.unwrap();
     let change = json!({"spec": {"targetCPUUtilizationPercentage": 70}});
-    let answer = patch(&server, &old, PatchType::Strategic, change)
-        .await
-        .unwrap();
+    let answer = patch(&server, &old, PatchType::Strategic, change).await.unwrap();
     assert_eq!(answer["spec"]["targetCPUUtilizationPercentage"], 70);
     assert_eq!(answer["spec"].get("behavior"), None);
     let tree = get(&server, &new).await.unwrap();
@@ -95,9 +90,7 @@ async fn every_version_is_checked_by_the_same_rules() {
     let server = server().await;
     let mut tree = v1(50);
     tree["spec"]["maxReplicas"] = json!(0);
-    let error = post(&server, &autoscaler("v1", ""), tree)
-        .await
-        .unwrap_err();
+    let error = post(&server, &autoscaler("v1", ""), tree).await.unwrap_err();
     assert_eq!(
         error.message,
         "HorizontalPodAutoscaler.autoscaling \"web\" is invalid: [spec.maxReplicas: Invalid value: 0: must \
@@ -134,9 +127,7 @@ async fn statuses_are_written_in_each_version() {
     };
     let change = json!({"status": {"currentReplicas": 2, "desiredReplicas": 3,
         "currentCPUUtilizationPercentage": 12}});
-    let answer = patch(&server, &status("v1"), PatchType::Merge, change)
-        .await
-        .unwrap();
+    let answer = patch(&server, &status("v1"), PatchType::Merge, change).await.unwrap();
     assert_eq!(answer["status"]["currentCPUUtilizationPercentage"], 12);
     let tree = get(&server, &autoscaler("v2", "web")).await.unwrap();
     assert_eq!(tree["status"]["desiredReplicas"], 3);
@@ -152,10 +143,7 @@ async fn lists_and_watches_use_requested_version() {
     let item = convert_item(&old.kind, &page.items[0]).unwrap().value();
     assert_eq!(item["apiVersion"], "autoscaling/v1");
     assert_eq!(item["spec"]["targetCPUUtilizationPercentage"], 60);
-    let mut watch = server
-        .watch(&admin(), &old, &WatchOptions::default())
-        .await
-        .unwrap();
+    let mut watch = server.watch(&admin(), &old, &WatchOptions::default()).await.unwrap();
     let Some(Ok(WatchEvent::Added(object))) = watch.next().await else {
         panic!("no initial event");
     };
@@ -166,10 +154,7 @@ async fn lists_and_watches_use_requested_version() {
     };
     assert_eq!(object.value()["spec"]["targetCPUUtilizationPercentage"], 60);
     let gone = get(&server, &autoscaler("v1", "web")).await.unwrap_err();
-    assert_eq!(
-        gone.message,
-        "horizontalpodautoscalers.autoscaling \"web\" not found"
-    );
+    assert_eq!(gone.message, "horizontalpodautoscalers.autoscaling \"web\" not found");
 }
 
 #[tokio::test]
@@ -186,10 +171,7 @@ async fn both_event_groups_share_storage() {
     let view = target("events.k8s.io", "v1", "events", "e");
     let tree = get(&server, &view).await.unwrap();
     assert_eq!(tree["apiVersion"], "events.k8s.io/v1");
-    assert_eq!(
-        (&tree["note"], &tree["regarding"]["name"]),
-        (&json!("hello"), &json!("p"))
-    );
+    assert_eq!((&tree["note"], &tree["regarding"]["name"]), (&json!("hello"), &json!("p")));
     // The stricter validation of the newer version applies to objects that are written through it.
     let loose = json!({"metadata": {"name": "f"}, "regarding": {"namespace": "default"}});
     let collection = target("events.k8s.io", "v1", "events", "");
@@ -208,10 +190,7 @@ async fn both_event_groups_share_storage() {
         ..ListOptions::default()
     };
     let error = server.list(&admin(), &collection, &options).await;
-    assert_eq!(
-        error.unwrap_err().message,
-        "field label not supported: involvedObject.name"
-    );
+    assert_eq!(error.unwrap_err().message, "field label not supported: involvedObject.name");
     let selected = ListOptions::default();
     let deleted = server
         .delete_collection(&admin(), &collection, &DeleteOptions::default(), &selected)

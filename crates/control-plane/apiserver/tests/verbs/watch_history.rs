@@ -42,11 +42,8 @@ fn pass(server: &ApiServer, clock: &ManualClock, time: Duration) {
 }
 
 async fn list(server: &ApiServer, limit: u64, previous: Option<&str>) -> Page {
-    let options = ListOptions {
-        limit,
-        continue_: previous.map(str::to_owned),
-        ..ListOptions::default()
-    };
+    let options =
+        ListOptions { limit, continue_: previous.map(str::to_owned), ..ListOptions::default() };
     let target = collection("configmaps", "default");
     server.list(&admin(), &target, &options).await.unwrap()
 }
@@ -96,11 +93,7 @@ async fn slow_list_is_followed_by_a_watch_without_a_relist() {
 #[tokio::test]
 async fn events_are_held_between_pages_and_released_after_the_last() {
     let (server, clock) = server().await;
-    let Page {
-        revision,
-        continue_: mut token,
-        ..
-    } = list(&server, 1, None).await;
+    let Page { revision, continue_: mut token, .. } = list(&server, 1, None).await;
     make_large_changes(&server).await;
     while !token.is_empty() {
         pass(&server, &clock, CONTINUE_TTL - Duration::from_secs(1));
@@ -143,9 +136,7 @@ async fn quiet_watch_gets_a_bookmark_when_other_objects_fill_the_ring() {
     // On the paused clock, and long before the periodic bookmark.
     let next = tokio::time::timeout(Duration::from_secs(10), stream.next());
     let event = next.await.unwrap().unwrap().unwrap();
-    let WatchEvent::Bookmark { revision, .. } = event else {
-        panic!("{event:?}")
-    };
+    let WatchEvent::Bookmark { revision, .. } = event else { panic!("{event:?}") };
     pass(&server, &clock, 2 * WATCH_HISTORY);
     expect_expired(&server, start).await;
     assert!(watch(&server, "a", Some(revision)).await.is_ok());

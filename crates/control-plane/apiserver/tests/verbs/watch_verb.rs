@@ -14,9 +14,7 @@ use serde_json::json;
 use super::{create_empty, merge, patch, remove, revision};
 
 async fn watch(server: &ApiServer, options: WatchOptions) -> Result<WatchStream, Status> {
-    server
-        .watch(&admin(), &collection("pods", "default"), &options)
-        .await
+    server.watch(&admin(), &collection("pods", "default"), &options).await
 }
 
 /// Abbreviates an event: `+name@revision` for added, `~` for modified, `-` for deleted, and `=revision` for a bookmark.
@@ -25,9 +23,7 @@ fn short(event: WatchEvent) -> String {
         WatchEvent::Added(object) => ('+', object),
         WatchEvent::Modified(object) => ('~', object),
         WatchEvent::Deleted(object) => ('-', object),
-        WatchEvent::Bookmark {
-            initial_end: true, ..
-        } => return "=initial".into(),
+        WatchEvent::Bookmark { initial_end: true, .. } => return "=initial".into(),
         WatchEvent::Bookmark { revision, .. } => return format!("={revision}"),
     };
     format!("{sign}{}@{}", object.key.name, object.revision)
@@ -39,10 +35,7 @@ async fn next(stream: &mut WatchStream) -> String {
 
 fn from(resource_version: &str) -> WatchOptions {
     let resource_version = Some(resource_version.to_owned());
-    WatchOptions {
-        resource_version,
-        ..WatchOptions::default()
-    }
+    WatchOptions { resource_version, ..WatchOptions::default() }
 }
 
 #[tokio::test]
@@ -54,10 +47,7 @@ async fn watch_without_revision_sends_existing_objects() {
     let b = create(&server, "pods", "default", pod("b")).await;
     assert_eq!(next(&mut stream).await, format!("+b@{}", revision(&b)));
     remove(&server, "pods", "default", "a").await;
-    assert_eq!(
-        next(&mut stream).await,
-        format!("-a@{}", server.store().revision())
-    );
+    assert_eq!(next(&mut stream).await, format!("-a@{}", server.store().revision()));
 }
 
 #[tokio::test]
@@ -66,9 +56,7 @@ async fn watch_from_revision_replays_later_events() {
     let a = create(&server, "pods", "default", pod("a")).await;
     let start = revision(&a).to_string();
     let labelled = json!({"metadata": {"labels": {"app": "x"}}});
-    patch(&server, &object("pods", "default", "a"), Merge, labelled)
-        .await
-        .unwrap();
+    patch(&server, &object("pods", "default", "a"), Merge, labelled).await.unwrap();
     create_empty(&server, "configmaps", "default", "other").await;
     create(&server, "pods", "default", pod("b")).await;
     let mut stream = watch(&server, from(&start)).await.unwrap();
@@ -80,10 +68,7 @@ async fn watch_from_revision_replays_later_events() {
 async fn objects_enter_and_leave_a_selection() {
     let server = testing::server().await;
     let start = server.store().revision().to_string();
-    let options = WatchOptions {
-        label_selector: Some("app=x".into()),
-        ..from(&start)
-    };
+    let options = WatchOptions { label_selector: Some("app=x".into()), ..from(&start) };
     let mut stream = watch(&server, options).await.unwrap();
     create(&server, "pods", "default", pod("a")).await;
     let a = object("pods", "default", "a");
@@ -94,9 +79,7 @@ async fn objects_enter_and_leave_a_selection() {
     }
     assert_eq!(next(&mut stream).await, format!("+a@{}", revisions[0]));
     let left = stream.next().await.unwrap().unwrap();
-    let WatchEvent::Deleted(object) = left else {
-        panic!("{left:?}")
-    };
+    let WatchEvent::Deleted(object) = left else { panic!("{left:?}") };
     assert_eq!(object.revision, revisions[1]);
     assert_eq!(
         object.value()["metadata"]["labels"]["app"],
@@ -109,10 +92,8 @@ async fn objects_enter_and_leave_a_selection() {
 async fn watch_by_name_ignores_other_objects() {
     let server = testing::server().await;
     let start = server.store().revision().to_string();
-    let mut stream = server
-        .watch(&admin(), &object("pods", "default", "b"), &from(&start))
-        .await
-        .unwrap();
+    let mut stream =
+        server.watch(&admin(), &object("pods", "default", "b"), &from(&start)).await.unwrap();
     create(&server, "pods", "default", pod("a")).await;
     let b = create(&server, "pods", "default", pod("b")).await;
     assert_eq!(next(&mut stream).await, format!("+b@{}", revision(&b)));
@@ -130,10 +111,7 @@ async fn initial_events_end_with_their_bookmark() {
     let mut stream = watch(&server, options).await.unwrap();
     assert!(next(&mut stream).await.starts_with("+a@"));
     assert_eq!(next(&mut stream).await, "=initial");
-    let unmarked = WatchOptions {
-        send_initial_events: Some(true),
-        ..WatchOptions::default()
-    };
+    let unmarked = WatchOptions { send_initial_events: Some(true), ..WatchOptions::default() };
     let mut stream = watch(&server, unmarked).await.unwrap();
     assert!(next(&mut stream).await.starts_with("+a@"));
     create(&server, "pods", "default", pod("b")).await;
@@ -146,11 +124,7 @@ async fn idle_watch_gets_bookmarks_and_times_out() {
     create(&server, "pods", "default", pod("a")).await;
     let start = server.store().revision().to_string();
     let timeout = Some(Duration::from_secs(70));
-    let options = WatchOptions {
-        bookmarks: true,
-        timeout,
-        ..from(&start)
-    };
+    let options = WatchOptions { bookmarks: true, timeout, ..from(&start) };
     let mut stream = watch(&server, options).await.unwrap();
     for name in ["x", "y", "z"] {
         create_empty(&server, "configmaps", "default", name).await;
@@ -158,15 +132,8 @@ async fn idle_watch_gets_bookmarks_and_times_out() {
         assert!(futures::poll!(stream.next()).is_pending());
     }
     let moved = next(&mut stream).await;
-    let marked: u64 = moved
-        .strip_prefix('=')
-        .expect("a bookmark")
-        .parse()
-        .unwrap();
-    assert!(
-        marked > start.parse().unwrap(),
-        "other kinds' events move the cursor"
-    );
+    let marked: u64 = moved.strip_prefix('=').expect("a bookmark").parse().unwrap();
+    assert!(marked > start.parse().unwrap(), "other kinds' events move the cursor");
     assert!(next(&mut stream).await.starts_with('='), "one at the end");
     assert!(stream.next().await.is_none());
 }
@@ -250,11 +217,7 @@ async fn compacted_revision_returns_410() {
     server.store().apply(index, 1, &Command::Compact { below });
     let status = watch(&server, from("1")).await.err().unwrap();
     assert_eq!(status.reason, Reason::Expired);
-    assert!(
-        status.message.starts_with("too old resource version: 1 ("),
-        "{}",
-        status.message
-    );
+    assert!(status.message.starts_with("too old resource version: 1 ("), "{}", status.message);
     let status = late.next().await.unwrap().unwrap_err();
     assert_eq!(status.reason, Reason::Expired);
     assert!(late.next().await.is_none());

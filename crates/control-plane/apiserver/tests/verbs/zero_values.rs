@@ -25,30 +25,17 @@ async fn unset_fields_are_stored_and_can_be_patched() {
 async fn object_of_an_older_version_gains_zero_values_without_a_new_generation() {
     let memory = MemoryStore::default();
     let server = testing::server_over(memory.clone()).await;
-    let mut old = create(
-        &server,
-        "deployments.apps",
-        "default",
-        deployment("model", 1),
-    )
-    .await;
+    let mut old = create(&server, "deployments.apps", "default", deployment("model", 1)).await;
     old["metadata"] = json!({"name": "web", "generation": 1});
     old["spec"]["template"]["spec"]["securityContext"]["sysctls"] = json!([{"name": "kernel.sem"}]);
     let web = object("deployments.apps", "default", "web");
-    memory.lag_behind(Proposal::batch(vec![creation(
-        "deployments.apps",
-        "default",
-        old,
-    )]));
+    memory.lag_behind(Proposal::batch(vec![creation("deployments.apps", "default", old)]));
     let old = get(&server, &web).await.unwrap();
 
     assert_eq!(put(&server, &web, old.clone()).await.unwrap(), old);
     let new = merge(&server, &web, json!({"metadata": {"labels": {"a": "b"}}})).await;
     assert_eq!(new["metadata"]["generation"], 1);
-    assert_eq!(
-        new["spec"]["template"]["spec"]["securityContext"]["sysctls"][0]["value"],
-        ""
-    );
+    assert_eq!(new["spec"]["template"]["spec"]["securityContext"]["sysctls"][0]["value"], "");
 }
 
 #[tokio::test]

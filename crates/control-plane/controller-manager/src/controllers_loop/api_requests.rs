@@ -72,12 +72,8 @@ impl RequestCache {
     /// Caches a response, and returns the work items that waited for it.
     pub(super) fn take(&mut self, request: ApiRequest, body: Body, now_ms: u64) -> Vec<WorkItem> {
         let waiting = self.waiting.remove(&request).unwrap_or_default();
-        self.responses
-            .retain(|_, response| response.at_ms + CACHE_TTL_MS > now_ms);
-        let response = ApiResponse {
-            at_ms: now_ms,
-            body,
-        };
+        self.responses.retain(|_, response| response.at_ms + CACHE_TTL_MS > now_ms);
+        let response = ApiResponse { at_ms: now_ms, body };
         self.responses.insert(request, response);
         waiting
     }

@@ -31,12 +31,7 @@ pub(super) struct Bundle {
 
 impl Bundle {
     pub(super) fn new(lane: Lane) -> Self {
-        Self {
-            lane,
-            ops: Vec::new(),
-            size_bytes: 0,
-            members: Vec::new(),
-        }
+        Self { lane, ops: Vec::new(), size_bytes: 0, members: Vec::new() }
     }
 
     pub(super) fn has_room(&self, committed: &Committed) -> bool {

@@ -39,9 +39,6 @@ mod tests {
         let invalid = Error::Invalid("no room".into());
         assert!(decode_errors.should_log(&invalid) && decode_errors.should_log(&invalid));
         assert!((1..=CAPACITY).all(|idx| decode_errors.should_log(&undecodable(idx))));
-        assert!(
-            decode_errors.should_log(&undecodable(0)),
-            "the set should have been cleared"
-        );
+        assert!(decode_errors.should_log(&undecodable(0)), "the set should have been cleared");
     }
 }

@@ -36,10 +36,7 @@ pub(super) struct Relist {
 impl Relist {
     /// The first relist of a leader.
     pub(super) fn paced() -> Self {
-        Self {
-            is_paced: true,
-            ..Self::default()
-        }
+        Self { is_paced: true, ..Self::default() }
     }
 
     pub(super) fn add(&mut self, resources: Vec<ResourceId>) {
@@ -121,10 +118,7 @@ mod tests {
     #[test]
     fn only_a_long_relist_pauses() {
         let resumes_at = |n_listed: usize, now: Duration| {
-            let mut relist = Relist {
-                n_listed,
-                ..Relist::paced()
-            };
+            let mut relist = Relist { n_listed, ..Relist::paced() };
             relist.pause(Duration::ZERO, now);
             relist.resumes_at
         };
@@ -135,10 +129,7 @@ mod tests {
 
     #[test]
     fn relist_after_missed_events_does_not_pause() {
-        let mut relist = Relist {
-            n_listed: UNPACED_OBJECTS + 1,
-            ..Relist::default()
-        };
+        let mut relist = Relist { n_listed: UNPACED_OBJECTS + 1, ..Relist::default() };
         relist.pause(Duration::ZERO, MS);
         assert_eq!(relist.resumes_at, Duration::ZERO);
     }

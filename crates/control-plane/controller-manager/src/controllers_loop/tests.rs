@@ -51,9 +51,7 @@ impl ReplicatedStore for LocalStore {
             }
             let index = this.index.fetch_add(1, Ordering::SeqCst) + 1;
             this.num_proposals.fetch_add(1, Ordering::SeqCst);
-            let command = Command::Batch {
-                proposals: vec![proposal],
-            };
+            let command = Command::Batch { proposals: vec![proposal] };
             Ok(this.store.apply(index, TERM, &command).results.remove(0))
         })
     }
@@ -153,9 +151,7 @@ async fn deployment_results_in_bound_pods_with_few_proposals() {
     let scheduler = Box::pin(scheduler);
     let scenario = async {
         backend.settle().await;
-        backend
-            .create("nodes", json!({"metadata": {"name": "n1"}}))
-            .await;
+        backend.create("nodes", json!({"metadata": {"name": "n1"}})).await;
         backend.make_ready("n1").await;
         // The pods are so large that neither their creates nor their bindings fit into one proposal.
         let padding = "x".repeat(50_000);
@@ -183,11 +179,7 @@ async fn deployment_results_in_bound_pods_with_few_proposals() {
             ("SuccessfulCreate", 11),
             ("Scheduled", 100),
         ] {
-            assert_eq!(
-                reasons.iter().filter(|it| *it == reason).count(),
-                count,
-                "{reason}"
-            );
+            assert_eq!(reasons.iter().filter(|it| *it == reason).count(), count, "{reason}");
         }
         let proposals = backend.num_proposals.load(Ordering::SeqCst);
         assert!(
@@ -206,16 +198,11 @@ async fn deployment_results_in_bound_pods_with_few_proposals() {
 async fn controllers_stop_at_their_reserve_of_the_quota_and_say_why() {
     const QUOTA_BYTES: usize = 1 << 20;
     let backend = LocalStore::default();
-    backend
-        .store
-        .quota()
-        .set_limit(kontiki_state::quota::Limit {
-            size_bytes: QUOTA_BYTES,
-            replica: "small".into(),
-        });
-    backend
-        .create("namespaces", json!({"metadata": {"name": "default"}}))
-        .await;
+    backend.store.quota().set_limit(kontiki_state::quota::Limit {
+        size_bytes: QUOTA_BYTES,
+        replica: "small".into(),
+    });
+    backend.create("namespaces", json!({"metadata": {"name": "default"}})).await;
     // They are reconciled against one snapshot, and the pods of each alone would fit.
     for name in ["a", "b", "c", "d"] {
         let labels = json!({"app": name});
@@ -228,10 +215,7 @@ async fn controllers_stop_at_their_reserve_of_the_quota_and_say_why() {
         });
         backend.create("replicasets.apps", replica_set).await;
     }
-    let options = Options {
-        only: Some(&["replicaset-controller"]),
-        ..options()
-    };
+    let options = Options { only: Some(&["replicaset-controller"]), ..options() };
     tokio::select! {
         ended = run(backend.clone(), options, LEADER_TERM) => panic!("controllers ended: {ended:?}"),
         () = backend.settle() => {}
@@ -241,19 +225,14 @@ async fn controllers_stop_at_their_reserve_of_the_quota_and_say_why() {
     assert!((100..=110).contains(&percent), "{percent}%");
     for resource in [REPLICA_SETS, EVENTS] {
         let says_why = |it: Arc<Object>| it.value().to_string().contains("store is full");
-        assert!(
-            snapshot.list(resource, None, None).any(says_why),
-            "{resource}"
-        );
+        assert!(snapshot.list(resource, None, None).any(says_why), "{resource}");
     }
 }
 
 #[tokio::test(flavor = "current_thread")]
 async fn new_leader_reconciles_during_its_relist() {
     let backend = LocalStore::default();
-    backend
-        .create("namespaces", json!({"metadata": {"name": "default"}}))
-        .await;
+    backend.create("namespaces", json!({"metadata": {"name": "default"}})).await;
     let map = |name: String| json!({"metadata": {"name": name, "namespace": "default"}});
     for n in 0..8 * SLICE_SIZE {
         backend.create("configmaps", map(format!("many-{n}"))).await;
@@ -305,15 +284,9 @@ async fn ca_rotation_is_published_without_a_resync() {
         },
         ..Settings::default()
     };
-    let options = Options {
-        settings: Arc::new(settings),
-        ..options()
-    };
+    let options = Options { settings: Arc::new(settings), ..options() };
     let published = || {
-        let service = backend
-            .store
-            .snapshot()
-            .find(SERVICES, "default", "kubernetes");
+        let service = backend.store.snapshot().find(SERVICES, "default", "kubernetes");
         service.unwrap().value()["metadata"]["annotations"][AUTHORITIES_ANNOTATION].clone()
     };
     let scenario = async {
@@ -359,10 +332,7 @@ async fn crd_established_during_a_refresh_is_not_missed() {
         is_due.store(1, Ordering::SeqCst);
         assert!(backend.establish(ROUTES));
         backend.settle().await;
-        let class = backend
-            .store
-            .snapshot()
-            .find(&ResourceId::new(CLASSES), "", "kontiki");
+        let class = backend.store.snapshot().find(&ResourceId::new(CLASSES), "", "kontiki");
         assert!(class.is_some(), "the GatewayClass should be created");
     };
     tokio::select! {
@@ -401,14 +371,8 @@ fn csi_calls_for_one_object_are_serialized() {
 #[tokio::test(flavor = "current_thread")]
 async fn deposed_leader_is_fenced() {
     let backend = LocalStore::default();
-    let leader_term = LeaderTerm {
-        term: TERM - 1,
-        ..LEADER_TERM
-    };
-    assert_eq!(
-        run(backend.clone(), options(), leader_term).await,
-        Ended::Fenced
-    );
+    let leader_term = LeaderTerm { term: TERM - 1, ..LEADER_TERM };
+    assert_eq!(run(backend.clone(), options(), leader_term).await, Ended::Fenced);
     assert!(backend.store.snapshot().is_empty(), "a fenced write landed");
 }
 
@@ -447,9 +411,7 @@ fn previous_pod_state_is_mapped_after_the_loss_of_its_address() {
 async fn busy_loop_reaches_the_final_statuses() {
     const NUM_DEPLOYMENTS: usize = 80;
     let backend = LocalStore::default();
-    backend
-        .create("namespaces", json!({"metadata": {"name": "default"}}))
-        .await;
+    backend.create("namespaces", json!({"metadata": {"name": "default"}})).await;
     for n in 0..NUM_DEPLOYMENTS {
         let labels = json!({"app": format!("web-{n}")});
         let deployment = json!({
@@ -461,10 +423,8 @@ async fn busy_loop_reaches_the_final_statuses() {
         });
         backend.create("deployments.apps", deployment).await;
     }
-    let options = Options {
-        only: Some(&["deployment-controller", "replicaset-controller"]),
-        ..options()
-    };
+    let options =
+        Options { only: Some(&["deployment-controller", "replicaset-controller"]), ..options() };
     let is_done = || {
         let snapshot = backend.store.snapshot();
         let mut deployments = snapshot.list(DEPLOYMENTS, None, None);

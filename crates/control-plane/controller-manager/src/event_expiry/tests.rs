@@ -97,10 +97,7 @@ async fn advance(clock: &ManualClock, by: Duration) {
 fn options_with(clock: &Arc<ManualClock>) -> Options {
     Options {
         clock: clock.clone(),
-        settings: Arc::new(|| Settings {
-            event_ttl: TTL,
-            ..Settings::default()
-        }),
+        settings: Arc::new(|| Settings { event_ttl: TTL, ..Settings::default() }),
         ..options()
     }
 }
@@ -138,13 +135,7 @@ async fn refused_deletion_is_retried_and_a_repeated_event_stays() {
     let scenario = async {
         advance(&clock, TTL).await;
         assert_eq!(*backend.proposed.lock(), [2, 2]);
-        assert!(
-            backend
-                .store
-                .snapshot()
-                .find(EVENTS, "default", "0")
-                .is_some()
-        );
+        assert!(backend.store.snapshot().find(EVENTS, "default", "0").is_some());
         assert_eq!(backend.count(), 1);
         advance(&clock, TTL).await;
         assert_eq!(backend.count(), 0);
@@ -159,10 +150,7 @@ async fn refused_deletion_is_retried_and_a_repeated_event_stays() {
 async fn former_leader_deletes_nothing() {
     let (backend, clock) = (LocalStore::default(), ManualClock::new(START_MS));
     backend.record([0], 0);
-    let former = LeaderTerm {
-        term: TERM - 1,
-        ..LEADER_TERM
-    };
+    let former = LeaderTerm { term: TERM - 1, ..LEADER_TERM };
     let ended = run(backend.clone(), options_with(&clock), former).await;
     assert_eq!((ended, backend.count()), (Ended::Fenced, 1));
 }

@@ -84,10 +84,7 @@ pub async fn allocate(scheduler: &mut Component, group: &mut Group) -> (Vec<Op>,
     group.bindings = bound;
     let mut ops = Vec::new();
     for (stored, new) in claims.into_values() {
-        match scheduler
-            .update(&resource_claim::KIND, &stored, new, None)
-            .await
-        {
+        match scheduler.update(&resource_claim::KIND, &stored, new, None).await {
             Ok(more) => ops.extend(more),
             Err(status) => {
                 tracing::warn!(claim = %stored.key, error = status.message, "failed to allocate devices");
@@ -106,9 +103,7 @@ pub async fn add_extended_claim(
     grants: &[ClaimUpdate],
     placement: &mut Placement,
 ) {
-    let found = grants
-        .iter()
-        .find_map(|grant| Some((grant, grant.extended.as_ref()?)));
+    let found = grants.iter().find_map(|grant| Some((grant, grant.extended.as_ref()?)));
     let Some((grant, extended)) = found else {
         return;
     };
@@ -119,19 +114,11 @@ pub async fn add_extended_claim(
     claim["status"] = json!({"allocation": grant.allocation, "reservedFor": [consumer(pod)]});
     add_finalizer(&mut claim, FINALIZER);
     let status = json!({"resourceClaimName": grant.claim, "requestMappings": extended.mappings});
-    match scheduler
-        .bind_with_claim(&stored, &extended.node, claim, status)
-        .await
-    {
+    match scheduler.bind_with_claim(&stored, &extended.node, claim, status).await {
         Ok(ops) => placement.ops = ops,
         Err(status) => {
             *placement = Placement {
-                events: vec![super::event(
-                    &stored,
-                    true,
-                    "FailedScheduling",
-                    status.message,
-                )],
+                events: vec![super::event(&stored, true, "FailedScheduling", status.message)],
                 is_rejected: true,
                 ..Placement::default()
             };
@@ -165,10 +152,7 @@ fn reserve(snapshot: &Snapshot, claims: &Claims, binding: &Binding) -> Option<Cl
             *consumers = json!([]);
         }
         add(consumers, consumer(pod));
-        if consumers
-            .as_array()
-            .is_some_and(|it| it.len() > MAX_CONSUMERS)
-        {
+        if consumers.as_array().is_some_and(|it| it.len() > MAX_CONSUMERS) {
             return None;
         }
         changed.insert(claim.key.clone(), (claim, object));

@@ -21,11 +21,7 @@ fn with_pod() -> (State, PodRef) {
     let op = create_op(kind, pod);
     let mut state = State::new();
     apply(&mut state, 1, vec![op]);
-    let pod = PodRef {
-        namespace: "default".into(),
-        name: "web".into(),
-        uid: "u1".into(),
-    };
+    let pod = PodRef { namespace: "default".into(), name: "web".into(), uid: "u1".into() };
     (state, pod)
 }
 
@@ -45,22 +41,13 @@ fn managers(state: &State) -> Vec<(String, String)> {
     let pod = pod.value();
     let entries = pod["metadata"]["managedFields"].as_array().unwrap();
     let text = |entry: &Value, field: &str| entry[field].as_str().unwrap_or_default().to_owned();
-    entries
-        .iter()
-        .map(|entry| (text(entry, "manager"), text(entry, "subresource")))
-        .collect()
+    entries.iter().map(|entry| (text(entry, "manager"), text(entry, "subresource"))).collect()
 }
 
 /// Asserts that a pod written by the fast path equals the result of encoding it in full.
 fn assert_canonical(pod: &Object) {
     let kind = by_resource(PODS).unwrap();
-    let whole = render(
-        pod.key.clone(),
-        header_of(kind, &pod.value()),
-        pod.value(),
-        0,
-        0,
-    );
+    let whole = render(pod.key.clone(), header_of(kind, &pod.value()), pod.value(), 0, 0);
     assert_eq!((&whole.header, whole.bytes()), (&pod.header, pod.bytes()));
 }
 
@@ -83,10 +70,7 @@ fn scheduler_manages_its_condition_but_not_the_binding() {
     assert_eq!(generation(&state), 1);
     let owner = ("kube-scheduler".to_owned(), "status".to_owned());
     assert_eq!(managers(&state), [creator.clone(), owner]);
-    let bind = Decision::Bind {
-        pod,
-        node: "n1".into(),
-    };
+    let bind = Decision::Bind { pod, node: "n1".into() };
     let ops = ready(place(&mut scheduler(&state, 1_767_225_601_000), &bind)).ops;
     let before = managers(&state);
     apply(&mut state, 3, ops);
@@ -99,10 +83,7 @@ fn scheduler_manages_its_condition_but_not_the_binding() {
 #[test]
 fn scheduler_manages_the_condition_of_a_victim() {
     let (mut state, pod) = with_pod();
-    let bind = Decision::Bind {
-        pod,
-        node: "n1".into(),
-    };
+    let bind = Decision::Bind { pod, node: "n1".into() };
     let ops = ready(place(&mut scheduler(&state, 1_767_225_600_000), &bind)).ops;
     apply(&mut state, 2, ops);
     let victim = state.snapshot().find(PODS, "default", "web").unwrap();
@@ -129,10 +110,7 @@ fn binding_clears_the_nominated_node() {
     let ops = ready(place(&mut scheduler(&state, 1_767_225_600_000), &preempts)).ops;
     apply(&mut state, 2, ops);
     assert_eq!(nominated(&state), Some(json!("n1")));
-    let bind = Decision::Bind {
-        pod,
-        node: "n1".into(),
-    };
+    let bind = Decision::Bind { pod, node: "n1".into() };
     let ops = ready(place(&mut scheduler(&state, 1_767_225_601_000), &bind)).ops;
     apply(&mut state, 3, ops);
     assert_eq!(nominated(&state), None);
@@ -144,11 +122,7 @@ fn shared_claims_are_reserved_together_and_freed_ones_are_not() {
     const CLAIMS: &str = "resourceclaims.resource.k8s.io";
     let kind = by_resource(&ResourceId::new(CLAIMS)).unwrap();
     let allocation = json!({"devices": {"results": []}});
-    let claims = [
-        ("shared", allocation),
-        ("own", Value::Null),
-        ("freed", Value::Null),
-    ];
+    let claims = [("shared", allocation), ("own", Value::Null), ("freed", Value::Null)];
     let create = |(name, allocation): (&str, Value)| {
         let claim = json!({"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim",
             "metadata": {"name": name, "namespace": "default", "uid": name},
@@ -164,11 +138,7 @@ fn shared_claims_are_reserved_together_and_freed_ones_are_not() {
             allocation: is_new.then(Default::default),
         };
         Binding {
-            pod: PodRef {
-                namespace: "default".into(),
-                name: name.into(),
-                uid: name.into(),
-            },
+            pod: PodRef { namespace: "default".into(), name: name.into(), uid: name.into() },
             grants: grants.iter().map(grant).collect(),
             placement: Placement::default(),
         }
@@ -185,10 +155,7 @@ fn shared_claims_are_reserved_together_and_freed_ones_are_not() {
     let (ops, refused) = ready(allocate(&mut scheduler(&state, 0), &mut groups[1]));
     assert_eq!((ops.len(), refused.len()), (2, 0));
     apply(&mut state, 2, ops);
-    let shared = state
-        .snapshot()
-        .find(&ResourceId::new(CLAIMS), "default", "shared")
-        .unwrap();
+    let shared = state.snapshot().find(&ResourceId::new(CLAIMS), "default", "shared").unwrap();
     let shared = shared.value();
     let consumers = shared["status"]["reservedFor"].as_array().unwrap().iter();
     let names: Vec<&Value> = consumers.map(|it| &it["name"]).collect();
@@ -203,10 +170,7 @@ fn binding_copies_the_zone_label_of_the_node() {
     let kind = by_resource(NODES).unwrap();
     let op = create_op(kind, node);
     apply(&mut state, 2, vec![op]);
-    let bind = Decision::Bind {
-        pod,
-        node: "n1".into(),
-    };
+    let bind = Decision::Bind { pod, node: "n1".into() };
     let ops = ready(place(&mut scheduler(&state, 1_767_225_601_000), &bind)).ops;
     apply(&mut state, 3, ops);
     let pod = state.snapshot().find(PODS, "default", "web").unwrap();

@@ -28,9 +28,7 @@ pub(super) async fn select_node(
     };
     let (mut waits, mut ops) = (false, Vec::new());
     for name in pod_claim_names(&typed) {
-        let claim = scheduler
-            .snapshot()
-            .find(PERSISTENT_VOLUME_CLAIMS, &pod.key.namespace, &name);
+        let claim = scheduler.snapshot().find(PERSISTENT_VOLUME_CLAIMS, &pod.key.namespace, &name);
         // The scheduler's data may be outdated. If a claim has been deleted since, the pod waits for it.
         let Some(claim) = claim else {
             waits = true;
@@ -49,11 +47,7 @@ pub(super) async fn select_node(
         }
         let mut object = claim.value();
         object["metadata"]["annotations"][SELECTED_NODE] = json!(node);
-        ops.extend(
-            scheduler
-                .update(&persistent_volume_claim::KIND, &claim, object, None)
-                .await?,
-        );
+        ops.extend(scheduler.update(&persistent_volume_claim::KIND, &claim, object, None).await?);
     }
     Ok(waits.then_some(ops))
 }

@@ -66,12 +66,8 @@ fn pod(name: &str, node: Option<&str>) -> Op {
 impl DelayingStore {
     /// One node with room for one pod. That pod is running, and a second one is pending.
     fn new(first: FirstBinding) -> Self {
-        let this = Self {
-            store: Store::default(),
-            index: Arc::default(),
-            first,
-            held: Arc::default(),
-        };
+        let this =
+            Self { store: Store::default(), index: Arc::default(), first, held: Arc::default() };
         let pods = [pod("old", Some("n1")), pod("waiting", None)];
         let ops = [node("1")].into_iter().chain(pods);
         this.apply(Proposal::batch(ops.collect()));
@@ -153,11 +149,7 @@ impl ReplicatedStore for DelayingStore {
 
 impl ReactingStore {
     fn new(objects: Vec<Op>, reaction: fn(&Key) -> Vec<Op>) -> Self {
-        let this = Self {
-            store: Store::default(),
-            index: Arc::default(),
-            reaction,
-        };
+        let this = Self { store: Store::default(), index: Arc::default(), reaction };
         apply(&this.store, &this.index, Proposal::batch(objects));
         this
     }
@@ -215,10 +207,7 @@ impl Clock for PausedClock {
 }
 
 async fn run_scheduler<B: ReplicatedStore + Clone>(backend: B) {
-    let options = Options {
-        clock: Arc::new(PausedClock(Instant::now())),
-        ..options()
-    };
+    let options = Options { clock: Arc::new(PausedClock(Instant::now())), ..options() };
     let scheduling = run(backend, options, LEADER_TERM, oneshot::channel().0);
     let ended = tokio::time::timeout(Duration::from_secs(120), scheduling).await;
     assert!(ended.is_err(), "{ended:?}");
@@ -288,12 +277,7 @@ fn late_volume(written: &Key) -> Vec<Op> {
             };
             let pre = Precondition::NONE;
             let volume = json!({"metadata": {"name": "v", "uid": "v"}, "spec": {}});
-            let claim = Op::Update {
-                key,
-                pre,
-                header,
-                bytes,
-            };
+            let claim = Op::Update { key, pre, header, bytes };
             vec![create("persistentvolumes", volume), claim]
         }
         _ => Vec::new(),

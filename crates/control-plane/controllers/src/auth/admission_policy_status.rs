@@ -20,10 +20,7 @@ impl Controller for AdmissionPolicyStatus {
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
         let mut plan = Plan::default();
-        let Some(object) = view
-            .snapshot
-            .find(VALIDATING_ADMISSION_POLICIES, "", &key.name)
-        else {
+        let Some(object) = view.snapshot.find(VALIDATING_ADMISSION_POLICIES, "", &key.name) else {
             return Ok(plan);
         };
         let policy = object.value();

@@ -100,18 +100,12 @@ fn extension_auth_data(settings: &Settings) -> BTreeMap<String, String> {
     let list = |item: &str| json!([item]).to_string();
     let data = [
         ("client-ca-file", settings.root_ca_pem.clone()),
-        (
-            "requestheader-client-ca-file",
-            settings.front_proxy_ca_pem.clone(),
-        ),
+        ("requestheader-client-ca-file", settings.front_proxy_ca_pem.clone()),
         ("requestheader-allowed-names", list(FRONT_PROXY_NAME)),
         ("requestheader-username-headers", list("X-Remote-User")),
         ("requestheader-uid-headers", list("X-Remote-Uid")),
         ("requestheader-group-headers", list("X-Remote-Group")),
-        (
-            "requestheader-extra-headers-prefix",
-            list("X-Remote-Extra-"),
-        ),
+        ("requestheader-extra-headers-prefix", list("X-Remote-Extra-")),
     ];
     BTreeMap::from(data.map(|(key, value)| (key.to_owned(), value)))
 }

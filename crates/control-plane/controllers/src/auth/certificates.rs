@@ -60,13 +60,9 @@ fn pending_requests(view: &View<'_>, _: &Object) -> Vec<WorkKey> {
     let pending_requests = requests.filter(|object| {
         let value = object.value();
         value["spec"]["signerName"] == NODE_CLIENT_SIGNER
-            && value["status"]["conditions"]
-                .as_array()
-                .is_none_or(Vec::is_empty)
+            && value["status"]["conditions"].as_array().is_none_or(Vec::is_empty)
     });
-    pending_requests
-        .map(|object| WorkKey::for_object(&object))
-        .collect()
+    pending_requests.map(|object| WorkKey::for_object(&object)).collect()
 }
 
 /// When the condition of a type was set, in Unix milliseconds.
@@ -74,12 +70,7 @@ fn condition_ms(request: &Request, kind: &str) -> Option<u64> {
     let status = request.status.as_ref()?;
     let mut conditions = status.conditions.iter().flatten();
     let condition = conditions.find(|condition| condition.type_ == kind)?;
-    Some(
-        condition
-            .last_update_time
-            .as_ref()
-            .map_or(0, crate::framework::view::to_ms),
-    )
+    Some(condition.last_update_time.as_ref().map_or(0, crate::framework::view::to_ms))
 }
 
 fn has_condition(request: &Request, kind: &str) -> bool {
@@ -109,10 +100,7 @@ fn add_condition(view: &View<'_>, value: &mut Value, kind: &str, reason: &str, m
     if !value["status"].is_object() {
         value["status"] = json!({});
     }
-    match value["status"]
-        .get_mut("conditions")
-        .and_then(Value::as_array_mut)
-    {
+    match value["status"].get_mut("conditions").and_then(Value::as_array_mut) {
         Some(conditions) => conditions.push(condition),
         None => value["status"]["conditions"] = json!([condition]),
     }

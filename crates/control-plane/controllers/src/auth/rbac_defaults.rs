@@ -51,18 +51,11 @@ impl Controller for RbacDefaults {
 fn reserved_namespace(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let is_reserved = defaults().iter().any(|it| it.namespace == *object.key.name);
     let is_concerned = is_reserved && !object.header.deleting;
-    is_concerned
-        .then(|| WorkKey::new("", object.key.name.clone()))
-        .into_iter()
-        .collect()
+    is_concerned.then(|| WorkKey::new("", object.key.name.clone())).into_iter().collect()
 }
 
 fn resource(default: &DefaultRole, plural: &str) -> ResourceId {
-    let scope = if default.namespace.is_empty() {
-        "cluster"
-    } else {
-        ""
-    };
+    let scope = if default.namespace.is_empty() { "cluster" } else { "" };
     ResourceId::from_parts(GROUP, &format!("{scope}{plural}"))
 }
 
@@ -88,10 +81,7 @@ fn ensure_role(view: &View<'_>, default: &DefaultRole, plan: &mut Plan) {
         .aggregates
         .as_ref()
         .map(|label| json!({"matchLabels": {format!("{AGGREGATE}{label}"): "true"}}));
-    match view
-        .snapshot
-        .find(&resource, &default.namespace, &default.name)
-    {
+    match view.snapshot.find(&resource, &default.namespace, &default.name) {
         None => {
             let mut object = json!({"metadata": metadata(default, &default.name)});
             merge(&mut object["metadata"]["labels"], &labels);
@@ -107,10 +97,7 @@ fn ensure_role(view: &View<'_>, default: &DefaultRole, plan: &mut Plan) {
         Some(found) => repair(&found, plan, |object| {
             merge(&mut object["metadata"]["labels"], &labels);
             if let Some(selector) = &selector {
-                add_missing(
-                    &mut object["aggregationRule"]["clusterRoleSelectors"],
-                    selector,
-                );
+                add_missing(&mut object["aggregationRule"]["clusterRoleSelectors"], selector);
                 return;
             }
             let existing: Vec<PolicyRule> =
@@ -132,11 +119,7 @@ fn ensure_binding(view: &View<'_>, default: &DefaultRole, plan: &mut Plan) {
         return;
     };
     let resource = resource(default, "rolebindings");
-    let kind = if default.namespace.is_empty() {
-        "ClusterRole"
-    } else {
-        "Role"
-    };
+    let kind = if default.namespace.is_empty() { "ClusterRole" } else { "Role" };
     let reference = json!({"apiGroup": GROUP, "kind": kind, "name": default.name});
     let mut object = json!({"metadata": metadata(default, name), "roleRef": reference});
     if !subjects.is_empty() {
@@ -169,10 +152,8 @@ fn repair(found: &Object, plan: &mut Plan, change: impl FnOnce(&mut Value)) {
         return;
     }
     plan.edit(found, |object| {
-        let (label, annotation) = (
-            json!({BOOTSTRAPPING: "rbac-defaults"}),
-            json!({AUTOUPDATE: "true"}),
-        );
+        let (label, annotation) =
+            (json!({BOOTSTRAPPING: "rbac-defaults"}), json!({AUTOUPDATE: "true"}));
         merge(&mut object["metadata"]["labels"], &label);
         merge(&mut object["metadata"]["annotations"], &annotation);
         change(object);

@@ -66,10 +66,7 @@ fn recount_batch(view: &View<'_>) -> Result<Plan, Error> {
     let turn = u128::from(view.now_ms) / interval.as_millis().max(1) % num_turns as u128;
     // Below num_turns, hence a usize.
     let skipped = turn as usize * batch_size;
-    let due = view
-        .snapshot
-        .list(RESOURCE_QUOTAS, None, None)
-        .skip(skipped);
+    let due = view.snapshot.list(RESOURCE_QUOTAS, None, None).skip(skipped);
     for object in due.take(batch_size) {
         let quota = crate::typed::<ResourceQuota>(object);
         let counted = quota.and_then(|quota| recount(&mut plan, view, &quota));
@@ -109,14 +106,8 @@ fn is_settled(quota: &ResourceQuota) -> bool {
 
 /// Matches quotas that need a recount, including undecodable ones, so that the reconcile reports the error.
 fn unless_settled(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    let settled = object
-        .typed::<ResourceQuota>()
-        .is_ok_and(|it| is_settled(&it));
-    if settled {
-        Vec::new()
-    } else {
-        vec![WorkKey::for_object(object)]
-    }
+    let settled = object.typed::<ResourceQuota>().is_ok_and(|it| is_settled(&it));
+    if settled { Vec::new() } else { vec![WorkKey::for_object(object)] }
 }
 
 /// Whether an object may use less than it was charged for, although it still exists.
@@ -151,9 +142,7 @@ fn count(view: &View<'_>, quota: &Stored<ResourceQuota>) -> Result<Amounts, Erro
     let hard = quota.spec.as_ref().and_then(|spec| spec.hard.as_ref());
     let names = || hard.into_iter().flatten().map(|(name, _)| name.as_str());
     let namespace = Some(quota.namespace());
-    let mut used: Amounts = names()
-        .map(|name| (name.to_owned(), Quantity::default()))
-        .collect();
+    let mut used: Amounts = names().map(|name| (name.to_owned(), Quantity::default())).collect();
     let mut count = |subject: &Subject<'_>| {
         if subject.is_in_scope(quota) {
             let mut usage = subject.usage(view.now_ms);
@@ -190,9 +179,7 @@ fn count(view: &View<'_>, quota: &Stored<ResourceQuota>) -> Result<Amounts, Erro
 
 fn to_quantities(amounts: &Amounts) -> BTreeMap<String, ApiQuantity> {
     let to_quantities = amounts.iter();
-    to_quantities
-        .map(|(name, amount)| (name.clone(), ApiQuantity(amount.to_string())))
-        .collect()
+    to_quantities.map(|(name, amount)| (name.clone(), ApiQuantity(amount.to_string()))).collect()
 }
 
 #[cfg(test)]
@@ -203,16 +190,10 @@ mod tests {
     use super::*;
 
     fn create(resource: &str, name: &str, fields: &[(&str, &str)]) -> Op {
-        let fields = fields
-            .iter()
-            .map(|(field, value)| ((*field).into(), (*value).into()));
+        let fields = fields.iter().map(|(field, value)| ((*field).into(), (*value).into()));
         Op::Create {
             key: Key::new(ResourceId::new(resource), "default", name),
-            header: Header {
-                uid: name.into(),
-                fields: fields.collect(),
-                ..Header::default()
-            },
+            header: Header { uid: name.into(), fields: fields.collect(), ..Header::default() },
             bytes: "{}".into(),
         }
     }
@@ -236,10 +217,7 @@ mod tests {
         ];
         apply(&mut state, objects.to_vec());
         let gone = state.snapshot().find(PODS, "default", "gone").unwrap();
-        let delete = Op::Delete {
-            key: gone.key.clone(),
-            pre: Precondition::NONE,
-        };
+        let delete = Op::Delete { key: gone.key.clone(), pre: Precondition::NONE };
         apply(&mut state, vec![delete]);
         let snapshot = state.snapshot();
         let counts = |object: &Object| {
@@ -247,9 +225,7 @@ mod tests {
                 == [WorkKey::new("default", "q")]
         };
         let stored = |resource: &str, name: &str| {
-            snapshot
-                .find(&ResourceId::new(resource), "default", name)
-                .unwrap()
+            snapshot.find(&ResourceId::new(resource), "default", name).unwrap()
         };
         assert!(!counts(&stored("pods", "runs")));
         assert!(counts(&stored("pods", "ended")));
@@ -257,12 +233,6 @@ mod tests {
         assert!(counts(&stored("services", "s")));
         assert!(!counts(&stored("configmaps", "m")));
         let key = Key::new(EVENTS, "default", "expired");
-        assert!(!counts(&Object::new(
-            key,
-            1,
-            1,
-            Header::default(),
-            "{}".into()
-        )));
+        assert!(!counts(&Object::new(key, 1, 1, Header::default(), "{}".into())));
     }
 }

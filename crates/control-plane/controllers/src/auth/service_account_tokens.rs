@@ -50,8 +50,6 @@ fn if_token(_: &View<'_>, secret: &Object) -> Vec<WorkKey> {
 
 /// Maps a ServiceAccount to the token Secrets of its namespace. They are few, and ServiceAccounts rarely change.
 fn tokens_of(view: &View<'_>, account: &Object) -> Vec<WorkKey> {
-    let secrets = view
-        .snapshot
-        .list(SECRETS, Some(&account.key.namespace), None);
+    let secrets = view.snapshot.list(SECRETS, Some(&account.key.namespace), None);
     secrets.flat_map(|secret| if_token(view, &secret)).collect()
 }

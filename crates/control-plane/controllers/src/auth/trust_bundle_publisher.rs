@@ -33,10 +33,7 @@ impl Controller for TrustBundlePublisher {
     fn reconcile(&self, view: &View<'_>, _: &WorkKey) -> Result<Plan, Error> {
         let mut plan = Plan::default();
         let pem = &view.settings.root_ca_pem;
-        let may_attest = view
-            .snapshot
-            .find(CLUSTER_ROLE_BINDINGS, "", BINDING)
-            .is_some();
+        let may_attest = view.snapshot.find(CLUSTER_ROLE_BINDINGS, "", BINDING).is_some();
         if !may_attest || pem_blocks::parse(pem).is_empty() {
             return Ok(plan);
         }
@@ -44,10 +41,7 @@ impl Controller for TrustBundlePublisher {
         let Some(current) = view.snapshot.find(CLUSTER_TRUST_BUNDLES, "", &name) else {
             // The old bundles go in the next reconcile, so that there always is one.
             plan.create(&ClusterTrustBundle {
-                metadata: ObjectMeta {
-                    name: Some(name),
-                    ..ObjectMeta::default()
-                },
+                metadata: ObjectMeta { name: Some(name), ..ObjectMeta::default() },
                 spec: ClusterTrustBundleSpec {
                     signer_name: Some(SIGNER.to_owned()),
                     trust_bundle: pem.clone(),
@@ -55,9 +49,7 @@ impl Controller for TrustBundlePublisher {
             });
             return Ok(plan);
         };
-        plan.edit(&current, |value| {
-            value["spec"]["trustBundle"] = pem.as_str().into()
-        });
+        plan.edit(&current, |value| value["spec"]["trustBundle"] = pem.as_str().into());
         for bundle in view.snapshot.list(CLUSTER_TRUST_BUNDLES, None, None) {
             if bundle.header.field("spec.signerName") == Some(SIGNER) && bundle.key != current.key {
                 plan.delete(&bundle);

@@ -77,11 +77,7 @@ fn local_api_service(
     index: usize,
     num_versions: usize,
 ) -> Value {
-    let priority = if group.is_empty() {
-        18_000
-    } else {
-        16_700 + (num_versions - index) as i64
-    };
+    let priority = if group.is_empty() { 18_000 } else { 16_700 + (num_versions - index) as i64 };
     json!({
         "metadata": {"name": name, "labels": {AUTOMANAGED_LABEL: ON_START}},
         "spec": {
@@ -107,9 +103,7 @@ fn mark_available(view: &View<'_>, plan: &mut Plan, object: &Object) {
         "message": "Local APIServices are always available",
         "lastTransitionTime": kontiki_apimachinery::time::rfc3339(view.now_ms),
     });
-    plan.edit_status(object, |value| {
-        value["status"]["conditions"] = json!([condition])
-    });
+    plan.edit_status(object, |value| value["status"]["conditions"] = json!([condition]));
 }
 
 #[cfg(test)]
@@ -125,10 +119,7 @@ mod tests {
             store.apply(store.reconcile(&ApiServices, &WorkKey::singleton()));
         }
         let snapshot = store.snapshot();
-        assert_eq!(
-            store.reconcile(&ApiServices, &WorkKey::singleton()).writes,
-            []
-        );
+        assert_eq!(store.reconcile(&ApiServices, &WorkKey::singleton()).writes, []);
         let num_versions = group_versions(&Kinds::built_in()).len();
         // The two versions of metrics.k8s.io have none.
         assert_eq!(snapshot.count(RESOURCE), num_versions - 2);
@@ -137,10 +128,7 @@ mod tests {
         let apps = snapshot.find(RESOURCE, "", "v1.apps").unwrap().value();
         assert_eq!(apps["metadata"]["labels"][AUTOMANAGED_LABEL], ON_START);
         let condition = available_condition(&apps).unwrap();
-        assert_eq!(
-            (&condition["status"], &condition["reason"]),
-            (&json!("True"), &json!("Local"))
-        );
+        assert_eq!((&condition["status"], &condition["reason"]), (&json!("True"), &json!("Local")));
         let kind = &kontiki_kinds::extensions::api_service::KIND;
         for object in snapshot.list(RESOURCE, None, None) {
             assert_eq!(kind.validate(&object.value(), None), [], "{}", object.key);
@@ -151,10 +139,8 @@ mod tests {
     fn only_stale_automanaged_api_services_are_deleted() {
         let store = TestStore::default();
         let mut plan = Plan::default();
-        for (name, label) in [
-            ("v0.gone.example.com", ON_START),
-            ("v1.theirs.example.com", "true"),
-        ] {
+        for (name, label) in [("v0.gone.example.com", ON_START), ("v1.theirs.example.com", "true")]
+        {
             let mut object = local_api_service(name, "example.com", "v1", 0, 1);
             object["metadata"]["labels"][AUTOMANAGED_LABEL] = label.into();
             plan.create_value(RESOURCE, object);
@@ -163,10 +149,6 @@ mod tests {
         store.apply(store.reconcile(&ApiServices, &WorkKey::singleton()));
         let snapshot = store.snapshot();
         assert!(snapshot.find(RESOURCE, "", "v0.gone.example.com").is_none());
-        assert!(
-            snapshot
-                .find(RESOURCE, "", "v1.theirs.example.com")
-                .is_some()
-        );
+        assert!(snapshot.find(RESOURCE, "", "v1.theirs.example.com").is_some());
     }
 }

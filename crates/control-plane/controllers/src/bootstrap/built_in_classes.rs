@@ -35,10 +35,7 @@ impl Controller for BuiltInClasses {
         let mut plan = Plan::default();
         for (name, value, description) in priority_class::SYSTEM_CLASSES {
             let class = PriorityClass {
-                metadata: ObjectMeta {
-                    name: Some(name.into()),
-                    ..ObjectMeta::default()
-                },
+                metadata: ObjectMeta { name: Some(name.into()), ..ObjectMeta::default() },
                 value: Some(value),
                 description: Some(description.into()),
                 ..PriorityClass::default()

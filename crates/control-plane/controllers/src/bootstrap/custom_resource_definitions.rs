@@ -38,10 +38,7 @@ impl Controller for CrdNaming {
         definitions.sort_by_key(|(object, _)| object.created);
         let mut updated: Vec<Value> = definitions.iter().map(|(_, value)| value.clone()).collect();
         for idx in 0..definitions.len() {
-            let others = updated
-                .iter()
-                .enumerate()
-                .filter(|(other, _)| *other != idx);
+            let others = updated.iter().enumerate().filter(|(other, _)| *other != idx);
             let others: Vec<&Value> = others.map(|(_, value)| value).collect();
             let now = time::rfc3339(view.now_ms);
             let status = compute_status(&updated[idx], &others, &now);
@@ -64,11 +61,7 @@ impl Controller for CrdNaming {
 
 /// Maps a CRD to its API group, because names only conflict within a group.
 fn group(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    let group = object
-        .key
-        .name
-        .split_once('.')
-        .map_or("", |(_, group)| group);
+    let group = object.key.name.split_once('.').map_or("", |(_, group)| group);
     vec![WorkKey::new("", group)]
 }
 
@@ -121,11 +114,7 @@ impl Controller for CrdFinalizer {
         plan.edit_status(&definition, |value| {
             if is_empty {
                 remove_finalizer(value, CLEANUP_FINALIZER);
-                let done = (
-                    "False",
-                    "InstanceDeletionCompleted",
-                    "removed all instances",
-                );
+                let done = ("False", "InstanceDeletionCompleted", "removed all instances");
                 set_terminating(value, done, &now);
             } else {
                 let in_progress = (

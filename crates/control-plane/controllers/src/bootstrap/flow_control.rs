@@ -35,18 +35,15 @@ impl Controller for FlowControl {
 
     fn reconcile(&self, view: &View<'_>, _: &WorkKey) -> Result<Plan, Error> {
         let mut plan = Plan::default();
-        for (resource, objects) in [
-            (PRIORITY_LEVEL_CONFIGURATIONS, priority_levels()),
-            (FLOW_SCHEMAS, flow_schemas()),
-        ] {
+        for (resource, objects) in
+            [(PRIORITY_LEVEL_CONFIGURATIONS, priority_levels()), (FLOW_SCHEMAS, flow_schemas())]
+        {
             for object in objects {
                 ensure(&mut plan, view, resource, object);
             }
         }
         for schema in view.list_decodable::<FlowSchema>(None) {
-            let level = view
-                .snapshot
-                .find(PRIORITY_LEVEL_CONFIGURATIONS, "", level_of(&schema));
+            let level = view.snapshot.find(PRIORITY_LEVEL_CONFIGURATIONS, "", level_of(&schema));
             set_dangling(&mut plan, view, &schema, level.is_none());
         }
         Ok(plan)
@@ -57,19 +54,14 @@ fn ensure(plan: &mut Plan, view: &View<'_>, resource: &ResourceId, (name, spec):
     let Some(found) = view.snapshot.find(resource, "", name) else {
         let metadata = ObjectMeta {
             name: Some(name.into()),
-            annotations: Some(BTreeMap::from([(
-                AUTO_UPDATE_ANNOTATION.into(),
-                "true".into(),
-            )])),
+            annotations: Some(BTreeMap::from([(AUTO_UPDATE_ANNOTATION.into(), "true".into())])),
             ..ObjectMeta::default()
         };
         plan.create_value(resource, json!({"metadata": metadata, "spec": spec}));
         return;
     };
     if Meta::new(&found.value()).annotation(AUTO_UPDATE_ANNOTATION) == Some("true") {
-        plan.edit(&found, |value| {
-            value["spec"] = desired_spec(name, spec, value)
-        });
+        plan.edit(&found, |value| value["spec"] = desired_spec(name, spec, value));
     }
 }
 
@@ -92,11 +84,7 @@ fn set_dangling(plan: &mut Plan, view: &View<'_>, schema: &Stored<FlowSchema>, i
     let subject =
         format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?}");
     let (status, reason, message) = if is_dangling {
-        (
-            "True",
-            "NotFound",
-            format!("{subject} but there is no such object"),
-        )
+        ("True", "NotFound", format!("{subject} but there is no such object"))
     } else {
         ("False", "Found", format!("{subject} and it exists"))
     };
@@ -115,9 +103,7 @@ fn set_dangling(plan: &mut Plan, view: &View<'_>, schema: &Stored<FlowSchema>, i
     };
     conditions.retain(|condition| !is_ours(condition));
     conditions.push(condition);
-    let status = FlowSchemaStatus {
-        conditions: Some(std::mem::take(conditions)),
-    };
+    let status = FlowSchemaStatus { conditions: Some(std::mem::take(conditions)) };
     // If this plan already edits the object, the next reconcile sets its status.
     if !plan.writes.iter().any(|write| updates(write, schema)) {
         plan.set_status(&schema.object, &status);

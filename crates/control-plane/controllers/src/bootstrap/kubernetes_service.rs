@@ -88,11 +88,7 @@ fn if_kubernetes_service(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let key = &object.key;
     let is_relevant = (&*key.namespace == NAMESPACE && &*key.name == NAME)
         || (key.resource == NAMESPACES && &*key.name == NAMESPACE);
-    if is_relevant {
-        vec![WorkKey::singleton()]
-    } else {
-        Vec::new()
-    }
+    if is_relevant { vec![WorkKey::singleton()] } else { Vec::new() }
 }
 
 fn metadata(labels: &[(&str, &str)]) -> ObjectMeta {
@@ -106,10 +102,7 @@ fn metadata(labels: &[(&str, &str)]) -> ObjectMeta {
 }
 
 fn port(view: &View<'_>) -> i32 {
-    view.settings
-        .api_endpoints
-        .first()
-        .map_or(6443, |(_, port)| i32::from(*port))
+    view.settings.api_endpoints.first().map_or(6443, |(_, port)| i32::from(*port))
 }
 
 fn service(view: &View<'_>) -> Service {
@@ -140,10 +133,7 @@ fn endpoints(view: &View<'_>) -> Endpoints {
     // Replicas on one machine share its address, so there is one subset for each port.
     let mut by_port: BTreeMap<u16, Vec<EndpointAddress>> = BTreeMap::new();
     for (ip, port) in &view.settings.api_endpoints {
-        let address = EndpointAddress {
-            ip: ip.clone(),
-            ..EndpointAddress::default()
-        };
+        let address = EndpointAddress { ip: ip.clone(), ..EndpointAddress::default() };
         by_port.entry(*port).or_default().push(address);
     }
     let subset = |(port, addresses): (u16, Vec<EndpointAddress>)| EndpointSubset {
@@ -165,17 +155,10 @@ fn endpoints(view: &View<'_>) -> Endpoints {
 /// All endpoints of a slice share one port, so replicas whose port differs from the first one's are omitted.
 fn slice(view: &View<'_>) -> EndpointSlice {
     let number = port(view);
-    let same = view
-        .settings
-        .api_endpoints
-        .iter()
-        .filter(|(_, port)| i32::from(*port) == number);
+    let same = view.settings.api_endpoints.iter().filter(|(_, port)| i32::from(*port) == number);
     let endpoint = |(ip, _): &(String, u16)| Endpoint {
         addresses: vec![ip.clone()],
-        conditions: Some(EndpointConditions {
-            ready: Some(true),
-            ..EndpointConditions::default()
-        }),
+        conditions: Some(EndpointConditions { ready: Some(true), ..EndpointConditions::default() }),
         ..Endpoint::default()
     };
     EndpointSlice {

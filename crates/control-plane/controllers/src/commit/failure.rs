@@ -38,18 +38,15 @@ pub fn set_condition(
         |write| matches!(write, Write::Update { key, subresource: Some(Subresource::Status), .. } if key == owner),
     );
     let (revision, mut new) = match planned.map(|idx| writes.remove(idx)) {
-        Some(Write::Update {
-            revision, object, ..
-        }) => (revision, object),
+        Some(Write::Update { revision, object, .. }) => (revision, object),
         _ => (stored.revision, old.clone()),
     };
     let [type_, status, reason] = failure_condition(&owner.resource);
     let is_ours = |it: &Value| it["type"] == type_;
     let list = |object: &Value| object["status"]["conditions"].as_array().cloned();
     let previous = list(&old).unwrap_or_default().into_iter();
-    let previous = previous
-        .rev()
-        .find(|it| is_ours(it) && it["status"] == status && it["reason"] == reason);
+    let previous =
+        previous.rev().find(|it| is_ours(it) && it["status"] == status && it["reason"] == reason);
     // As upstream, the message of the first rejection is kept until a create succeeds.
     let condition = previous.unwrap_or_else(|| {
         let mut condition = json!({"type": type_, "status": status, "reason": reason,

@@ -21,15 +21,10 @@ pub(crate) fn set_condition(
     let Some(conditions) = conditions.as_array_mut() else {
         return;
     };
-    let old = conditions
-        .iter()
-        .position(|condition| condition["type"] == type_);
+    let old = conditions.iter().position(|condition| condition["type"] == type_);
     let since = old
         .filter(|idx| conditions[*idx]["status"] == status)
-        .map_or_else(
-            || to_value(&view.now()),
-            |idx| conditions[idx]["lastTransitionTime"].clone(),
-        );
+        .map_or_else(|| to_value(&view.now()), |idx| conditions[idx]["lastTransitionTime"].clone());
     let condition = json!({
         "type": type_, "status": status, "reason": reason, "message": message,
         "lastTransitionTime": since,

@@ -54,8 +54,7 @@ impl Selectors {
                 && let Some(decoded) = view.try_decode::<T>(Arc::clone(new))
                 && let Some(selector) = decoded.selector()
             {
-                self.index
-                    .insert(&new.key.namespace, &new.key.name, selector);
+                self.index.insert(&new.key.namespace, &new.key.name, selector);
             }
         }
         self.seen = current;
@@ -77,9 +76,7 @@ impl View<'_> {
         let index = &selectors.index;
         let namespace = &object.key.namespace;
         let names = index.matching(namespace, &object.header.labels).into_iter();
-        names
-            .map(|name| WorkKey::new(Arc::clone(namespace), name))
-            .collect()
+        names.map(|name| WorkKey::new(Arc::clone(namespace), name)).collect()
     }
 }
 
@@ -150,10 +147,7 @@ mod tests {
             plan.edit(&stored, |it| it["spec"]["selector"]["app"] = json!("db"));
         });
 
-        let header = Header {
-            labels: [("app".into(), "web".into())].into(),
-            ..Header::default()
-        };
+        let header = Header { labels: [("app".into(), "web".into())].into(), ..Header::default() };
         let key = Key::new(ResourceId::new("pods"), "default", "web-1");
         let pod = Object::new(key, 1, 1, header, "{}".into());
         let indexes = Indexes::default();

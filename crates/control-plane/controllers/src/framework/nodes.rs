@@ -9,9 +9,7 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// Whether a condition of the node is `True`.
 pub fn has_condition(node: &Node, type_: &str) -> bool {
     let conditions = node.status.iter().flat_map(|it| &it.conditions);
-    conditions
-        .flatten()
-        .any(|it| it.type_ == type_ && it.status == "True")
+    conditions.flatten().any(|it| it.type_ == type_ && it.status == "True")
 }
 
 pub fn is_ready(node: &Node) -> bool {
@@ -78,10 +76,7 @@ mod tests {
         let mut relabeled = node("status", "images", json!([]));
         relabeled.header.labels = vec![("a".into(), "b".into())].into();
         for (new, expected) in [
-            (
-                node("status", "images", json!([{"names": ["web"]}])),
-                (false, false),
-            ),
+            (node("status", "images", json!([{"names": ["web"]}])), (false, false)),
             (node("status", "conditions", ready("True")), (false, false)),
             (node("status", "conditions", ready("False")), (false, true)),
             (node("status", "addresses", address), (false, true)),
@@ -89,10 +84,7 @@ mod tests {
             (node("status", "conditions", json!("odd")), (true, true)),
             (relabeled, (true, true)),
         ] {
-            let actual = (
-                changes_eligibility(&old, &new),
-                changes_reachability(&old, &new),
-            );
+            let actual = (changes_eligibility(&old, &new), changes_reachability(&old, &new));
             assert_eq!(actual, expected, "{}", new.value());
         }
     }

@@ -141,10 +141,7 @@ pub fn remove_owner(value: &mut Value, owner_uid: &str) {
     let Some(metadata) = value["metadata"].as_object_mut() else {
         return;
     };
-    let Some(owners) = metadata
-        .get_mut("ownerReferences")
-        .and_then(Value::as_array_mut)
-    else {
+    let Some(owners) = metadata.get_mut("ownerReferences").and_then(Value::as_array_mut) else {
         return;
     };
     owners.retain(|owner| owner["uid"] != owner_uid);
@@ -210,12 +207,9 @@ pub fn replica_set_to_deployments(view: &View<'_>, object: &Object) -> Vec<WorkK
 /// Maps a pod to the Deployment of its ReplicaSet, because a `Recreate` rollout waits for the last old pod.
 pub fn pod_to_deployments(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let sets = controller_keys::<ReplicaSet>(object);
-    let found = sets
-        .iter()
-        .filter_map(|key| view.snapshot.find(REPLICA_SETS, &key.namespace, &key.name));
-    found
-        .flat_map(|set| controller_keys::<Deployment>(&set))
-        .collect()
+    let found =
+        sets.iter().filter_map(|key| view.snapshot.find(REPLICA_SETS, &key.namespace, &key.name));
+    found.flat_map(|set| controller_keys::<Deployment>(&set)).collect()
 }
 
 pub fn job_to_cron_jobs(_: &View<'_>, object: &Object) -> Vec<WorkKey> {

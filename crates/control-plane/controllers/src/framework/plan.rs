@@ -117,18 +117,12 @@ impl CreateReport {
 
     /// Also reports a failure in a condition of the owner.
     pub fn set_condition_on_failure(self) -> Self {
-        Self {
-            sets_condition: true,
-            ..self
-        }
+        Self { sets_condition: true, ..self }
     }
 
     /// Drops the plan's update of the owner on failure, because that update records the create as done.
     pub fn cancel_owner_update_on_failure(self) -> Self {
-        Self {
-            cancels_owner_update: true,
-            ..self
-        }
+        Self { cancels_owner_update: true, ..self }
     }
 }
 
@@ -286,8 +280,7 @@ impl Plan {
     }
 
     fn record(&mut self, involved: &Object, warning: bool, reason: &str, message: String) {
-        self.events
-            .push(new_event(involved, warning, reason, message));
+        self.events.push(new_event(involved, warning, reason, message));
     }
 
     /// Requeues the key after `ms`, unless an earlier requeue is already planned.
@@ -299,13 +292,7 @@ impl Plan {
 
 fn new_event(involved: &Object, warning: bool, reason: &str, message: String) -> EventRecord {
     let (key, uid) = (involved.key.clone(), involved.header.uid.clone());
-    EventRecord {
-        involved: key,
-        uid,
-        warning,
-        reason: reason.into(),
-        message,
-    }
+    EventRecord { involved: key, uid, warning, reason: reason.into(), message }
 }
 
 /// Serializes an API object, which cannot fail.

@@ -109,9 +109,7 @@ impl Readiness {
             let parts: Parts = serde_json::from_slice(&pod.bytes())
                 .map_err(|error| Error::Undecodable(format!("{pod:?}: {error}")))?;
             let mut conditions = parts.status.iter().flat_map(|it| &it.conditions).flatten();
-            Ok(Self::from_condition(
-                conditions.find(|it| it.type_ == "Ready"),
-            ))
+            Ok(Self::from_condition(conditions.find(|it| it.type_ == "Ready")))
         };
         pod.project(decode).map(|readiness| *readiness)
     }
@@ -170,16 +168,8 @@ pub fn finished_ms(pod: &Pod) -> u64 {
 
 /// The highest restart count among the containers.
 fn restarts(pod: &Pod) -> i32 {
-    let statuses = pod
-        .status
-        .as_ref()
-        .and_then(|status| status.container_statuses.as_ref());
-    statuses
-        .into_iter()
-        .flatten()
-        .map(|status| status.restart_count)
-        .max()
-        .unwrap_or(0)
+    let statuses = pod.status.as_ref().and_then(|status| status.container_statuses.as_ref());
+    statuses.into_iter().flatten().map(|status| status.restart_count).max().unwrap_or(0)
 }
 
 /// `controller.kubernetes.io/pod-deletion-cost`.
@@ -202,11 +192,7 @@ pub fn deletion_rank(pod: &Pod, rank: usize, now_ms: u64) -> impl Ord + use<> {
         // Ages are compared on a logarithmic scale, as upstream does since LogarithmicScaleDown.
         since.map_or(0, |since| {
             let seconds = now_ms.saturating_sub(since) / 1000;
-            if seconds == 0 {
-                0
-            } else {
-                64 - seconds.leading_zeros()
-            }
+            if seconds == 0 { 0 } else { 64 - seconds.leading_zeros() }
         })
     };
     let created = pod.metadata.creation_timestamp.as_ref().map(to_ms);
@@ -310,13 +296,7 @@ mod tests {
         let since = ready_since_ms(&pod).unwrap();
         let hour_before = since - 3_600_000;
         assert_eq!(Readiness::of(&pod).available_in_ms(0, hour_before), Some(0));
-        assert_eq!(
-            Readiness::of(&pod).available_in_ms(5, since + 1000),
-            Some(4000)
-        );
-        assert_eq!(
-            Readiness::of(&pod).available_in_ms(5, since + 6000),
-            Some(0)
-        );
+        assert_eq!(Readiness::of(&pod).available_in_ms(5, since + 1000), Some(4000));
+        assert_eq!(Readiness::of(&pod).available_in_ms(5, since + 6000), Some(0));
     }
 }

@@ -26,38 +26,24 @@ pub fn selected(
 /// Whether a selector selects these labels; an empty selector selects everything.
 pub fn selects(selector: &LabelSelector, labels: impl Lookup) -> bool {
     let value = |key: &str| labels.lookup(key);
-    let equal = selector
-        .match_labels
-        .iter()
-        .flatten()
-        .all(|(k, v)| value(k) == Some(v.as_str()));
+    let equal = selector.match_labels.iter().flatten().all(|(k, v)| value(k) == Some(v.as_str()));
     equal
-        && selector
-            .match_expressions
-            .iter()
-            .flatten()
-            .all(|requirement| {
-                let values = requirement.values.as_deref().unwrap_or_default();
-                let found = value(&requirement.key);
-                let listed = found.is_some_and(|found| values.iter().any(|it| it == found));
-                match requirement.operator.as_str() {
-                    "In" => listed,
-                    "NotIn" => !listed,
-                    "Exists" => found.is_some(),
-                    "DoesNotExist" => found.is_none(),
-                    _ => false,
-                }
-            })
+        && selector.match_expressions.iter().flatten().all(|requirement| {
+            let values = requirement.values.as_deref().unwrap_or_default();
+            let found = value(&requirement.key);
+            let listed = found.is_some_and(|found| values.iter().any(|it| it == found));
+            match requirement.operator.as_str() {
+                "In" => listed,
+                "NotIn" => !listed,
+                "Exists" => found.is_some(),
+                "DoesNotExist" => found.is_none(),
+                _ => false,
+            }
+        })
 }
 
 /// Whether a selector has no requirements. Validation forbids that for workloads, and controllers refuse to act on it.
 pub fn is_empty(selector: &LabelSelector) -> bool {
-    selector
-        .match_labels
-        .as_ref()
-        .is_none_or(BTreeMap::is_empty)
-        && selector
-            .match_expressions
-            .as_ref()
-            .is_none_or(Vec::is_empty)
+    selector.match_labels.as_ref().is_none_or(BTreeMap::is_empty)
+        && selector.match_expressions.as_ref().is_none_or(Vec::is_empty)
 }

@@ -52,8 +52,7 @@ impl SelectorIndex {
             .unwrap_or_else(|| (Arc::clone(namespace), None));
         let selectors = self.buckets.entry(bucket.clone()).or_default();
         selectors.insert(Arc::clone(name), selector);
-        self.filed
-            .insert((Arc::clone(namespace), Arc::clone(name)), bucket);
+        self.filed.insert((Arc::clone(namespace), Arc::clone(name)), bucket);
     }
 
     pub fn remove(&mut self, namespace: &Arc<str>, name: &Arc<str>) {
@@ -85,9 +84,7 @@ impl SelectorIndex {
         labels: &'a [(Arc<str>, Arc<str>)],
     ) -> impl Iterator<Item = (&'a Arc<str>, &'a LabelSelector)> {
         let labels = labels.iter().cloned().map(Some).chain([None]);
-        labels
-            .filter_map(move |label| self.buckets.get(&(Arc::clone(namespace), label)))
-            .flatten()
+        labels.filter_map(move |label| self.buckets.get(&(Arc::clone(namespace), label))).flatten()
     }
 }
 

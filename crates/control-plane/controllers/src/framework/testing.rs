@@ -39,7 +39,6 @@ impl TestStore {
         let writer = fixture_writer(&snapshot, 0, snapshot.revision());
         let ops = ready(commit(&Kinds::built_in(), writer, plan.writes, false)).ops;
         let proposals = vec![Proposal::batch(ops)];
-        self.0
-            .apply(snapshot.index() + 1, 1, &Command::Batch { proposals });
+        self.0.apply(snapshot.index() + 1, 1, &Command::Batch { proposals });
     }
 }

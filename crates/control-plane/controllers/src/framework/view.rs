@@ -95,10 +95,7 @@ pub struct Stored<T> {
 
 impl<T> Clone for Stored<T> {
     fn clone(&self) -> Self {
-        Self {
-            object: self.object.clone(),
-            typed: self.typed.clone(),
-        }
+        Self { object: self.object.clone(), typed: self.typed.clone() }
     }
 }
 
@@ -146,10 +143,7 @@ impl View<'_> {
     where
         T: Resource + DeserializeOwned + Send + Sync + 'static,
     {
-        self.snapshot
-            .find(&resource_of::<T>(), namespace, name)
-            .map(typed)
-            .transpose()
+        self.snapshot.find(&resource_of::<T>(), namespace, name).map(typed).transpose()
     }
 
     /// The objects of a namespace, or of all. Fails if one cannot be decoded, for callers that must not mistake it for absent.
@@ -157,10 +151,7 @@ impl View<'_> {
     where
         T: Resource + DeserializeOwned + Send + Sync + 'static,
     {
-        self.snapshot
-            .list(&resource_of::<T>(), namespace, None)
-            .map(typed)
-            .collect()
+        self.snapshot.list(&resource_of::<T>(), namespace, None).map(typed).collect()
     }
 
     /// Like `list`, but skips undecodable objects, so that they do not block work on the others.
@@ -255,11 +246,7 @@ pub fn with_metadata<T>(object: &Object, read: impl FnOnce(&ObjectMeta) -> T) ->
 
 /// The reference to an object's controller.
 pub fn controller_of(metadata: &ObjectMeta) -> Option<&OwnerReference> {
-    metadata
-        .owner_references
-        .iter()
-        .flatten()
-        .find(|owner| owner.controller == Some(true))
+    metadata.owner_references.iter().flatten().find(|owner| owner.controller == Some(true))
 }
 
 /// Converts Unix milliseconds to an API timestamp, which has whole seconds.

@@ -43,9 +43,7 @@ impl Controller for GarbageCollector {
         let Some((resource, name)) = key.name.split_once(SEPARATOR) else {
             return Ok(plan);
         };
-        let Some(object) = view
-            .snapshot
-            .find(&ResourceId::new(resource), &key.namespace, name)
+        let Some(object) = view.snapshot.find(&ResourceId::new(resource), &key.namespace, name)
         else {
             return Ok(plan);
         };
@@ -68,19 +66,12 @@ fn metadata(object: &Object) -> Result<ObjectMeta, Error> {
 }
 
 fn has_finalizer(metadata: &ObjectMeta, name: &str) -> bool {
-    metadata
-        .finalizers
-        .iter()
-        .flatten()
-        .any(|finalizer| finalizer == name)
+    metadata.finalizers.iter().flatten().any(|finalizer| finalizer == name)
 }
 
 fn key_of(object: &Object) -> WorkKey {
     let key = &object.key;
-    WorkKey::new(
-        key.namespace.clone(),
-        format!("{}{SEPARATOR}{}", key.resource, key.name),
-    )
+    WorkKey::new(key.namespace.clone(), format!("{}{SEPARATOR}{}", key.resource, key.name))
 }
 
 fn is_owned_or_deleting(previous: &Object, object: &Object) -> bool {
@@ -145,33 +136,20 @@ enum Owner {
 }
 
 fn kind_of<'a>(view: &'a View<'_>, reference: &OwnerReference) -> Option<&'a Kind> {
-    let group = reference
-        .api_version
-        .split_once('/')
-        .map_or("", |(group, _)| group);
-    view.kinds
-        .iter()
-        .find(|kind| kind.group() == group && kind.kind() == reference.kind)
+    let group = reference.api_version.split_once('/').map_or("", |(group, _)| group);
+    view.kinds.iter().find(|kind| kind.group() == group && kind.kind() == reference.kind)
 }
 
 fn look_up(view: &View<'_>, dependent: &Object, reference: &OwnerReference) -> Owner {
     let Some(kind) = kind_of(view, reference) else {
         return Owner::Solid;
     };
-    let namespace = if kind.namespaced() {
-        &*dependent.key.namespace
-    } else {
-        ""
-    };
+    let namespace = if kind.namespaced() { &*dependent.key.namespace } else { "" };
     if kind.namespaced() && namespace.is_empty() {
         return Owner::Solid; // an invalid reference from cluster scope to a namespace must not cause a deletion
     }
     let key = Key::new(kind.resource().clone(), namespace, reference.name.as_str());
-    match view
-        .snapshot
-        .get(&key)
-        .filter(|owner| *owner.header.uid == *reference.uid)
-    {
+    match view.snapshot.get(&key).filter(|owner| *owner.header.uid == *reference.uid) {
         None => Owner::Dangling,
         Some(owner) if owner.header.deleting => match metadata(&owner) {
             Ok(metadata) if has_finalizer(&metadata, FOREGROUND_FINALIZER) => Owner::Waiting(owner),
@@ -203,9 +181,7 @@ fn collect(
         }
     }
     if num_solid > 0 {
-        plan.edit(object, |value| {
-            stale_uids.iter().for_each(|uid| remove_owner(value, uid))
-        });
+        plan.edit(object, |value| stale_uids.iter().for_each(|uid| remove_owner(value, uid)));
         return Ok(());
     }
     if stale_uids.is_empty() {
@@ -260,9 +236,7 @@ fn warn_of_cross_namespace_owner(
     };
     let namespaces = view.snapshot.list(NAMESPACES, None, None);
     let is_elsewhere = namespaces.take(SEARCHED_NAMESPACES).any(|namespace| {
-        let found = view
-            .snapshot
-            .find(kind.resource(), &namespace.key.name, &reference.name);
+        let found = view.snapshot.find(kind.resource(), &namespace.key.name, &reference.name);
         found.is_some_and(|owner| *owner.header.uid == *reference.uid)
     });
     if is_elsewhere {
@@ -320,9 +294,7 @@ fn finalize(
             }
         }
         if !blocked {
-            plan.edit(object, |value| {
-                remove_finalizer(value, FOREGROUND_FINALIZER)
-            });
+            plan.edit(object, |value| remove_finalizer(value, FOREGROUND_FINALIZER));
         }
     }
     Ok(())

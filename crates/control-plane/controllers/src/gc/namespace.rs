@@ -66,22 +66,16 @@ fn terminating_namespace(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     }
     let namespace = view.snapshot.find(NAMESPACES, "", &object.key.namespace);
     let deleted = namespace.is_some_and(|namespace| namespace.header.deleting);
-    deleted
-        .then(|| WorkKey::new("", object.key.namespace.clone()))
-        .into_iter()
-        .collect()
+    deleted.then(|| WorkKey::new("", object.key.namespace.clone())).into_iter().collect()
 }
 
 /// All objects in a namespace, except internal ones whose kind is not served.
 fn content(view: &View<'_>, namespace: &str) -> Vec<Arc<Object>> {
-    let served = view.snapshot.resources().filter(|resource| {
-        view.kinds
-            .by_resource(resource)
-            .is_some_and(|kind| kind.namespaced())
-    });
-    served
-        .flat_map(|resource| view.snapshot.list(resource, Some(namespace), None))
-        .collect()
+    let served = view
+        .snapshot
+        .resources()
+        .filter(|resource| view.kinds.by_resource(resource).is_some_and(|kind| kind.namespaced()));
+    served.flat_map(|resource| view.snapshot.list(resource, Some(namespace), None)).collect()
 }
 
 /// The condition's message about the objects that remain in a terminating namespace.

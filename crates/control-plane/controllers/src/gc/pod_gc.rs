@@ -66,9 +66,7 @@ fn collect_terminating(pod: &Stored<Pod>, plan: &mut Plan) {
     if is_finished(pod) {
         plan.delete_with(&pod.object, Some(0), Propagation::Background);
     } else {
-        plan.edit_status(&pod.object, |value| {
-            value["status"]["phase"] = json!("Failed")
-        });
+        plan.edit_status(&pod.object, |value| value["status"]["phase"] = json!("Failed"));
     }
 }
 
@@ -79,9 +77,7 @@ fn pods_of_lost_node(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     if exists && !node.is_ok_and(|node| is_out_of_service(&node) || is_new(view, &node)) {
         return Vec::new();
     }
-    let pods = view
-        .snapshot
-        .by_field(PODS, "spec.nodeName", &object.key.name);
+    let pods = view.snapshot.by_field(PODS, "spec.nodeName", &object.key.name);
     pods.iter().map(|pod| WorkKey::for_object(pod)).collect()
 }
 
@@ -91,10 +87,7 @@ fn is_new(view: &View<'_>, node: &Node) -> bool {
 }
 
 fn if_collectable(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    let node = object
-        .header
-        .field("spec.nodeName")
-        .filter(|name| !name.is_empty());
+    let node = object.header.field("spec.nodeName").filter(|name| !name.is_empty());
     let is_collectable = match node {
         None => object.header.deleting,
         Some(name) => match view.get::<Node>("", name) {
@@ -103,10 +96,7 @@ fn if_collectable(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
             Err(_) => false, // the node controller reports undecodable nodes
         },
     };
-    is_collectable
-        .then(|| WorkKey::for_object(object))
-        .into_iter()
-        .collect()
+    is_collectable.then(|| WorkKey::for_object(object)).into_iter().collect()
 }
 
 /// The condition that marks a pod whose node is gone.
@@ -139,9 +129,7 @@ fn collect_orphan(view: &View<'_>, pod: &Stored<Pod>, plan: &mut Plan) {
     if due > view.now_ms {
         plan.requeue_after_ms(due - view.now_ms);
     } else if !is_finished(pod) {
-        plan.edit_status(&pod.object, |value| {
-            value["status"]["phase"] = json!("Failed")
-        });
+        plan.edit_status(&pod.object, |value| value["status"]["phase"] = json!("Failed"));
     } else {
         plan.delete_with(&pod.object, Some(0), Propagation::Background);
     }
@@ -155,11 +143,7 @@ fn finished(view: &View<'_>) -> Result<Plan, Error> {
         return Ok(plan);
     }
     let finished = |object: &std::sync::Arc<Object>| header_phase(object).is_terminal();
-    let mut pods: Vec<_> = view
-        .snapshot
-        .list(PODS, None, None)
-        .filter(finished)
-        .collect();
+    let mut pods: Vec<_> = view.snapshot.list(PODS, None, None).filter(finished).collect();
     pods.sort_by_key(|object| object.created);
     let excess = pods.len().saturating_sub(MAX_FINISHED_PODS);
     for pod in pods.iter().take(excess) {

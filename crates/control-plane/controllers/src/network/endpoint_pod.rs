@@ -85,10 +85,7 @@ impl From<Parts> for Summary {
         let sidecars = init.filter(|it| it.restart_policy.as_deref() == Some("Always"));
         Self {
             is_ready: ready.is_some_and(|it| it.status.as_deref() == Some("True")),
-            ips: listed
-                .chain(status.pod_ip)
-                .filter(|ip| !ip.is_empty())
-                .collect(),
+            ips: listed.chain(status.pod_ip).filter(|ip| !ip.is_empty()).collect(),
             hostname: spec.hostname,
             subdomain: spec.subdomain,
             ports: spec
@@ -136,9 +133,7 @@ impl EndpointPod {
     pub fn hostname_in(&self, service: &str) -> Option<String> {
         let is_below = self.summary.subdomain.as_deref() == Some(service);
         let hostname = self.summary.hostname.as_ref();
-        hostname
-            .filter(|name| is_below && !name.is_empty())
-            .cloned()
+        hostname.filter(|name| is_below && !name.is_empty()).cloned()
     }
 
     /// The number of a named port.
@@ -194,10 +189,7 @@ mod tests {
         }))
         .unwrap();
         assert!(pod.is_ready());
-        assert_eq!(
-            [pod.ip(false), pod.ip(true)],
-            [Some("10.0.0.1"), Some("fd00::1")]
-        );
+        assert_eq!([pod.ip(false), pod.ip(true)], [Some("10.0.0.1"), Some("fd00::1")]);
         assert_eq!(pod.hostname_in("web").as_deref(), Some("web-0"));
         assert_eq!(pod.hostname_in("other"), None);
         let numbers = ["http", "setup", "proxy"].map(|name| pod.port(name, "TCP"));

@@ -63,10 +63,7 @@ impl Controller for EndpointSliceController {
         let spec = service.spec.as_ref();
         let external = spec.and_then(|spec| spec.type_.as_deref()) == Some("ExternalName");
         if selector(&service).is_none() || external {
-            slices
-                .iter()
-                .filter(|_| external)
-                .for_each(|slice| plan.delete(&slice.object));
+            slices.iter().filter(|_| external).for_each(|slice| plan.delete(&slice.object));
             return Ok(plan);
         }
         if hints::is_proportional(&service) {
@@ -75,9 +72,7 @@ impl Controller for EndpointSliceController {
         let families = spec.and_then(|spec| spec.ip_families.clone());
         let families = families.filter(|families| !families.is_empty());
         let families = families.unwrap_or_else(|| vec!["IPv4".into()]);
-        let obsolete = slices
-            .iter()
-            .filter(|slice| !families.contains(&slice.address_type));
+        let obsolete = slices.iter().filter(|slice| !families.contains(&slice.address_type));
         obsolete.for_each(|slice| plan.delete(&slice.object));
         for family in &families {
             let of_family = slices.iter().filter(|slice| slice.address_type == *family);
@@ -90,10 +85,7 @@ impl Controller for EndpointSliceController {
 fn slice_to_service(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let ours = object.header.label(MANAGED_BY) == Some(MANAGER);
     let service = object.header.label(SERVICE_NAME).filter(|_| ours);
-    service
-        .map(|name| WorkKey::new(object.key.namespace.clone(), name))
-        .into_iter()
-        .collect()
+    service.map(|name| WorkKey::new(object.key.namespace.clone(), name)).into_iter().collect()
 }
 
 fn owned_slices(
@@ -118,10 +110,7 @@ fn desired_endpoints(
     for pod in selected_pods(view, service, true) {
         if let Some(ip) = pod.ip(v6) {
             let endpoint = endpoint(view, service, &pod, ip);
-            groups
-                .entry(ports_on(service, &pod))
-                .or_default()
-                .push(endpoint);
+            groups.entry(ports_on(service, &pod)).or_default().push(endpoint);
         }
     }
     let mut all: Vec<&mut Endpoint> = groups.values_mut().flatten().collect();
@@ -133,9 +122,7 @@ fn endpoint(view: &View<'_>, service: &Stored<Service>, pod: &EndpointPod, ip: &
     let serving = pod.is_ready();
     let terminating = pod.object.header.deleting;
     let node_name = pod.node_name();
-    let node = node_name
-        .as_ref()
-        .and_then(|name| view.snapshot.find(NODES, "", name));
+    let node = node_name.as_ref().and_then(|name| view.snapshot.find(NODES, "", name));
     let zone = node.and_then(|node| node.header.label(ZONE).map(str::to_owned));
     let zone = zone.filter(|zone| !zone.is_empty());
     Endpoint {
@@ -155,14 +142,8 @@ fn endpoint(view: &View<'_>, service: &Stored<Service>, pod: &EndpointPod, ip: &
 }
 
 fn key_of(endpoint: &Endpoint) -> (String, String) {
-    let target = endpoint
-        .target_ref
-        .as_ref()
-        .and_then(|target| target.uid.clone());
-    (
-        endpoint.addresses.first().cloned().unwrap_or_default(),
-        target.unwrap_or_default(),
-    )
+    let target = endpoint.target_ref.as_ref().and_then(|target| target.uid.clone());
+    (endpoint.addresses.first().cloned().unwrap_or_default(), target.unwrap_or_default())
 }
 
 fn reconcile_family(
@@ -178,18 +159,13 @@ fn reconcile_family(
     }
     let mut by_ports: BTreeMap<Vec<Port>, Vec<&Stored<EndpointSlice>>> = BTreeMap::new();
     for slice in slices {
-        by_ports
-            .entry(Port::of_slice(slice))
-            .or_default()
-            .push(slice);
+        by_ports.entry(Port::of_slice(slice)).or_default().push(slice);
     }
     let idle = by_ports.extract_if(.., |ports, _| !groups.contains_key(ports));
     let mut spare: Vec<&Stored<EndpointSlice>> = idle.flat_map(|(_, slices)| slices).collect();
     for (ports, endpoints) in groups {
         let existing = by_ports.remove(&ports).unwrap_or_default();
-        pack(
-            service, family, &ports, endpoints, &existing, &mut spare, plan,
-        );
+        pack(service, family, &ports, endpoints, &existing, &mut spare, plan);
     }
     spare.iter().for_each(|slice| plan.delete(&slice.object));
 }
@@ -206,10 +182,8 @@ fn pack<'a>(
     plan: &mut Plan,
 ) {
     let placeholder = endpoints.is_empty();
-    let mut missing: BTreeMap<(String, String), Endpoint> = endpoints
-        .into_iter()
-        .map(|endpoint| (key_of(&endpoint), endpoint))
-        .collect();
+    let mut missing: BTreeMap<(String, String), Endpoint> =
+        endpoints.into_iter().map(|endpoint| (key_of(&endpoint), endpoint)).collect();
     let mut kept: Vec<(&'a Stored<EndpointSlice>, Vec<Endpoint>, bool)> = Vec::new();
     for slice in existing.iter().copied() {
         let mut seen = BTreeSet::new();
@@ -228,9 +202,7 @@ fn pack<'a>(
     let mut missing: Vec<Endpoint> = missing.into_values().collect();
     kept.sort_by_key(|(_, content, changed)| (!*changed, std::cmp::Reverse(content.len())));
     for (_, content, _) in &mut kept {
-        let room = MAX_PER_SLICE
-            .saturating_sub(content.len())
-            .min(missing.len());
+        let room = MAX_PER_SLICE.saturating_sub(content.len()).min(missing.len());
         content.extend(missing.drain(..room));
     }
     let mut num_written = 0;
@@ -282,12 +254,7 @@ fn reuse_slice(slice: &Stored<EndpointSlice>, new: &EndpointSlice, plan: &mut Pl
 fn labels(service: &Stored<Service>) -> BTreeMap<String, String> {
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.remove(HEADLESS);
-    if service
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.cluster_ip.as_deref())
-        == Some("None")
-    {
+    if service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref()) == Some("None") {
         labels.insert(HEADLESS.into(), String::new());
     }
     labels.insert(SERVICE_NAME.into(), service.name().into());

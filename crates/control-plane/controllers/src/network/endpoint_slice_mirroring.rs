@@ -83,10 +83,8 @@ fn slice_to_endpoints(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
 fn is_mirrored(endpoints: &Endpoints) -> bool {
     let metadata = &endpoints.metadata;
     let label = metadata.labels.as_ref().and_then(|labels| labels.get(SKIP));
-    let is_leader_election = metadata
-        .annotations
-        .as_ref()
-        .is_some_and(|it| it.contains_key(LEADER));
+    let is_leader_election =
+        metadata.annotations.as_ref().is_some_and(|it| it.contains_key(LEADER));
     metadata.deletion_timestamp.is_none()
         && label.is_none_or(|skip| skip != "true")
         && !is_leader_election
@@ -94,9 +92,7 @@ fn is_mirrored(endpoints: &Endpoints) -> bool {
 
 fn mirrored(view: &View<'_>, key: &WorkKey) -> Result<Vec<Stored<EndpointSlice>>, Error> {
     let labels = [(MANAGED_BY, MANAGER), (SERVICE_NAME, &*key.name)];
-    let slices = view
-        .snapshot
-        .by_labels(ENDPOINT_SLICES, &key.namespace, &labels);
+    let slices = view.snapshot.by_labels(ENDPOINT_SLICES, &key.namespace, &labels);
     let ours = slices.into_iter().filter(|it| !it.header.deleting);
     ours.map(typed).collect()
 }
@@ -110,20 +106,10 @@ fn groups(endpoints: &Stored<Endpoints>, plan: &mut Plan) -> BTreeMap<Group, Vec
     for subset in endpoints.subsets.iter().flatten() {
         let ports = ports_of(subset);
         let ready = subset.addresses.iter().flatten().map(|it| (it, true));
-        let others = subset
-            .not_ready_addresses
-            .iter()
-            .flatten()
-            .map(|it| (it, false));
+        let others = subset.not_ready_addresses.iter().flatten().map(|it| (it, false));
         for (address, is_ready) in ready.chain(others) {
-            let family = if address.ip.contains(':') {
-                "IPv6"
-            } else {
-                "IPv4"
-            };
-            let group = groups
-                .entry((family.to_owned(), ports.clone()))
-                .or_default();
+            let family = if address.ip.contains(':') { "IPv6" } else { "IPv4" };
+            let group = groups.entry((family.to_owned(), ports.clone())).or_default();
             if group.len() < PER_SUBSET {
                 group.push(endpoint(address, is_ready));
             } else {

@@ -116,9 +116,7 @@ fn subsets(view: &View<'_>, service: &Stored<Service>) -> (Option<Vec<EndpointSu
     let include_not_ready = publishes_not_ready(service);
     let spec = service.spec.as_ref();
     let families = spec.and_then(|spec| spec.ip_families.as_ref());
-    let v6 = families
-        .and_then(|families| families.first())
-        .is_some_and(|first| first == "IPv6");
+    let v6 = families.and_then(|families| families.first()).is_some_and(|first| first == "IPv6");
     let ports = spec.and_then(|spec| spec.ports.as_ref());
     let has_ports = ports.is_some_and(|ports| !ports.is_empty());
     let mut groups: BTreeMap<Vec<Port>, Addresses> = BTreeMap::new();

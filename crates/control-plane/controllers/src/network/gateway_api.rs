@@ -21,9 +21,7 @@ fn conditions(view: &View<'_>, meta: &ObjectMeta, old: &Value, new: &[Condition<
     let old = old.as_array().map_or(&[][..], Vec::as_slice);
     let condition = |(kind, holds, reason, message): &Condition<'_>| {
         let status = if *holds { "True" } else { "False" };
-        let same = old
-            .iter()
-            .find(|it| it["type"] == *kind && it["status"] == status);
+        let same = old.iter().find(|it| it["type"] == *kind && it["status"] == status);
         let now = || kontiki_apimachinery::time::rfc3339(view.now_ms).into();
         let since = same.map_or_else(now, |it| it["lastTransitionTime"].clone());
         json!({

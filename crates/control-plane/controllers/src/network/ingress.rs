@@ -28,10 +28,7 @@ pub fn class() -> IngressClass {
             annotations: Some(BTreeMap::from([(default.into(), "true".into())])),
             ..ObjectMeta::default()
         },
-        spec: Some(IngressClassSpec {
-            controller: Some(CONTROLLER.into()),
-            parameters: None,
-        }),
+        spec: Some(IngressClassSpec { controller: Some(CONTROLLER.into()), parameters: None }),
     }
 }
 
@@ -64,11 +61,7 @@ impl Controller for IngressAddresses {
             }
             let entries = addresses(view).into_iter().map(|ip| json!({"ip": ip}));
             let entries: Vec<_> = entries.collect();
-            let balancer = if entries.is_empty() {
-                json!({})
-            } else {
-                json!({"ingress": entries})
-            };
+            let balancer = if entries.is_empty() { json!({}) } else { json!({"ingress": entries}) };
             plan.set_status(&ingress.object, &json!({"loadBalancer": balancer}));
         }
         Ok(plan)

@@ -69,9 +69,7 @@ impl Controller for LoadBalancer {
                 && !is_load_balancer(&service.object)
                 && has_addresses(&service.object)
             {
-                plan.edit_status(&service.object, |value| {
-                    set_status(value, &[], &Ports::new())
-                });
+                plan.edit_status(&service.object, |value| set_status(value, &[], &Ports::new()));
             }
             return Ok(plan);
         }
@@ -108,9 +106,7 @@ impl Controller for LoadBalancer {
         for (service, held) in services.iter().zip(&holdings) {
             let (requested, node_ports) = (ports(service), node_ports(service));
             let is_foreign_node_port = |number: i32| {
-                let claim = view
-                    .snapshot
-                    .find(NODE_PORT_CLAIMS, "", &number.to_string());
+                let claim = view.snapshot.find(NODE_PORT_CLAIMS, "", &number.to_string());
                 claim.is_some() && !node_ports.contains(&number)
             };
             // The first user keeps a port: a new Ingress does not take it from a Service, nor a new Service from an Ingress.
@@ -132,19 +128,13 @@ impl Controller for LoadBalancer {
             }
             let mut addresses = Vec::new();
             if let Some(n_fitting) = MAX_STATUS_PORTS.checked_div(granted.len()) {
-                addresses = self::addresses(
-                    view,
-                    service,
-                    &nodes,
-                    (n_fitting / 2).clamp(1, MAX_ADDRESSES),
-                );
+                addresses =
+                    self::addresses(view, service, &nodes, (n_fitting / 2).clamp(1, MAX_ADDRESSES));
             }
             // While no node is eligible, the Service keeps its status. A port released even briefly could be lost permanently.
             let waits = addresses.is_empty() && !granted.is_empty() && !held.is_empty();
             if !waits {
-                plan.edit_status(&service.object, |value| {
-                    set_status(value, &addresses, &granted)
-                });
+                plan.edit_status(&service.object, |value| set_status(value, &addresses, &granted));
             }
             if !addresses.is_empty() {
                 taken.extend(granted);
@@ -167,9 +157,7 @@ fn proxy_ports(view: &View<'_>) -> Ports {
     let gateways = view.snapshot.list(GATEWAYS, None, None);
     let mut gateways = gateways.filter_map(|gateway| gateway.typed::<Gateway>().ok());
     let resolver = SnapshotResolver(view.snapshot);
-    let is_served = ingresses
-        .iter()
-        .any(|it| ingress::claim(it, &resolver).is_some())
+    let is_served = ingresses.iter().any(|it| ingress::claim(it, &resolver).is_some())
         || gateways.any(|gateway| resolver.is_built_in_class(&gateway.spec.gateway_class_name));
     to_ports(PROXY_PORTS.into_iter().filter(|_| is_served))
 }
@@ -199,15 +187,10 @@ fn set_status(value: &mut Value, addresses: &[String], ports: &Ports) {
     let ports = ports.iter();
     let ports = ports.map(|(protocol, port)| json!({"port": port, "protocol": protocol}));
     let ports: Vec<Value> = ports.collect();
-    let ingress: Vec<Value> = addresses
-        .iter()
-        .map(|ip| json!({"ip": ip, "ipMode": "VIP", "ports": ports}))
-        .collect();
-    value["status"]["loadBalancer"] = if ingress.is_empty() {
-        json!({})
-    } else {
-        json!({"ingress": ingress})
-    };
+    let ingress: Vec<Value> =
+        addresses.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP", "ports": ports})).collect();
+    value["status"]["loadBalancer"] =
+        if ingress.is_empty() { json!({}) } else { json!({"ingress": ingress}) };
 }
 
 fn is_load_balancer(service: &Object) -> bool {
@@ -230,10 +213,7 @@ fn has_addresses(object: &Object) -> bool {
 }
 
 fn node_ports(service: &Service) -> BTreeSet<i32> {
-    let ports = service
-        .spec
-        .iter()
-        .flat_map(|spec| spec.ports.iter().flatten());
+    let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     ports.filter_map(|port| port.node_port).collect()
 }
 
@@ -241,9 +221,7 @@ fn node_ports(service: &Service) -> BTreeSet<i32> {
 fn ports(service: &Service) -> Ports {
     let is_deleted = service.metadata.deletion_timestamp.is_some();
     let spec = service.spec.as_ref().filter(|_| !is_deleted);
-    let ports = spec
-        .and_then(|spec| spec.ports.as_deref())
-        .unwrap_or_default();
+    let ports = spec.and_then(|spec| spec.ports.as_deref()).unwrap_or_default();
     let pair = |port: &k8s_openapi::api::core::v1::ServicePort| {
         (port.protocol.clone().unwrap_or_default(), port.port)
     };
@@ -267,18 +245,11 @@ impl<'a> NodeAddresses<'a> {
             addresses.sort_unstable();
             addresses
         };
-        Self {
-            ipv4: of_family(false),
-            ipv6: of_family(true),
-        }
+        Self { ipv4: of_family(false), ipv6: of_family(true) }
     }
 
     fn of_family(&self, family: &str) -> &[(&'a str, &'a str)] {
-        if family == "IPv6" {
-            &self.ipv6
-        } else {
-            &self.ipv4
-        }
+        if family == "IPv6" { &self.ipv6 } else { &self.ipv4 }
     }
 }
 
@@ -298,9 +269,7 @@ fn addresses(
         let eligible = nodes.of_family(family).iter().filter(|it| serves(it.1));
         let eligible = eligible.map(|(address, _)| *address);
         if let Some(requested) = &spec.load_balancer_ip
-            && eligible
-                .clone()
-                .any(|address| address == requested.as_str())
+            && eligible.clone().any(|address| address == requested.as_str())
         {
             return vec![requested.clone()];
         }
@@ -325,16 +294,12 @@ fn serving_nodes(view: &View<'_>, service: &Stored<Service>) -> BTreeSet<String>
         .into_iter()
         .filter_map(|slice| view.try_decode(slice))
         .collect();
-    let ready = slices
-        .iter()
-        .flat_map(|slice| slice.endpoints.iter().flatten())
-        .filter(|endpoint| {
+    let ready =
+        slices.iter().flat_map(|slice| slice.endpoints.iter().flatten()).filter(|endpoint| {
             let ready = endpoint.conditions.as_ref().and_then(|it| it.ready);
             ready != Some(false)
         });
-    ready
-        .filter_map(|endpoint| endpoint.node_name.clone())
-        .collect()
+    ready.filter_map(|endpoint| endpoint.node_name.clone()).collect()
 }
 
 fn internal_ip(node: &Node, is_ipv6: bool) -> Option<&str> {
@@ -350,9 +315,7 @@ fn if_load_balancer(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     } else {
         let has_node_ports = object.header.field(TYPE) == Some("NodePort");
         let own = has_addresses(object).then(|| WorkKey::for_object(object));
-        own.into_iter()
-            .chain(has_node_ports.then(WorkKey::singleton))
-            .collect()
+        own.into_iter().chain(has_node_ports.then(WorkKey::singleton)).collect()
     }
 }
 

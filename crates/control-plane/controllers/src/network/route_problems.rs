@@ -157,11 +157,7 @@ mod tests {
         }
         let plan = store.reconcile(&RouteProblems, &WorkKey::new("default", "web"));
         let reasons: Vec<&str> = plan.events.iter().map(|event| &*event.reason).collect();
-        assert_eq!(
-            reasons,
-            ["RouteClosed"],
-            "the missing Service is within its grace period"
-        );
+        assert_eq!(reasons, ["RouteClosed"], "the missing Service is within its grace period");
         assert!(plan.requeue_after.is_some());
     }
 }

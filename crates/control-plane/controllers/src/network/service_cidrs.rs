@@ -81,9 +81,7 @@ impl Controller for ServiceCidrs {
 
 fn networks(cidr: &ServiceCIDR) -> Vec<Cidr> {
     let spec = cidr.spec.as_ref();
-    let texts = spec
-        .into_iter()
-        .flat_map(|spec| spec.cidrs.iter().flatten());
+    let texts = spec.into_iter().flat_map(|spec| spec.cidrs.iter().flatten());
     texts.filter_map(|text| Cidr::parse(text)).collect()
 }
 
@@ -95,9 +93,7 @@ fn is_needed(view: &View<'_>, cidr: &Stored<ServiceCIDR>) -> bool {
     let others: Vec<Cidr> = others.flat_map(|other| networks(other)).collect();
     let has = |networks: &[Cidr], ip: IpAddr| networks.iter().any(|it| it.contains(ip));
     let (services, undecodable) = view.list_with_undecodable::<Service>(None);
-    let ips = services
-        .iter()
-        .filter_map(|service| service.spec.as_ref()?.cluster_ips.as_ref());
+    let ips = services.iter().filter_map(|service| service.spec.as_ref()?.cluster_ips.as_ref());
     let mut ips = ips.flatten().filter_map(|ip| ip.parse::<IpAddr>().ok());
     // An undecodable Service may have any address.
     !undecodable.is_empty() || ips.any(|ip| has(&own, ip) && !has(&others, ip))

@@ -82,10 +82,8 @@ pub fn selected_pods(
     let Some(selector) = selector(service) else {
         return Vec::new();
     };
-    let labels: Vec<(&str, &str)> = selector
-        .iter()
-        .map(|(key, value)| (key.as_str(), value.as_str()))
-        .collect();
+    let labels: Vec<(&str, &str)> =
+        selector.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
     let mut pods = Vec::new();
     for object in view.snapshot.by_labels(PODS, service.namespace(), &labels) {
         if (object.header.deleting && !with_terminating)
@@ -149,10 +147,7 @@ mod tests {
     #[test]
     fn only_the_start_of_a_deletion_is_urgent() {
         let pod = |deleting: bool| {
-            let header = Header {
-                deleting,
-                ..Header::default()
-            };
+            let header = Header { deleting, ..Header::default() };
             let key = Key::new(PODS, "default", "web");
             Arc::new(Object::new(key, 1, 1, header, "{}".into()))
         };

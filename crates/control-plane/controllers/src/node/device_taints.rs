@@ -57,10 +57,8 @@ impl Controller for DeviceTaintEviction {
 }
 
 fn results(claim: &ResourceClaim) -> &[DeviceRequestAllocationResult] {
-    let devices = claim
-        .status
-        .as_ref()
-        .and_then(|status| status.allocation.as_ref()?.devices.as_ref());
+    let devices =
+        claim.status.as_ref().and_then(|status| status.allocation.as_ref()?.devices.as_ref());
     devices.map_or(&[], |devices| devices.results.or_empty())
 }
 
@@ -78,10 +76,7 @@ fn claims_using(
 }
 
 fn keys(claims: &[Stored<ResourceClaim>]) -> Vec<WorkKey> {
-    claims
-        .iter()
-        .map(|claim| WorkKey::for_object(&claim.object))
-        .collect()
+    claims.iter().map(|claim| WorkKey::for_object(&claim.object)).collect()
 }
 
 /// A taint that goes needs no work: a claim that waits for its deadline looks at the taints again then.
@@ -90,17 +85,11 @@ fn claims_of_tainted_slice(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
         return Vec::new();
     };
     let spec = &slice.spec;
-    let mut taints = spec
-        .devices
-        .or_empty()
-        .iter()
-        .flat_map(|device| device.taints.or_empty());
+    let mut taints = spec.devices.or_empty().iter().flat_map(|device| device.taints.or_empty());
     if !taints.any(|taint| taint.effect == NO_EXECUTE) {
         return Vec::new();
     }
-    keys(&claims_using(view, |[driver, pool, _]| {
-        driver == spec.driver && pool == spec.pool.name
-    }))
+    keys(&claims_using(view, |[driver, pool, _]| driver == spec.driver && pool == spec.pool.name))
 }
 
 fn claims_of_rule(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
@@ -121,13 +110,10 @@ fn eviction_ms(view: &View<'_>, claim: &ResourceClaim) -> Option<u64> {
     let slices = view.list_decodable::<ResourceSlice>(None);
     let deadlines = results(claim).iter().filter_map(|result| {
         let of_rules = rules.iter().filter(|rule| selects(rule, id(result)));
-        let taints = of_rules
-            .map(|rule| &rule.spec.taint)
-            .chain(published_taints(&slices, id(result)));
+        let taints =
+            of_rules.map(|rule| &rule.spec.taint).chain(published_taints(&slices, id(result)));
         let evicting = taints.filter(|taint| taint.effect == NO_EXECUTE);
-        evicting
-            .filter_map(|taint| deadline_ms(taint, result))
-            .min()
+        evicting.filter_map(|taint| deadline_ms(taint, result)).min()
     });
     deadlines.min()
 }
@@ -156,10 +142,7 @@ fn deadline_ms(taint: &DeviceTaint, result: &DeviceRequestAllocationResult) -> O
 
 /// The pods that use a claim and are neither finished nor being deleted.
 fn consumers(view: &View<'_>, claim: &Stored<ResourceClaim>) -> Result<Vec<Stored<Pod>>, Error> {
-    let reserved = claim
-        .status
-        .iter()
-        .flat_map(|status| status.reserved_for.or_empty());
+    let reserved = claim.status.iter().flat_map(|status| status.reserved_for.or_empty());
     let mut pods = Vec::new();
     for consumer in reserved.filter(|consumer| consumer.resource == "pods") {
         let pod = view.get::<Pod>(claim.namespace(), &consumer.name)?;
@@ -198,18 +181,10 @@ impl Controller for DeviceTaintRuleStatus {
             return Ok(plan);
         };
         let (n_pods, generation) = (affected_pods(view, &rule), rule.metadata.generation);
-        let pods = if n_pods == 1 {
-            "1 pod".to_owned()
-        } else {
-            format!("{n_pods} pods")
-        };
+        let pods = if n_pods == 1 { "1 pod".to_owned() } else { format!("{n_pods} pods") };
         let (status, reason, message) = match (rule.spec.taint.effect.as_str(), n_pods) {
             (NO_EXECUTE, 0) => ("False", "Completed", "No pod is left to evict.".to_owned()),
-            (NO_EXECUTE, _) => (
-                "True",
-                "PodsPendingEviction",
-                format!("{pods} left to evict."),
-            ),
+            (NO_EXECUTE, _) => ("True", "PodsPendingEviction", format!("{pods} left to evict.")),
             _ => (
                 "False",
                 "NoEffect",
@@ -218,10 +193,7 @@ impl Controller for DeviceTaintRuleStatus {
         };
         plan.edit_status(&rule.object, |value| {
             set_condition(view, value, CONDITION, status, reason, &message);
-            let conditions = value["status"]["conditions"]
-                .as_array_mut()
-                .into_iter()
-                .flatten();
+            let conditions = value["status"]["conditions"].as_array_mut().into_iter().flatten();
             for condition in conditions.filter(|condition| condition["type"] == CONDITION) {
                 condition["observedGeneration"] = generation.into();
             }
@@ -232,20 +204,14 @@ impl Controller for DeviceTaintRuleStatus {
 
 /// The number of pods that still hold a device which the rule would take from them with the effect `NoExecute`.
 fn affected_pods(view: &View<'_>, rule: &DeviceTaintRule) -> usize {
-    let taint = DeviceTaint {
-        effect: NO_EXECUTE.to_owned(),
-        ..rule.spec.taint.clone()
-    };
+    let taint = DeviceTaint { effect: NO_EXECUTE.to_owned(), ..rule.spec.taint.clone() };
     let is_hit = |result: &DeviceRequestAllocationResult| {
         selects(rule, id(result)) && deadline_ms(&taint, result).is_some()
     };
     let claims = claims_using(view, |id| selects(rule, id));
-    let hit = claims
-        .iter()
-        .filter(|claim| results(claim).iter().any(is_hit));
-    let reserved = hit
-        .flat_map(|claim| &claim.status)
-        .flat_map(|status| status.reserved_for.or_empty());
+    let hit = claims.iter().filter(|claim| results(claim).iter().any(is_hit));
+    let reserved =
+        hit.flat_map(|claim| &claim.status).flat_map(|status| status.reserved_for.or_empty());
     let uids: BTreeSet<&str> = reserved.map(|consumer| consumer.uid.as_str()).collect();
     uids.len()
 }

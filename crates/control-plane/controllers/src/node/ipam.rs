@@ -77,11 +77,8 @@ fn node_cidrs(
     cluster: ClusterNetwork,
     mask: u8,
 ) -> Result<impl Iterator<Item = (String, Option<String>)>, Error> {
-    let too_small = |_| {
-        Error::Invalid(format!(
-            "cluster CIDR {cluster} is smaller than the CIDR of one node"
-        ))
-    };
+    let too_small =
+        |_| Error::Invalid(format!("cluster CIDR {cluster} is smaller than the CIDR of one node"));
     let ipv4 = cluster.ipv4.subnets(mask).map_err(too_small)?;
     let ipv6 = cluster.ipv6.map(|network| network.subnets(IPV6_NODE_MASK));
     let mut ipv6 = ipv6.transpose().map_err(too_small)?;
@@ -104,10 +101,7 @@ mod tests {
         let ipv4 = split("10.244.0.0/16", 24).unwrap();
         assert_eq!((ipv4[0].0.as_str(), ipv4.len()), ("10.244.0.0/24", 256));
         let both = split("10.0.0.0/8,fd00:10:244::/56", 24).unwrap();
-        assert_eq!(
-            (both[0].1.as_deref(), both.len()),
-            (Some("fd00:10:244::/64"), 256)
-        );
+        assert_eq!((both[0].1.as_deref(), both.len()), (Some("fd00:10:244::/64"), 256));
         for (cidr, mask) in [
             ("10.244.0.0", 24),
             ("10.0.0.0/16", 8),

@@ -44,10 +44,7 @@ impl Controller for NodeLifecycle {
         };
         let last_heartbeat = last_heartbeat_ms(view, &node);
         let due = last_heartbeat + GRACE_MS;
-        let mut conditions = node
-            .status
-            .as_ref()
-            .and_then(|status| status.conditions.clone());
+        let mut conditions = node.status.as_ref().and_then(|status| status.conditions.clone());
         let conditions = conditions.get_or_insert_default();
         if due <= view.now_ms {
             mark_unknown(view, conditions);
@@ -55,10 +52,7 @@ impl Controller for NodeLifecycle {
             plan.requeue_after_ms(due - view.now_ms);
         }
         let ready = status_of(conditions, "Ready");
-        let old_conditions = node
-            .status
-            .as_ref()
-            .and_then(|status| status.conditions.as_deref());
+        let old_conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref());
         if status_of(old_conditions.unwrap_or_default(), "Ready") == "True" && ready != "True" {
             plan.event(
                 &node,
@@ -102,10 +96,7 @@ fn status_of<'a>(conditions: &'a [NodeCondition], type_: &str) -> &'a str {
 
 fn mark_unknown(view: &View<'_>, conditions: &mut Vec<NodeCondition>) {
     for type_ in REPORTED {
-        match conditions
-            .iter_mut()
-            .find(|condition| condition.type_ == type_)
-        {
+        match conditions.iter_mut().find(|condition| condition.type_ == type_) {
             Some(condition) if condition.status == "Unknown" => {}
             Some(condition) => {
                 condition.status = "Unknown".into();

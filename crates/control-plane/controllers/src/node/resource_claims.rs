@@ -131,17 +131,12 @@ fn if_templated(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let pod = object.typed::<PartialPod>();
     let wants = |entry: &PodResourceClaim| entry.resource_claim_template_name.is_some();
     let is_relevant = pod.is_ok_and(|pod| pod_claims(&pod).iter().any(wants));
-    is_relevant
-        .then(|| WorkKey::for_object(object))
-        .into_iter()
-        .collect()
+    is_relevant.then(|| WorkKey::for_object(object)).into_iter().collect()
 }
 
 /// Maps a template to the pods that refer to it and have no claim yet.
 fn waiting_pods(view: &View<'_>, template: &Object) -> Vec<WorkKey> {
-    let pods = view
-        .snapshot
-        .list(PODS, Some(&template.key.namespace), None);
+    let pods = view.snapshot.list(PODS, Some(&template.key.namespace), None);
     let waits = |pod: &std::sync::Arc<Object>| {
         let name = Some(&*template.key.name);
         let pod = pod.typed::<Pod>();
@@ -153,9 +148,7 @@ fn waiting_pods(view: &View<'_>, template: &Object) -> Vec<WorkKey> {
             })
         })
     };
-    pods.filter(waits)
-        .map(|pod| WorkKey::for_object(&pod))
-        .collect()
+    pods.filter(waits).map(|pod| WorkKey::for_object(&pod)).collect()
 }
 
 impl Controller for ClaimConsumers {
@@ -231,16 +224,11 @@ fn claims_of_finished_pod(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     if (own.is_empty() && extended.is_none()) || !(is_done(&pod) || view.is_gone(object)) {
         return Vec::new();
     }
-    let names = own
-        .iter()
-        .filter_map(|entry| match resolve_claim(&pod, entry) {
-            ResolvedClaim::Claim(name) => Some(name.to_owned()),
-            _ => None,
-        });
-    names
-        .chain(extended)
-        .map(|name| WorkKey::new(object.key.namespace.clone(), name))
-        .collect()
+    let names = own.iter().filter_map(|entry| match resolve_claim(&pod, entry) {
+        ResolvedClaim::Claim(name) => Some(name.to_owned()),
+        _ => None,
+    });
+    names.chain(extended).map(|name| WorkKey::new(object.key.namespace.clone(), name)).collect()
 }
 
 #[cfg(test)]

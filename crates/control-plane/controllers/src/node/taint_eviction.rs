@@ -28,11 +28,7 @@ impl Controller for TaintEviction {
             return Ok(plan);
         };
         let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
-        let Some(node) = node
-            .map(|name| view.get::<Node>("", name))
-            .transpose()?
-            .flatten()
-        else {
+        let Some(node) = node.map(|name| view.get::<Node>("", name)).transpose()?.flatten() else {
             return Ok(plan);
         };
         let taints = no_execute(&node);
@@ -49,62 +45,43 @@ impl Controller for TaintEviction {
 }
 
 fn no_execute(node: &Node) -> Vec<Taint> {
-    taints_of(node)
-        .iter()
-        .filter(|taint| taint.effect == "NoExecute")
-        .cloned()
-        .collect()
+    taints_of(node).iter().filter(|taint| taint.effect == "NoExecute").cloned().collect()
 }
 
 fn pods_of(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    let tainted = object
-        .typed::<Node>()
-        .is_ok_and(|node| !no_execute(&node).is_empty());
+    let tainted = object.typed::<Node>().is_ok_and(|node| !no_execute(&node).is_empty());
     if !tainted {
         return Vec::new();
     }
-    let pods = view
-        .snapshot
-        .by_field(PODS, "spec.nodeName", &object.key.name);
+    let pods = view.snapshot.by_field(PODS, "spec.nodeName", &object.key.name);
     pods.iter().map(|pod| WorkKey::for_object(pod)).collect()
 }
 
 fn if_tainted(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    let Some(name) = object
-        .header
-        .field("spec.nodeName")
-        .filter(|name| !name.is_empty())
-    else {
+    let Some(name) = object.header.field("spec.nodeName").filter(|name| !name.is_empty()) else {
         return Vec::new();
     };
     let node = view.get::<Node>("", name).ok().flatten();
     let tainted = node.is_some_and(|node| !no_execute(&node).is_empty());
-    tainted
-        .then(|| WorkKey::for_object(object))
-        .into_iter()
-        .collect()
+    tainted.then(|| WorkKey::for_object(object)).into_iter().collect()
 }
 
 /// When the pod must be evicted. `None` if it tolerates all taints forever.
 fn deadline_ms(pod: &Pod, taints: &[Taint]) -> Option<u64> {
     let spec = pod.spec.as_ref();
-    let tolerations = spec
-        .and_then(|spec| spec.tolerations.as_deref())
-        .unwrap_or_default();
+    let tolerations = spec.and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
     let bound = condition(pod, "PodScheduled").and_then(|it| it.last_transition_time.as_ref());
     let bound_ms = bound.map_or(0, to_ms);
-    let deadlines = taints
-        .iter()
-        .filter_map(|taint| match seconds(tolerations, taint) {
-            Tolerated::Forever => None,
-            Tolerated::Seconds(seconds) => {
-                // The node controller adds a missing `timeAdded`, which triggers another reconcile.
-                let since_ms = to_ms(taint.time_added.as_ref()?).max(bound_ms);
-                let tolerated_ms = u64::try_from(seconds).unwrap_or(0).saturating_mul(1000);
-                Some(since_ms.saturating_add(tolerated_ms))
-            }
-            Tolerated::No => Some(0),
-        });
+    let deadlines = taints.iter().filter_map(|taint| match seconds(tolerations, taint) {
+        Tolerated::Forever => None,
+        Tolerated::Seconds(seconds) => {
+            // The node controller adds a missing `timeAdded`, which triggers another reconcile.
+            let since_ms = to_ms(taint.time_added.as_ref()?).max(bound_ms);
+            let tolerated_ms = u64::try_from(seconds).unwrap_or(0).saturating_mul(1000);
+            Some(since_ms.saturating_add(tolerated_ms))
+        }
+        Tolerated::No => Some(0),
+    });
     deadlines.min()
 }
 
@@ -115,14 +92,8 @@ enum Tolerated {
 }
 
 fn seconds(tolerations: &[Toleration], taint: &Taint) -> Tolerated {
-    let default_tolerated = [
-        "node.kubernetes.io/not-ready",
-        "node.kubernetes.io/unreachable",
-    ];
-    match tolerations
-        .iter()
-        .find(|toleration| tolerates(toleration, taint))
-    {
+    let default_tolerated = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
+    match tolerations.iter().find(|toleration| tolerates(toleration, taint)) {
         Some(toleration) => match toleration.toleration_seconds {
             Some(seconds) => Tolerated::Seconds(seconds),
             None => Tolerated::Forever,
@@ -138,11 +109,7 @@ fn seconds(tolerations: &[Toleration], taint: &Taint) -> Tolerated {
 fn evict(view: &View<'_>, pod: &Stored<Pod>, plan: &mut Plan) {
     if condition(pod, "DisruptionTarget").is_some_and(|target| target.status == "True") {
         plan.delete(&pod.object);
-        let message = format!(
-            "Marking for deletion Pod {}/{}",
-            pod.namespace(),
-            pod.name()
-        );
+        let message = format!("Marking for deletion Pod {}/{}", pod.namespace(), pod.name());
         plan.event(pod, "TaintManagerEviction", message);
         return;
     }
@@ -168,11 +135,7 @@ mod tests {
             serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap()
         };
         let key = "node.kubernetes.io/unreachable";
-        assert_eq!(
-            deadline_ms(&pod(json!([])), &taints),
-            Some(400_000),
-            "five minutes by default"
-        );
+        assert_eq!(deadline_ms(&pod(json!([])), &taints), Some(400_000), "five minutes by default");
         let forever = json!([{"key": key, "operator": "Exists"}]);
         assert_eq!(deadline_ms(&pod(forever), &taints), None);
         let short = json!([{"key": key, "operator": "Exists", "tolerationSeconds": 10}]);

@@ -66,9 +66,7 @@ impl<'a> Driver<'a> {
         let found = view.get::<CSIDriver>("", name)?;
         let is_served = found.is_some_and(|found| {
             let annotations = found.metadata.annotations.as_ref();
-            annotations
-                .and_then(|it| it.get(NO_SIDECARS_ANNOTATION))
-                .is_some_and(|it| it == "true")
+            annotations.and_then(|it| it.get(NO_SIDECARS_ANNOTATION)).is_some_and(|it| it == "true")
         });
         Ok(is_served.then(|| Self::new(view, name)))
     }
@@ -97,10 +95,7 @@ impl<'a> Driver<'a> {
                 continue;
             };
             let labels = node.metadata.labels.clone().unwrap_or_default();
-            let from = NodeRef {
-                name: node.name(),
-                labels: &labels,
-            };
+            let from = NodeRef { name: node.name(), labels: &labels };
             if is_ready(&node) && volume.is_none_or(|volume| is_accessible_from(volume, from)) {
                 nodes.push((node, driver.clone()));
             }
@@ -163,9 +158,7 @@ pub(crate) fn volumes_of_driver(view: &View<'_>, object: &Object) -> Vec<WorkKey
 pub(crate) fn volume_of_attachment(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let attachment = object.typed::<VolumeAttachment>().ok();
     let name = attachment.and_then(|it| it.spec.source.persistent_volume_name.clone());
-    name.map(|name| WorkKey::new("", name))
-        .into_iter()
-        .collect()
+    name.map(|name| WorkKey::new("", name)).into_iter().collect()
 }
 
 /// The attachments of a volume. An undecodable attachment is an error only for its own volume.

@@ -76,10 +76,7 @@ fn if_has_ephemeral_volumes(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let pod = object.typed::<PartialPod>();
     let is_relevant =
         !object.header.deleting && pod.is_ok_and(|pod| templated(&pod).next().is_some());
-    is_relevant
-        .then(|| WorkKey::for_object(object))
-        .into_iter()
-        .collect()
+    is_relevant.then(|| WorkKey::for_object(object)).into_iter().collect()
 }
 
 fn claim(pod: &Stored<Pod>, volume: &Volume) -> PersistentVolumeClaim {

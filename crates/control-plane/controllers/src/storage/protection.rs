@@ -25,11 +25,7 @@ fn protect(
         return Ok(());
     }
     plan.edit(object, |value| {
-        if is_held {
-            remove_finalizer(value, finalizer)
-        } else {
-            add_finalizer(value, finalizer)
-        }
+        if is_held { remove_finalizer(value, finalizer) } else { add_finalizer(value, finalizer) }
     });
     Ok(())
 }

@@ -52,14 +52,8 @@ impl Controller for VersionMigration {
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
         // Success is only recorded together with the definition as it was read.
-        let mut plan = Plan {
-            atomic: true,
-            ..Plan::default()
-        };
-        let Some(object) = view
-            .snapshot
-            .find(STORAGE_VERSION_MIGRATIONS, "", &key.name)
-        else {
+        let mut plan = Plan { atomic: true, ..Plan::default() };
+        let Some(object) = view.snapshot.find(STORAGE_VERSION_MIGRATIONS, "", &key.name) else {
             return Ok(plan);
         };
         let migration = object.value();
@@ -83,9 +77,7 @@ fn advance(view: &View<'_>, migration: &Value, plan: &mut Plan) -> Progress {
         }
         return Progress::Succeeded(message);
     }
-    if let Some(definition) = view
-        .snapshot
-        .find(CUSTOM_RESOURCE_DEFINITIONS, "", &resource)
+    if let Some(definition) = view.snapshot.find(CUSTOM_RESOURCE_DEFINITIONS, "", &resource)
         && let Some(served) = view.kinds.iter().find(|kind| *kind.resource() == resource)
     {
         return migrate(view, &definition, &resource, served.api_version(), plan);
@@ -112,21 +104,13 @@ fn migrate(
 ) -> Progress {
     let value = definition.value();
     let mut versions = list(&value, "/spec/versions").iter();
-    let storage = versions
-        .find(|version| version["storage"] == true)
-        .map_or("", |it| text(it, "/name"));
+    let storage =
+        versions.find(|version| version["storage"] == true).map_or("", |it| text(it, "/name"));
     let wanted = format!("{}/{storage}", text(&value, "/spec/group"));
-    let is_outdated = |object: &Object| {
-        !object
-            .typed::<TypeOnly>()
-            .is_ok_and(|it| it.api_version == wanted)
-    };
+    let is_outdated =
+        |object: &Object| !object.typed::<TypeOnly>().is_ok_and(|it| it.api_version == wanted);
     let (mut is_done, mut failure) = (true, None);
-    for object in view
-        .snapshot
-        .list(resource, None, None)
-        .filter(|object| is_outdated(object))
-    {
+    for object in view.snapshot.list(resource, None, None).filter(|object| is_outdated(object)) {
         is_done = false;
         let request = rewrite(&object, served, text(&value, "/spec/names/plural"));
         let response = view.responses.get(&request);
@@ -148,9 +132,7 @@ fn migrate(
             failure.unwrap_or_else(|| format!("Writing {resource} in version {storage}.")),
         );
     }
-    plan.edit_status(definition, |value| {
-        value["status"]["storedVersions"] = json!([storage])
-    });
+    plan.edit_status(definition, |value| value["status"]["storedVersions"] = json!([storage]));
     Progress::Succeeded(format!("All {resource} are stored in version {storage}."))
 }
 
@@ -163,10 +145,7 @@ fn rewrite(object: &Object, api_version: &str, plural: &str) -> ApiRequest {
     let patch = json!({"metadata": {"resourceVersion": object.revision.to_string()}});
     ApiRequest {
         path: format!("/apis/{api_version}{scope}/{plural}/{}", object.key.name),
-        query: vec![(
-            "fieldManager",
-            "storage-version-migrator-controller".to_owned(),
-        )],
+        query: vec![("fieldManager", "storage-version-migrator-controller".to_owned())],
         body: Some(patch.to_string()),
     }
 }

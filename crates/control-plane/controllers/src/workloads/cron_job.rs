@@ -59,9 +59,7 @@ impl Controller for CronJobController {
 fn finished_condition(job: &Job) -> Option<&'static str> {
     let conditions = job.status.as_ref()?.conditions.as_ref()?;
     ["Complete", "Failed"].into_iter().find(|type_| {
-        conditions
-            .iter()
-            .any(|condition| condition.type_ == *type_ && condition.status == "True")
+        conditions.iter().any(|condition| condition.type_ == *type_ && condition.status == "True")
     })
 }
 
@@ -79,18 +77,11 @@ fn clean_up(cron: &Stored<CronJob>, spec: &CronJobSpec, jobs: &[Stored<Job>], pl
             .filter(alive)
             .collect();
         done.sort_by_key(|job| {
-            let start = job
-                .status
-                .as_ref()
-                .and_then(|status| status.start_time.as_ref());
+            let start = job.status.as_ref().and_then(|status| status.start_time.as_ref());
             (start.map_or(0, to_ms), job.name().to_owned())
         });
-        let excess = done
-            .len()
-            .saturating_sub(usize::try_from(limit).unwrap_or(0));
-        done.iter()
-            .take(excess)
-            .for_each(|job| delete(cron, job, plan));
+        let excess = done.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
+        done.iter().take(excess).for_each(|job| delete(cron, job, plan));
     }
 }
 
@@ -115,9 +106,7 @@ fn update_active(
     let listed = status.active.take().unwrap_or_default();
     let mut active: Vec<ObjectReference> = Vec::new();
     for job in jobs {
-        let existing = listed
-            .iter()
-            .find(|it| it.uid.as_deref() == Some(job.uid()));
+        let existing = listed.iter().find(|it| it.uid.as_deref() == Some(job.uid()));
         let Some(outcome) = finished_condition(job) else {
             let is_deleting = job.metadata.deletion_timestamp.is_some();
             let annotations = job.metadata.annotations.as_ref();
@@ -141,10 +130,7 @@ fn update_active(
             let message = format!("Saw completed job: {}, condition: {outcome}", job.name());
             plan.event(cron, "SawCompletedJob", message);
         }
-        let completed = job
-            .status
-            .as_ref()
-            .and_then(|status| status.completion_time.clone());
+        let completed = job.status.as_ref().and_then(|status| status.completion_time.clone());
         if outcome == "Complete" && completed > status.last_successful_time {
             status.last_successful_time = completed;
         }
@@ -152,11 +138,7 @@ fn update_active(
     let exists = |it: &ObjectReference| jobs.iter().any(|job| it.uid.as_deref() == Some(job.uid()));
     for missing in listed.iter().filter(|it| !exists(it)) {
         let name = missing.name.as_deref().unwrap_or_default();
-        plan.event(
-            cron,
-            "MissingJob",
-            format!("Active job went missing: {name}"),
-        );
+        plan.event(cron, "MissingJob", format!("Active job went missing: {name}"));
     }
     status.active = (!active.is_empty()).then_some(active);
 }
@@ -275,10 +257,7 @@ fn start(
         Some("Replace") => {
             let active = status.active.take().unwrap_or_default();
             let is_deleting = |job: &Stored<Job>| job.metadata.deletion_timestamp.is_some();
-            for job in jobs
-                .iter()
-                .filter(|job| is_listed(&active, job) && !is_deleting(job))
-            {
+            for job in jobs.iter().filter(|job| is_listed(&active, job) && !is_deleting(job)) {
                 delete(cron, job, plan);
             }
         }

@@ -52,9 +52,7 @@ struct Reconciler<'a> {
 impl Reconciler<'_> {
     /// The eligibility of a node, or `None` if there is no such node.
     fn fit_of(&self, name: &str) -> Option<Fit> {
-        let found = self
-            .nodes
-            .binary_search_by(|(node, _)| node.name().cmp(name));
+        let found = self.nodes.binary_search_by(|(node, _)| node.name().cmp(name));
         found.ok().map(|idx| self.nodes[idx].1)
     }
 }

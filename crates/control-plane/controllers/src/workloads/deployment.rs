@@ -47,10 +47,7 @@ impl Reconciler<'_> {
     }
 
     fn recreate(&self) -> bool {
-        self.spec
-            .strategy
-            .as_ref()
-            .and_then(|strategy| strategy.type_.as_deref())
+        self.spec.strategy.as_ref().and_then(|strategy| strategy.type_.as_deref())
             == Some("Recreate")
     }
 
@@ -58,19 +55,11 @@ impl Reconciler<'_> {
     fn fenceposts(&self) -> (i32, i32) {
         let surge = self.surge.scaled(self.replicas(), true);
         let unavailable = self.unavailable.scaled(self.replicas(), false);
-        if surge == 0 && unavailable == 0 {
-            (0, 1)
-        } else {
-            (surge, unavailable)
-        }
+        if surge == 0 && unavailable == 0 { (0, 1) } else { (surge, unavailable) }
     }
 
     fn max_surge(&self) -> i32 {
-        if self.recreate() {
-            0
-        } else {
-            self.fenceposts().0
-        }
+        if self.recreate() { 0 } else { self.fenceposts().0 }
     }
 
     fn max_unavailable(&self) -> i32 {
@@ -124,10 +113,7 @@ impl Controller for DeploymentController {
         }
         let claimed =
             claim::<Deployment, ReplicaSet>(view, &deployment, &spec.selector, &mut plan)?;
-        let rolling = spec
-            .strategy
-            .as_ref()
-            .and_then(|strategy| strategy.rolling_update.clone());
+        let rolling = spec.strategy.as_ref().and_then(|strategy| strategy.rolling_update.clone());
         let (rolling, quarter) = (rolling.unwrap_or_default(), IntOrPercent::Percent(25));
         let mut work = Reconciler {
             view,
@@ -177,24 +163,17 @@ impl Reconciler<'_> {
         }
         let annotations = self.deployment.metadata.annotations.as_ref();
         let stored_revision = annotations.and_then(|it| it.get(REVISION));
-        let revision = self
-            .revision
-            .take()
-            .filter(|it| Some(it) != stored_revision);
+        let revision = self.revision.take().filter(|it| Some(it) != stored_revision);
         if revision.is_none() && self.deployment.status.as_ref() == Some(&self.status) {
             return self.plan;
         }
         let status = to_value(&self.status);
-        self.plan.change(
-            &self.deployment.object,
-            Some(Subresource::Status),
-            |value| {
-                value["status"] = status;
-                if let Some(revision) = revision {
-                    value["metadata"]["annotations"][REVISION] = json!(revision);
-                }
-            },
-        );
+        self.plan.change(&self.deployment.object, Some(Subresource::Status), |value| {
+            value["status"] = status;
+            if let Some(revision) = revision {
+                value["metadata"]["annotations"][REVISION] = json!(revision);
+            }
+        });
         self.plan
     }
 }

@@ -35,10 +35,7 @@ mod tests {
         let b = template_hash(&json!({"spec": {"b": 2, "a": 1}}), None);
         assert_eq!(a, b, "order of fields does not matter");
         assert_ne!(a, template_hash(&json!({"spec": {"a": 1, "b": 3}}), None));
-        assert_ne!(
-            a,
-            template_hash(&json!({"spec": {"a": 1, "b": 2}}), Some(1))
-        );
+        assert_ne!(a, template_hash(&json!({"spec": {"a": 1, "b": 2}}), Some(1)));
         assert!(a.bytes().all(|byte| NAME_ALPHABET.contains(&byte)));
     }
 }

@@ -36,12 +36,7 @@ where
 {
     let mut found = view.controlled::<ControllerRevision>(owner.uid())?;
     if owner.metadata().deletion_timestamp.is_none() {
-        for object in selected(
-            view.snapshot,
-            CONTROLLER_REVISIONS,
-            owner.namespace(),
-            selector,
-        ) {
+        for object in selected(view.snapshot, CONTROLLER_REVISIONS, owner.namespace(), selector) {
             if !object.header.deleting && is_orphan(&object) {
                 adopt(&object, &to_value(&controller_ref(owner)), plan);
                 found.push(typed(object)?);
@@ -120,9 +115,7 @@ pub fn find_name<O>(
         }
     }
     let name = owner.name();
-    Err(Error::Invalid(format!(
-        "too many hash collisions for a revision of {name}"
-    )))
+    Err(Error::Invalid(format!("too many hash collisions for a revision of {name}")))
 }
 
 /// The result of looking for a revision's name.

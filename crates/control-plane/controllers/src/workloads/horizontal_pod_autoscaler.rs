@@ -151,12 +151,7 @@ fn recommend(
     } else {
         "All metrics below target".to_owned()
     };
-    let bounds = Bounds {
-        current,
-        min,
-        max,
-        now_ms: view.now_ms,
-    };
+    let bounds = Bounds { current, min, max, now_ms: view.now_ms };
     let behavior = spec.behavior.as_ref();
     let limited = behavior::limit(behavior, &mut outcome.history, bounds, proposed);
     outcome.able_to_scale(true, limited.able_to_scale.0, limited.able_to_scale.1);
@@ -189,9 +184,7 @@ fn rescale(
             outcome.able_to_scale(true, "SucceededRescale", message);
             if let Some(behavior) = &hpa.spec.behavior {
                 let change = replicas - target.replicas;
-                outcome
-                    .history
-                    .scaled(change, behavior, outcome.conditions.now_ms());
+                outcome.history.scaled(change, behavior, outcome.conditions.now_ms());
             }
             let message = format!("New size: {replicas}; reason: {cause}");
             plan.event(hpa, "SuccessfulRescale", message);
@@ -223,9 +216,7 @@ impl Outcome {
         Self {
             conditions: Conditions::new(status.conditions.unwrap_or_default(), view.now()),
             // Anybody can edit the annotation. A corrupt one is reported and replaced, so that it does not stop scaling.
-            history: History::load(hpa)
-                .inspect_err(view.on_decode_error)
-                .unwrap_or_default(),
+            history: History::load(hpa).inspect_err(view.on_decode_error).unwrap_or_default(),
             current: status.current_replicas.unwrap_or(0),
             desired: status.desired_replicas,
             metrics: status.current_metrics.unwrap_or_default(),
@@ -238,10 +229,7 @@ impl Outcome {
     }
 
     fn write(self, hpa: &Stored<HorizontalPodAutoscaler>, plan: &mut Plan) {
-        let before = hpa
-            .status
-            .as_ref()
-            .and_then(|it| it.last_scale_time.clone());
+        let before = hpa.status.as_ref().and_then(|it| it.last_scale_time.clone());
         let status = HorizontalPodAutoscalerStatus {
             last_scale_time: if self.has_scaled {
                 Some(self.conditions.now.clone())

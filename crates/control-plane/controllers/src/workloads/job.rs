@@ -67,10 +67,7 @@ impl Controller for JobController {
         let mut plan = Plan::default();
         let selector: LabelSelector = spec.selector.clone().unwrap_or_default();
         if crate::framework::selector::is_empty(&selector) {
-            return Err(Error::Invalid(format!(
-                "job {} selects all pods",
-                job.name()
-            )));
+            return Err(Error::Invalid(format!("job {} selects all pods", job.name())));
         }
         let pods = claim::<Job, Pod>(view, &job, &selector, &mut plan)?;
         let status = job.status.clone().unwrap_or_default();
@@ -114,11 +111,7 @@ impl Reconciler<'_> {
     }
 
     fn active(&self) -> Vec<Stored<Pod>> {
-        self.pods
-            .iter()
-            .filter(|pod| is_active(pod))
-            .cloned()
-            .collect()
+        self.pods.iter().filter(|pod| is_active(pod)).cloned().collect()
     }
 
     fn terminating(&self) -> i32 {
@@ -132,9 +125,7 @@ impl Reconciler<'_> {
         if self.status.start_time.is_none() && !self.suspended() {
             self.status.start_time = Some(self.view.now());
         }
-        self.status
-            .uncounted_terminated_pods
-            .get_or_insert(UncountedTerminatedPods::default());
+        self.status.uncounted_terminated_pods.get_or_insert(UncountedTerminatedPods::default());
         let others = std::mem::take(&mut self.plan.writes);
         let policy_failure = self.count_finished();
         let ending = self.outcome(policy_failure);
@@ -160,10 +151,8 @@ impl Reconciler<'_> {
     /// Plans the status update and the release of the counted pods first, so that truncating the plan cannot separate them.
     fn write_status(&mut self, counted: Vec<Write>) {
         let active = self.active();
-        let ready = active
-            .iter()
-            .filter(|pod| crate::framework::pods::is_ready(pod))
-            .count() as i32;
+        let ready =
+            active.iter().filter(|pod| crate::framework::pods::is_ready(pod)).count() as i32;
         let finished = status::is_finished(&self.status);
         self.status.active = (!active.is_empty() && !finished).then_some(active.len() as i32);
         self.status.ready = Some(if finished { 0 } else { ready });

@@ -22,14 +22,8 @@ impl Controller for JobTtl {
         let Some(job) = view.get::<Job>(&key.namespace, &key.name)? else {
             return Ok(plan);
         };
-        let ttl = job
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.ttl_seconds_after_finished);
-        let conditions = job
-            .status
-            .as_ref()
-            .and_then(|status| status.conditions.as_ref());
+        let ttl = job.spec.as_ref().and_then(|spec| spec.ttl_seconds_after_finished);
+        let conditions = job.status.as_ref().and_then(|status| status.conditions.as_ref());
         let finished = conditions.into_iter().flatten().find(|condition| {
             matches!(condition.type_.as_str(), "Complete" | "Failed") && condition.status == "True"
         });

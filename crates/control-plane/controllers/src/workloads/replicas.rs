@@ -77,9 +77,7 @@ pub fn reconcile<T: Replicated>(view: &View<'_>, key: &WorkKey) -> Result<Plan, 
     if let Some(conditions) = &mut status.conditions {
         conditions.retain(|condition| condition.type_.as_deref() != Some(REPLICA_FAILURE));
     }
-    status
-        .conditions
-        .take_if(|conditions| conditions.is_empty());
+    status.conditions.take_if(|conditions| conditions.is_empty());
     if stored.as_ref() != Some(&status) {
         plan.change(&set.object, Some(Subresource::Status), |value| {
             value["status"] = to_value(&status);
@@ -111,11 +109,8 @@ fn delete_pods<T: Replicated>(
     count: usize,
     plan: &mut Plan,
 ) -> Result<Vec<Arc<Object>>, Error> {
-    let mut doomed = if count < active.len() {
-        ranked(view, set, active)?
-    } else {
-        active.to_vec()
-    };
+    let mut doomed =
+        if count < active.len() { ranked(view, set, active)? } else { active.to_vec() };
     let remaining = doomed.split_off(count);
     for pod in doomed {
         plan.delete(&pod);
@@ -135,10 +130,7 @@ fn ranked<T: Replicated>(
     let decoded = active.iter().cloned().map(typed::<PartialPod>);
     let mut ranked = decoded.collect::<Result<Vec<_>, _>>()?;
     ranked.sort_by_cached_key(|pod| {
-        let rank = node_of(&pod.object)
-            .and_then(|node| related.get(node))
-            .copied()
-            .unwrap_or(0);
+        let rank = node_of(&pod.object).and_then(|node| related.get(node)).copied().unwrap_or(0);
         deletion_rank(pod, rank, view.now_ms)
     });
     Ok(ranked.into_iter().map(|pod| pod.object).collect())
@@ -150,9 +142,7 @@ fn is_active(pod: &Object) -> bool {
 }
 
 fn node_of(pod: &Object) -> Option<&str> {
-    pod.header
-        .field("spec.nodeName")
-        .filter(|it| !it.is_empty())
+    pod.header.field("spec.nodeName").filter(|it| !it.is_empty())
 }
 
 /// Counts the active pods of this set and its siblings by node. Pods on fuller nodes are deleted first.
@@ -163,11 +153,7 @@ fn related_per_node<T: Replicated>(
 ) -> Result<BTreeMap<String, usize>, Error> {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     let mut count = |pods: &[Arc<Object>]| {
-        for node in pods
-            .iter()
-            .filter(|pod| is_active(pod))
-            .filter_map(|pod| node_of(pod))
-        {
+        for node in pods.iter().filter(|pod| is_active(pod)).filter_map(|pod| node_of(pod)) {
             *counts.entry(node.to_owned()).or_default() += 1;
         }
     };
@@ -198,18 +184,14 @@ fn status<T: Replicated>(
             .and_then(|metadata| metadata.labels.clone()),
         match_expressions: None,
     };
-    let readiness = active
-        .iter()
-        .map(|pod| Readiness::of_stored(pod))
-        .collect::<Result<Vec<_>, _>>()?;
+    let readiness =
+        active.iter().map(|pod| Readiness::of_stored(pod)).collect::<Result<Vec<_>, _>>()?;
     let available = readiness
         .iter()
         .filter(|it| it.is_available(desired.min_ready_seconds, view.now_ms, plan))
         .count();
     let some = |count: usize| (count > 0).then_some(count as i32);
-    let labeled = active
-        .iter()
-        .filter(|pod| selects(&template, &pod.header.labels));
+    let labeled = active.iter().filter(|pod| selects(&template, &pod.header.labels));
     Ok(ReplicaSetStatus {
         replicas: active.len() as i32,
         fully_labeled_replicas: some(labeled.count()),

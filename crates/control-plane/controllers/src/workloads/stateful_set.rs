@@ -51,9 +51,7 @@ impl Reconciler<'_> {
 
     /// The first ordinal.
     fn start(&self) -> i32 {
-        (self.spec.ordinals.as_ref())
-            .and_then(|it| it.start)
-            .unwrap_or(0)
+        (self.spec.ordinals.as_ref()).and_then(|it| it.start).unwrap_or(0)
     }
 
     /// Whether the pod management policy is `OrderedReady`.

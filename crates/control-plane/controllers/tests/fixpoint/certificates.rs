@@ -31,10 +31,7 @@ pub struct FakeSigner;
 impl CertificateSigner for FakeSigner {
     fn sign(&self, certificate: &Certificate<'_>) -> Result<String, String> {
         let life_s = (certificate.not_after_ms - certificate.not_before_ms) / 1000;
-        Ok(format!(
-            "{} for {life_s}\n{CERTIFICATE}",
-            certificate.usages.join("+")
-        ))
+        Ok(format!("{} for {life_s}\n{CERTIFICATE}", certificate.usages.join("+")))
     }
 }
 
@@ -97,12 +94,7 @@ fn node_csr_is_approved_and_signed_once_rbac_allows_it() {
 #[test]
 fn invalid_csr_fails_and_unknown_signers_are_ignored() {
     let mut world = world();
-    create_request(
-        &mut world,
-        "a",
-        "kubernetes.io/kubelet-serving",
-        "server auth",
-    );
+    create_request(&mut world, "a", "kubernetes.io/kubelet-serving", "server auth");
     create_request(&mut world, "b", "example.com/x", "server auth");
     for name in ["a", "b"] {
         assert_eq!(status(&world, name)["conditions"], Value::Null);
@@ -112,10 +104,7 @@ fn invalid_csr_fails_and_unknown_signers_are_ignored() {
     assert_eq!(failed["type"], "Failed");
     assert_eq!(failed["reason"], "SignerValidationFailure");
     assert_eq!(failed["message"], "DNS or IP subjectAltName is required");
-    assert_eq!(
-        status(&world, "b")["conditions"].as_array().unwrap().len(),
-        1
-    );
+    assert_eq!(status(&world, "b")["conditions"].as_array().unwrap().len(), 1);
     assert_eq!(status(&world, "b")["certificate"], Value::Null);
 }
 

@@ -28,9 +28,7 @@ pub fn fake_driver(
     world.api = Some(Box::new(move |api_request: &ApiRequest| {
         let request: Value = serde_json::from_str(api_request.body.as_ref().unwrap()).unwrap();
         let method = api_request.path.rsplit('/').next().unwrap();
-        recorded
-            .borrow_mut()
-            .push((method.to_owned(), request.clone()));
+        recorded.borrow_mut().push((method.to_owned(), request.clone()));
         respond(method, &request)
     }));
     calls
@@ -104,14 +102,10 @@ fn single_node_volume_is_detached_before_it_moves() {
     assert_eq!(attached_to(&world), ["n1"], "one at a time");
 
     let in_use = json!([format!("kubernetes.io/csi/{DRIVER}^h")]);
-    world.edit("nodes", "", "n1", |node| {
-        node["status"]["volumesInUse"] = in_use
-    });
+    world.edit("nodes", "", "n1", |node| node["status"]["volumesInUse"] = in_use);
     world.delete_and_settle("pods", "default", "first");
     assert_eq!(attached_to(&world), ["n1"], "its node still uses it");
-    world.edit_and_settle("nodes", "", "n1", |node| {
-        node["status"]["volumesInUse"] = json!([])
-    });
+    world.edit_and_settle("nodes", "", "n1", |node| node["status"]["volumesInUse"] = json!([]));
     assert_eq!(attached_to(&world), ["n2"]);
 
     world.edit_and_settle(DRIVERS, "", DRIVER, |driver| {
@@ -155,11 +149,8 @@ fn driver_without_sidecars_gets_all_lifecycle_calls() {
     let term = &volume["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"][0];
     assert_eq!(term["matchExpressions"][0]["key"], "zone");
     let snapshot = world.snapshot();
-    let attachment = snapshot
-        .list(&ResourceId::new(ATTACHMENTS), None, None)
-        .next()
-        .unwrap()
-        .value();
+    let attachment =
+        snapshot.list(&ResourceId::new(ATTACHMENTS), None, None).next().unwrap().value();
     assert_eq!(attachment["status"]["attachmentMetadata"]["device"], "sda");
 
     world.edit_and_settle(CLAIMS, "default", "data", |claim| {
@@ -236,10 +227,7 @@ fn claim_deleted_during_provisioning_leaks_no_volume() {
     world.advance(20_000);
     assert_eq!(world.get(CLAIMS, "default", "data"), None);
     assert!(world.list(VOLUMES, "").is_empty());
-    assert_eq!(
-        methods(&calls),
-        ["CreateVolume", "CreateVolume", "DeleteVolume"]
-    );
+    assert_eq!(methods(&calls), ["CreateVolume", "CreateVolume", "DeleteVolume"]);
 }
 
 #[test]
@@ -249,10 +237,7 @@ fn claim_is_deleted_even_if_its_class_or_secret_is_gone() {
         let mut world = World::new();
         with_driver(&mut world, json!({"storage.kontiki.io/controller": "true"}));
         let secret = json!({"name": "key", "namespace": "default"});
-        world.create(
-            "secrets",
-            json!({"metadata": secret, "data": {"k": "dg=="}}),
-        );
+        world.create("secrets", json!({"metadata": secret, "data": {"k": "dg=="}}));
         world.edit(CLASSES, "", "disks", |class| {
             class["parameters"] = json!({
                 "csi.storage.k8s.io/provisioner-secret-name": "key",
@@ -284,9 +269,8 @@ fn provisioning_respects_topology_and_rejects_data_sources() {
         let only = json!({"key": "zone", "values": ["b"]});
         class["allowedTopologies"] = json!([{"matchLabelExpressions": [only]}]);
     });
-    let calls = fake_driver(&mut world, |_, request| {
-        Ok(json!({"volume": {"volume_id": request["name"]}}))
-    });
+    let calls =
+        fake_driver(&mut world, |_, request| Ok(json!({"volume": {"volume_id": request["name"]}})));
     world.create_and_settle(CLAIMS, claim());
     let mut copy = claim();
     copy["metadata"]["name"] = json!("copy");
@@ -304,10 +288,7 @@ fn provisioning_respects_topology_and_rejects_data_sources() {
     let calls = calls.borrow();
     let topologies = calls.iter().map(|it| &it.1["accessibility_requirements"]);
     let topologies: Vec<&Value> = topologies.map(|it| &it["requisite"]).collect();
-    assert_eq!(
-        topologies,
-        [&json!([{"segments": {"zone": "b"}}]), &Value::Null]
-    );
+    assert_eq!(topologies, [&json!([{"segments": {"zone": "b"}}]), &Value::Null]);
 }
 
 #[test]
@@ -320,9 +301,8 @@ fn selected_node_is_cleared_if_it_cannot_provision() {
     world.edit("storageclasses.storage.k8s.io", "", "disks", |class| {
         class["volumeBindingMode"] = json!("WaitForFirstConsumer");
     });
-    let calls = fake_driver(&mut world, |_, _| {
-        Ok(json!({"error": {"code": 8, "message": "no room"}}))
-    });
+    let calls =
+        fake_driver(&mut world, |_, _| Ok(json!({"error": {"code": 8, "message": "no room"}})));
     world.create(CLAIMS, claim());
     let annotation = |world: &World, name: &str| {
         let claim = world.get(CLAIMS, "default", "data").unwrap();
@@ -339,11 +319,7 @@ fn selected_node_is_cleared_if_it_cannot_provision() {
     assert!(refusing.as_str().unwrap().ends_with("Z n1 bare"));
     assert_eq!(methods(&calls), ["CreateVolume"]);
     world.advance(30_000);
-    assert_eq!(
-        annotation(&world, REFUSING),
-        Value::Null,
-        "refusals should expire"
-    );
+    assert_eq!(annotation(&world, REFUSING), Value::Null, "refusals should expire");
 }
 
 #[test]

@@ -85,10 +85,7 @@ fn crd_is_deleted_after_its_objects() {
     assert_eq!(terminating["reason"], "InstanceDeletionInProgress");
     assert!(world.get(WIDGETS, "default", "free").is_none());
     world.edit_and_settle(WIDGETS, "default", "held", |object| {
-        object["metadata"]
-            .as_object_mut()
-            .unwrap()
-            .remove("finalizers");
+        object["metadata"].as_object_mut().unwrap().remove("finalizers");
     });
     assert!(world.get(WIDGETS, "default", "held").is_none());
     assert!(world.get(CRD_RESOURCE, "", WIDGETS).is_none());

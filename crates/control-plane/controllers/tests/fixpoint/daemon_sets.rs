@@ -12,8 +12,7 @@ const HASH: &str = "controller-revision-hash";
 
 fn names(world: &World) -> Vec<String> {
     let pods = world.list("pods", "default").into_iter();
-    pods.map(|pod| pod["metadata"]["name"].as_str().unwrap().to_owned())
-        .collect()
+    pods.map(|pod| pod["metadata"]["name"].as_str().unwrap().to_owned()).collect()
 }
 
 #[test]

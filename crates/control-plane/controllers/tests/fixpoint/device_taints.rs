@@ -30,39 +30,25 @@ fn run_with_device(world: &mut World, name: &str, tolerations: Value) {
 
 fn pods(world: &World) -> Vec<Value> {
     let pods = world.list("pods", "default");
-    pods.iter()
-        .map(|pod| pod["metadata"]["name"].clone())
-        .collect()
+    pods.iter().map(|pod| pod["metadata"]["name"].clone()).collect()
 }
 
 #[test]
 fn rule_predicts_evictions_and_then_evicts_as_tolerations_end() {
     let mut world = with_node();
     run_with_device(&mut world, "at-once", json!([]));
-    run_with_device(
-        &mut world,
-        "later",
-        json!([{"operator": "Exists", "tolerationSeconds": 60}]),
-    );
+    run_with_device(&mut world, "later", json!([{"operator": "Exists", "tolerationSeconds": 60}]));
     run_with_device(&mut world, "never", json!([{"operator": "Exists"}]));
     let condition = |world: &World| {
         let found = world.get(RULES, "", "repair").unwrap()["status"]["conditions"][0].clone();
-        json!([
-            found["status"],
-            found["message"],
-            found["observedGeneration"]
-        ])
+        json!([found["status"], found["message"], found["observedGeneration"]])
     };
     let spec =
         json!({"deviceSelector": {"pool": "n1"}, "taint": {"key": "repair", "effect": "None"}});
     world.create_and_settle(RULES, json!({"metadata": {"name": "repair"}, "spec": spec}));
     assert_eq!(
         condition(&world),
-        json!([
-            "False",
-            "2 pods would be evicted if the effect was NoExecute.",
-            1
-        ])
+        json!(["False", "2 pods would be evicted if the effect was NoExecute.", 1])
     );
     world.advance(120_000);
     assert_eq!(pods(&world), ["at-once", "later", "never"]);
@@ -72,16 +58,10 @@ fn rule_predicts_evictions_and_then_evicts_as_tolerations_end() {
     });
     world.advance(50_000);
     assert_eq!(pods(&world), ["later", "never"]);
-    assert_eq!(
-        condition(&world),
-        json!(["True", "1 pod left to evict.", 2])
-    );
+    assert_eq!(condition(&world), json!(["True", "1 pod left to evict.", 2]));
     world.advance(10_000);
     assert_eq!(pods(&world), ["never"]);
-    assert_eq!(
-        condition(&world),
-        json!(["False", "No pod is left to evict.", 2])
-    );
+    assert_eq!(condition(&world), json!(["False", "No pod is left to evict.", 2]));
 }
 
 #[test]

@@ -66,10 +66,7 @@ fn disrupted_pod_counts_as_unhealthy_until_the_timeout() {
     world.edit_and_settle("pods", "default", name, |pod| {
         let target =
             json!({"type": "DisruptionTarget", "status": "True", "lastTransitionTime": now});
-        pod["status"]["conditions"]
-            .as_array_mut()
-            .unwrap()
-            .push(target);
+        pod["status"]["conditions"].as_array_mut().unwrap().push(target);
     });
     assert_eq!(counts(&world, "web").3, 1);
     world.advance(121_000);
@@ -86,10 +83,7 @@ fn failed_sync_allows_no_disruptions() {
     let mut template = crate::world::template("once", "v1");
     template["spec"]["restartPolicy"] = json!("Never");
     let metadata = json!({"name": "once", "namespace": "default"});
-    world.create(
-        "jobs.batch",
-        json!({"metadata": metadata, "spec": {"template": template}}),
-    );
+    world.create("jobs.batch", json!({"metadata": metadata, "spec": {"template": template}}));
     budget(&mut world, "once", "once", json!({"maxUnavailable": 1}));
     world.settle();
     let (.., allowed, reason) = counts(&world, "once");

@@ -13,11 +13,8 @@ use crate::certificates::{self, FakeSigner};
 use crate::faults::assert_controllers_converge;
 use crate::world::{World, deployment, template};
 
-const ALWAYS: [&str; 3] = [
-    "system-namespaces-controller",
-    "namespace-controller",
-    "garbage-collector-controller",
-];
+const ALWAYS: [&str; 3] =
+    ["system-namespaces-controller", "namespace-controller", "garbage-collector-controller"];
 
 /// The given controllers, plus those that every scenario needs.
 macro_rules! with {
@@ -186,10 +183,7 @@ fn defaults_scenario(world: &mut World) {
 /// A CRD is created, used, and deleted with its objects.
 fn crd_scenario(world: &mut World) {
     const WIDGETS: &str = "widgets.shop.example.com";
-    world.create(
-        CRD_RESOURCE,
-        crate::custom_resources::definition("widgets", "Widget"),
-    );
+    world.create(CRD_RESOURCE, crate::custom_resources::definition("widgets", "Widget"));
     world.settle();
     world.step();
     world.create_and_settle(WIDGETS, crate::custom_resources::widget("one", "default"));
@@ -256,9 +250,8 @@ fn ingress_scenario(world: &mut World) {
 fn autoscaler_scenario(world: &mut World) {
     let metric_value = std::rc::Rc::new(std::cell::Cell::new(30));
     let shared = metric_value.clone();
-    world.api = Some(Box::new(move |_| {
-        Ok(json!({"items": [{"value": shared.get().to_string()}]}))
-    }));
+    world.api =
+        Some(Box::new(move |_| Ok(json!({"items": [{"value": shared.get().to_string()}]}))));
     world.create_and_settle("deployments.apps", deployment("web", 1, "v1"));
     let target = json!({"type": "AverageValue", "averageValue": "10"});
     let metric = json!({"type": "External",
@@ -292,11 +285,8 @@ fn replication_controllers_converge() {
 
 #[test]
 fn cron_jobs_converge() {
-    const CONTROLLERS: &[&str] = with![
-        "cronjob-controller",
-        "job-controller",
-        "ttl-after-finished-controller",
-    ];
+    const CONTROLLERS: &[&str] =
+        with!["cronjob-controller", "job-controller", "ttl-after-finished-controller",];
     assert_controllers_converge(CONTROLLERS, &cron_job_scenario);
 }
 
@@ -339,11 +329,8 @@ fn defaults_converge() {
 
 #[test]
 fn definitions_converge() {
-    const CONTROLLERS: &[&str] = with![
-        "crd-naming-controller",
-        "crd-finalizing-controller",
-        "autoregister-controller",
-    ];
+    const CONTROLLERS: &[&str] =
+        with!["crd-naming-controller", "crd-finalizing-controller", "autoregister-controller",];
     assert_controllers_converge(CONTROLLERS, &crd_scenario);
 }
 
@@ -355,21 +342,15 @@ fn certificates_converge() {
 
 #[test]
 fn autoscalers_converge() {
-    const CONTROLLERS: &[&str] = with![
-        "horizontal-pod-autoscaler",
-        "deployment-controller",
-        "replicaset-controller",
-    ];
+    const CONTROLLERS: &[&str] =
+        with!["horizontal-pod-autoscaler", "deployment-controller", "replicaset-controller",];
     assert_controllers_converge(CONTROLLERS, &autoscaler_scenario);
 }
 
 #[test]
 fn quotas_converge() {
-    const CONTROLLERS: &[&str] = with![
-        "deployment-controller",
-        "replicaset-controller",
-        "resourcequota-controller",
-    ];
+    const CONTROLLERS: &[&str] =
+        with!["deployment-controller", "replicaset-controller", "resourcequota-controller",];
     assert_controllers_converge(CONTROLLERS, &quota_scenario);
 }
 

@@ -29,19 +29,13 @@ const MAX_WRITES: usize = 400;
 
 /// Removes the fields that depend on the history of an object.
 fn strip_history(value: Value) -> Value {
-    const HISTORY_FIELDS: [&str; 5] = [
-        "generation",
-        "managedFields",
-        "observedGeneration",
-        "resourceVersion",
-        "uid",
-    ];
+    const HISTORY_FIELDS: [&str; 5] =
+        ["generation", "managedFields", "observedGeneration", "resourceVersion", "uid"];
     match value {
         Value::Object(fields) => {
             let fields = fields.into_iter();
             let kept = fields.filter(|(name, _)| !HISTORY_FIELDS.contains(&&**name));
-            kept.map(|(name, value)| (name, strip_history(value)))
-                .collect()
+            kept.map(|(name, value)| (name, strip_history(value))).collect()
         }
         Value::Array(items) => items.into_iter().map(strip_history).collect(),
         other => other,
@@ -63,10 +57,7 @@ fn final_state(world: &World, start: Revision) -> Vec<String> {
     }
     let line = |object: &Value| {
         let (observed, now) = (&object["status"]["observedGeneration"], &object["metadata"]);
-        assert!(
-            observed.is_null() || *observed == now["generation"],
-            "{object}"
-        );
+        assert!(observed.is_null() || *observed == now["generation"], "{object}");
         let text = strip_history(object.clone()).to_string();
         let generated = generated.iter();
         generated.fold(text, |text, (name, stem)| text.replace(name, stem))
@@ -78,18 +69,9 @@ fn final_state(world: &World, start: Revision) -> Vec<String> {
 
 /// Panics with the differences between two final states.
 fn assert_same(found: &[String], expected: &[String], when: &str) {
-    let extra: Vec<_> = found
-        .iter()
-        .filter(|line| !expected.contains(line))
-        .collect();
-    let missing: Vec<_> = expected
-        .iter()
-        .filter(|line| !found.contains(line))
-        .collect();
-    assert!(
-        found == expected,
-        "{when}: {extra:#?} instead of {missing:#?}"
-    );
+    let extra: Vec<_> = found.iter().filter(|line| !expected.contains(line)).collect();
+    let missing: Vec<_> = expected.iter().filter(|line| !found.contains(line)).collect();
+    assert!(found == expected, "{when}: {extra:#?} instead of {missing:#?}");
 }
 
 /// A StatefulSet is created, updated and scaled down, which deletes the claims of the removed pods.
@@ -192,12 +174,7 @@ fn deletion_scenario(world: &mut World) {
     }
     world.settle();
     world.delete("namespaces", "", "team");
-    world.delete_with(
-        "deployments.apps",
-        "default",
-        "web",
-        Propagation::Foreground,
-    );
+    world.delete_with("deployments.apps", "default", "web", Propagation::Foreground);
     world.settle();
 }
 
@@ -229,21 +206,13 @@ pub fn assert_controllers_converge(
         let mut world = base.fork();
         world.skips_step = Some(num_steps);
         scenario(&mut world);
-        assert_same(
-            &final_state(&world, start),
-            &expected,
-            &format!("without state {num_steps}"),
-        );
+        assert_same(&final_state(&world, start), &expected, &format!("without state {num_steps}"));
     }
     for num_writes in 0..MAX_WRITES {
         let mut world = base.fork();
         world.crashes_after = Some(num_writes);
         scenario(&mut world);
-        assert_same(
-            &final_state(&world, start),
-            &expected,
-            &format!("after {num_writes} writes"),
-        );
+        assert_same(&final_state(&world, start), &expected, &format!("after {num_writes} writes"));
         if world.crashes_after.is_some() {
             assert!(num_writes > 2, "the scenario should write something");
             return;

@@ -53,11 +53,7 @@ fn summary(conditions: &Value) -> String {
 #[test]
 fn ingress_status_lists_the_proxy_addresses() {
     let mut world = world();
-    for (name, class) in [
-        ("ours", "kontiki"),
-        ("adopted", "nginx"),
-        ("other", "haproxy"),
-    ] {
+    for (name, class) in [("ours", "kontiki"), ("adopted", "nginx"), ("other", "haproxy")] {
         let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
         let spec = json!({"ingressClassName": class, "defaultBackend": backend});
         let ingress = json!({"metadata": {"name": name, "namespace": "default"}, "spec": spec});
@@ -76,10 +72,7 @@ fn ingress_status_lists_the_proxy_addresses() {
     world.edit_and_settle("nodes", "", "n1", |node| {
         node["metadata"]["labels"][NODE_LABEL] = json!("false")
     });
-    assert_eq!(
-        address(&world, "ours"),
-        json!({"ingress": [{"ip": "192.0.2.2"}]})
-    );
+    assert_eq!(address(&world, "ours"), json!({"ingress": [{"ip": "192.0.2.2"}]}));
 }
 
 #[test]
@@ -117,15 +110,8 @@ fn load_balancers_and_ingresses_do_not_share_ports() {
     world.create("ingresses.networking.k8s.io", ingress);
     set_ready(&mut world, "False");
     set_ready(&mut world, "True");
-    assert!(
-        has_address(&world, "first"),
-        "the Service had the port first"
-    );
-    for (name, port, expected) in [
-        ("secure", 443, false),
-        ("ssh", 22, false),
-        ("db", 5432, true),
-    ] {
+    assert!(has_address(&world, "first"), "the Service had the port first");
+    for (name, port, expected) in [("secure", 443, false), ("ssh", 22, false), ("db", 5432, true)] {
         create_load_balancer(&mut world, name, port);
         assert_eq!(has_address(&world, name), expected, "{name}");
     }
@@ -137,10 +123,7 @@ fn load_balancers_and_ingresses_do_not_share_ports() {
         world.edit_and_settle("services", "default", "first", |service| {
             service["spec"]["ports"][0]["port"] = json!(port);
         });
-        assert!(
-            !has_address(&world, "first") && has_address(&world, "db"),
-            "{port}"
-        );
+        assert!(!has_address(&world, "first") && has_address(&world, "db"), "{port}");
     }
     world.edit_and_settle("services", "default", "db", |service| {
         let spec = service["spec"].as_object_mut().unwrap();
@@ -162,10 +145,8 @@ fn gateway_api_crds_are_valid() {
         let errors = kind.validate(&definition, None);
         assert!(errors.is_empty(), "{name}: {errors:?}");
     }
-    let names: Vec<Value> = definitions::all()
-        .iter()
-        .map(|it| it["metadata"]["name"].clone())
-        .collect();
+    let names: Vec<Value> =
+        definitions::all().iter().map(|it| it["metadata"]["name"].clone()).collect();
     assert_eq!(names, definitions::NAMES.map(|id| id.as_str()));
 }
 
@@ -191,10 +172,7 @@ fn applying_other_gateway_api_crds_causes_no_conflict() {
 fn gateways_and_routes_report_their_conditions() {
     let mut world = world();
     let class = world.get(gateway::CLASSES, "", "kontiki").unwrap();
-    assert_eq!(
-        summary(&class["status"]["conditions"]),
-        "Accepted=True(Accepted)"
-    );
+    assert_eq!(summary(&class["status"]["conditions"]), "Accepted=True(Accepted)");
     let spec = json!({"gatewayClassName": "kontiki", "listeners": [
         {"name": "http", "port": 80, "protocol": "HTTP"},
         {"name": "odd", "port": 8080, "protocol": "HTTP"},
@@ -212,29 +190,17 @@ fn gateways_and_routes_report_their_conditions() {
         summary(&gate["conditions"]),
         "Accepted=True(ListenersNotValid) Programmed=True(Programmed)"
     );
-    assert_eq!(
-        gate["addresses"][1],
-        json!({"type": "IPAddress", "value": "192.0.2.2"})
-    );
+    assert_eq!(gate["addresses"][1], json!({"type": "IPAddress", "value": "192.0.2.2"}));
     assert_eq!(gate["listeners"][0]["attachedRoutes"], 1);
     let unsupported = summary(&gate["listeners"][1]["conditions"]);
-    assert!(
-        unsupported.starts_with("Accepted=False(PortUnavailable)"),
-        "{unsupported}"
-    );
+    assert!(unsupported.starts_with("Accepted=False(PortUnavailable)"), "{unsupported}");
     let conditions = |world: &World| {
         let route = status(world, gateway::HTTP_ROUTES, "web");
         assert_eq!(route["parents"][0]["controllerName"], gateway::CONTROLLER);
         summary(&route["parents"][0]["conditions"])
     };
-    assert_eq!(
-        conditions(&world),
-        "Accepted=True(Accepted) ResolvedRefs=False(BackendNotFound)"
-    );
+    assert_eq!(conditions(&world), "Accepted=True(Accepted) ResolvedRefs=False(BackendNotFound)");
     let service = json!({"metadata": {"name": "web", "namespace": "default"}, "spec": {"ports": [{"port": 80}]}});
     world.create_and_settle("services", service);
-    assert_eq!(
-        conditions(&world),
-        "Accepted=True(Accepted) ResolvedRefs=True(ResolvedRefs)"
-    );
+    assert_eq!(conditions(&world), "Accepted=True(Accepted) ResolvedRefs=True(ResolvedRefs)");
 }

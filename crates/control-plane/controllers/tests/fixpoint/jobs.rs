@@ -59,10 +59,7 @@ fn every_minute(world: &mut World, policy: &str) -> Value {
     let spec = json!({"schedule": "* * * * *", "concurrencyPolicy": policy,
         "jobTemplate": {"spec": job}});
     let metadata = json!({"name": "sum", "namespace": "default"});
-    world.create(
-        "cronjobs.batch",
-        json!({"metadata": metadata, "spec": spec}),
-    );
+    world.create("cronjobs.batch", json!({"metadata": metadata, "spec": spec}));
     world.settle();
     job
 }
@@ -177,9 +174,7 @@ fn indexes_fail_independently() {
     assert_eq!(status(&world)["failed"], 1);
     let count = "batch.kubernetes.io/job-index-failure-count";
     let pods = world.list("pods", "default");
-    let mut counts = pods
-        .iter()
-        .map(|pod| &pod["metadata"]["annotations"][count]);
+    let mut counts = pods.iter().map(|pod| &pod["metadata"]["annotations"][count]);
     assert!(counts.any(|count| count == "1"));
     finish_index(&mut world, 0, "Failed");
     assert_eq!(status(&world)["failedIndexes"], "0");
@@ -189,9 +184,7 @@ fn indexes_fail_independently() {
     let ended = ("Failed".to_owned(), "FailedIndexes".to_owned());
     assert_eq!(last_condition(&world), ended);
     let pods = world.list("pods", "default");
-    let held = pods
-        .iter()
-        .filter(|pod| !pod["metadata"]["finalizers"].is_null());
+    let held = pods.iter().filter(|pod| !pod["metadata"]["finalizers"].is_null());
     assert_eq!(held.count(), 0);
 }
 

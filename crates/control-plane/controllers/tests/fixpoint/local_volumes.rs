@@ -86,10 +86,7 @@ fn volume_without_a_record_is_marked_once_its_directory_exists() {
     let missing = json!({"error": {"code": 5, "message": "the directory does not exist"}});
     let calls = fake_driver(&mut world, move |_, _| Ok(missing.clone()));
     world.edit_and_settle(VOLUMES, "", &name, |volume| {
-        volume["metadata"]["annotations"]
-            .as_object_mut()
-            .unwrap()
-            .remove(STATE);
+        volume["metadata"]["annotations"].as_object_mut().unwrap().remove(STATE);
     });
     assert_eq!(methods(&calls), ["ControllerGetVolume"]);
     assert!(state(&world, &name).is_null());

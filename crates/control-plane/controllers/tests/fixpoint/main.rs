@@ -48,30 +48,19 @@ fn with_deployment(replicas: i32) -> World {
 fn ready_pods(snapshot: &Snapshot) -> usize {
     let ready = |pod: &Value| {
         let conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
-        conditions
-            .into_iter()
-            .any(|condition| condition["type"] == "Ready")
+        conditions.into_iter().any(|condition| condition["type"] == "Ready")
             && pod["metadata"]["deletionTimestamp"].is_null()
     };
-    snapshot
-        .list(PODS, None, None)
-        .filter(|pod| ready(&pod.value()))
-        .count()
+    snapshot.list(PODS, None, None).filter(|pod| ready(&pod.value())).count()
 }
 
 #[test]
 fn new_cluster_gets_namespaces_service_accounts_and_pod_cidrs() {
     let world = with_node();
     for namespace in ["default", "kube-system", "kube-public", "kube-node-lease"] {
-        assert!(
-            world.get("serviceaccounts", namespace, "default").is_some(),
-            "{namespace}"
-        );
+        assert!(world.get("serviceaccounts", namespace, "default").is_some(), "{namespace}");
     }
-    assert_eq!(
-        world.get("nodes", "", "n1").unwrap()["spec"]["podCIDR"],
-        "10.244.0.0/24"
-    );
+    assert_eq!(world.get("nodes", "", "n1").unwrap()["spec"]["podCIDR"], "10.244.0.0/24");
 }
 
 #[test]
@@ -80,17 +69,11 @@ fn rolling_update_respects_its_bounds_and_rolls_back() {
     let status = world.get("deployments.apps", "default", "web").unwrap()["status"].clone();
     assert_eq!(status["availableReplicas"], 5, "{status}");
     let progressing = status["conditions"].as_array().unwrap();
-    let progressing = progressing
-        .iter()
-        .find(|it| it["type"] == "Progressing")
-        .unwrap();
+    let progressing = progressing.iter().find(|it| it["type"] == "Progressing").unwrap();
     assert_eq!(progressing["reason"], "NewReplicaSetAvailable");
 
     world.check = Some(Box::new(|snapshot| {
-        let active = snapshot
-            .list(PODS, None, None)
-            .filter(|pod| !pod.header.deleting)
-            .count();
+        let active = snapshot.list(PODS, None, None).filter(|pod| !pod.header.deleting).count();
         assert!(active <= 6, "never above maxSurge: {active}");
         assert!(ready_pods(snapshot) >= 4, "never below minAvailable");
     }));
@@ -118,14 +101,8 @@ fn rolling_update_respects_its_bounds_and_rolls_back() {
     world.settle();
     assert_eq!(size("v1", &world), Some((json!(5), json!("3"))));
     let deployment = world.get("deployments.apps", "default", "web").unwrap();
-    assert_eq!(
-        deployment["metadata"]["annotations"]["deployment.kubernetes.io/revision"],
-        "3"
-    );
-    assert_eq!(
-        deployment["status"]["observedGeneration"],
-        deployment["metadata"]["generation"]
-    );
+    assert_eq!(deployment["metadata"]["annotations"]["deployment.kubernetes.io/revision"], "3");
+    assert_eq!(deployment["status"]["observedGeneration"], deployment["metadata"]["generation"]);
 }
 
 #[test]
@@ -137,12 +114,7 @@ fn recreate_never_runs_old_and_new_together() {
     world.check = Some(Box::new(|snapshot| {
         let pods = snapshot.list(PODS, None, None).map(|pod| pod.value());
         let images: std::collections::BTreeSet<String> = pods
-            .map(|pod| {
-                pod["spec"]["containers"][0]["image"]
-                    .as_str()
-                    .unwrap()
-                    .to_owned()
-            })
+            .map(|pod| pod["spec"]["containers"][0]["image"].as_str().unwrap().to_owned())
             .collect();
         assert!(images.len() <= 1, "{images:?}");
     }));
@@ -159,26 +131,14 @@ fn paused_deployment_scales_but_does_not_roll_out() {
         it["spec"]["template"] = template("web", "v2");
         it["spec"]["replicas"] = json!(4);
     });
-    assert_eq!(
-        world.list("replicasets.apps", "default").len(),
-        1,
-        "no rollout while paused"
-    );
-    assert_eq!(
-        world.list("pods", "default").len(),
-        4,
-        "scaled while paused"
-    );
+    assert_eq!(world.list("replicasets.apps", "default").len(), 1, "no rollout while paused");
+    assert_eq!(world.list("pods", "default").len(), 4, "scaled while paused");
     world.edit_and_settle("deployments.apps", "default", "web", |it| {
         it["spec"]["paused"] = json!(false)
     });
     assert_eq!(world.list("replicasets.apps", "default").len(), 2);
     let images: Vec<Value> = world.list("pods", "default");
-    assert!(
-        images
-            .iter()
-            .all(|pod| pod["spec"]["containers"][0]["image"] == "v2")
-    );
+    assert!(images.iter().all(|pod| pod["spec"]["containers"][0]["image"] == "v2"));
 }
 
 #[test]
@@ -199,26 +159,18 @@ fn min_ready_seconds_is_synced_to_the_replica_set() {
 
 #[test]
 fn deletion_follows_the_propagation_policy() {
-    for (propagation, left) in [
-        (Propagation::Background, 0),
-        (Propagation::Foreground, 0),
-        (Propagation::Orphan, 2),
-    ] {
+    for (propagation, left) in
+        [(Propagation::Background, 0), (Propagation::Foreground, 0), (Propagation::Orphan, 2)]
+    {
         let mut world = with_node();
         world.create_and_settle("deployments.apps", deployment("web", 2, "v1"));
         world.delete_with("deployments.apps", "default", "web", propagation);
         world.settle();
-        assert!(
-            world.get("deployments.apps", "default", "web").is_none(),
-            "{propagation:?}"
-        );
+        assert!(world.get("deployments.apps", "default", "web").is_none(), "{propagation:?}");
         assert_eq!(world.list("pods", "default").len(), left, "{propagation:?}");
         let sets = world.list("replicasets.apps", "default");
         assert_eq!(sets.len(), left.min(1), "{propagation:?}");
-        assert!(
-            sets.iter()
-                .all(|set| set["metadata"]["ownerReferences"].is_null())
-        );
+        assert!(sets.iter().all(|set| set["metadata"]["ownerReferences"].is_null()));
     }
 }
 
@@ -228,10 +180,7 @@ fn foreground_deletion_resolves_ownership_cycles() {
     let names = ["a", "b", "c"];
     for name in names {
         let metadata = json!({"name": name, "namespace": "default"});
-        world.create(
-            "pods",
-            json!({"metadata": metadata, "spec": template("x", "v1")["spec"]}),
-        );
+        world.create("pods", json!({"metadata": metadata, "spec": template("x", "v1")["spec"]}));
     }
     for (idx, name) in names.iter().enumerate() {
         let owner = names[(idx + 1) % names.len()];
@@ -272,14 +221,7 @@ fn deleted_namespace_is_emptied_pods_first() {
     }));
     world.delete_and_settle("namespaces", "", "team");
     assert!(world.get("namespaces", "", "team").is_none());
-    assert_eq!(
-        world
-            .snapshot()
-            .objects()
-            .filter(|it| &*it.key.namespace == "team")
-            .count(),
-        0
-    );
+    assert_eq!(world.snapshot().objects().filter(|it| &*it.key.namespace == "team").count(), 0);
 }
 
 #[test]
@@ -303,17 +245,11 @@ fn job_completes_and_counts_each_pod_once() {
     let status = world.get("jobs.batch", "default", "sum").unwrap()["status"].clone();
     assert_eq!(status["succeeded"], 3, "{status}");
     let complete = status["conditions"].as_array().unwrap();
-    let types: Vec<&str> = complete
-        .iter()
-        .map(|it| it["type"].as_str().unwrap())
-        .collect();
+    let types: Vec<&str> = complete.iter().map(|it| it["type"].as_str().unwrap()).collect();
     assert_eq!(types, ["SuccessCriteriaMet", "Complete"]);
     let pods = world.list("pods", "default");
     assert_eq!(pods.len(), 3);
-    assert!(
-        pods.iter()
-            .all(|pod| pod["metadata"]["finalizers"].is_null())
-    );
+    assert!(pods.iter().all(|pod| pod["metadata"]["finalizers"].is_null()));
 }
 
 #[test]
@@ -369,11 +305,7 @@ fn endpoint_slices_follow_pods() {
         assert_eq!(slices.len(), families.as_array().unwrap().len());
     }
     world.delete_and_settle("services", "default", "web");
-    assert!(
-        world
-            .list("endpointslices.discovery.k8s.io", "default")
-            .is_empty()
-    );
+    assert!(world.list("endpointslices.discovery.k8s.io", "default").is_empty());
 }
 
 #[test]
@@ -385,32 +317,20 @@ fn unreachable_node_is_evicted_unless_all_nodes_are_down() {
     world.restart_manager();
     world.advance(41_000);
     let taints = world.get("nodes", "", "n1").unwrap()["spec"]["taints"].clone();
-    let effects: Vec<&str> = taints
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|taint| taint["effect"].as_str().unwrap())
-        .collect();
+    let effects: Vec<&str> =
+        taints.as_array().unwrap().iter().map(|taint| taint["effect"].as_str().unwrap()).collect();
     assert_eq!(effects, ["NoSchedule", "NoExecute"], "{taints}");
     assert_eq!(ready_pods(&world.snapshot()), 1, "still listed");
     world.kubelet = false;
     world.advance(301_000);
     let pods = world.list("pods", "default");
-    assert!(
-        pods.iter()
-            .any(|pod| !pod["metadata"]["deletionTimestamp"].is_null()),
-        "evicted"
-    );
+    assert!(pods.iter().any(|pod| !pod["metadata"]["deletionTimestamp"].is_null()), "evicted");
 
     world.heartbeats.insert("n2".into(), 0);
     world.restart_manager();
     world.settle();
     let all_down = world.get("nodes", "", "n1").unwrap()["spec"]["taints"].clone();
-    let evicting = all_down
-        .as_array()
-        .unwrap()
-        .iter()
-        .any(|it| it["effect"] == "NoExecute");
+    let evicting = all_down.as_array().unwrap().iter().any(|it| it["effect"] == "NoExecute");
     assert!(!evicting, "nothing is evicted while all nodes are down");
 }
 
@@ -424,11 +344,7 @@ fn pods_are_marked_not_ready_only_without_heartbeats() {
     world.edit_and_settle("nodes", "", "n1", |node| {
         node["status"]["conditions"][0]["status"] = json!("False");
     });
-    assert_eq!(
-        ready(&world),
-        "True",
-        "a live node reports readiness itself"
-    );
+    assert_eq!(ready(&world), "True", "a live node reports readiness itself");
     world.heartbeats.insert("n1".into(), world.now_ms);
     world.restart_manager();
     world.advance(41_000);
@@ -512,10 +428,7 @@ fn quota_status_reports_usage() {
         quota["spec"]["hard"] = json!({"pods": "2"});
     });
     settle(&mut world);
-    assert_eq!(
-        status(&world),
-        json!({"hard": {"pods": "2"}, "used": {"pods": "1"}})
-    );
+    assert_eq!(status(&world), json!({"hard": {"pods": "2"}, "used": {"pods": "1"}}));
     // A scoped quota only counts the objects in its scope.
     world.edit("resourcequotas", "default", "q", |quota| {
         quota["spec"]["scopes"] = json!(["NotBestEffort"]);

@@ -27,27 +27,15 @@ fn controller_manages_the_objects_it_creates() {
     let set = &world.list("replicasets.apps", "default")[0];
     let fields = owned(set, CONTROLLER, "");
     assert_eq!(fields["f:spec"]["f:replicas"], json!({}));
-    let owner = format!(
-        "k:{}",
-        json!({"uid": set["metadata"]["ownerReferences"][0]["uid"]})
-    );
-    assert_eq!(
-        fields["f:metadata"]["f:ownerReferences"],
-        json!({".": {}, owner: {}})
-    );
-    assert_eq!(
-        owned(set, CONTROLLER, "status")["f:status"]["f:replicas"],
-        json!({})
-    );
+    let owner = format!("k:{}", json!({"uid": set["metadata"]["ownerReferences"][0]["uid"]}));
+    assert_eq!(fields["f:metadata"]["f:ownerReferences"], json!({".": {}, owner: {}}));
+    assert_eq!(owned(set, CONTROLLER, "status")["f:status"]["f:replicas"], json!({}));
     for pod in world.list("pods", "default") {
         let fields = owned(&pod, CONTROLLER, "");
         assert_eq!(fields["f:metadata"]["f:generateName"], json!({}));
         let container = &fields["f:spec"]["f:containers"]["k:{\"name\":\"c\"}"];
         assert_eq!(container["f:image"], json!({}));
-        assert!(
-            fields["f:spec"].get(".").is_none(),
-            "Go's zero pod has a spec"
-        );
+        assert!(fields["f:spec"].get(".").is_none(), "Go's zero pod has a spec");
     }
 }
 
@@ -73,10 +61,7 @@ fn user_keeps_ownership_of_the_deployment_spec() {
         owned(&web, CONTROLLER, "status")["f:metadata"],
         json!({"f:annotations": {".": {}, "f:deployment.kubernetes.io/revision": {}}})
     );
-    assert_eq!(
-        owned(&web, "kubectl", "")["f:spec"]["f:replicas"],
-        json!({})
-    );
+    assert_eq!(owned(&web, "kubectl", "")["f:spec"]["f:replicas"], json!({}));
     let namespace = world.get("namespaces", "", "default").unwrap();
     assert_eq!(
         owned(&namespace, "kube-apiserver", "")["f:metadata"]["f:labels"],
@@ -109,11 +94,7 @@ fn cleared_managed_fields_stay_cleared_without_extra_writes() {
     world.advance(10_000);
     let before = world.snapshot().revision();
     world.advance(10_000);
-    assert_eq!(
-        world.snapshot().revision(),
-        before,
-        "the passing of time should cause no write"
-    );
+    assert_eq!(world.snapshot().revision(), before, "the passing of time should cause no write");
     world.scale_and_settle("deployments.apps", "web", 2);
     let web = world.get("deployments.apps", "default", "web").unwrap();
     assert_eq!(web["status"]["replicas"], 2);

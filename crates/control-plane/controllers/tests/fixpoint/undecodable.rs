@@ -10,9 +10,7 @@ use crate::world::{World, deployment, template};
 
 /// Corrupts an object in a way that the API would reject.
 fn corrupt(world: &mut World, resource: &str, namespace: &str, name: &str) {
-    world.edit(resource, namespace, name, |it| {
-        it["status"]["conditions"] = json!("odd")
-    });
+    world.edit(resource, namespace, name, |it| it["status"]["conditions"] = json!("odd"));
 }
 
 /// The images of pods by their nodes.

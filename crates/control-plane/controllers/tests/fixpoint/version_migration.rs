@@ -14,10 +14,7 @@ const WIDGETS: &str = "widgets.shop.example.com";
 
 fn migrate(world: &mut World, group: &str, resource: &str) {
     let spec = json!({"resource": {"group": group, "resource": resource}});
-    world.create_and_settle(
-        MIGRATIONS,
-        json!({"metadata": {"name": resource}, "spec": spec}),
-    );
+    world.create_and_settle(MIGRATIONS, json!({"metadata": {"name": resource}, "spec": spec}));
 }
 
 /// The type and message of the condition that is true.
@@ -38,10 +35,7 @@ fn old_version_leaves_the_definition_only_when_no_object_is_stored_in_it() {
         let mut v2 = definition["spec"]["versions"][0].clone();
         v2["name"] = json!("v2");
         definition["spec"]["versions"][0]["storage"] = json!(false);
-        definition["spec"]["versions"]
-            .as_array_mut()
-            .unwrap()
-            .push(v2);
+        definition["spec"]["versions"].as_array_mut().unwrap().push(v2);
         definition["status"]["storedVersions"] = json!(["v1", "v2"]);
     });
     let stored_versions = |world: &World| {
@@ -57,17 +51,10 @@ fn old_version_leaves_the_definition_only_when_no_object_is_stored_in_it() {
 
     migrate(&mut world, "shop.example.com", "widgets");
     world.advance(10_000);
-    assert_eq!(
-        *paths.borrow(),
-        ["/apis/shop.example.com/v2/namespaces/default/widgets/a"; 2]
-    );
+    assert_eq!(*paths.borrow(), ["/apis/shop.example.com/v2/namespaces/default/widgets/a"; 2]);
     let running = state(&world, "widgets");
     assert!(
-        running[0] == "Running"
-            && running[1]
-                .as_str()
-                .unwrap()
-                .ends_with("the webhook is down"),
+        running[0] == "Running" && running[1].as_str().unwrap().ends_with("the webhook is down"),
         "{running}"
     );
     assert_eq!(stored_versions(&world), json!(["v1", "v2"]));
@@ -88,9 +75,7 @@ fn built_in_resource_needs_no_writes_and_an_unknown_one_fails() {
     migrate(&mut world, "apps", "nothings");
     assert_eq!(state(&world, "nothings")[0], "Running");
     world.advance(60_000);
-    let failed = json!([
-        "Failed",
-        "The resource nothings.apps is not stored and served by this cluster."
-    ]);
+    let failed =
+        json!(["Failed", "The resource nothings.apps is not stored and served by this cluster."]);
     assert_eq!(state(&world, "nothings"), failed);
 }

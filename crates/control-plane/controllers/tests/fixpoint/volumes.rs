@@ -63,21 +63,13 @@ fn volume_is_bound_once_and_its_loss_is_reported() {
     let mut other = claim("manual");
     other["metadata"]["name"] = json!("other");
     world.create_and_settle(CLAIMS, other);
-    let mut phases = [
-        phase(&world, CLAIMS, "data"),
-        phase(&world, CLAIMS, "other"),
-    ];
+    let mut phases = [phase(&world, CLAIMS, "data"), phase(&world, CLAIMS, "other")];
     phases.sort();
     assert_eq!(phases, ["Bound", "Pending"]);
     world.delete(VOLUMES, "", "only");
     // Force the deletion of the bound volume by removing its finalizer.
-    world.edit_and_settle(VOLUMES, "", "only", |it| {
-        it["metadata"]["finalizers"] = json!([])
-    });
-    let mut phases = [
-        phase(&world, CLAIMS, "data"),
-        phase(&world, CLAIMS, "other"),
-    ];
+    world.edit_and_settle(VOLUMES, "", "only", |it| it["metadata"]["finalizers"] = json!([]));
+    let mut phases = [phase(&world, CLAIMS, "data"), phase(&world, CLAIMS, "other")];
     phases.sort();
     assert_eq!(phases, ["Lost", "Pending"]);
 }
@@ -107,16 +99,10 @@ fn local_path_volume_is_provisioned_expanded_and_deleted() {
     let mut world = with_node();
     crate::csi::fake_driver(&mut world, |_, _| Ok(json!({})));
     let mut open = claim("");
-    open["spec"]
-        .as_object_mut()
-        .unwrap()
-        .remove("storageClassName");
+    open["spec"].as_object_mut().unwrap().remove("storageClassName");
     world.create_and_settle(CLAIMS, open);
     let pending = world.get(CLAIMS, "default", "data").unwrap();
-    assert_eq!(
-        pending["spec"]["storageClassName"], "local-path",
-        "the default"
-    );
+    assert_eq!(pending["spec"]["storageClassName"], "local-path", "the default");
     assert_eq!(phase(&world, CLAIMS, "data"), "Pending");
     world.edit_and_settle(CLAIMS, "default", "data", |claim| {
         claim["metadata"]["annotations"] = json!({"volume.kubernetes.io/selected-node": "n1"});
@@ -126,13 +112,8 @@ fn local_path_volume_is_provisioned_expanded_and_deleted() {
     let name = bound["spec"]["volumeName"].as_str().unwrap().to_owned();
     let provisioned = world.get(VOLUMES, "", &name).unwrap();
     assert_eq!(provisioned["spec"]["csi"]["volumeAttributes"]["node"], "n1");
-    assert_eq!(
-        provisioned["spec"]["persistentVolumeReclaimPolicy"],
-        "Delete"
-    );
-    let of_node = world
-        .snapshot()
-        .by_field(&ResourceId::new(VOLUMES), "spec.nodeName", "n1");
+    assert_eq!(provisioned["spec"]["persistentVolumeReclaimPolicy"], "Delete");
+    let of_node = world.snapshot().by_field(&ResourceId::new(VOLUMES), "spec.nodeName", "n1");
     assert_eq!(of_node.len(), 1, "the volume should be indexed by its node");
     // Expansion is granted at once.
     world.edit_and_settle(CLAIMS, "default", "data", |claim| {

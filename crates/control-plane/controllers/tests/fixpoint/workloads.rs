@@ -54,9 +54,7 @@ fn pods(world: &World) -> BTreeMap<String, String> {
 
 fn names(world: &World, resource: &str) -> Vec<String> {
     let objects = world.list(resource, "default").into_iter();
-    objects
-        .map(|it| it["metadata"]["name"].as_str().unwrap().to_owned())
-        .collect()
+    objects.map(|it| it["metadata"]["name"].as_str().unwrap().to_owned()).collect()
 }
 
 fn status(world: &World, resource: &str, name: &str) -> Value {
@@ -85,13 +83,8 @@ fn stateful_pods_are_created_in_order_with_their_identity() {
     let mut world = with_node();
     let peak = std::cell::Cell::new(0);
     world.check = Some(Box::new(move |snapshot| {
-        let pods: Vec<Value> = snapshot
-            .list(PODS, None, None)
-            .map(|it| it.value())
-            .collect();
-        let unready = pods
-            .iter()
-            .filter(|pod| pod["status"]["phase"] != "Running");
+        let pods: Vec<Value> = snapshot.list(PODS, None, None).map(|it| it.value()).collect();
+        let unready = pods.iter().filter(|pod| pod["status"]["phase"] != "Running");
         assert!(unready.count() <= 1, "one after another");
         assert!(pods.len() >= peak.get());
         peak.set(pods.len());
@@ -99,10 +92,7 @@ fn stateful_pods_are_created_in_order_with_their_identity() {
     world.create_and_settle(SETS, stateful_set(3, "OrderedReady"));
     world.check = None;
     assert_eq!(names(&world, "pods"), ["db-0", "db-1", "db-2"]);
-    assert_eq!(
-        names(&world, CLAIMS),
-        ["data-db-0", "data-db-1", "data-db-2"]
-    );
+    assert_eq!(names(&world, CLAIMS), ["data-db-0", "data-db-1", "data-db-2"]);
     let pod = world.get("pods", "default", "db-1").unwrap();
     let labels = &pod["metadata"]["labels"];
     assert_eq!(labels["statefulset.kubernetes.io/pod-name"], "db-1");
@@ -202,9 +192,8 @@ fn rolling_update_respects_the_partition_and_rolls_back() {
     assert_eq!(images(&world), ["v1", "v1", "v1"]);
     let revisions = world.list(REVISIONS, "default");
     assert_eq!(revisions.len(), 2, "the old revision is the newest again");
-    let numbers: BTreeSet<i64> = (revisions.iter())
-        .map(|it| it["revision"].as_i64().unwrap())
-        .collect();
+    let numbers: BTreeSet<i64> =
+        (revisions.iter()).map(|it| it["revision"].as_i64().unwrap()).collect();
     assert_eq!(numbers, BTreeSet::from([2, 3]));
 }
 
@@ -441,10 +430,7 @@ fn replication_controllers_adopt_release_and_scale() {
     });
     assert_eq!(owner(&world), Value::Null);
     assert_eq!(world.list("pods", "default").len(), 3);
-    assert_eq!(
-        status(&world, "replicationcontrollers", "rc")["readyReplicas"],
-        2
-    );
+    assert_eq!(status(&world, "replicationcontrollers", "rc")["readyReplicas"], 2);
 }
 
 #[test]

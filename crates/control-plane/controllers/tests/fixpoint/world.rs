@@ -152,9 +152,7 @@ impl World {
     fn apply(&mut self, proposal: Proposal) -> bool {
         self.index += 1;
         let proposals = vec![proposal];
-        let applied = self
-            .state
-            .apply(self.index, 1, &Command::Batch { proposals });
+        let applied = self.state.apply(self.index, 1, &Command::Batch { proposals });
         self.state.validate().unwrap();
         if let Some(check) = &self.check {
             check(&self.snapshot());
@@ -164,30 +162,16 @@ impl World {
 
     /// Commits the writes of a user.
     pub fn commit(&mut self, writes: Vec<Write>, atomic: bool) {
-        self.commit_as(
-            fixture_writer(&self.snapshot(), self.now_ms, self.seed),
-            writes,
-            atomic,
-        );
+        self.commit_as(fixture_writer(&self.snapshot(), self.now_ms, self.seed), writes, atomic);
     }
 
     /// Returns whether all writes succeeded.
     fn commit_as(&mut self, writer: Component, writes: Vec<Write>, atomic: bool) -> bool {
         // Only creates advance the seed, so that generated names do not depend on how often other writes were repeated.
-        self.seed += u64::from(
-            writes
-                .iter()
-                .any(|write| matches!(write, Write::Create { .. })),
-        );
+        self.seed += u64::from(writes.iter().any(|write| matches!(write, Write::Create { .. })));
         let committed = ready(commit(&self.kinds, writer, writes, atomic));
-        let invalid = committed
-            .rejections
-            .iter()
-            .find(|status| status.reason == Reason::Invalid);
-        assert!(
-            invalid.is_none(),
-            "a controller wrote an invalid object: {invalid:?}"
-        );
+        let invalid = committed.rejections.iter().find(|status| status.reason == Reason::Invalid);
+        assert!(invalid.is_none(), "a controller wrote an invalid object: {invalid:?}");
         let is_complete = committed.rejections.is_empty() && !committed.is_truncated;
         if committed.ops.is_empty() {
             return is_complete;
@@ -221,10 +205,7 @@ impl World {
     /// Adds a ready node whose heartbeat never expires.
     pub fn add_node(&mut self, name: &str) {
         let labels = json!({"kubernetes.io/hostname": name});
-        self.create(
-            "nodes",
-            json!({"metadata": {"name": name, "labels": labels}}),
-        );
+        self.create("nodes", json!({"metadata": {"name": name, "labels": labels}}));
         self.edit("nodes", "", name, |node| {
             node["status"] = json!({"conditions": [{"type": "Ready", "status": "True"}]});
         });
@@ -238,22 +219,11 @@ impl World {
         name: &str,
         edit: impl FnOnce(&mut Value),
     ) {
-        let stored = self
-            .snapshot()
-            .find(&ResourceId::new(resource), namespace, name)
-            .unwrap();
+        let stored = self.snapshot().find(&ResourceId::new(resource), namespace, name).unwrap();
         let mut object = stored.value();
         edit(&mut object);
         let (key, revision) = (stored.key.clone(), stored.revision);
-        self.commit(
-            vec![Write::Update {
-                key,
-                revision,
-                object,
-                subresource: None,
-            }],
-            false,
-        );
+        self.commit(vec![Write::Update { key, revision, object, subresource: None }], false);
     }
 
     pub fn delete_with(
@@ -263,10 +233,7 @@ impl World {
         name: &str,
         propagation: Propagation,
     ) {
-        let stored = self
-            .snapshot()
-            .find(&ResourceId::new(resource), namespace, name)
-            .unwrap();
+        let stored = self.snapshot().find(&ResourceId::new(resource), namespace, name).unwrap();
         let (key, uid) = (stored.key.clone(), stored.header.uid.clone());
         let write = Write::Delete {
             key,
@@ -281,9 +248,7 @@ impl World {
 
     /// Sets `spec.replicas` of an object in the default namespace.
     pub fn scale(&mut self, resource: &str, name: &str, replicas: i32) {
-        self.edit(resource, "default", name, |it| {
-            it["spec"]["replicas"] = json!(replicas)
-        });
+        self.edit(resource, "default", name, |it| it["spec"]["replicas"] = json!(replicas));
     }
 
     pub fn delete(&mut self, resource: &str, namespace: &str, name: &str) {
@@ -374,11 +339,7 @@ impl World {
             Some(only) => only.contains(&name),
             None => name != "gateway-api-controller",
         };
-        let mut items = if resync {
-            all_keys(&view)
-        } else {
-            self.queue.take(&view)
-        };
+        let mut items = if resync { all_keys(&view) } else { self.queue.take(&view) };
         items.retain(|(idx, _)| {
             let name = CONTROLLERS[*idx].name();
             // Quotas are recounted periodically, so a resync may find work without a watch being missing.
@@ -401,10 +362,7 @@ impl World {
                 let at_ms = self.now_ms + after.as_millis() as u64;
                 self.queue.requeue_at(item.clone(), at_ms);
             }
-            let num_writes = plan
-                .writes
-                .len()
-                .min(self.crashes_after.unwrap_or(usize::MAX));
+            let num_writes = plan.writes.len().min(self.crashes_after.unwrap_or(usize::MAX));
             let mut writes = plan.writes;
             if !plan.atomic || num_writes == 0 {
                 writes.truncate(num_writes);
@@ -414,11 +372,8 @@ impl World {
                 name: controller.name(),
                 field_manager: controller.field_manager(),
             };
-            let registry = Registry::new(
-                self.snapshot(),
-                self.now_ms,
-                Arc::new(SeededRandom::new(self.seed)),
-            );
+            let registry =
+                Registry::new(self.snapshot(), self.now_ms, Arc::new(SeededRandom::new(self.seed)));
             let writer = Component::new(registry, actor, Arc::new(RejectCreates(self.rejects)));
             if !self.commit_as(writer, writes, plan.atomic) {
                 self.queue.requeue_at(item, self.now_ms);
@@ -440,14 +395,8 @@ impl World {
 
     fn respond(&mut self, api_request: ApiRequest) {
         let not_found = || Err("the server could not find the requested resource".to_owned());
-        let body = self
-            .api
-            .as_ref()
-            .map_or_else(not_found, |api| api(&api_request));
-        let respond = ApiResponse {
-            at_ms: self.now_ms,
-            body: body.map(std::sync::Arc::new),
-        };
+        let body = self.api.as_ref().map_or_else(not_found, |api| api(&api_request));
+        let respond = ApiResponse { at_ms: self.now_ms, body: body.map(std::sync::Arc::new) };
         self.responses.insert(api_request, respond);
     }
 
@@ -470,11 +419,7 @@ impl World {
                     "a watch is missing, only the resync wrote this: {:?}",
                     new.map(|it| it.value())
                 );
-                assert_eq!(
-                    snapshot.revision(),
-                    last,
-                    "a watch is missing for a deletion"
-                );
+                assert_eq!(snapshot.revision(), last, "a watch is missing for a deletion");
                 return;
             }
         }
@@ -494,17 +439,11 @@ impl World {
         for object in self.snapshot().list(PODS, None, None) {
             let mut pod = object.value();
             let pre = Precondition::revision(object.revision);
-            let phase = pod["status"]["phase"]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned();
+            let phase = pod["status"]["phase"].as_str().unwrap_or_default().to_owned();
             if object.header.deleting {
                 pod["metadata"]["deletionGracePeriodSeconds"] = json!(0);
                 if pod["metadata"]["finalizers"].is_null() {
-                    ops.push(Op::Delete {
-                        key: object.key.clone(),
-                        pre,
-                    });
+                    ops.push(Op::Delete { key: object.key.clone(), pre });
                     continue;
                 }
             } else if phase != "Running" && phase != "Succeeded" && phase != "Failed" {
@@ -527,11 +466,8 @@ impl World {
 
     /// Finishes all running pods with the given phase.
     pub fn end_pods(&mut self, phase: &str) {
-        let pods: Vec<Key> = self
-            .snapshot()
-            .list(PODS, None, None)
-            .map(|pod| pod.key.clone())
-            .collect();
+        let pods: Vec<Key> =
+            self.snapshot().list(PODS, None, None).map(|pod| pod.key.clone()).collect();
         for key in pods {
             self.edit("pods", &key.namespace, &key.name, |pod| {
                 if pod["status"]["phase"] == "Running" {

@@ -81,12 +81,7 @@ impl Feed {
             _subscriptions: subscriptions,
         };
         spawn(TaskKind::Session, follower.run(stopped));
-        Self {
-            tables,
-            rounds,
-            epoch,
-            _running: running,
-        }
+        Self { tables, rounds, epoch, _running: running }
     }
 
     /// Changes with each round. Subscribe before reading, so that no change is missed.
@@ -175,9 +170,7 @@ fn rest(n_sessions: usize) -> Duration {
 
 /// FNV-1a, which unlike the standard library's hash is the same in every build.
 fn epoch(history_id: &str) -> u64 {
-    history_id
-        .bytes()
-        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-            (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-        })
+    history_id.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    })
 }

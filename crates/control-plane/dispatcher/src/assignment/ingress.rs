@@ -127,9 +127,7 @@ impl IngressRoutes {
     /// Whether anything relevant has changed. Only those Secrets are relevant that a route or listener refers to.
     fn inputs_changed(&self, state: &RouteState) -> bool {
         INPUT_RESOURCES.iter().any(|resource| {
-            let events = self
-                .store
-                .events_since(resource, state.revision, limits::WATCH_BATCH);
+            let events = self.store.events_since(resource, state.revision, limits::WATCH_BATCH);
             let is_relevant = |key: &Key| *resource != SECRETS || state.secrets.contains(key);
             !events.is_ok_and(|events| {
                 let is_complete = events.len() < limits::WATCH_BATCH;
@@ -185,12 +183,7 @@ fn add_ingresses(snapshot: &Snapshot, objects: &mut Assignments, secrets: &mut S
         };
         let name = format!("Ingress/{}", object.key.name);
         let key = Key::new(ROUTES, Arc::clone(&object.key.namespace), name);
-        insert(
-            objects,
-            key,
-            &object,
-            routes_json(&object, &ingress, claim, &resolver),
-        );
+        insert(objects, key, &object, routes_json(&object, &ingress, claim, &resolver));
         let users = ingress::auth_secret(&ingress).map(|secret| (secret, Vec::new()));
         for (secret, names) in ingress::certificates(&ingress).into_iter().chain(users) {
             let key = Key::new(SECRETS, Arc::clone(&object.key.namespace), secret);

@@ -64,11 +64,7 @@ impl Policies {
             }
             Arc::new(selectors)
         };
-        Self {
-            resolved,
-            version,
-            selectors,
-        }
+        Self { resolved, version, selectors }
     }
 
     fn isolating(&self, pod: &Object) -> Vec<(Key, Arc<ResolvedPolicy>)> {

@@ -14,16 +14,11 @@ const SOURCES: [&str; 2] = ["clusterTrustBundle", "podCertificate"];
 
 pub(crate) fn is_old(hello: &Hello) -> bool {
     let node: Value = serde_json::from_slice(&hello.node_json).unwrap_or_default();
-    node["status"]["nodeInfo"]["kubeletVersion"]
-        .as_str()
-        .is_some_and(is_agent_of_1_35)
+    node["status"]["nodeInfo"]["kubeletVersion"].as_str().is_some_and(is_agent_of_1_35)
 }
 
 pub(crate) fn hold_back(changes: &mut [AssignmentChange]) {
-    for change in changes
-        .iter_mut()
-        .filter(|change| change.resource == PODS.as_str())
-    {
+    for change in changes.iter_mut().filter(|change| change.resource == PODS.as_str()) {
         if let Some(json) = replaced(&change.object_json) {
             change.object_json = json;
         }
@@ -40,10 +35,7 @@ fn replaced(json: &[u8]) -> Option<Bytes> {
     let projected = volumes.filter_map(|volume| child_mut(volume, "projected"));
     let mut has_changed = false;
     for source in projected.flat_map(|it| items_mut(it, "sources")) {
-        if let Some(kind) = SOURCES
-            .into_iter()
-            .find(|kind| source.remove(*kind).is_some())
-        {
+        if let Some(kind) = SOURCES.into_iter().find(|kind| source.remove(*kind).is_some()) {
             let name = format!("(upgrade the agent of this node: it cannot mount a {kind})");
             source.insert("configMap".to_owned(), json!({"name": name}));
             has_changed = true;
@@ -69,9 +61,6 @@ mod tests {
             Some(pod("Pending", &missing).into())
         );
         assert_eq!(replaced(pod("Running", &certificate).as_bytes()), None);
-        assert_eq!(
-            replaced(pod("Pending", &json!({"secret": {"name": "s"}})).as_bytes()),
-            None
-        );
+        assert_eq!(replaced(pod("Pending", &json!({"secret": {"name": "s"}})).as_bytes()), None);
     }
 }

@@ -5,10 +5,7 @@ use serde_json::Value;
 
 /// Whether a stored Node is ready, and has an agent that probes.
 pub(crate) fn answers_probes(node: &Value) -> bool {
-    let mut all = node["status"]["conditions"]
-        .as_array()
-        .into_iter()
-        .flatten();
+    let mut all = node["status"]["conditions"].as_array().into_iter().flatten();
     let is_ready = all.any(|it| it["type"] == "Ready" && it["status"] == "True");
     let probes = pod_network_condition(node).is_some_and(|it| it["status"] != "Unknown");
     is_ready && probes

@@ -75,32 +75,20 @@ impl References {
     /// A pod that cannot be decoded has none. Neither has a mirror pod, as for the node authorizer,
     /// because the node creates those itself.
     pub(crate) fn of_pod(key: &Key, json: &[u8]) -> Self {
-        let PartialPod {
-            metadata,
-            spec,
-            status,
-        } = serde_json::from_slice(json).unwrap_or_default();
+        let PartialPod { metadata, spec, status } =
+            serde_json::from_slice(json).unwrap_or_default();
         if metadata.and_then(|it| it.annotations?.mirror).is_some() {
             return Self(Box::default());
         }
         let (spec, status) = (spec.unwrap_or_default(), status.unwrap_or_default());
-        let mut collector = Collector {
-            namespace: Arc::clone(&key.namespace),
-            keys: BTreeSet::new(),
-        };
-        let lists = [
-            spec.containers,
-            spec.init_containers,
-            spec.ephemeral_containers,
-        ];
+        let mut collector =
+            Collector { namespace: Arc::clone(&key.namespace), keys: BTreeSet::new() };
+        let lists = [spec.containers, spec.init_containers, spec.ephemeral_containers];
         for container in lists.iter().flatten().flatten() {
             collector.environment(container);
         }
         collector.pod(&Pod {
-            metadata: ObjectMeta {
-                name: Some(String::from(&*key.name)),
-                ..ObjectMeta::default()
-            },
+            metadata: ObjectMeta { name: Some(String::from(&*key.name)), ..ObjectMeta::default() },
             spec: Some(PodSpec {
                 image_pull_secrets: spec.image_pull_secrets,
                 resource_claims: spec.resource_claims,
@@ -132,10 +120,7 @@ impl Collector {
                 self.add(devices::CLAIMS, name);
             }
         }
-        self.add(
-            devices::CLAIMS,
-            extended::claim_name(pod).unwrap_or_default(),
-        );
+        self.add(devices::CLAIMS, extended::claim_name(pod).unwrap_or_default());
         let Some(spec) = &pod.spec else { return };
         for secret in spec.image_pull_secrets.iter().flatten() {
             self.secret(&secret.name);
@@ -198,8 +183,7 @@ impl Collector {
 
     fn add(&mut self, resource: &ResourceId, name: &str) {
         if !name.is_empty() {
-            self.keys
-                .insert(Key::new(resource, Arc::clone(&self.namespace), name));
+            self.keys.insert(Key::new(resource, Arc::clone(&self.namespace), name));
         }
     }
 }

@@ -90,10 +90,8 @@ impl Assigner {
             };
             replica.backend.store().subscribe(&interest, waker(changed))
         };
-        let subscriptions = [
-            subscribe(PODS, &pods_changed),
-            subscribe(PERSISTENT_VOLUMES, &others_changed),
-        ];
+        let subscriptions =
+            [subscribe(PODS, &pods_changed), subscribe(PERSISTENT_VOLUMES, &others_changed)];
         let has_network = !hello.without_network;
         let offer = Offer::of(hello);
         let serves_ingress = hello.serves_ingress && ingress::may_serve(&replica.snapshot(), &node);
@@ -218,10 +216,7 @@ impl Assigner {
         if changes.is_empty() {
             changes = assignment::take_message(&mut self.queued);
         }
-        Ok((!changes.is_empty()).then(|| Assignment {
-            changes,
-            ..Assignment::default()
-        }))
+        Ok((!changes.is_empty()).then(|| Assignment { changes, ..Assignment::default() }))
     }
 
     fn next_part(&mut self) -> Result<Assignment, Outdated> {
@@ -298,10 +293,7 @@ impl Assigner {
         });
         self.reader.iter_mut().for_each(Reader::prepare_complete);
         self.has_unread = true;
-        self.complete = Some(Complete {
-            is_first_part: true,
-            routes,
-        });
+        self.complete = Some(Complete { is_first_part: true, routes });
     }
 
     fn diff_pods(&mut self) -> Vec<AssignmentChange> {
@@ -325,9 +317,7 @@ impl Assigner {
         let policies = Arc::clone(&self.policies.borrow_and_update());
         self.awaits_policies = snapshot.count(NETWORK_POLICIES) > policies.count()
             && (self.awaits_policies || !pods.updates.is_empty());
-        let mut changes = self
-            .sent_policies
-            .diff(&policies, self.sent.pods(), snapshot.revision());
+        let mut changes = self.sent_policies.diff(&policies, self.sent.pods(), snapshot.revision());
         changes.extend(self.sent.diff_node(snapshot, &self.node));
         let (others, referenced) = self.sent.diff_others(snapshot, &self.node);
         changes.extend(pods.removals.into_iter().chain(others).chain(pods.updates));

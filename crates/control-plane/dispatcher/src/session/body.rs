@@ -35,11 +35,7 @@ pub(crate) fn response(
     responses: SessionResponses,
     activity: SessionActivity,
 ) -> tonic::Response<SessionResponses> {
-    let body = SessionBody {
-        responses,
-        activity,
-        state: State::Open,
-    };
+    let body = SessionBody { responses, activity, state: State::Open };
     let mut response = tonic::Response::new(stream::empty().boxed());
     let extension = BodyExtension(Arc::new(Mutex::new(Some(body))));
     response.extensions_mut().insert(extension);
@@ -134,9 +130,7 @@ mod tests {
 
     fn message(n_bytes: usize) -> SessionResponse {
         let reason = "x".repeat(n_bytes);
-        SessionResponse {
-            message: Some(Message::Redirect(Redirect { reason })),
-        }
+        SessionResponse { message: Some(Message::Redirect(Redirect { reason })) }
     }
 
     fn body(responses: SessionResponses, activity: &SessionActivity) -> Body {

@@ -112,13 +112,8 @@ mod tests {
         let ToAgent::OpenTunnel(probe) = first.next().await.unwrap() else {
             panic!("the holder was not probed")
         };
-        let hello = TunnelHello {
-            tunnel_id: probe.tunnel_id,
-            node_name: "n1".into(),
-        };
-        let ready = TunnelRequest {
-            message: Some(ToTunnel::Ready(Default::default())),
-        };
+        let hello = TunnelHello { tunnel_id: probe.tunnel_id, node_name: "n1".into() };
+        let ready = TunnelRequest { message: Some(ToTunnel::Ready(Default::default())) };
         let answer = stream::iter([Ok(ready)]).boxed();
         let _tunnel = local.replica.tunnels.accept(&hello, answer).unwrap();
         let refusal = clone.next().await.unwrap_err();

@@ -29,12 +29,7 @@ pub(super) fn set_aside(writer: &NodeWriter, changes: &mut Vec<AssignmentChange>
 }
 
 fn report(writer: &NodeWriter, change: &AssignmentChange) {
-    let AssignmentChange {
-        resource,
-        namespace,
-        name,
-        ..
-    } = change;
+    let AssignmentChange { resource, namespace, name, .. } = change;
     let (node, n_bytes) = (&*writer.node, change.encoded_len());
     tracing::warn!(
         node,
@@ -49,12 +44,7 @@ fn report(writer: &NodeWriter, change: &AssignmentChange) {
          {} MiB; split it into smaller objects",
         RPC_MESSAGE_BYTES >> 20
     );
-    events::warn(
-        writer,
-        involved_object(node, change),
-        "FailedDelivery",
-        &message,
-    );
+    events::warn(writer, involved_object(node, change), "FailedDelivery", &message);
 }
 
 /// The changed object, or the node if the change is no object of the API.
@@ -99,25 +89,16 @@ mod tests {
             change(PODS, "web", MAX_CHANGE_BYTES - 100),
         ];
         set_aside(&writer, &mut changes);
-        let assignment = Assignment {
-            changes,
-            sequence: u64::MAX,
-            complete: true,
-            more: true,
-        };
-        assert_eq!(
-            names(&assignment),
-            [format!("-{ROUTES}/huge"), "pods/web".to_owned()]
-        );
+        let assignment = Assignment { changes, sequence: u64::MAX, complete: true, more: true };
+        assert_eq!(names(&assignment), [format!("-{ROUTES}/huge"), "pods/web".to_owned()]);
         let message = Some(Message::Assignment(assignment));
         assert!(SessionResponse { message }.encoded_len() <= RPC_MESSAGE_BYTES);
 
         dispatcher.flush_events().await;
         let snapshot = cluster.store.snapshot();
         let events = snapshot.list(EVENTS, None, None).map(|event| event.value());
-        let kinds: Vec<Value> = events
-            .map(|event| event["involvedObject"]["kind"].clone())
-            .collect();
+        let kinds: Vec<Value> =
+            events.map(|event| event["involvedObject"]["kind"].clone()).collect();
         assert_eq!(kinds, ["NetworkPolicy", "Node"]);
     }
 }

@@ -21,10 +21,7 @@ pub(crate) struct SessionAdmissionQueue {
 
 impl SessionAdmissionQueue {
     pub(crate) fn new() -> Self {
-        Self {
-            permits: Semaphore::new(MAX_CONCURRENT_OPENS),
-            unavailable: Notify::new(),
-        }
+        Self { permits: Semaphore::new(MAX_CONCURRENT_OPENS), unavailable: Notify::new() }
     }
 
     /// Runs `opening` once a permit is free. If it fails with `Unavailable`, all queued agents are sent to another replica.

@@ -21,10 +21,7 @@ pub(crate) struct Responses {
 pub(crate) fn channel() -> (Outgoing, Arc<Notify>, Responses) {
     let (outgoing, receiver) = mpsc::channel(limits::SESSION_QUEUE);
     let drained = Arc::new(Notify::new());
-    let responses = Responses {
-        receiver,
-        drained: Arc::clone(&drained),
-    };
+    let responses = Responses { receiver, drained: Arc::clone(&drained) };
     (outgoing, drained, responses)
 }
 

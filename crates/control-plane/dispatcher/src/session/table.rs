@@ -40,10 +40,7 @@ pub(crate) struct Registration {
 
 impl SessionTable {
     pub(crate) fn new(limit: usize) -> Self {
-        Self {
-            table: Arc::default(),
-            limit,
-        }
+        Self { table: Arc::default(), limit }
     }
 
     /// Registers a session, replacing the node's previous one. Returns `None` if the table is full.
@@ -55,19 +52,10 @@ impl SessionTable {
         let id = table.next_id;
         table.next_id += 1;
         let (sender, replaced) = oneshot::channel();
-        let entry = Entry {
-            id,
-            outgoing,
-            _replaced: sender,
-        };
+        let entry = Entry { id, outgoing, _replaced: sender };
         table.entries.insert(Arc::clone(node), entry);
         METRICS.sessions.set(table.entries.len() as u64);
-        Some(Registration {
-            table: Arc::clone(&self.table),
-            node: Arc::clone(node),
-            id,
-            replaced,
-        })
+        Some(Registration { table: Arc::clone(&self.table), node: Arc::clone(node), id, replaced })
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -107,10 +95,7 @@ mod tests {
         let mut first = sessions.register(&n1, outgoing.clone()).unwrap();
         assert!(sessions.register(&n2, outgoing.clone()).is_none());
         let second = sessions.register(&n1, outgoing).unwrap();
-        assert_eq!(
-            first.replaced.try_recv(),
-            Err(oneshot::error::TryRecvError::Closed)
-        );
+        assert_eq!(first.replaced.try_recv(), Err(oneshot::error::TryRecvError::Closed));
         drop(first);
         assert_eq!(sessions.len(), 1, "the second session remains");
         drop(second);

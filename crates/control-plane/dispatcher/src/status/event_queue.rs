@@ -61,8 +61,7 @@ impl EventQueue {
             return false;
         }
         report.events.shrink_to_fit();
-        self.bytes_by_node
-            .insert(Arc::clone(&report.node), node_bytes);
+        self.bytes_by_node.insert(Arc::clone(&report.node), node_bytes);
         self.reports.push_back(report);
         !std::mem::replace(&mut self.has_writer, true)
     }

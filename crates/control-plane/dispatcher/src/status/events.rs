@@ -81,10 +81,8 @@ async fn write_queued(replica: Arc<ReplicaState>) {
             replica.events_idle.notify_waiters();
             return;
         };
-        let admissions: Vec<_> = batch
-            .into_iter()
-            .map(|report| Box::pin(ops(Arc::clone(&replica), report)))
-            .collect();
+        let admissions: Vec<_> =
+            batch.into_iter().map(|report| Box::pin(ops(Arc::clone(&replica), report))).collect();
         let admitted = stream::iter(admissions).buffered(MAX_ADMITTING);
         let mut ops = latest_per_event(admitted.concat().await).into_iter();
         while let Some(proposal) = next_proposal(&mut ops) {
@@ -120,11 +118,7 @@ fn next_proposal(ops: &mut impl Iterator<Item = Op>) -> Option<Vec<Op>> {
 
 /// The operations for the events of a report. Events that are malformed or rejected are dropped.
 async fn ops(replica: Arc<ReplicaState>, report: NodeEvents) -> Vec<Op> {
-    let writer = NodeWriter {
-        replica,
-        node: report.node,
-        admission: report.admission,
-    };
+    let writer = NodeWriter { replica, node: report.node, admission: report.admission };
     let (mut agent, node) = (writer.component(), &*writer.node);
     let deadline = Instant::now() + ADMISSION_TIMEOUT;
     let mut ops = Vec::new();
@@ -177,9 +171,7 @@ async fn create_or_update(
             reported[field] = agent.registry.timestamp().into();
         }
     }
-    agent
-        .create(&event::KIND, reported, Ownership::AllFields)
-        .await
+    agent.create(&event::KIND, reported, Ownership::AllFields).await
 }
 
 /// A hash that all repetitions of an event share, so that they update one object.

@@ -37,25 +37,16 @@ pub(crate) async fn register(
     })?;
     let announcement = Announcement::of(&sent);
     let labels = sent.metadata.labels.unwrap_or_default().into_iter();
-    let labels: Map<String, Value> = labels
-        .filter(|(name, _)| may_set_label(name))
-        .map(|(k, v)| (k, v.into()))
-        .collect();
+    let labels: Map<String, Value> =
+        labels.filter(|(name, _)| may_set_label(name)).map(|(k, v)| (k, v.into())).collect();
     let status = json!(sent.status.unwrap_or_default());
     for _ in 0..limits::UPDATE_RETRIES {
         let mut agent = writer.component();
         let ops = match agent.snapshot().find(resources::NODES, "", node) {
             None => create_node(&mut agent, node, &labels, machine, &announcement, &status).await,
             Some(stored) => {
-                update_node(
-                    &mut agent,
-                    &stored,
-                    &labels,
-                    machine,
-                    Some(&announcement),
-                    &status,
-                )
-                .await
+                update_node(&mut agent, &stored, &labels, machine, Some(&announcement), &status)
+                    .await
             }
         };
         // The agent retries. `Unavailable` would mean that this replica cannot serve, and turn away all queued agents.
@@ -117,9 +108,7 @@ async fn update_node(
     let before = old.value();
     let mut new = before.clone();
     if !labels.is_empty() {
-        let merged = metadata_mut(&mut new)
-            .entry("labels")
-            .or_insert_with(|| json!({}));
+        let merged = metadata_mut(&mut new).entry("labels").or_insert_with(|| json!({}));
         for (name, value) in labels {
             merged[name] = value.clone();
         }
@@ -135,9 +124,7 @@ async fn update_node(
         return Ok(Vec::new());
     }
     // As for a kubelet, the status subresource lets a node set its labels too.
-    agent
-        .update(&node::KIND, old, new, Some(Subresource::Status))
-        .await
+    agent.update(&node::KIND, old, new, Some(Subresource::Status)).await
 }
 
 fn set_machine_annotation(node: &mut Value, machine: Option<&str>) {
@@ -270,31 +257,16 @@ mod tests {
 
     #[test]
     fn reserved_labels_and_unreachable_addresses_are_filtered() {
-        for label in [
-            "zone",
-            "example.com/disk",
-            "kubernetes.io/os",
-            "node.kubernetes.io/x",
-        ] {
+        for label in ["zone", "example.com/disk", "kubernetes.io/os", "node.kubernetes.io/x"] {
             assert!(may_set_label(label), "{label}");
         }
-        let reserved = [
-            "node-role.kubernetes.io/master",
-            "node-restriction.kubernetes.io/a",
-            "k8s.io/b",
-        ];
+        let reserved =
+            ["node-role.kubernetes.io/master", "node-restriction.kubernetes.io/a", "k8s.io/b"];
         for label in reserved {
             assert!(!may_set_label(label), "{label}");
         }
         assert!(is_reachable("10.0.0.4") && is_reachable("worker-1"));
-        for address in [
-            "127.0.0.1",
-            "169.254.169.254",
-            "0.0.0.0",
-            "::1",
-            "fe80::1",
-            "",
-        ] {
+        for address in ["127.0.0.1", "169.254.169.254", "0.0.0.0", "::1", "fe80::1", ""] {
             assert!(!is_reachable(address), "{address}");
         }
     }
@@ -361,11 +333,7 @@ mod tests {
         let foreign = json!({"type": "KernelDeadlock", "status": "False"});
         let old = json!({"conditions": [foreign, stalled, ready]});
         let now = merged_status(&old, &json!({"conditions": [ready]}), "t1");
-        let types = now["conditions"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|it| &it["type"]);
+        let types = now["conditions"].as_array().unwrap().iter().map(|it| &it["type"]);
         assert!(types.eq(["KernelDeadlock", "Ready"]));
     }
 }

@@ -28,9 +28,8 @@ pub(crate) async fn ops(
     let Some(pod) = find(agent.snapshot(), node, update) else {
         return Ok(Vec::new());
     };
-    let ops = agent
-        .update_pod_status(&pod, |old| merged_status(old, &update.status_json, &pod))
-        .await;
+    let ops =
+        agent.update_pod_status(&pod, |old| merged_status(old, &update.status_json, &pod)).await;
     if !(update.terminated && pod.header.deleting) {
         return ops;
     }
@@ -73,10 +72,7 @@ fn merged_status(old: &Value, sent: &[u8], pod: &Object) -> Option<Value> {
     // A change of these is ignored instead of rejected, because agents repeat the values that the
     // pod had when it arrived, which may be outdated.
     fields.retain(|field, _| !PROTECTED_POD_STATUS_FIELDS.contains(&field.as_str()));
-    for kept in ["qosClass", "nominatedNodeName"]
-        .into_iter()
-        .chain(PROTECTED_POD_STATUS_FIELDS)
-    {
+    for kept in ["qosClass", "nominatedNodeName"].into_iter().chain(PROTECTED_POD_STATUS_FIELDS) {
         if let Some(value) = old.get(kept).filter(|_| !fields.contains_key(kept)) {
             fields.insert(kept.to_owned(), value.clone());
         }
@@ -110,9 +106,7 @@ pub(crate) fn merged_conditions(old: &Value, sent: Value) -> Vec<Value> {
     }
     let sent_types: BTreeSet<&str> = sent.iter().map(type_of).collect();
     let is_foreign = |old: &&Value| {
-        let is_transient = TRANSIENT_CONDITIONS
-            .iter()
-            .any(|it| type_of(old).starts_with(it));
+        let is_transient = TRANSIENT_CONDITIONS.iter().any(|it| type_of(old).starts_with(it));
         !sent_types.contains(type_of(old)) && !is_transient
     };
     let mut merged: Vec<Value> = old.iter().filter(is_foreign).cloned().collect();

@@ -113,15 +113,8 @@ mod tests {
     fn since_options_become_absolute_times() {
         let options = |since_seconds, since_time: Option<&str>| {
             let since_time = since_time.map(str::to_owned);
-            let options = LogOptions {
-                since_seconds,
-                since_time,
-                ..LogOptions::default()
-            };
-            let request = LogRequest {
-                options,
-                ..LogRequest::default()
-            };
+            let options = LogOptions { since_seconds, since_time, ..LogOptions::default() };
+            let request = LogRequest { options, ..LogRequest::default() };
             log_to_wire(&request, 100_000)
         };
         assert_eq!(options(Some(5), None).unwrap().since_unix_ms, Some(95_000));

@@ -14,10 +14,7 @@ pub fn service(
     status: impl Fn() -> GetBackupStatusResponse + Send + Sync + 'static,
 ) -> BackupServiceServer<impl BackupService> {
     let interceptor = CallInterceptor::new(api);
-    BackupServiceServer::new(Service {
-        interceptor,
-        status,
-    })
+    BackupServiceServer::new(Service { interceptor, status })
 }
 
 struct Service<F> {

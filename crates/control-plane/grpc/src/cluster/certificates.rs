@@ -30,20 +30,15 @@ struct CertificatesHandler(Arc<dyn JoinAuthority>, ReplicaId);
 
 impl CallHandler for CertificatesHandler {
     fn call(&self, _: ReplicaId, _: Bytes) -> BoxFuture<'static, Result<CallStream, CallError>> {
-        let certificates = proto::ReplicaCertificates {
-            replica_id: self.1,
-            ..self.0.certificates()
-        };
+        let certificates =
+            proto::ReplicaCertificates { replica_id: self.1, ..self.0.certificates() };
         let body = Bytes::from(certificates.encode_to_vec());
         Box::pin(async move { Ok(futures::stream::iter([Ok(body)]).boxed()) })
     }
 }
 
 pub(super) fn register_handler(consensus: &Consensus, authority: Arc<dyn JoinAuthority>) {
-    consensus.handle_calls(
-        CERTIFICATES,
-        Arc::new(CertificatesHandler(authority, consensus.id())),
-    );
+    consensus.handle_calls(CERTIFICATES, Arc::new(CertificatesHandler(authority, consensus.id())));
 }
 
 /// Collects the certificates of all replicas, and lists the replicas, gateways and nodes that do not use the current CAs yet.
@@ -72,23 +67,16 @@ pub(super) async fn status(
         .filter(|replica| replica.ca_digest != expected_digest)
         .map(|replica| format!("replica {}", replica.replica_id))
         .collect();
-    let gateways: BTreeSet<&String> = replicas
-        .iter()
-        .flat_map(|replica| &replica.gateways_behind)
-        .collect();
+    let gateways: BTreeSet<&String> =
+        replicas.iter().flat_map(|replica| &replica.gateways_behind).collect();
     behind.extend(gateways.into_iter().map(|name| format!("gateway {name}")));
     if !step.is_empty() {
         let snapshot = consensus.store().snapshot();
-        let nodes = snapshot
-            .list(NODES, None, None)
-            .filter(|node| *ca_digest(node) != *expected_digest);
+        let nodes =
+            snapshot.list(NODES, None, None).filter(|node| *ca_digest(node) != *expected_digest);
         behind.extend(nodes.map(|node| format!("node {}", node.key.name)));
     }
-    proto::GetCertificatesResponse {
-        step,
-        replicas,
-        behind,
-    }
+    proto::GetCertificatesResponse { step, replicas, behind }
 }
 
 struct CaDigest(String);

@@ -44,13 +44,13 @@ pub(super) fn register_handler(consensus: &Consensus) {
 pub(super) async fn status(consensus: &Consensus) -> proto::GetEncryptionResponse {
     let members = consensus.members();
     let replicas = members.iter().map(|member| async {
-        peer_call::call_proto(consensus, member.id, ENCRYPTION, CALL_TIMEOUT)
-            .await
-            .unwrap_or_else(|error| proto::ReplicaEncryption {
+        peer_call::call_proto(consensus, member.id, ENCRYPTION, CALL_TIMEOUT).await.unwrap_or_else(
+            |error| proto::ReplicaEncryption {
                 replica_id: member.id,
                 error: error.to_string(),
                 ..proto::ReplicaEncryption::default()
-            })
+            },
+        )
     });
     proto::GetEncryptionResponse {
         replicas: join_all(replicas).await,
@@ -89,10 +89,7 @@ pub(super) async fn rotate(
             ProposeError::Unknown => Reason::Timeout,
             _ => Reason::ServiceUnavailable,
         };
-        Status::new(
-            reason,
-            format!("failed to rotate the encryption keys: {error}"),
-        )
+        Status::new(reason, format!("failed to rotate the encryption keys: {error}"))
     })?;
     Ok(proto::RotateEncryptionKeysResponse { rotation })
 }

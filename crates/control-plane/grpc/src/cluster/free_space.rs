@@ -21,10 +21,7 @@ pub(super) async fn gather(consensus: &Consensus) -> FreeBytes {
 }
 
 pub(super) fn write(free: &FreeBytes, metadata: &mut MetadataMap) {
-    let pairs: Vec<String> = free
-        .iter()
-        .map(|(id, bytes)| format!("{id}={bytes}"))
-        .collect();
+    let pairs: Vec<String> = free.iter().map(|(id, bytes)| format!("{id}={bytes}")).collect();
     if let Ok(value) = pairs.join(",").parse() {
         metadata.insert(KEY, value);
     }

@@ -29,9 +29,7 @@ pub async fn call(
         let mut stream = consensus.call(replica, method, Bytes::new()).await?;
         Ok(stream.next().await.ok_or(Error::Empty)??)
     };
-    tokio::time::timeout(timeout, response)
-        .await
-        .unwrap_or(Err(Error::Timeout(timeout)))
+    tokio::time::timeout(timeout, response).await.unwrap_or(Err(Error::Timeout(timeout)))
 }
 
 pub async fn call_proto<T: prost::Message + Default>(

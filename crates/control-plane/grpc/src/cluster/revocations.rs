@@ -42,10 +42,7 @@ impl Service {
     /// Creates the service, and registers the handler for confirmation calls from other replicas.
     pub fn new(interceptor: CallInterceptor, consensus: Consensus) -> Self {
         consensus.handle_calls(CONFIRM, Arc::new(ConfirmHandler(consensus.clone())));
-        Self {
-            interceptor,
-            consensus,
-        }
+        Self { interceptor, consensus }
     }
 
     async fn write(
@@ -71,15 +68,9 @@ impl Service {
                 name: name.to_owned(),
                 kept_key: kept_key.map(str::to_owned),
                 previous_key: previous.and_then(|record| {
-                    record
-                        .kept_key
-                        .clone()
-                        .or_else(|| record.previous_key.clone())
+                    record.kept_key.clone().or_else(|| record.previous_key.clone())
                 }),
-                revoked: Some(Revoked {
-                    unix_s,
-                    by: by.to_owned(),
-                }),
+                revoked: Some(Revoked { unix_s, by: by.to_owned() }),
                 ..Record::default()
             };
             let proposal = Proposal::batch(vec![record.replacing(previous)]);
@@ -88,9 +79,7 @@ impl Service {
                 let joined = previous.and_then(|record| record.joined.as_ref());
                 return Ok(proto::RevokeResponse {
                     unconfirmed_replicas: unconfirmed(&self.consensus, *revision).await,
-                    join_token_id: joined
-                        .map(|record| record.token_id.clone())
-                        .unwrap_or_default(),
+                    join_token_id: joined.map(|record| record.token_id.clone()).unwrap_or_default(),
                 });
             }
         }
@@ -188,9 +177,7 @@ async fn confirm(consensus: &Consensus, revision: Revision) -> Vec<(ReplicaId, C
             response.next().await.transpose()
         };
         let timed_out = |_| Err(CallError::Unreachable("timed out".to_owned()));
-        let response = timeout(CONFIRM_TIMEOUT, call)
-            .await
-            .unwrap_or_else(timed_out);
+        let response = timeout(CONFIRM_TIMEOUT, call).await.unwrap_or_else(timed_out);
         response.err().map(|error| (member.id, error))
     });
     join_all(calls).await.into_iter().flatten().collect()
@@ -227,10 +214,8 @@ pub async fn poll(api: &ApiServer, query: Option<&str>) -> http::Response<Body> 
 async fn next_changes(store: &Store, after: Revision) -> Changes {
     let changed = Arc::new(Notify::new());
     let waker = Arc::clone(&changed);
-    let _subscription = store.subscribe(
-        &Interest::resource(RESOURCE),
-        Arc::new(move || waker.notify_one()),
-    );
+    let _subscription =
+        store.subscribe(&Interest::resource(RESOURCE), Arc::new(move || waker.notify_one()));
     let changes = Changes::after(&store.snapshot(), after);
     if changes.records.is_empty() && timeout(POLL_WAIT, changed.notified()).await.is_ok() {
         return Changes::after(&store.snapshot(), after);

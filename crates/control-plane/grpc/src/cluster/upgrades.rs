@@ -65,23 +65,13 @@ pub fn service(
     own: Option<OwnHandler>,
 ) -> UpgradeServiceServer<impl UpgradeService> {
     let streams = Arc::new(Streams::default());
-    let local = Arc::new(Local {
-        consensus: consensus.clone(),
-        streams: streams.clone(),
-        authority,
-        own,
-    });
+    let local =
+        Arc::new(Local { consensus: consensus.clone(), streams: streams.clone(), authority, own });
     consensus.handle_calls(LIST, Arc::new(ListHandler(local.clone())));
     consensus.handle_calls(CALL, Arc::new(ProcessHandler(local)));
     let interceptor = CallInterceptor::new(api);
-    UpgradeServiceServer::new(Service {
-        interceptor,
-        consensus,
-        contact,
-        is_stopping,
-        streams,
-    })
-    .max_decoding_message_size(MAX_MESSAGE_BYTES)
+    UpgradeServiceServer::new(Service { interceptor, consensus, contact, is_stopping, streams })
+        .max_decoding_message_size(MAX_MESSAGE_BYTES)
 }
 
 /// The processes that this replica reaches directly.
@@ -96,42 +86,26 @@ impl Local {
     fn list(&self, name: &str) -> ListProcessesResponse {
         let mut processes = self.streams.list();
         // Gateways of every version ask for the certificate authorities.
-        processes.extend(
-            self.authority
-                .recent_gateways()
-                .into_iter()
-                .map(|name| Process {
-                    role: ProcessRole::Gateway.into(),
-                    name,
-                    reach: ProcessReach::Outdated.into(),
-                    ..Process::default()
-                }),
-        );
+        processes.extend(self.authority.recent_gateways().into_iter().map(|name| Process {
+            role: ProcessRole::Gateway.into(),
+            name,
+            reach: ProcessReach::Outdated.into(),
+            ..Process::default()
+        }));
         processes.retain(|process| name.is_empty() || process.name == name);
         ListProcessesResponse { processes }
     }
 
     async fn call(&self, call: CallProcessRequest) -> Result<ProcessResponse, CallError> {
-        let (process, request) = (
-            call.process.unwrap_or_default(),
-            call.request.unwrap_or_default(),
-        );
+        let (process, request) =
+            (call.process.unwrap_or_default(), call.request.unwrap_or_default());
         if process.role() != ProcessRole::Replica {
-            let response = self
-                .streams
-                .call((process.role(), process.name), request)
-                .await;
+            let response = self.streams.call((process.role(), process.name), request).await;
             return response.ok_or_else(|| CallError::Refused("it is not connected".into()));
         }
-        let own = self
-            .own
-            .as_ref()
-            .ok_or_else(|| CallError::UnknownMethod(CALL.into()))?;
+        let own = self.own.as_ref().ok_or_else(|| CallError::UnknownMethod(CALL.into()))?;
         let is_ready = matches!(request.action, Some(Action::GetStatus(_)))
-            && matches!(
-                timeout(READY_TIMEOUT, self.consensus.read_barrier()).await,
-                Ok(Ok(_))
-            );
+            && matches!(timeout(READY_TIMEOUT, self.consensus.read_barrier()).await, Ok(Ok(_)));
         Ok(own(request, is_ready).await)
     }
 }
@@ -186,10 +160,8 @@ impl Service {
     ) -> Result<Context, tonic::Status> {
         let context = self.interceptor.admin_context(method, request).await?;
         if request.metadata().contains_key("impersonate-user") {
-            let status = Status::new(
-                Reason::Forbidden,
-                "an upgrade cannot be run by impersonation",
-            );
+            let status =
+                Status::new(Reason::Forbidden, "an upgrade cannot be run by impersonation");
             context.audit.complete_with(Err(&status));
             return Err(to_tonic(&status));
         }
@@ -202,10 +174,8 @@ impl Service {
         method: &'static str,
         request: &impl Message,
     ) -> Result<T, CallError> {
-        let mut responses = self
-            .consensus
-            .call(replica, method, request.encode_to_vec().into())
-            .await?;
+        let mut responses =
+            self.consensus.call(replica, method, request.encode_to_vec().into()).await?;
         let empty = || CallError::Unreachable("the response is empty".into());
         decode(responses.next().await.ok_or_else(empty)??)
     }
@@ -226,9 +196,7 @@ impl Service {
                     ..Process::default()
                 });
             }
-            processes
-                .iter_mut()
-                .for_each(|it| it.replica_id = member.id);
+            processes.iter_mut().for_each(|it| it.replica_id = member.id);
             processes
         };
         let lists = join_all(self.consensus.members().into_iter().map(ask)).await;
@@ -259,24 +227,17 @@ fn without_duplicates(mut processes: Vec<Process>) -> Vec<Process> {
     for process in processes {
         // Nothing forces the names of replicas to differ.
         let id = (process.role() == ProcessRole::Replica).then_some(process.replica_id);
-        unique
-            .entry((process.role, process.name.clone(), id))
-            .or_insert(process);
+        unique.entry((process.role, process.name.clone(), id)).or_insert(process);
     }
     unique.into_values().collect()
 }
 
 /// The process that a certificate belongs to.
 fn process_of(user: &User) -> Option<(ProcessRole, String)> {
-    let kinds = [
-        (ProcessRole::Node, NODES, NODE_PREFIX),
-        (ProcessRole::Gateway, GATEWAYS, GATEWAY_PREFIX),
-    ];
+    let kinds =
+        [(ProcessRole::Node, NODES, NODE_PREFIX), (ProcessRole::Gateway, GATEWAYS, GATEWAY_PREFIX)];
     kinds.into_iter().find_map(|(role, group, prefix)| {
-        let name = user
-            .name
-            .strip_prefix(prefix)
-            .filter(|_| user.is_in(group))?;
+        let name = user.name.strip_prefix(prefix).filter(|_| user.is_in(group))?;
         Some((role, name.to_owned()))
     })
 }
@@ -308,9 +269,7 @@ impl UpgradeService for Service {
         let method = "/kontiki.cluster.v1.UpgradeService/ListProcesses";
         let context = self.authorize(method, &request).await?;
         let list = async { Ok(self.list(request.get_ref()).await) };
-        self.interceptor
-            .unary(&context, &RequestAttributes::call(method), list)
-            .await
+        self.interceptor.unary(&context, &RequestAttributes::call(method), list).await
     }
 
     async fn call_process(
@@ -322,20 +281,13 @@ impl UpgradeService for Service {
         let mut call = request.into_inner();
         let inner = call.request.get_or_insert_default();
         inner.user.clone_from(&context.user.name);
-        context.audit.annotate("kontiki.io/upgrade-request", || {
-            describe(inner.action.as_ref())
-        });
+        context.audit.annotate("kontiki.io/upgrade-request", || describe(inner.action.as_ref()));
         if let Some(process) = &call.process {
-            let role = process
-                .role()
-                .as_str_name()
-                .trim_start_matches("PROCESS_ROLE_");
+            let role = process.role().as_str_name().trim_start_matches("PROCESS_ROLE_");
             let name = || format!("{}/{:.253}", role.to_lowercase(), process.name);
             context.audit.annotate("kontiki.io/upgrade-process", name);
         }
-        self.interceptor
-            .unary(&context, &RequestAttributes::call(method), self.call(&call))
-            .await
+        self.interceptor.unary(&context, &RequestAttributes::call(method), self.call(&call)).await
     }
 
     async fn serve_requests(
@@ -362,9 +314,7 @@ impl UpgradeService for Service {
                 _ = is_stopping.wait_for(|it| *it) => {}
             }
         };
-        let requests = self
-            .streams
-            .open(process, request.into_inner().boxed(), end);
+        let requests = self.streams.open(process, request.into_inner().boxed(), end);
         Ok(Response::new(requests.map(Ok).boxed()))
     }
 }
@@ -376,16 +326,9 @@ mod tests {
     #[test]
     fn stream_belongs_to_the_process_in_the_certificate() {
         let process = |name: &str, group: &str| {
-            process_of(&User {
-                name: name.into(),
-                groups: vec![group.into()],
-                ..User::default()
-            })
+            process_of(&User { name: name.into(), groups: vec![group.into()], ..User::default() })
         };
-        assert_eq!(
-            process("system:node:a", NODES),
-            Some((ProcessRole::Node, "a".into()))
-        );
+        assert_eq!(process("system:node:a", NODES), Some((ProcessRole::Node, "a".into())));
         assert_eq!(
             process("system:kontiki:gateway:a", GATEWAYS),
             Some((ProcessRole::Gateway, "a".into()))

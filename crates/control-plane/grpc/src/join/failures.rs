@@ -29,10 +29,7 @@ struct FailureWindow {
 
 impl FailureLimiter {
     pub(super) fn new(clock: SharedClock) -> Self {
-        Self {
-            clock,
-            recent: Mutex::default(),
-        }
+        Self { clock, recent: Mutex::default() }
     }
 
     /// How long an address has to wait before it may try again, or `None` if it is not throttled.
@@ -57,10 +54,7 @@ impl FailureLimiter {
                 recent.remove(&oldest);
             }
         }
-        let fresh = FailureWindow {
-            since: now,
-            count: 0,
-        };
+        let fresh = FailureWindow { since: now, count: 0 };
         let entry = recent.entry(network).or_insert(fresh);
         if is_expired(entry) {
             *entry = fresh;

@@ -74,12 +74,7 @@ impl ConnectionPool {
         identity: Arc<ArcSwap<Identity>>,
         picker: Arc<ReplicaPicker>,
     ) -> Self {
-        Self {
-            endpoint,
-            identity,
-            picker,
-            connections: Mutex::default(),
-        }
+        Self { endpoint, identity, picker, connections: Mutex::default() }
     }
 
     /// Leases a stream on an open connection, or on a new one if all are full.
@@ -127,10 +122,7 @@ pub(super) async fn dial(endpoint: String, identity: Arc<Identity>) -> Result<Ch
     let endpoint = Endpoint::from_shared(format!("https://{endpoint}"))
         .and_then(|endpoint| endpoint.tls_config(tls))
         .map_err(|error| root_cause(&error))?;
-    configure(endpoint)
-        .connect()
-        .await
-        .map_err(|error| root_cause(&error))
+    configure(endpoint).connect().await.map_err(|error| root_cause(&error))
 }
 
 fn configure(endpoint: Endpoint) -> Endpoint {
@@ -147,10 +139,7 @@ fn configure(endpoint: Endpoint) -> Endpoint {
 impl Connection {
     fn lease(&self) -> Option<Lease> {
         let permit = self.streams.clone().try_acquire_owned().ok()?;
-        Some(Lease {
-            channel: self.channel.clone(),
-            _permit: permit,
-        })
+        Some(Lease { channel: self.channel.clone(), _permit: permit })
     }
 }
 
@@ -182,9 +171,7 @@ mod tests {
         });
         spawn(TaskKind::Connection, async move {
             let server = http2::Builder::new(TokioExecutor::new());
-            let _ = server
-                .serve_connection(TokioIo::new(remote_io), service)
-                .await;
+            let _ = server.serve_connection(TokioIo::new(remote_io), service).await;
         });
         let mut local_io = Some(TokioIo::new(local_io));
         let connector = tower::service_fn(move |_: Uri| {

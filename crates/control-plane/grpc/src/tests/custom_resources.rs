@@ -22,11 +22,7 @@ fn widgets(name: &str) -> Option<proto::ObjectRef> {
 fn create(name: &str) -> proto::CreateRequest {
     let widget = json!({"apiVersion": "shop.example.com/v1", "kind": "Widget",
         "metadata": {"name": name}, "spec": {"size": 1}});
-    proto::CreateRequest {
-        r#ref: widgets(""),
-        json: widget.to_string().into(),
-        options: None,
-    }
+    proto::CreateRequest { r#ref: widgets(""), json: widget.to_string().into(), options: None }
 }
 
 #[tokio::test]
@@ -46,10 +42,7 @@ async fn custom_resources_are_served_as_soon_as_their_crd_exists() {
     });
     define(&server, definition).await;
     client.create(admin(create("a"))).await.unwrap();
-    let request = proto::GetRequest {
-        r#ref: widgets("a"),
-        ..proto::GetRequest::default()
-    };
+    let request = proto::GetRequest { r#ref: widgets("a"), ..proto::GetRequest::default() };
     let got = client.get(admin(request)).await.unwrap().into_inner();
     let object = got.object.unwrap();
     assert_eq!(object.r#ref.unwrap().version, "v1");

@@ -24,9 +24,7 @@ fn cert(name: &str, group: &str) -> PeerCert {
     let now = OffsetDateTime::from_unix_timestamp(NOW_UNIX_MS as i64 / 1000).unwrap();
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
-    params
-        .distinguished_name
-        .push(DnType::OrganizationName, group);
+    params.distinguished_name.push(DnType::OrganizationName, group);
     params.not_before = now - time::Duration::hours(1);
     params.not_after = now + time::Duration::hours(1);
     let signed = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
@@ -48,10 +46,7 @@ fn feed_request(
     let metadata = request.metadata_mut();
     let token = format!("Bearer {}", testing::ADMIN_TOKEN);
     metadata.insert("authorization", token.parse().unwrap());
-    metadata.insert(
-        "impersonate-user",
-        "system:kontiki:gateway:x".parse().unwrap(),
-    );
+    metadata.insert("impersonate-user", "system:kontiki:gateway:x".parse().unwrap());
     metadata.insert("impersonate-group", GATEWAYS.parse().unwrap());
     if let Some(cert) = cert {
         request.extensions_mut().insert(cert);
@@ -65,23 +60,14 @@ fn gateway() -> PeerCert {
 
 #[tokio::test]
 async fn gateway_calls_require_a_certificate_in_the_gateway_group() {
-    let service = Service::new(
-        testing::server().await,
-        Router::new(),
-        Arc::new(FakeAuthority),
-    );
+    let service = Service::new(testing::server().await, Router::new(), Arc::new(FakeAuthority));
     for (cert, code) in [
         (None, Code::Unauthenticated),
         (Some(cert("root", "system:masters")), Code::PermissionDenied),
-        (
-            Some(cert("system:node:n1", "system:nodes")),
-            Code::PermissionDenied,
-        ),
+        (Some(cert("system:node:n1", "system:nodes")), Code::PermissionDenied),
         (Some(cert(GATEWAYS, "others")), Code::PermissionDenied),
     ] {
-        let rejected = service
-            .feed(feed_request("pods", Start::Oldest, cert))
-            .await;
+        let rejected = service.feed(feed_request("pods", Start::Oldest, cert)).await;
         assert_eq!(rejected.err().unwrap().code(), code);
     }
     let opened = service.feed(feed_request("pods", Start::Oldest, Some(gateway())));
@@ -110,10 +96,7 @@ async fn feeds_deliver_past_events_current_objects_and_new_events() {
     }
     assert_eq!(received[0].r#type(), Type::Added);
     let object = received[0].object.clone().unwrap();
-    assert_eq!(
-        (object.name.as_str(), &object.labels["app"]),
-        ("a", &"a".to_owned())
-    );
+    assert_eq!((object.name.as_str(), &object.labels["app"]), ("a", &"a".to_owned()));
     assert!(!String::from_utf8_lossy(&object.json).contains("resourceVersion"));
 
     assert!(present.next().await.unwrap().unwrap().floor >= object.revision);

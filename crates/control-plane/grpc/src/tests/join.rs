@@ -20,10 +20,7 @@ use crate::join::{
 pub struct FakeAuthority;
 
 fn rejected<T: Send + 'static>() -> BoxFuture<'static, Result<T, Status>> {
-    Box::pin(ready(Err(Status::new(
-        Reason::Unauthorized,
-        "the token is not valid",
-    ))))
+    Box::pin(ready(Err(Status::new(Reason::Unauthorized, "the token is not valid"))))
 }
 
 impl JoinAuthority for FakeAuthority {
@@ -101,10 +98,8 @@ async fn joins_are_recorded_without_their_tokens() {
         server.options().clock.clone(),
     );
     for token in ["wrong-secret", "right-secret"] {
-        let request = proto::JoinNodeRequest {
-            token: token.into(),
-            ..proto::JoinNodeRequest::default()
-        };
+        let request =
+            proto::JoinNodeRequest { token: token.into(), ..proto::JoinNodeRequest::default() };
         let joined = service.join_node(tonic::Request::new(request)).await;
         assert_eq!(joined.is_ok(), token == "right-secret");
     }
@@ -113,21 +108,11 @@ async fn joins_are_recorded_without_their_tokens() {
     let summaries = lines.lines().filter_map(|line| {
         let event: Value = serde_json::from_str(line).unwrap();
         let code = event["responseStatus"]["code"].as_u64()?;
-        Some((
-            event["user"]["username"].to_string(),
-            event["requestURI"].to_string(),
-            code,
-        ))
+        Some((event["user"]["username"].to_string(), event["requestURI"].to_string(), code))
     });
-    let (user, uri) = (
-        "\"system:anonymous\"",
-        "\"/kontiki.cluster.v1.JoinService/JoinNode\"",
-    );
+    let (user, uri) = ("\"system:anonymous\"", "\"/kontiki.cluster.v1.JoinService/JoinNode\"");
     assert_eq!(
         summaries.collect::<Vec<_>>(),
-        [
-            (user.into(), uri.into(), 401),
-            (user.into(), uri.into(), 200)
-        ]
+        [(user.into(), uri.into(), 401), (user.into(), uri.into(), 200)]
     );
 }

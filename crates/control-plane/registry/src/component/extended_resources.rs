@@ -21,32 +21,18 @@ impl Component {
         pod_status: Value,
     ) -> Result<Vec<Op>, Status> {
         let claim_status = claim["status"].clone();
-        let created = written(
-            self.create(&resource_claim::KIND, claim, Ownership::AllFields)
-                .await?,
-            0,
-        )?;
+        let created =
+            written(self.create(&resource_claim::KIND, claim, Ownership::AllFields).await?, 0)?;
         let mut new = created.value();
         new["status"] = claim_status;
-        let allocated = self
-            .update(
-                &resource_claim::KIND,
-                &created,
-                new,
-                Some(Subresource::Status),
-            )
-            .await?;
-        let Some(Op::Update {
-            key, header, bytes, ..
-        }) = allocated.into_iter().next()
-        else {
+        let allocated =
+            self.update(&resource_claim::KIND, &created, new, Some(Subresource::Status)).await?;
+        let Some(Op::Update { key, header, bytes, .. }) = allocated.into_iter().next() else {
             return Err(not_written());
         };
         let mut new = stored.value();
         new["status"]["extendedResourceClaimStatus"] = pod_status;
-        let named = self
-            .update(&pod::KIND, stored, new, Some(Subresource::Status))
-            .await?;
+        let named = self.update(&pod::KIND, stored, new, Some(Subresource::Status)).await?;
         let mut ops = if named.is_empty() {
             self.bind(stored, node).await?
         } else {
@@ -60,12 +46,9 @@ impl Component {
 /// The object that these operations would store, at the revision that the next write has to expect.
 fn written(ops: Vec<Op>, revision: Revision) -> Result<Object, Status> {
     match ops.into_iter().next() {
-        Some(
-            Op::Create { key, header, bytes }
-            | Op::Update {
-                key, header, bytes, ..
-            },
-        ) => Ok(Object::new(key, revision, revision, header, bytes)),
+        Some(Op::Create { key, header, bytes } | Op::Update { key, header, bytes, .. }) => {
+            Ok(Object::new(key, revision, revision, header, bytes))
+        }
         _ => Err(not_written()),
     }
 }

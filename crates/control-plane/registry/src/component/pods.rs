@@ -42,14 +42,9 @@ impl Component {
         );
         if self.admission.handles(&write) {
             self.admission.mutate(&write, &mut binding).await?;
-            self.admission
-                .validate(&write, Some(&binding), &mut self.charges)
-                .await?;
+            self.admission.validate(&write, Some(&binding), &mut self.charges).await?;
         }
-        Ok(self
-            .registry
-            .bind(stored, &binding)?
-            .update(stored.revision))
+        Ok(self.registry.bind(stored, &binding)?.update(stored.revision))
     }
 
     /// Replaces the status of a pod with what `merge` makes of the stored one. `None` leaves it as it is.
@@ -74,13 +69,7 @@ impl Component {
             return Ok(Vec::new());
         }
         // Without the spec, validation allows no container to restart. Such updates are judged again with the whole pod.
-        let write = attributes(
-            &self.actor,
-            Operation::Update,
-            &pod::KIND,
-            STATUS,
-            &stored.key,
-        );
+        let write = attributes(&self.actor, Operation::Update, &pod::KIND, STATUS, &stored.key);
         if self.admission.handles(&write)
             || !pod::KIND.validate_status(&new, &old).is_empty()
             || outdates_digest(&stored.header, &members, &old["status"], &new["status"])
@@ -103,13 +92,7 @@ impl Component {
     /// A removal only requires the same uid, so it can follow the pod's last status update in one proposal. That is safe
     /// because a terminating pod cannot gain finalizers.
     pub async fn finish_pod_deletion(&mut self, stored: &Object) -> Result<Vec<Op>, Status> {
-        let write = attributes(
-            &self.actor,
-            Operation::Delete,
-            &pod::KIND,
-            None,
-            &stored.key,
-        );
+        let write = attributes(&self.actor, Operation::Delete, &pod::KIND, None, &stored.key);
         let bytes = stored.bytes();
         let mut members = JsonMembers::parse_nested(&bytes, &["metadata"]).map_err(malformed)?;
         let has_finalizers = members
@@ -179,9 +162,7 @@ fn record_status(
 
 /// Whether a status update may change an entry of the managed fields. It can be wrong only by saying yes.
 fn concerns_status(entry: &JsonMembers<'_>) -> bool {
-    let fields = entry
-        .text("fieldsV1")
-        .and_then(|it| str::from_utf8(it).ok());
+    let fields = entry.text("fieldsV1").and_then(|it| str::from_utf8(it).ok());
     // The writer also takes away the ownership of the managed fields themselves, which a client may have claimed.
     entry.text("subresource").is_some()
         || fields.is_none_or(|it| it.contains("f:status") || it.contains("f:managedFields"))
@@ -208,9 +189,5 @@ fn encode_status(
             header.set_field(path, &value);
         }
     }
-    Encoded::new(
-        stored.key.clone(),
-        header,
-        members.bytes().map_err(malformed)?,
-    )
+    Encoded::new(stored.key.clone(), header, members.bytes().map_err(malformed)?)
 }

@@ -27,11 +27,7 @@ impl Cluster {
     fn apply(&mut self, ops: Vec<Op>) {
         assert!(!ops.is_empty());
         let proposals = vec![Proposal::transaction(ops)];
-        let applied = self.0.apply(
-            self.0.snapshot().index() + 1,
-            1,
-            &Command::Batch { proposals },
-        );
+        let applied = self.0.apply(self.0.snapshot().index() + 1, 1, &Command::Batch { proposals });
         assert!(applied.results[0].iter().all(OpResult::is_done));
     }
 
@@ -50,10 +46,7 @@ impl Cluster {
     }
 
     fn report(&self, status: Value) -> Result<Vec<Op>, Status> {
-        ready(
-            self.agent()
-                .update_pod_status(&self.pod(), |_| Some(status)),
-        )
+        ready(self.agent().update_pod_status(&self.pod(), |_| Some(status)))
     }
 }
 
@@ -78,11 +71,7 @@ fn invalid_creates_updates_and_statuses_are_rejected() {
     let cluster = Cluster::with_pod(valid_pod());
     let mut other = invalid_pod();
     other["metadata"]["name"] = "other".into();
-    let create = ready(
-        cluster
-            .agent()
-            .create(&pod::KIND, other, Ownership::AllFields),
-    );
+    let create = ready(cluster.agent().create(&pod::KIND, other, Ownership::AllFields));
     let update = cluster.update(|pod| pod["spec"]["hostNetwork"] = true.into());
     let update_of_status = cluster.update(|pod| pod["status"]["podIPs"] = json!([{"ip": "x"}]));
     let report = cluster.report(json!({"podIPs": [{"ip": "x"}]}));
@@ -93,10 +82,7 @@ fn invalid_creates_updates_and_statuses_are_rejected() {
         (report, "status.podIPs"),
     ] {
         let error = result.unwrap_err();
-        assert!(
-            error.reason == Reason::Invalid && error.message.contains(field),
-            "{error:?}"
-        );
+        assert!(error.reason == Reason::Invalid && error.message.contains(field), "{error:?}");
     }
 }
 
@@ -104,42 +90,22 @@ fn invalid_creates_updates_and_statuses_are_rejected() {
 fn stored_invalid_pod_can_be_updated_and_deleted() {
     let mut cluster = Cluster::with_pod(invalid_pod());
     cluster.apply(cluster.report(json!({"phase": "Running"})).unwrap());
-    cluster.apply(
-        cluster
-            .update(|pod| pod["metadata"]["labels"]["b"] = "2".into())
-            .unwrap(),
-    );
+    cluster.apply(cluster.update(|pod| pod["metadata"]["labels"]["b"] = "2".into()).unwrap());
 
     let old = cluster.pod().value();
     let mut new = old.clone();
     new["spec"]["containers"][0]["image"] = "other".into();
     let registry = cluster.agent().registry;
-    registry
-        .validate_update(&pod::KIND, None, new.clone(), &old)
-        .unwrap();
+    registry.validate_update(&pod::KIND, None, new.clone(), &old).unwrap();
     new["metadata"]["labels"]["a"] = "y".repeat(64).into();
-    let error = registry
-        .validate_update(&pod::KIND, None, new, &old)
-        .unwrap_err();
-    assert!(
-        error.message.contains("yyy") && !error.message.contains("requests"),
-        "{error:?}"
-    );
+    let error = registry.validate_update(&pod::KIND, None, new, &old).unwrap_err();
+    assert!(error.message.contains("yyy") && !error.message.contains("requests"), "{error:?}");
 
     cluster.apply(
-        ready(
-            cluster
-                .agent()
-                .delete(&pod::KIND, &cluster.pod(), None, None, |_| ()),
-        )
-        .unwrap(),
+        ready(cluster.agent().delete(&pod::KIND, &cluster.pod(), None, None, |_| ())).unwrap(),
     );
     cluster.apply(ready(cluster.agent().finish_pod_deletion(&cluster.pod())).unwrap());
-    cluster.apply(
-        cluster
-            .update(|pod| pod["metadata"]["finalizers"] = json!([]))
-            .unwrap(),
-    );
+    cluster.apply(cluster.update(|pod| pod["metadata"]["finalizers"] = json!([])).unwrap());
     assert_eq!(cluster.0.snapshot().count(PODS), 0);
 }
 
@@ -149,12 +115,8 @@ fn partial_status_update_equals_a_full_one() {
     let status = json!({"phase": "Running", "podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.1"}]});
     let mut new = cluster.pod().value();
     new["status"] = status.clone();
-    let full = ready(cluster.agent().update(
-        &pod::KIND,
-        &cluster.pod(),
-        new,
-        Some(Subresource::Status),
-    ));
+    let full =
+        ready(cluster.agent().update(&pod::KIND, &cluster.pod(), new, Some(Subresource::Status)));
     assert_eq!(cluster.report(status).unwrap(), full.unwrap());
 }
 
@@ -210,15 +172,7 @@ fn update_has_the_same_result_without_decoding_the_stored_managed_fields() {
         (|_| (), 0),
         (|pod| pod["metadata"]["labels"]["a"] = "2".into(), 1),
         (|pod| pod["status"]["phase"] = "Running".into(), 1),
-        (
-            |pod| {
-                _ = pod["metadata"]["managedFields"]
-                    .as_array_mut()
-                    .unwrap()
-                    .pop()
-            },
-            1,
-        ),
+        (|pod| _ = pod["metadata"]["managedFields"].as_array_mut().unwrap().pop(), 1),
     ];
     for (edit, n_ops) in edits {
         let mut new = cluster.pod().value();
@@ -315,10 +269,7 @@ fn events_have_the_same_bytes_with_managed_fields_as_text() {
     let optional = [
         ("type", json!("Warning")),
         ("reason", json!("")),
-        (
-            "message",
-            json!("\",\"metadata\":{\"name\":\"x\"}\\\n\u{0}é"),
-        ),
+        ("message", json!("\",\"metadata\":{\"name\":\"x\"}\\\n\u{0}é")),
         ("count", json!(3)),
         ("firstTimestamp", json!("2026-01-01T00:00:00Z")),
         ("source", json!({"component": "kubelet", "host": "n\"1"})),

@@ -37,10 +37,7 @@ pub(crate) fn outline_like(stored: &Object, new: &Value) -> Option<Value> {
     let outline = |entry: &Value| {
         let fields = entry.as_object()?.iter();
         let kept = fields.filter(|(name, _)| *name != "fieldsV1");
-        Some(Value::Object(
-            kept.map(|(name, value)| (name.clone(), value.clone()))
-                .collect(),
-        ))
+        Some(Value::Object(kept.map(|(name, value)| (name.clone(), value.clone())).collect()))
     };
     let entries: Option<Vec<Value>> = sent.as_array()?.iter().map(outline).collect();
     let mut old = members.to_value().ok()?;
@@ -126,12 +123,12 @@ mod tests {
                 .filter(|_| depth == 0 || random.below(2) == 0)
                 .map(|(name, field)| (name.to_string(), sample(&field.schema, random, depth + 1)))
                 .collect(),
-            Schema::Map(item) => (0..random.below(4))
-                .map(|_| (text(), sample(item, random, depth + 1)))
-                .collect(),
-            Schema::List(list) => (0..random.below(4))
-                .map(|_| sample(&list.item, random, depth + 1))
-                .collect(),
+            Schema::Map(item) => {
+                (0..random.below(4)).map(|_| (text(), sample(item, random, depth + 1))).collect()
+            }
+            Schema::List(list) => {
+                (0..random.below(4)).map(|_| sample(&list.item, random, depth + 1)).collect()
+            }
             Schema::Bool => (random.below(2) == 0).into(),
             Schema::Int32 | Schema::Int64 | Schema::Double => (random.below(3) * 5).into(),
             Schema::Any | Schema::Deduced => json!({"a": {"b": [text()]}}),
@@ -182,10 +179,6 @@ mod tests {
         let mut exported = object;
         FieldManager::new(kind, "other", TIME).update(None, &mut exported);
         assert!(!assert_same_bytes(kind, "m", exported));
-        assert!(!assert_same_bytes(
-            kind,
-            "m",
-            json!({"metadata": {"name": "a"}})
-        ));
+        assert!(!assert_same_bytes(kind, "m", json!({"metadata": {"name": "a"}})));
     }
 }

@@ -48,10 +48,7 @@ fn balanced_ports(service: &Object) -> Arc<BalancedPorts> {
     let Ok(ports) = service.project(|service| {
         let value = service.value();
         let ports = value["status"]["loadBalancer"]["ingress"][0]["ports"].as_array();
-        let numbers = ports
-            .into_iter()
-            .flatten()
-            .filter_map(|it| it["port"].as_u64());
+        let numbers = ports.into_iter().flatten().filter_map(|it| it["port"].as_u64());
         Ok::<_, Infallible>(BalancedPorts(numbers.collect()))
     });
     ports
@@ -90,10 +87,7 @@ impl<'a> Allocator<'a> {
     fn is_balanced(&self, port: &str) -> bool {
         let balanced = self.balanced.get_or_init(|| {
             let (own, mut ports) = (Meta::new(&self.service).uid(), BTreeSet::new());
-            for service in self
-                .snapshot
-                .by_field(SERVICES, "spec.type", "LoadBalancer")
-            {
+            for service in self.snapshot.by_field(SERVICES, "spec.type", "LoadBalancer") {
                 if *service.header.uid != *own {
                     ports.extend(balanced_ports(&service).0.iter().copied());
                 }
@@ -132,9 +126,8 @@ impl<'a> Allocator<'a> {
         let range = self.registry.service_ranges.node_ports.clone();
         let (start, end) = (u32::from(*range.start()), u32::from(*range.end()));
         let low = 86.min((end - start) / 32);
-        let port = self.pick(NODE_PORT_CLAIMS, low, end - start + 1, |offset| {
-            (start + offset).to_string()
-        });
+        let port = self
+            .pick(NODE_PORT_CLAIMS, low, end - start + 1, |offset| (start + offset).to_string());
         port.and_then(|port| port.parse().ok())
             .ok_or_else(|| Status::internal("failed to allocate a nodePort: range is full"))
     }
@@ -150,11 +143,7 @@ impl<'a> Allocator<'a> {
         let random = (0..RANDOM_ATTEMPTS).map(|_| low + self.random().below(span) as u32);
         let picks: Vec<u32> = random.filter(|offset| *offset < end).collect();
         let first = if resource == CLUSTER_IP_CLAIMS { 1 } else { 0 };
-        let mut names = picks
-            .into_iter()
-            .chain(low.max(first)..end)
-            .chain(first..low)
-            .map(name);
+        let mut names = picks.into_iter().chain(low.max(first)..end).chain(first..low).map(name);
         let found = names.find(|name| self.is_free(resource, name))?;
         self.picked.insert(found.clone());
         Some(found)
@@ -224,41 +213,23 @@ impl<'a> Allocator<'a> {
         let meta = Meta::new(&self.service);
         let (uid, owner) = (meta.uid(), format!("{}/{}", meta.namespace(), meta.name()));
         let named = |allocations: &Allocations| -> BTreeSet<(&'static ResourceId, String)> {
-            let ips = allocations
-                .ips
-                .iter()
-                .map(|ip| (CLUSTER_IP_CLAIMS, ip.clone()));
-            ips.chain(
-                allocations
-                    .ports
-                    .iter()
-                    .map(|port| (NODE_PORT_CLAIMS, port.to_string())),
-            )
-            .collect()
+            let ips = allocations.ips.iter().map(|ip| (CLUSTER_IP_CLAIMS, ip.clone()));
+            ips.chain(allocations.ports.iter().map(|port| (NODE_PORT_CLAIMS, port.to_string())))
+                .collect()
         };
         let (before, after) = (named(before), named(after));
         let mut ops = Vec::new();
         for (resource, name) in after.difference(&before) {
-            let header = Header {
-                uid: Arc::from(uid),
-                ..Header::default()
-            };
+            let header = Header { uid: Arc::from(uid), ..Header::default() };
             let bytes = Bytes::from(json!({"service": owner}).to_string());
-            ops.push(Op::Create {
-                key: Key::new(*resource, "", name.as_str()),
-                header,
-                bytes,
-            });
+            ops.push(Op::Create { key: Key::new(*resource, "", name.as_str()), header, bytes });
         }
         for (resource, name) in before.difference(&after) {
             let held = self.snapshot.find(resource, "", name);
             // Only release claims that belong to this Service.
             if held.is_some_and(|held| *held.header.uid == *uid) {
                 let key = Key::new(*resource, "", name.as_str());
-                ops.push(Op::Delete {
-                    key,
-                    pre: Precondition::uid(uid),
-                });
+                ops.push(Op::Delete { key, pre: Precondition::uid(uid) });
             }
         }
         ops

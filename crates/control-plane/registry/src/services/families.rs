@@ -21,11 +21,8 @@ pub(super) fn resolve(
     }
     // If the cluster gains or loses a family, a Service only changes when its own fields do.
     let fields = ["ipFamilyPolicy", "clusterIPs", "ipFamilies"];
-    let is_same = old.is_some_and(|old| {
-        fields
-            .iter()
-            .all(|field| old["spec"][*field] == spec[*field])
-    });
+    let is_same =
+        old.is_some_and(|old| fields.iter().all(|field| old["spec"][*field] == spec[*field]));
     if is_same && spec["ipFamilyPolicy"] == "PreferDualStack" {
         return Ok(());
     }

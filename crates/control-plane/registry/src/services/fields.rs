@@ -22,19 +22,13 @@ impl Allocations {
         let mut allocations = Self::default();
         if needs_cluster_ip(service) {
             let all = addresses(service);
-            allocations
-                .ips
-                .extend(all.into_iter().filter(|ip| ip != "None"));
+            allocations.ips.extend(all.into_iter().filter(|ip| ip != "None"));
         }
         if may_have_node_ports(service) {
-            let ports = ports(service)
-                .iter()
-                .filter_map(|port| node_port(&port["nodePort"]));
+            let ports = ports(service).iter().filter_map(|port| node_port(&port["nodePort"]));
             allocations.ports.extend(ports);
         }
-        allocations
-            .ports
-            .extend(node_port(&service["spec"]["healthCheckNodePort"]));
+        allocations.ports.extend(node_port(&service["spec"]["healthCheckNodePort"]));
         allocations
     }
 
@@ -72,16 +66,11 @@ fn addresses(service: &Value) -> Vec<String> {
 }
 
 fn ports(service: &Value) -> &[Value] {
-    service["spec"]["ports"]
-        .as_array()
-        .map_or(&[], Vec::as_slice)
+    service["spec"]["ports"].as_array().map_or(&[], Vec::as_slice)
 }
 
 fn node_port(value: &Value) -> Option<u16> {
-    value
-        .as_u64()
-        .and_then(|port| u16::try_from(port).ok())
-        .filter(|port| *port > 0)
+    value.as_u64().and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0)
 }
 
 pub(super) fn needs_cluster_ip(service: &Value) -> bool {
@@ -111,9 +100,7 @@ fn needs_health_check_port(service: &Value) -> bool {
 }
 
 fn spec_mut(service: &mut Value) -> &mut Map<String, Value> {
-    service["spec"]
-        .as_object_mut()
-        .expect("`allocate` checked that the spec is an object")
+    service["spec"].as_object_mut().expect("`allocate` checked that the spec is an object")
 }
 
 /// Keeps the allocated fields that an update omits, and drops those that the new type does not use.
@@ -154,23 +141,15 @@ fn keep_field(new: &mut Value, old: &Value, field: &str) {
 
 /// A port without a node port gets that of the old port of the same number and protocol.
 fn keep_node_ports(new: &mut Value, old: &Value) {
-    let taken: BTreeSet<u16> = ports(new)
-        .iter()
-        .filter_map(|p| node_port(&p["nodePort"]))
-        .collect();
+    let taken: BTreeSet<u16> =
+        ports(new).iter().filter_map(|p| node_port(&p["nodePort"])).collect();
     let Some(list) = new["spec"]["ports"].as_array_mut() else {
         return;
     };
     // Reversed, so that the first of several equal ports wins.
-    let existing: HashMap<_, _> = ports(old)
-        .iter()
-        .rev()
-        .map(|port| (port_key(port), port))
-        .collect();
-    for port in list
-        .iter_mut()
-        .filter(|port| requested_port(&port["nodePort"]).is_none())
-    {
+    let existing: HashMap<_, _> =
+        ports(old).iter().rev().map(|port| (port_key(port), port)).collect();
+    for port in list.iter_mut().filter(|port| requested_port(&port["nodePort"]).is_none()) {
         let same = existing.get(&port_key(port));
         let found = same.and_then(|other| node_port(&other["nodePort"]));
         if let Some(found) = found.filter(|found| !taken.contains(found)) {
@@ -280,16 +259,10 @@ fn fill_ips(
         spec.entry("clusterIPs").or_insert_with(|| json!(["None"]));
         return Ok(());
     }
-    if let Some(idx) = requested
-        .iter()
-        .position(|ip| ip.parse::<IpAddr>().is_err())
-    {
+    if let Some(idx) = requested.iter().position(|ip| ip.parse::<IpAddr>().is_err()) {
         let detail = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
-        let error = FieldError::invalid(
-            format!("spec.clusterIPs[{idx}]"),
-            requested[idx].as_str(),
-            detail,
-        );
+        let error =
+            FieldError::invalid(format!("spec.clusterIPs[{idx}]"), requested[idx].as_str(), detail);
         return Err(allocator.invalid_fields(&[error]));
     }
     let families = new["spec"]["ipFamilies"].as_array().cloned();

@@ -79,11 +79,7 @@ impl Network {
     fn new((address, prefix): (IpAddr, u8)) -> Self {
         let bits = if address.is_ipv4() { 32 } else { 128 };
         let size = 1_u32.checked_shl(bits - u32::from(prefix).min(bits));
-        Self {
-            address,
-            prefix,
-            last: size.unwrap_or(u32::MAX).saturating_sub(1),
-        }
+        Self { address, prefix, last: size.unwrap_or(u32::MAX).saturating_sub(1) }
     }
 
     /// The address at an offset.

@@ -15,10 +15,7 @@ fn groups(api: &ApiServer) -> Vec<(String, Vec<Delegation>)> {
         if local.has_group(&delegation.group) {
             continue;
         }
-        match groups
-            .iter_mut()
-            .find(|(group, _)| *group == delegation.group)
-        {
+        match groups.iter_mut().find(|(group, _)| *group == delegation.group) {
             Some((_, versions)) => versions.push(delegation),
             None => groups.push((delegation.group.clone(), vec![delegation])),
         }
@@ -56,11 +53,7 @@ pub fn openapi_spec(api: &ApiServer, path: &str) -> Option<Arc<OpenApiDocument>>
 /// Appends the aggregated groups to an `APIGroupList`.
 pub fn extend_group_list(api: &ApiServer, mut document: Value) -> Value {
     if let Some(list) = document["groups"].as_array_mut() {
-        list.extend(
-            groups(api)
-                .iter()
-                .map(|(group, versions)| api_group(group, versions)),
-        );
+        list.extend(groups(api).iter().map(|(group, versions)| api_group(group, versions)));
     }
     document
 }
@@ -73,11 +66,7 @@ pub fn extend_discovery_list(api: &ApiServer, document: impl Fn() -> Value) -> O
     }
     let mut document = document();
     if let Some(items) = document["items"].as_array_mut() {
-        items.extend(
-            groups
-                .iter()
-                .map(|(group, versions)| item(api, group, versions)),
-        );
+        items.extend(groups.iter().map(|(group, versions)| item(api, group, versions)));
     }
     Some(document)
 }
@@ -99,16 +88,11 @@ fn item(api: &ApiServer, group: &str, versions: &[Delegation]) -> Value {
 
 /// Converts an `APIResourceList` into `APIResourceDiscovery` entries.
 fn resources(group: &str, version: &str, list: &Value) -> Vec<Value> {
-    let all = list["resources"]
-        .as_array()
-        .map(Vec::as_slice)
-        .unwrap_or_default();
+    let all = list["resources"].as_array().map(Vec::as_slice).unwrap_or_default();
     let kind_of = |resource: &Value| {
         let field = |name: &str| resource[name].as_str().filter(|value| !value.is_empty());
-        let (group, version) = (
-            field("group").unwrap_or(group),
-            field("version").unwrap_or(version),
-        );
+        let (group, version) =
+            (field("group").unwrap_or(group), field("version").unwrap_or(version));
         json!({"group": group, "version": version, "kind": resource["kind"]})
     };
     let mut entries: Vec<Value> = Vec::new();
@@ -141,9 +125,7 @@ fn resources(group: &str, version: &str, list: &Value) -> Vec<Value> {
     }
     for entry in &mut entries {
         if entry["subresources"].as_array().is_some_and(Vec::is_empty) {
-            entry
-                .as_object_mut()
-                .map(|entry| entry.remove("subresources"));
+            entry.as_object_mut().map(|entry| entry.remove("subresources"));
         }
     }
     entries

@@ -69,11 +69,7 @@ impl OpenApi {
             paths.insert(path, json!({"serverRelativeURL": url}));
         }
         let encoding = Encoding::new(headers, accept::negotiate_plain(headers)?, None);
-        Ok(respond::value(
-            StatusCode::OK,
-            &json!({"paths": Value::Object(paths)}),
-            encoding,
-        ))
+        Ok(respond::value(StatusCode::OK, &json!({"paths": Value::Object(paths)}), encoding))
     }
 
     /// `/openapi/v3/api/v1`, `/openapi/v3/apis/GROUP/VERSION`.
@@ -89,13 +85,7 @@ impl OpenApi {
             return Ok(respond::text(StatusCode::NOT_FOUND, "404 page not found\n"));
         };
         let path = path_of(group, version);
-        Ok(serve_document(
-            &document.bytes,
-            &document.hash,
-            &path,
-            headers,
-            query,
-        ))
+        Ok(serve_document(&document.bytes, &document.hash, &path, headers, query))
     }
 }
 
@@ -141,28 +131,16 @@ fn build_document(
     let current_kinds = || kinds_of(kinds, group, version);
     if let Some(previous) = previous
         && previous.kinds.len() == current_kinds().count()
-        && previous
-            .kinds
-            .iter()
-            .zip(current_kinds())
-            .all(|(a, b)| a.ptr_eq(b))
+        && previous.kinds.iter().zip(current_kinds()).all(|(a, b)| a.ptr_eq(b))
     {
         return Arc::clone(previous);
     }
     let bytes = kontiki_kinds::openapi::openapi_v3(kinds, group, version).to_string();
     let hash = hex::encode_upper(Sha256::digest(&bytes));
     let kinds = current_kinds().cloned().collect();
-    Arc::new(Document {
-        bytes: bytes.into(),
-        hash,
-        kinds,
-    })
+    Arc::new(Document { bytes: bytes.into(), hash, kinds })
 }
 
 fn path_of(group: &str, version: &str) -> String {
-    if group.is_empty() {
-        format!("api/{version}")
-    } else {
-        format!("apis/{group}/{version}")
-    }
+    if group.is_empty() { format!("api/{version}") } else { format!("apis/{group}/{version}") }
 }

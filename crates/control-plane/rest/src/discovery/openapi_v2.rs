@@ -57,11 +57,7 @@ impl OpenApiV2 {
         let json = Bytes::from(document.to_string());
         let etag = format!("\"{}\"", hex::encode_upper(Sha256::digest(&json)));
         let protobuf = gnostic::encode(&document).into();
-        let encodings = Arc::new(Encodings {
-            json,
-            protobuf,
-            etag,
-        });
+        let encodings = Arc::new(Encodings { json, protobuf, etag });
         *cache = Some(Cache {
             kinds: kinds.clone(),
             aggregated: hashes,
@@ -81,12 +77,7 @@ impl OpenApiV2 {
         if wants_protobuf(headers) {
             respond::with_etag(headers, &encodings.etag, PROTOBUF, &encodings.protobuf)
         } else {
-            respond::with_etag(
-                headers,
-                &encodings.etag,
-                "application/json",
-                &encodings.json,
-            )
+            respond::with_etag(headers, &encodings.etag, "application/json", &encodings.json)
         }
     }
 }
@@ -149,12 +140,8 @@ fn path(source: &Value) -> Value {
 
 fn operation(source: &Value) -> Value {
     let mut operation = source.as_object().cloned().unwrap_or_default();
-    let mut parameters: Vec<Value> = source["parameters"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .map(parameter)
-        .collect();
+    let mut parameters: Vec<Value> =
+        source["parameters"].as_array().into_iter().flatten().map(parameter).collect();
     if let Some(body) = operation.remove("requestBody") {
         let consumes: Vec<&String> = fields(&body["content"]).map(|(name, _)| name).collect();
         operation.insert("consumes".into(), json!(consumes));
@@ -320,10 +307,7 @@ mod tests {
         let document: Value =
             serde_json::from_slice(&encodings.encodings(&Kinds::built_in(), &[]).json).unwrap();
         let definition = &document["definitions"]["io.k8s.api.apps.v1.Deployment"];
-        assert_eq!(
-            definition["x-kubernetes-group-version-kind"][0]["kind"],
-            "Deployment"
-        );
+        assert_eq!(definition["x-kubernetes-group-version-kind"][0]["kind"], "Deployment");
         let patch = &document["paths"]["/api/v1/namespaces/{name}"]["patch"];
         let parameters = patch["parameters"].as_array().unwrap();
         assert!(parameters.iter().any(|p| p["name"] == "fieldValidation"));

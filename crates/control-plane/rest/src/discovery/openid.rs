@@ -12,10 +12,7 @@ const CACHE: HeaderValue = HeaderValue::from_static("public, max-age=3600");
 
 /// `/openid/v1/jwks`.
 pub fn jwks(api: &ApiServer) -> Response {
-    document(
-        "application/jwk-set+json",
-        api.options().issuer.jwks().to_string(),
-    )
+    document("application/jwk-set+json", api.options().issuer.jwks().to_string())
 }
 
 /// `/.well-known/openid-configuration`.

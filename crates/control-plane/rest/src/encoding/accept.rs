@@ -56,11 +56,7 @@ pub enum EndpointType {
 
 impl EndpointType {
     pub fn for_type(api_version: &str, kind: &str) -> Self {
-        if protobuf::supports(api_version, kind) {
-            Self::BuiltIn
-        } else {
-            Self::Custom
-        }
+        if protobuf::supports(api_version, kind) { Self::BuiltIn } else { Self::Custom }
     }
 
     pub fn for_kind(kind: &Kind) -> Self {
@@ -149,11 +145,8 @@ pub fn clauses(headers: &HeaderMap) -> Vec<Clause<'_>> {
 
 fn parse_clause(text: &str) -> Clause<'_> {
     let mut parts = text.split(';').map(str::trim);
-    let mut clause = Clause {
-        media_type: parts.next().unwrap_or(""),
-        weight: 1.0,
-        ..Clause::default()
-    };
+    let mut clause =
+        Clause { media_type: parts.next().unwrap_or(""), weight: 1.0, ..Clause::default() };
     for (key, value) in parts.filter_map(|part| part.split_once('=')) {
         match key {
             "as" => clause.kind = value,
@@ -214,11 +207,7 @@ fn match_clause(clause: &Clause<'_>, endpoint: EndpointType) -> Option<Negotiate
             "v1beta1" => "meta.k8s.io/v1beta1",
             _ => "meta.k8s.io/v1",
         };
-        Some(Negotiated {
-            format,
-            transform,
-            meta_version,
-        })
+        Some(Negotiated { format, transform, meta_version })
     })
 }
 
@@ -304,10 +293,7 @@ mod tests {
                 "application/vnd.kubernetes.protobuf;stream=watch",
                 Some((Format::Protobuf, Transform::Object)),
             ),
-            (
-                metadata,
-                Some((Format::Protobuf, Transform::PartialMetadataList)),
-            ),
+            (metadata, Some((Format::Protobuf, Transform::PartialMetadataList))),
             (protobuf_table, Some((Format::Json, Transform::Table))),
             (
                 "application/json;q=0.5,application/vnd.kubernetes.protobuf;q=0.9",
@@ -320,24 +306,14 @@ mod tests {
             ("application/yaml;stream=watch", None),
             ("application/json;stream=radio", None),
             ("application/json;sv=v1", None),
-            (
-                "application/vnd.kubernetes.protobuf;as=Table;v=v1;g=meta.k8s.io",
-                None,
-            ),
-            (
-                "application/json;as=Nonsense;v=v1;g=x, application/json",
-                Some(Default::default()),
-            ),
+            ("application/vnd.kubernetes.protobuf;as=Table;v=v1;g=meta.k8s.io", None),
+            ("application/json;as=Nonsense;v=v1;g=x, application/json", Some(Default::default())),
             ("text/html, */*;q=0.8", Some(Default::default())),
             ("application/json;stream=watch", Some(Default::default())),
             ("text/html", None),
             ("application/json;as=Table;v=v9;g=meta.k8s.io", None),
         ] {
-            assert_eq!(
-                negotiated(accept, EndpointType::BuiltIn),
-                expected,
-                "{accept}"
-            );
+            assert_eq!(negotiated(accept, EndpointType::BuiltIn), expected, "{accept}");
         }
         let nothing = negotiate(&HeaderMap::new(), EndpointType::BuiltIn);
         assert_eq!(nothing.unwrap(), Negotiated::default());
@@ -362,9 +338,7 @@ mod tests {
         assert_eq!(negotiate_error_format(&headers("text/html")), Format::Json);
         let rejected = negotiate(&headers("text/html"), EndpointType::BuiltIn).unwrap_err();
         assert!(
-            rejected
-                .message
-                .ends_with("application/yaml, application/vnd.kubernetes.protobuf")
+            rejected.message.ends_with("application/yaml, application/vnd.kubernetes.protobuf")
         );
         assert_eq!(
             stream_not_acceptable(EndpointType::BuiltIn).message,

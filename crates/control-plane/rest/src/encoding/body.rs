@@ -26,9 +26,7 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Reads a whole body. An oversized body is rejected by its `Content-Length`, or else as soon as it exceeds the limit.
 pub async fn read(headers: &HeaderMap, mut body: Body) -> Result<Bytes, Status> {
     // As upstream, compressed bodies are not supported: a small body could expand to a very large one.
-    if let Some(encoding) = headers
-        .get(CONTENT_ENCODING)
-        .filter(|encoding| *encoding != "identity")
+    if let Some(encoding) = headers.get(CONTENT_ENCODING).filter(|encoding| *encoding != "identity")
     {
         discard(body, DISCARD_BYTES).await;
         return Err(Status::new(

@@ -31,10 +31,7 @@ pub struct ExpectedType<'a> {
 }
 
 impl ExpectedType<'_> {
-    pub const DELETE_OPTIONS: Self = Self {
-        api_version: "meta.k8s.io/v1",
-        kind: "DeleteOptions",
-    };
+    pub const DELETE_OPTIONS: Self = Self { api_version: "meta.k8s.io/v1", kind: "DeleteOptions" };
 
     /// The supported media types, as a list for error messages.
     fn accepted(self) -> String {
@@ -77,10 +74,7 @@ impl BodyFormat {
 
 /// The `type/subtype` of `Content-Type` as sent, or an empty string without that header.
 pub fn media_type(headers: &HeaderMap) -> &str {
-    let value = headers
-        .get(CONTENT_TYPE)
-        .and_then(|value| value.to_str().ok())
-        .unwrap_or("");
+    let value = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");
     value.split(';').next().unwrap_or("").trim()
 }
 
@@ -107,10 +101,7 @@ fn protobuf_decode_error(error: &protobuf::Error, expected: &str, bytes: &[u8]) 
             format!("{kind} in version \"{version}\" cannot be handled as a {expected}: {error}")
         }
         None => {
-            let quoted = match (
-                bytes.len(),
-                hex::encode(&bytes[..bytes.len().min(QUOTED_BYTES)]),
-            ) {
+            let quoted = match (bytes.len(), hex::encode(&bytes[..bytes.len().min(QUOTED_BYTES)])) {
                 (0, _) => "<empty>".to_owned(),
                 (n_bytes, quoted) if n_bytes > QUOTED_BYTES => format!("{quoted} ..."),
                 (_, quoted) => quoted,
@@ -132,10 +123,7 @@ pub fn to_yaml(value: &Value) -> Result<Vec<u8>, Status> {
 mod tests {
     use super::*;
 
-    const POD: ExpectedType<'_> = ExpectedType {
-        api_version: "v1",
-        kind: "Pod",
-    };
+    const POD: ExpectedType<'_> = ExpectedType { api_version: "v1", kind: "Pod" };
 
     fn rejected(bytes: &[u8], format: BodyFormat) -> bool {
         matches!(format.decode(bytes, POD), Err(status) if status.reason == Reason::BadRequest)
@@ -147,10 +135,7 @@ mod tests {
         assert!(rejected(deep.as_bytes(), BodyFormat::Json));
         assert!(rejected(deep.as_bytes(), BodyFormat::Yaml));
         assert!(rejected("- ".repeat(100_000).as_bytes(), BodyFormat::Yaml));
-        assert!(rejected(
-            "{\"a\":".repeat(100_000).as_bytes(),
-            BodyFormat::Yaml
-        ));
+        assert!(rejected("{\"a\":".repeat(100_000).as_bytes(), BodyFormat::Yaml));
     }
 
     #[test]
@@ -160,10 +145,7 @@ mod tests {
             headers.insert(CONTENT_TYPE, text.parse().unwrap());
             BodyFormat::from_headers(&headers, POD).map_err(|status| status.message)
         };
-        assert_eq!(
-            format_of("application/json; charset=utf-8"),
-            Ok(BodyFormat::Json)
-        );
+        assert_eq!(format_of("application/json; charset=utf-8"), Ok(BodyFormat::Json));
         assert_eq!(format_of("application/yaml"), Ok(BodyFormat::Yaml));
         assert_eq!(format_of(protobuf::MEDIA_TYPE), Ok(BodyFormat::Protobuf));
         let rejected = format_of("text/plain").unwrap_err();
@@ -171,22 +153,12 @@ mod tests {
             "accepted media types include: application/json, application/yaml, \
              application/vnd.kubernetes.protobuf"
         ));
-        let custom = ExpectedType {
-            api_version: "stable.example.com/v1",
-            kind: "CronTab",
-        };
+        let custom = ExpectedType { api_version: "stable.example.com/v1", kind: "CronTab" };
         let mut headers = HeaderMap::new();
-        assert_eq!(
-            BodyFormat::from_headers(&headers, custom),
-            Ok(BodyFormat::Json)
-        );
+        assert_eq!(BodyFormat::from_headers(&headers, custom), Ok(BodyFormat::Json));
         headers.insert(CONTENT_TYPE, protobuf::MEDIA_TYPE.parse().unwrap());
         let rejected = BodyFormat::from_headers(&headers, custom).unwrap_err();
-        assert!(
-            rejected
-                .message
-                .ends_with("application/json, application/yaml")
-        );
+        assert!(rejected.message.ends_with("application/json, application/yaml"));
     }
 
     #[test]

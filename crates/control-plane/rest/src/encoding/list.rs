@@ -39,11 +39,7 @@ pub async fn encode(
     if size_bytes <= CHUNK_BYTES {
         let json: Vec<u8> = chunks.flatten().collect();
         let content_type = encoding.format.content_type();
-        return Ok(respond::with_body(
-            StatusCode::OK,
-            content_type,
-            Body::from(json),
-        ));
+        return Ok(respond::with_body(StatusCode::OK, content_type, Body::from(json)));
     }
     Ok(streamed(chunks.map(Ok), size_bytes, encoding))
 }
@@ -92,10 +88,8 @@ fn streamed(
 ) -> Response {
     let content_type = encoding.format.content_type();
     if encoding.gzip && size_bytes > GZIP_THRESHOLD_BYTES {
-        let compressed = GzipChunks {
-            chunks,
-            encoder: Some(GzEncoder::new(Vec::new(), Compression::fast())),
-        };
+        let compressed =
+            GzipChunks { chunks, encoder: Some(GzEncoder::new(Vec::new(), Compression::fast())) };
         let mut response = respond::with_body(StatusCode::OK, content_type, body(compressed));
         respond::mark_gzip(&mut response);
         return response;
@@ -104,9 +98,8 @@ fn streamed(
 }
 
 fn body(chunks: impl Iterator<Item = Result<Vec<u8>, Status>> + Send + 'static) -> Body {
-    let chunks = chunks
-        .filter(|chunk| !matches!(chunk, Ok(chunk) if chunk.is_empty()))
-        .map(|chunk| {
+    let chunks =
+        chunks.filter(|chunk| !matches!(chunk, Ok(chunk) if chunk.is_empty())).map(|chunk| {
             chunk.map(Bytes::from).map_err(|status| {
                 tracing::error!(%status, "aborting a list response");
                 std::io::Error::other(status)
@@ -129,13 +122,7 @@ impl Chunks {
         let mut head = Vec::new();
         transformer.write_list_head(&metadata(&page), &mut head);
         let items = page.items.iter_lazy();
-        Self {
-            head: Some(head),
-            items,
-            transformer,
-            is_first: true,
-            is_done: false,
-        }
+        Self { head: Some(head), items, transformer, is_first: true, is_done: false }
     }
 }
 

@@ -36,23 +36,13 @@ pub struct Encoding {
 impl Encoding {
     /// Without a `pretty` parameter, output is indented for curl, Wget and browsers, as upstream does.
     pub fn new(headers: &HeaderMap, format: Format, pretty: Option<bool>) -> Self {
-        let text = |name| {
-            headers
-                .get(name)
-                .and_then(|value| value.to_str().ok())
-                .unwrap_or("")
-        };
+        let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or("");
         let agent = text(USER_AGENT);
-        let is_interactive = ["curl", "Wget", "Mozilla/5.0"]
-            .iter()
-            .any(|name| agent.starts_with(name));
+        let is_interactive =
+            ["curl", "Wget", "Mozilla/5.0"].iter().any(|name| agent.starts_with(name));
         let mut encodings = text(ACCEPT_ENCODING).split(',').map(str::trim);
         let gzip = encodings.any(|encoding| encoding.split(';').next() == Some("gzip"));
-        Self {
-            format,
-            pretty: pretty.unwrap_or(is_interactive),
-            gzip,
-        }
+        Self { format, pretty: pretty.unwrap_or(is_interactive), gzip }
     }
 
     /// Whether stored bytes can be sent as they are.
@@ -70,12 +60,7 @@ pub fn value(code: StatusCode, value: &Value, encoding: Encoding) -> Response {
         Format::Json => Ok(value.to_string().into_bytes()),
     };
     match bytes {
-        Ok(bytes) => buffered(
-            code,
-            encoding.format.content_type(),
-            bytes.into(),
-            encoding.gzip,
-        ),
+        Ok(bytes) => buffered(code, encoding.format.content_type(), bytes.into(), encoding.gzip),
         Err(error) => status(&error),
     }
 }
@@ -168,9 +153,7 @@ pub fn mark_gzip(response: &mut Response) {
 pub fn with_body(code: StatusCode, content_type: &'static str, body: Body) -> Response {
     let mut response = Response::new(body);
     *response.status_mut() = code;
-    response
-        .headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 
@@ -183,24 +166,12 @@ pub fn status(status: &Status) -> Response {
     let code =
         StatusCode::from_u16(status.http_code()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let json = status.to_json();
-    let mut response = with_body(
-        code,
-        Format::Json.content_type(),
-        Body::from(json.to_string()),
-    );
+    let mut response = with_body(code, Format::Json.content_type(), Body::from(json.to_string()));
     response.extensions_mut().insert(ErrorStatus(json));
-    let retry_after = status
-        .details
-        .as_ref()
-        .map_or(0, |details| details.retry_after_seconds);
-    let overloaded = matches!(
-        status.reason,
-        Reason::TooManyRequests | Reason::ServiceUnavailable
-    );
+    let retry_after = status.details.as_ref().map_or(0, |details| details.retry_after_seconds);
+    let overloaded = matches!(status.reason, Reason::TooManyRequests | Reason::ServiceUnavailable);
     if retry_after > 0 || overloaded {
-        response
-            .headers_mut()
-            .insert(RETRY_AFTER, HeaderValue::from(retry_after.max(1)));
+        response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(retry_after.max(1)));
     }
     if let Some(details) = &status.details {
         add_warnings(&mut response, &details.warnings);
@@ -214,10 +185,7 @@ struct ErrorStatus(Value);
 
 /// The `Status` of an error response, or `None` for a successful one.
 pub fn error_status(response: &Response) -> Option<&Value> {
-    response
-        .extensions()
-        .get::<ErrorStatus>()
-        .map(|ErrorStatus(json)| json)
+    response.extensions().get::<ErrorStatus>().map(|ErrorStatus(json)| json)
 }
 
 /// Re-encodes the body of an error response. Other responses are already in the negotiated format.
@@ -293,10 +261,7 @@ mod tests {
     #[test]
     fn warning_headers_are_escaped() {
         let header = warning_header("unknown field \"spec.a\\b\"\r\nSet-Cookie: x");
-        assert_eq!(
-            header,
-            r#"299 - "unknown field \"spec.a\\b\"  Set-Cookie: x""#
-        );
+        assert_eq!(header, r#"299 - "unknown field \"spec.a\\b\"  Set-Cookie: x""#);
     }
 
     #[test]
@@ -320,22 +285,13 @@ mod tests {
         );
         let response = status(&Status::new(Reason::ServiceUnavailable, "no leader"));
         assert_eq!(response.headers()[RETRY_AFTER], "1");
-        assert!(
-            !status(&Status::bad_request("x"))
-                .headers()
-                .contains_key(RETRY_AFTER)
-        );
+        assert!(!status(&Status::bad_request("x")).headers().contains_key(RETRY_AFTER));
     }
 
     #[test]
     fn only_large_bodies_are_compressed_and_only_if_accepted() {
         let is_gzip = |n_bytes, gzip| {
-            let response = buffered(
-                StatusCode::OK,
-                "text/plain",
-                vec![b'a'; n_bytes].into(),
-                gzip,
-            );
+            let response = buffered(StatusCode::OK, "text/plain", vec![b'a'; n_bytes].into(), gzip);
             response.headers().contains_key(CONTENT_ENCODING)
         };
         assert!(is_gzip(GZIP_THRESHOLD_BYTES + 1, true));

@@ -38,11 +38,7 @@ impl Transformer {
         query: &Query,
         now_unix_ms: u64,
     ) -> Result<Self, Status> {
-        let accept::Negotiated {
-            transform,
-            meta_version,
-            ..
-        } = negotiated;
+        let accept::Negotiated { transform, meta_version, .. } = negotiated;
         let include_param = query.get("includeObject").unwrap_or("");
         let include = match IncludeObject::parse(include_param) {
             None if transform == accept::Transform::Table => {
@@ -52,13 +48,7 @@ impl Transformer {
             }
             parsed => parsed.unwrap_or(IncludeObject::Metadata),
         };
-        Ok(Self {
-            kind,
-            transform,
-            meta_version,
-            include,
-            now_unix_ms,
-        })
+        Ok(Self { kind, transform, meta_version, include, now_unix_ms })
     }
 
     /// Appends a single object, for a response or a watch event.
@@ -127,11 +117,9 @@ impl Transformer {
     /// The `apiVersion`, the kind of an item, and the kind of the list.
     pub fn types(&self) -> (&str, String, String) {
         match self.transform {
-            accept::Transform::Object => (
-                self.kind.api_version(),
-                self.kind.kind().to_owned(),
-                self.kind.list_kind(),
-            ),
+            accept::Transform::Object => {
+                (self.kind.api_version(), self.kind.kind().to_owned(), self.kind.list_kind())
+            }
             accept::Transform::Table => {
                 (self.meta_version, "TableRow".to_owned(), "Table".to_owned())
             }

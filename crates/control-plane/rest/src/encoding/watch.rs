@@ -92,10 +92,7 @@ pub fn frames(
     events: WatchStream,
     encoder: EventEncoder,
 ) -> impl Stream<Item = Bytes> + Send + 'static {
-    Frames {
-        events: events.fuse(),
-        encoder,
-    }
+    Frames { events: events.fuse(), encoder }
 }
 
 type Event = Result<WatchEvent, Status>;
@@ -148,11 +145,7 @@ impl EventEncoder {
             }
             Bytes::from(frame)
         };
-        let Transformer {
-            transform,
-            meta_version,
-            ..
-        } = self.transformer;
+        let Transformer { transform, meta_version, .. } = self.transformer;
         match object(event) {
             // Not shared for Tables, because their rows contain ages.
             Some(object) if transform != Transform::Table => {
@@ -184,10 +177,9 @@ fn write_payload(event: &Event, transformer: &Transformer, out: &mut Vec<u8>) {
         Ok(
             WatchEvent::Added(object) | WatchEvent::Modified(object) | WatchEvent::Deleted(object),
         ) => transformer.write(object, out),
-        Ok(WatchEvent::Bookmark {
-            revision,
-            initial_end,
-        }) => write_bookmark(*revision, *initial_end, transformer, out),
+        Ok(WatchEvent::Bookmark { revision, initial_end }) => {
+            write_bookmark(*revision, *initial_end, transformer, out)
+        }
         Err(status) => out.extend_from_slice(status.to_json().to_string().as_bytes()),
     }
 }
@@ -290,23 +282,14 @@ mod tests {
         frame_cache: &Arc<FrameCache>,
     ) -> Vec<Bytes> {
         let kind = built_in::by_resource(PODS).unwrap().clone();
-        let negotiated = Negotiated {
-            transform,
-            ..Negotiated::default()
-        };
+        let negotiated = Negotiated { transform, ..Negotiated::default() };
         let query = Query::parse(None).unwrap();
         let transformer = Transformer::new(kind, negotiated, &query, 0).unwrap();
-        let changes: Vec<Event> = objects
-            .iter()
-            .cloned()
-            .map(|object| Ok(WatchEvent::Modified(object)))
-            .collect();
+        let changes: Vec<Event> =
+            objects.iter().cloned().map(|object| Ok(WatchEvent::Modified(object))).collect();
         let changes = stream::iter(changes).boxed();
-        let encoder = EventEncoder {
-            transformer,
-            format: Format::Json,
-            frame_cache: frame_cache.clone(),
-        };
+        let encoder =
+            EventEncoder { transformer, format: Format::Json, frame_cache: frame_cache.clone() };
         frames(changes, encoder).collect().await
     }
 

@@ -59,9 +59,7 @@ async fn forward_request(
     if !delegation.is_available {
         return Ok(unavailable());
     }
-    let client = request
-        .extensions_mut()
-        .remove::<hyper::upgrade::OnUpgrade>();
+    let client = request.extensions_mut().remove::<hyper::upgrade::OnUpgrade>();
     let outgoing = upstream_request(request, &context.user);
     let peer = state.api.peer_of(delegation);
     let mut response = match state.api.exchange(&peer, outgoing).await {
@@ -108,9 +106,7 @@ fn upstream_request(request: Request, user: &User) -> http::Request<Body> {
 fn must_not_forward(name: &HeaderName) -> bool {
     let text = name.as_str();
     [AUTHORIZATION, HOST].contains(name)
-        || ["x-remote-", "impersonate-"]
-            .iter()
-            .any(|prefix| text.starts_with(prefix))
+        || ["x-remote-", "impersonate-"].iter().any(|prefix| text.starts_with(prefix))
 }
 
 /// Adds the request headers from which the aggregated server authenticates the user.

@@ -92,11 +92,9 @@ async fn serve_non_resource(
         Route::Invalid(status) => Err(status.clone()),
         Route::Unknown => aggregated_document(state, parsed, &request),
         Route::VolumeBackups => match &state.volume_backups {
-            Some(handler) => Ok(respond::with_body(
-                StatusCode::OK,
-                "application/json",
-                handler(request),
-            )),
+            Some(handler) => {
+                Ok(respond::with_body(StatusCode::OK, "application/json", handler(request)))
+            }
             None => not_found(),
         },
         _ if !matches!(*request.method(), Method::GET | Method::HEAD) => {
@@ -154,13 +152,9 @@ async fn document(
             let aggregated_specs = state.api.openapi_documents();
             Ok(state.openapi_v2.serve(&kinds, &aggregated_specs, headers))
         }
-        Route::OpenApiIndex => state
-            .openapi
-            .index(&kinds, &state.api.openapi_documents(), headers),
+        Route::OpenApiIndex => state.openapi.index(&kinds, &state.api.openapi_documents(), headers),
         Route::OpenApi(group, version) => {
-            state
-                .openapi
-                .document(&kinds, (group, version), headers, query)
+            state.openapi.document(&kinds, (group, version), headers, query)
         }
         Route::Resource(_)
         | Route::History

@@ -24,9 +24,7 @@ pub async fn overview(
         return Err(path::method_not_allowed());
     }
     let (namespace, options) = (query.text("namespace"), options(query)?);
-    let changes = state
-        .api
-        .recent_changes(context, namespace.as_deref(), &options);
+    let changes = state.api.recent_changes(context, namespace.as_deref(), &options);
     let body = changes.await?.to_string();
     Ok(respond::with_body(StatusCode::OK, JSON, body.into()))
 }
@@ -39,9 +37,7 @@ pub async fn of_collection(
 ) -> Result<Response, Status> {
     let (selector, token) = (query.text("fieldSelector"), query.text("continue"));
     let (selector, token, options) = (selector.as_deref(), token.as_deref(), options(query)?);
-    let page = state
-        .api
-        .history(context, target, selector, token, &options);
+    let page = state.api.history(context, target, selector, token, &options);
     Ok(respond::with_body(StatusCode::OK, JSON, page.await?.into()))
 }
 

@@ -64,9 +64,7 @@ pub async fn serve(State(state): State<Arc<AppState>>, request: Request) -> Resp
         pages::isolate(headers);
     }
     headers.insert(AUDIT_ID, id);
-    headers
-        .entry(CACHE_CONTROL)
-        .or_insert(HeaderValue::from_static("no-cache, private"));
+    headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache, private"));
     response
 }
 
@@ -145,10 +143,7 @@ async fn run_chain(
     if !is_long_running {
         observe_request(verb, start.elapsed());
     }
-    labels.observe(
-        response.status().as_u16(),
-        (!is_long_running).then(|| start.elapsed()),
-    );
+    labels.observe(response.status().as_u16(), (!is_long_running).then(|| start.elapsed()));
     audit::finish(trail, response, is_long_running)
 }
 
@@ -160,11 +155,7 @@ async fn authenticate(
 ) -> Result<Context, Status> {
     let websocket_token = token::take(&mut parts.headers);
     let headers = &parts.headers;
-    let text = |name| {
-        headers
-            .get(name)
-            .and_then(|value: &HeaderValue| value.to_str().ok())
-    };
+    let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
     let cert = parts.extensions.get::<PeerCert>();
     let bearer = text(AUTHORIZATION).and_then(|value| {
         let (scheme, token) = value.split_once(' ')?;
@@ -185,18 +176,12 @@ async fn authenticate(
             Err(status) => return Err(status),
         },
     };
-    Ok(Context {
-        user,
-        user_agent,
-        ..Context::default()
-    })
+    Ok(Context { user, user_agent, ..Context::default() })
 }
 
 /// Switches to the impersonated user, if the request has impersonation headers and is authorized to use them.
 fn impersonate(state: &AppState, headers: &HeaderMap, context: &mut Context) -> Result<(), Status> {
-    let headers = headers
-        .iter()
-        .map(|(name, value)| (name.as_str(), value.as_bytes()));
+    let headers = headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
     if let Some(impersonation) = Impersonation::read(headers)? {
         let user = state.api.impersonate(&context.user, impersonation)?;
         context.audit.set_impersonated_user(&user);
@@ -218,15 +203,10 @@ async fn with_flow_control(
         return with_timeout(state, parsed, context, request).await;
     }
     let verb = parsed.verb(&parts.method);
-    let page_size = parsed
-        .query
-        .get("limit")
-        .and_then(|limit| limit.parse().ok());
+    let page_size = parsed.query.get("limit").and_then(|limit| limit.parse().ok());
     let (path, target) = (parts.uri.path(), parsed.target());
-    let (classification, seat) = state
-        .api
-        .acquire_seat(&context, verb, path, target, page_size)
-        .await;
+    let (classification, seat) =
+        state.api.acquire_seat(&context, verb, path, target, page_size).await;
     let mut response = match seat {
         // The seat is released when the response begins. A slowly read response or an established watch only holds a snapshot
         // and causes no work.
@@ -236,10 +216,9 @@ async fn with_flow_control(
         }
         Err(status) => respond::status(&status),
     };
-    for (name, uid) in [
-        (FLOW_SCHEMA, &classification.schema_uid),
-        (PRIORITY_LEVEL, &classification.level_uid),
-    ] {
+    for (name, uid) in
+        [(FLOW_SCHEMA, &classification.schema_uid), (PRIORITY_LEVEL, &classification.level_uid)]
+    {
         if let Ok(uid) = HeaderValue::from_str(uid)
             && !uid.is_empty()
         {
@@ -265,10 +244,8 @@ async fn with_timeout(
         .timeout
         .filter(|timeout| !timeout.is_zero())
         .map_or(REQUEST_TIMEOUT, |timeout| timeout.min(REQUEST_TIMEOUT));
-    tokio::time::timeout(timeout, handler)
-        .await
-        .unwrap_or_else(|_| {
-            let message = "Timeout: request did not complete within the allotted timeout";
-            respond::status(&Status::new(Reason::Timeout, message))
-        })
+    tokio::time::timeout(timeout, handler).await.unwrap_or_else(|_| {
+        let message = "Timeout: request did not complete within the allotted timeout";
+        respond::status(&Status::new(Reason::Timeout, message))
+    })
 }

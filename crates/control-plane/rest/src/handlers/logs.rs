@@ -35,9 +35,5 @@ pub fn serve(started: Result<LogStream, Status>) -> Result<Response, Status> {
             std::io::Error::other(status)
         })
     });
-    Ok(respond::with_body(
-        StatusCode::OK,
-        "text/plain",
-        Body::from_stream(stream),
-    ))
+    Ok(respond::with_body(StatusCode::OK, "text/plain", Body::from_stream(stream)))
 }

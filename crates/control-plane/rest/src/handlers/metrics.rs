@@ -33,11 +33,7 @@ pub(super) fn labels<'a>(parsed: &'a ParsedRequest, parts: &Parts) -> Request<'a
 }
 
 fn respond(text: String) -> Response {
-    respond::with_body(
-        StatusCode::OK,
-        "text/plain; version=0.0.4; charset=utf-8",
-        text.into(),
-    )
+    respond::with_body(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text.into())
 }
 
 /// Appends a metric with the samples `(labels, value)`.
@@ -57,24 +53,14 @@ fn write(
 pub(crate) fn serve() -> Response {
     let mut text = METRICS.render();
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
-    let n_tasks = tokio::runtime::Handle::current()
-        .metrics()
-        .num_alive_tasks();
+    let n_tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
     for (description, value) in [
         (
-            [
-                "process_cpu_seconds_total",
-                "counter",
-                "CPU time of this process.",
-            ],
+            ["process_cpu_seconds_total", "counter", "CPU time of this process."],
             cpu_seconds(&read("/proc/self/stat")),
         ),
         (
-            [
-                "process_resident_memory_bytes",
-                "gauge",
-                "Resident memory of this process.",
-            ],
+            ["process_resident_memory_bytes", "gauge", "Resident memory of this process."],
             resident_bytes(&read("/proc/self/status")),
         ),
         (
@@ -86,11 +72,7 @@ pub(crate) fn serve() -> Response {
             Some(n_tasks as f64),
         ),
     ] {
-        write(
-            &mut text,
-            description,
-            value.map(|value| (String::new(), value)),
-        );
+        write(&mut text, description, value.map(|value| (String::new(), value)));
     }
     let labels = format!(
         "{{major=\"1\",minor=\"{MINOR}\",git_version=\"{VERSION}+kontiki.{}\"}}",
@@ -98,11 +80,7 @@ pub(crate) fn serve() -> Response {
     );
     write(
         &mut text,
-        [
-            "kubernetes_build_info",
-            "gauge",
-            "1, with the version in its labels.",
-        ],
+        ["kubernetes_build_info", "gauge", "1, with the version in its labels."],
         [(labels, 1.0)],
     );
     respond(text)
@@ -116,26 +94,13 @@ pub(super) async fn serve_slis(checks: &[Check]) -> Response {
     }
     let mut samples = Vec::new();
     for (name, is_live, has_passed) in results {
-        for endpoint in ["healthz", "readyz"]
-            .into_iter()
-            .chain(is_live.then_some("livez"))
-        {
-            samples.push((
-                format!("{{name=\"{name}\",type=\"{endpoint}\"}}"),
-                f64::from(has_passed),
-            ));
+        for endpoint in ["healthz", "readyz"].into_iter().chain(is_live.then_some("livez")) {
+            samples
+                .push((format!("{{name=\"{name}\",type=\"{endpoint}\"}}"), f64::from(has_passed)));
         }
     }
     let mut text = String::new();
-    write(
-        &mut text,
-        [
-            "kubernetes_healthcheck",
-            "gauge",
-            "1 if a health check passes.",
-        ],
-        samples,
-    );
+    write(&mut text, ["kubernetes_healthcheck", "gauge", "1 if a health check passes."], samples);
     respond(text)
 }
 
@@ -147,9 +112,7 @@ fn cpu_seconds(stat: &str) -> Option<f64> {
 }
 
 fn resident_bytes(status: &str) -> Option<f64> {
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmRSS:"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     Some(line.split_whitespace().next()?.parse::<f64>().ok()? * 1024.0)
 }
 
@@ -163,10 +126,7 @@ mod tests {
             cpu_seconds("7 (a) b) S 1 7 7 0 -1 4194560 90 0 0 0 250 50 9 9 20 0"),
             Some(3.0)
         );
-        assert_eq!(
-            resident_bytes("VmHWM:\t 9 kB\nVmRSS:\t    2 kB\n"),
-            Some(2048.0)
-        );
+        assert_eq!(resident_bytes("VmHWM:\t 9 kB\nVmRSS:\t    2 kB\n"), Some(2048.0));
         assert_eq!((cpu_seconds(""), resident_bytes("")), (None, None));
     }
 }

@@ -56,11 +56,7 @@ pub async fn serve(
     // Authorize first, as upstream does: an unauthorized user learns nothing else, and the body is not read.
     let verb = parsed.verb(request.method());
     let (target, selector) = (&resource.target, parsed.field_selector(verb));
-    if let Err(status) = state
-        .api
-        .preauthorize(&mut context, verb, target, selector)
-        .await
-    {
+    if let Err(status) = state.api.preauthorize(&mut context, verb, target, selector).await {
         // After an upgrade request, the client's next bytes are not HTTP, so the connection has to be closed.
         return if request.headers().contains_key(UPGRADE) {
             Ok(streams::reject(&status))
@@ -69,11 +65,7 @@ pub async fn serve(
         };
     }
     check_method(request.method(), resource)?;
-    if resource
-        .target
-        .subresource
-        .is_some_and(Subresource::is_connect)
-    {
+    if resource.target.subresource.is_some_and(Subresource::is_connect) {
         return Ok(Box::pin(streams::serve(state, resource, parsed, context, request)).await);
     }
     let is_log = resource.target.subresource == Some(Subresource::Log);
@@ -150,11 +142,7 @@ fn check_method(method: &Method, resource: &Resource) -> Result<(), Status> {
         }
         None => &[Method::GET, Method::POST],
     };
-    if allowed.contains(method) {
-        Ok(())
-    } else {
-        Err(path::method_not_allowed())
-    }
+    if allowed.contains(method) { Ok(()) } else { Err(path::method_not_allowed()) }
 }
 
 impl<'a> ResourceRequest<'a> {
@@ -304,9 +292,7 @@ impl<'a> ResourceRequest<'a> {
         let (api_version, kind) = ("", "");
         let body = format.decode(&bytes, ExpectedType { api_version, kind })?;
         let api = &self.state.api;
-        let written = api
-            .patch(&self.context, self.target(), patch, body, &options)
-            .await?;
+        let written = api.patch(&self.context, self.target(), patch, body, &options).await?;
         Ok(self.write_response(&written))
     }
 
@@ -333,11 +319,7 @@ impl<'a> ResourceRequest<'a> {
             return Ok(response);
         }
         let written = api.delete(&self.context, self.target(), &options).await?;
-        let code = if written.accepted {
-            StatusCode::ACCEPTED
-        } else {
-            StatusCode::OK
-        };
+        let code = if written.accepted { StatusCode::ACCEPTED } else { StatusCode::OK };
         let mut response = self.encode(code, &written.object);
         respond::add_warnings(&mut response, &written.warnings);
         Ok(response)
@@ -352,20 +334,13 @@ impl<'a> ResourceRequest<'a> {
             Some(subresource) => subresource_kind(kind, subresource),
             None => (kind.group(), kind.version(), kind.kind()),
         };
-        let expected = ExpectedType {
-            api_version: &group_version(group, version),
-            kind,
-        };
+        let expected = ExpectedType { api_version: &group_version(group, version), kind };
         let format = BodyFormat::from_headers(&self.headers, expected)?;
         format.decode(&body::read(&self.headers, request_body).await?, expected)
     }
 
     fn write_response(&self, written: &WriteResponse) -> Response {
-        let code = if written.created {
-            StatusCode::CREATED
-        } else {
-            StatusCode::OK
-        };
+        let code = if written.created { StatusCode::CREATED } else { StatusCode::OK };
         let mut response = self.encode(code, &written.object);
         respond::add_warnings(&mut response, &written.warnings);
         response
@@ -419,12 +394,9 @@ fn patch_type(headers: &HeaderMap, query: &Query) -> Result<(PatchType, BodyForm
         "application/json-patch+json" => (PatchType::Json, BodyFormat::Json),
         "application/merge-patch+json" => (PatchType::Merge, BodyFormat::Json),
         "application/strategic-merge-patch+json" => (PatchType::Strategic, BodyFormat::Json),
-        "application/apply-patch+yaml" => (
-            PatchType::Apply {
-                force: query.flag("force"),
-            },
-            BodyFormat::Yaml,
-        ),
+        "application/apply-patch+yaml" => {
+            (PatchType::Apply { force: query.flag("force") }, BodyFormat::Yaml)
+        }
         _ => {
             return Err(codec::unsupported_media_type(
                 "application/json-patch+json, application/merge-patch+json, \

@@ -81,10 +81,7 @@ async fn follow(
 ) -> Result<(), Status> {
     let missing = || Status::internal("CustomResourceDefinition is not a built-in kind");
     let kind = by_resource(CUSTOM_RESOURCE_DEFINITIONS).ok_or_else(missing)?;
-    let mut chunks = replicas
-        .feed(kind.clone(), Start::CurrentState)
-        .await?
-        .chunks;
+    let mut chunks = replicas.feed(kind.clone(), Start::CurrentState).await?.chunks;
     let mut objects = Objects::new();
     while let Some(chunk) = chunks.next().await {
         let chunk = chunk?;

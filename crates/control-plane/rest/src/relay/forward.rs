@@ -30,9 +30,7 @@ pub async fn forward_request(
     let extensions = request.extensions_mut();
     let client = Client {
         cert: extensions.remove::<PeerCert>(),
-        peer: extensions
-            .remove::<ConnectInfo<SocketAddr>>()
-            .map(|info| info.0),
+        peer: extensions.remove::<ConnectInfo<SocketAddr>>().map(|info| info.0),
         continues_watch,
     };
     let upgraded = extensions.remove::<hyper::upgrade::OnUpgrade>();

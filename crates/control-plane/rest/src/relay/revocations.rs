@@ -35,13 +35,9 @@ pub async fn follow_revocations(replicas: Arc<dyn Replicas>, connections: OpenCo
         connections.close_if(|cert| !cert.is_current(now_unix_ms));
         match polled {
             Ok(Ok(Some(Changes { records }))) => {
-                last_revision = records
-                    .last()
-                    .map_or(last_revision, |record| record.revision);
-                let by_name: HashMap<_, _> = records
-                    .iter()
-                    .map(|record| (&*record.name, record))
-                    .collect();
+                last_revision = records.last().map_or(last_revision, |record| record.revision);
+                let by_name: HashMap<_, _> =
+                    records.iter().map(|record| (&*record.name, record)).collect();
                 connections.close_if(|cert| {
                     let record = cert.name().and_then(|name| by_name.get(name));
                     record.is_some_and(|record| record.voids(cert))

@@ -113,12 +113,10 @@ impl Rings {
 
     async fn open(self: &Arc<Self>, kind: &Kind) -> Result<Arc<Ring>, Status> {
         let timed_out = |_| Status::new(Reason::Timeout, "timed out opening a feed");
-        let feed = tokio::time::timeout(
-            OPEN_TIMEOUT,
-            self.replicas.feed(kind.clone(), Start::Oldest),
-        )
-        .await
-        .map_err(timed_out)??;
+        let feed =
+            tokio::time::timeout(OPEN_TIMEOUT, self.replicas.feed(kind.clone(), Start::Oldest))
+                .await
+                .map_err(timed_out)??;
         let ring = Arc::new(Ring {
             relay: self.histories.open(feed.start_revision),
             _gauge: GaugeGuard::new(),
@@ -139,11 +137,7 @@ impl Rings {
 }
 
 fn ring_key(kind: &Kind) -> RingKey {
-    (
-        kind.group().to_owned(),
-        kind.version().to_owned(),
-        kind.plural().to_owned(),
-    )
+    (kind.group().to_owned(), kind.version().to_owned(), kind.plural().to_owned())
 }
 
 /// The background task that fills one ring.

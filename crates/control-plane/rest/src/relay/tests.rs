@@ -63,10 +63,7 @@ impl FakeReplicas {
 
     fn reachable(&self) -> Result<(), Status> {
         if self.is_down.load(Ordering::SeqCst) {
-            return Err(Status::new(
-                Reason::ServiceUnavailable,
-                "no replica is reachable",
-            ));
+            return Err(Status::new(Reason::ServiceUnavailable, "no replica is reachable"));
         }
         Ok(())
     }
@@ -181,11 +178,7 @@ async fn via_gateway_and_direct(
             .get("content-type")
             .map_or("", |value| value.to_str().unwrap())
             .to_owned();
-        responses.push((
-            response.status().as_u16(),
-            content_type,
-            bytes(response).await,
-        ));
+        responses.push((response.status().as_u16(), content_type, bytes(response).await));
     }
     responses.try_into().unwrap()
 }
@@ -228,33 +221,22 @@ async fn gateway_responses_match_replica_responses() {
             via_gateway_and_direct(&gateway, || request(method, path, accept, token, body)).await;
         assert_eq!(forwarded, direct, "{method} {path} {accept}");
     }
-    assert_eq!(
-        gateway.replicas.n_feeds.load(Ordering::SeqCst),
-        0,
-        "no watch was established"
-    );
+    assert_eq!(gateway.replicas.n_feeds.load(Ordering::SeqCst), 0, "no watch was established");
 }
 
 #[tokio::test]
 async fn writes_are_forwarded_with_the_client_identity() {
     let gateway = Gateway::new().await;
     let pod = testing::pod("b").to_string();
-    let created = gateway
-        .send(request("POST", PODS, "*/*", ADMIN_TOKEN, &pod))
-        .await;
+    let created = gateway.send(request("POST", PODS, "*/*", ADMIN_TOKEN, &pod)).await;
     assert_eq!(created.status(), StatusCode::CREATED);
     assert!(created.headers().contains_key("audit-id"));
-    let rejected = gateway
-        .send(request("POST", PODS, "*/*", PLAIN_TOKEN, &pod))
-        .await;
+    let rejected = gateway.send(request("POST", PODS, "*/*", PLAIN_TOKEN, &pod)).await;
     assert_eq!(rejected.status(), StatusCode::FORBIDDEN);
     let mut impersonating = request("GET", PODS, "*/*", ADMIN_TOKEN, "");
     let headers = impersonating.headers_mut();
     headers.insert("impersonate-user", "jane".parse().unwrap());
-    assert_eq!(
-        gateway.send(impersonating).await.status(),
-        StatusCode::FORBIDDEN
-    );
+    assert_eq!(gateway.send(impersonating).await.status(), StatusCode::FORBIDDEN);
     // A client cannot bypass authorization by forging the gateway's header.
     let mut forged = get("/api/v1/pods?watch=1", "*/*", PLAIN_TOKEN);
     let headers = forged.headers_mut();
@@ -311,8 +293,5 @@ async fn replica_span_is_a_child_of_the_gateway_span() {
     let (replica, outer) = (spans.recv().await.unwrap(), spans.recv().await.unwrap());
     assert_eq!(outer.parent_span_id.to_string(), "b7ad6b7169203331");
     assert_eq!(replica.parent_span_id, outer.span_context.span_id());
-    assert_eq!(
-        replica.span_context.trace_id(),
-        outer.span_context.trace_id()
-    );
+    assert_eq!(replica.span_context.trace_id(), outer.span_context.trace_id());
 }

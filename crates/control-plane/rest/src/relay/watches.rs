@@ -95,9 +95,7 @@ impl PreparedWatch {
         initial: Response,
     ) -> Result<Response, Status> {
         let relay = ring.relay.clone();
-        let events = shared
-            .watches
-            .follow(relay, &self.target, &self.options, from)?;
+        let events = shared.watches.follow(relay, &self.target, &self.options, from)?;
         let encoder = watch::EventEncoder {
             transformer: self.transformer,
             format: self.format,

@@ -40,10 +40,8 @@ pub fn resolve(
     version: &str,
     rest: &[&str],
 ) -> Result<Resource, Status> {
-    let segments: Vec<Cow<'_, str>> = rest
-        .iter()
-        .map(|segment| urlencoded::decode(segment))
-        .collect::<Result<_, _>>()?;
+    let segments: Vec<Cow<'_, str>> =
+        rest.iter().map(|segment| urlencoded::decode(segment)).collect::<Result<_, _>>()?;
     let segments: Vec<&str> = segments.iter().map(Cow::as_ref).collect();
     let (watch, segments) = match segments.as_slice() {
         ["watch", rest @ ..] => (true, rest),
@@ -77,19 +75,12 @@ fn target(kinds: &Kinds, group: &str, version: &str, segments: &[&str]) -> Optio
             if !tail.is_empty() && subresource != Subresource::Proxy {
                 return None;
             }
-            (
-                *name,
-                kind.has_subresource(subresource)
-                    .then_some(Some(subresource))?,
-            )
+            (*name, kind.has_subresource(subresource).then_some(Some(subresource))?)
         }
     };
     let namespaced_path = !namespace.is_empty();
-    let matches_scope = if namespaced_path {
-        kind.namespaced()
-    } else {
-        !kind.namespaced() || name.is_empty()
-    };
+    let matches_scope =
+        if namespaced_path { kind.namespaced() } else { !kind.namespaced() || name.is_empty() };
     let no_empty_segment = rest.iter().take(2).all(|segment| !segment.is_empty());
     (matches_scope && no_empty_segment).then(|| Target {
         kind: kind.clone(),
@@ -108,11 +99,8 @@ fn is_subresource_of(kinds: &Kinds, plural: &str, segment: &str) -> bool {
 
 /// Upstream's 404 for an unknown resource in a known group version.
 pub fn resource_not_found() -> Status {
-    Status::new(
-        Reason::NotFound,
-        "the server could not find the requested resource",
-    )
-    .with_details(Details::default())
+    Status::new(Reason::NotFound, "the server could not find the requested resource")
+        .with_details(Details::default())
 }
 
 /// Whether a path belongs to a built-in group. Upstream's router handles these itself, even for unknown versions.
@@ -141,22 +129,12 @@ mod tests {
     fn resolved(path: &str) -> Option<Resolved> {
         let (group, rest) = match path.strip_prefix("/api/v1/") {
             Some(rest) => ("", rest),
-            None => path
-                .strip_prefix("/apis/")
-                .unwrap()
-                .split_once("/v1/")
-                .unwrap(),
+            None => path.strip_prefix("/apis/").unwrap().split_once("/v1/").unwrap(),
         };
         let rest: Vec<&str> = rest.trim_end_matches('/').split('/').collect();
         let Resource { target, watch } = resolve(&Kinds::built_in(), group, "v1", &rest).ok()?;
         let resource = target.kind.resource().to_string();
-        Some((
-            resource,
-            target.namespace,
-            target.name,
-            target.subresource,
-            watch,
-        ))
+        Some((resource, target.namespace, target.name, target.subresource, watch))
     }
 
     #[test]
@@ -169,17 +147,11 @@ mod tests {
             ("/api/v1/namespaces/a/pods", target("pods", "a", "")),
             ("/api/v1/namespaces/a/pods/x", target("pods", "a", "x")),
             ("/api/v1/namespaces/a/pods/x/", target("pods", "a", "x")),
-            (
-                "/api/v1/namespaces/a/pods/x%2Fy",
-                target("pods", "a", "x/y"),
-            ),
+            ("/api/v1/namespaces/a/pods/x%2Fy", target("pods", "a", "x/y")),
             ("/api/v1/namespaces", target("namespaces", "", "")),
             ("/api/v1/namespaces/a", target("namespaces", "", "a")),
             ("/api/v1/nodes/n", target("nodes", "", "n")),
-            (
-                "/apis/apps/v1/namespaces/a/deployments/d",
-                target("deployments.apps", "a", "d"),
-            ),
+            ("/apis/apps/v1/namespaces/a/deployments/d", target("deployments.apps", "a", "d")),
             ("/api/v1/pods/x", None),
             ("/api/v1/namespaces/a/nodes/n", None),
             ("/api/v1/namespaces/a/foos", None),
@@ -203,10 +175,7 @@ mod tests {
         for path in ["proxy", "proxy/", "proxy/a//b", "proxy/status"] {
             let path = format!("/api/v1/namespaces/a/pods/https:x:1/{path}");
             let (_, _, name, subresource, _) = resolved(&path).unwrap();
-            assert_eq!(
-                (&*name, subresource),
-                ("https:x:1", Some(Subresource::Proxy))
-            );
+            assert_eq!((&*name, subresource), ("https:x:1", Some(Subresource::Proxy)));
         }
         assert!(resolved("/api/v1/watch/namespaces/a/pods").unwrap().4);
         assert!(resolved("/api/v1/watch/namespaces/a/pods/x/status").is_none());

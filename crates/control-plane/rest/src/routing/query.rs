@@ -26,25 +26,17 @@ impl Query {
 
     /// The first value of a parameter.
     pub fn get(&self, key: &str) -> Option<&str> {
-        self.0
-            .iter()
-            .find(|(name, _)| name == key)
-            .map(|(_, value)| value.as_str())
+        self.0.iter().find(|(name, _)| name == key).map(|(_, value)| value.as_str())
     }
 
     /// All values of a repeated parameter.
     pub fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
-        self.0
-            .iter()
-            .filter(move |(name, _)| name == key)
-            .map(|(_, value)| value.as_str())
+        self.0.iter().filter(move |(name, _)| name == key).map(|(_, value)| value.as_str())
     }
 
     /// The first value of a parameter, unless it is empty.
     pub fn text(&self, key: &str) -> Option<String> {
-        self.get(key)
-            .filter(|value| !value.is_empty())
-            .map(str::to_owned)
+        self.get(key).filter(|value| !value.is_empty()).map(str::to_owned)
     }
 
     /// Parses a boolean like `Convert_Slice_string_To_bool`: anything but `false` and `0` is true.
@@ -57,16 +49,14 @@ impl Query {
         let Some(text) = self.get(key).filter(|text| !text.is_empty()) else {
             return Ok(None);
         };
-        text.parse()
-            .map(Some)
-            .map_err(|error: std::num::ParseIntError| {
-                use std::num::IntErrorKind::{NegOverflow, PosOverflow};
-                let reason = match error.kind() {
-                    PosOverflow | NegOverflow => "value out of range",
-                    _ => "invalid syntax",
-                };
-                Status::bad_request(format!("strconv.ParseInt: parsing {text:?}: {reason}"))
-            })
+        text.parse().map(Some).map_err(|error: std::num::ParseIntError| {
+            use std::num::IntErrorKind::{NegOverflow, PosOverflow};
+            let reason = match error.kind() {
+                PosOverflow | NegOverflow => "value out of range",
+                _ => "invalid syntax",
+            };
+            Status::bad_request(format!("strconv.ParseInt: parsing {text:?}: {reason}"))
+        })
     }
 
     pub fn pretty(&self) -> Option<bool> {
@@ -79,9 +69,7 @@ impl Query {
             return Ok(None);
         };
         let invalid = || {
-            Status::bad_request(format!(
-                "invalid timeout specified in the request URL: {text:?}"
-            ))
+            Status::bad_request(format!("invalid timeout specified in the request URL: {text:?}"))
         };
         parse_go_duration(text).map(Some).ok_or_else(invalid)
     }
@@ -119,9 +107,7 @@ fn parse_go_duration(text: &str) -> Option<Duration> {
 }
 
 pub fn get_options(query: &Query) -> GetOptions {
-    GetOptions {
-        resource_version: query.text("resourceVersion"),
-    }
+    GetOptions { resource_version: query.text("resourceVersion") }
 }
 
 /// Parses the options of list and deletecollection.
@@ -168,18 +154,14 @@ pub fn list_options(query: &Query) -> Result<ListOptions, Status> {
 }
 
 pub fn watch_options(query: &Query) -> Result<WatchOptions, Status> {
-    let timeout = query
-        .number("timeoutSeconds")?
-        .and_then(|seconds| u64::try_from(seconds).ok());
+    let timeout = query.number("timeoutSeconds")?.and_then(|seconds| u64::try_from(seconds).ok());
     let options = WatchOptions {
         label_selector: query.text("labelSelector"),
         field_selector: query.text("fieldSelector"),
         resource_version: query.text("resourceVersion"),
         bookmarks: query.flag("allowWatchBookmarks"),
         send_initial_events: query.get("sendInitialEvents").map(parse_bool),
-        timeout: timeout
-            .filter(|seconds| *seconds > 0)
-            .map(Duration::from_secs),
+        timeout: timeout.filter(|seconds| *seconds > 0).map(Duration::from_secs),
     };
     let mut errors = Vec::new();
     let match_param = query.text(MATCH);
@@ -259,10 +241,7 @@ mod tests {
     fn list_option_errors_match_upstream() {
         let prefix = "ListOptions.meta.k8s.io \"\" is invalid: ";
         for (text, message) in [
-            (
-                "limit=abc",
-                "strconv.ParseInt: parsing \"abc\": invalid syntax".to_owned(),
-            ),
+            ("limit=abc", "strconv.ParseInt: parsing \"abc\": invalid syntax".to_owned()),
             (
                 "limit=99999999999999999999",
                 "strconv.ParseInt: parsing \"99999999999999999999\": value out of range".into(),
@@ -286,18 +265,11 @@ mod tests {
                 ),
             ),
         ] {
-            assert_eq!(
-                list_options(&query(text)).unwrap_err().message,
-                message,
-                "{text}"
-            );
+            assert_eq!(list_options(&query(text)).unwrap_err().message, message, "{text}");
         }
         let options =
             list_options(&query("limit=500&continue=abc&labelSelector=a%3Db%2Cc")).unwrap();
-        assert_eq!(
-            (options.limit, options.label_selector.as_deref()),
-            (500, Some("a=b,c"))
-        );
+        assert_eq!((options.limit, options.label_selector.as_deref()), (500, Some("a=b,c")));
     }
 
     #[test]
@@ -309,17 +281,13 @@ mod tests {
         ));
         let options = options.unwrap();
         assert_eq!(options.send_initial_events, Some(true));
-        assert_eq!(
-            (options.bookmarks, options.timeout),
-            (true, Some(Duration::from_secs(5)))
-        );
+        assert_eq!((options.bookmarks, options.timeout), (true, Some(Duration::from_secs(5))));
     }
 
     #[test]
     fn delete_options_are_parsed_from_the_query() {
-        let options = delete_options(&query(
-            "gracePeriodSeconds=0&propagationPolicy=Foreground&dryRun=All",
-        ));
+        let options =
+            delete_options(&query("gracePeriodSeconds=0&propagationPolicy=Foreground&dryRun=All"));
         let options = options.unwrap();
         assert_eq!(options.grace_period_seconds, Some(0));
         assert_eq!(options.propagation, Some(Propagation::Foreground));
@@ -332,21 +300,11 @@ mod tests {
     #[test]
     fn booleans_and_durations_parse_like_go() {
         let flags = query("a&b=false&c=0&d=1&e=FALSE&f=yes");
-        let on: Vec<&str> = ["a", "b", "c", "d", "e", "f", "g"]
-            .into_iter()
-            .filter(|key| flags.flag(key))
-            .collect();
+        let on: Vec<&str> =
+            ["a", "b", "c", "d", "e", "f", "g"].into_iter().filter(|key| flags.flag(key)).collect();
         assert_eq!(on, ["a", "d", "f"]);
-        for (text, ms) in [
-            ("1m30s", 90_000),
-            ("53.5s", 53_500),
-            ("1h0m0.5s", 3_600_500),
-        ] {
-            assert_eq!(
-                parse_go_duration(text),
-                Some(Duration::from_millis(ms)),
-                "{text}"
-            );
+        for (text, ms) in [("1m30s", 90_000), ("53.5s", 53_500), ("1h0m0.5s", 3_600_500)] {
+            assert_eq!(parse_go_duration(text), Some(Duration::from_millis(ms)), "{text}");
         }
         for invalid in ["5", "x", "1w", ".", "s", ".s", "1.2.3s", "-1s"] {
             assert_eq!(parse_go_duration(invalid), None, "{invalid}");

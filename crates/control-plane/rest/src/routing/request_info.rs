@@ -101,37 +101,22 @@ mod tests {
             ("GET", "pods", false, "list:pods:::"),
             ("GET", "namespaces/ns/pods", true, "watch:pods::ns:"),
             ("GET", "namespaces/ns/pods/p", false, "get:pods::ns:p"),
-            (
-                "PUT",
-                "namespaces/ns/pods/p/status",
-                false,
-                "update:pods:status:ns:p",
-            ),
+            ("PUT", "namespaces/ns/pods/p/status", false, "update:pods:status:ns:p"),
             ("POST", "nodes", false, "create:nodes:::"),
             ("DELETE", "nodes", false, "deletecollection:nodes:::"),
             ("PATCH", "nodes/n", false, "patch:nodes:::n"),
             ("GET", "watch/nodes", false, "watch:nodes:::"),
             ("DELETE", "nodes/n", true, "delete:nodes:::n"),
             ("GET", "namespaces/ns", false, "get:namespaces::ns:ns"),
-            (
-                "PUT",
-                "namespaces/ns/finalize",
-                false,
-                "update:namespaces:finalize:ns:ns",
-            ),
+            ("PUT", "namespaces/ns/finalize", false, "update:namespaces:finalize:ns:ns"),
             ("GET", "", false, "list::::"),
         ] {
             let method = Method::from_bytes(method.as_bytes()).unwrap();
             let query = Query::parse(is_watch.then_some("watch=1")).unwrap();
             for (prefix, group) in [("/api/v1", ""), ("/apis/m.io/v1", "m.io")] {
                 let info = request_info(&method, &format!("{prefix}/{path}"), &query).unwrap();
-                let actual = [
-                    info.verb,
-                    &info.resource,
-                    &info.subresource,
-                    &info.namespace,
-                    &info.name,
-                ];
+                let actual =
+                    [info.verb, &info.resource, &info.subresource, &info.namespace, &info.name];
                 assert_eq!(actual.join(":"), expected, "{path}");
                 assert_eq!(info.group, group, "{path}");
             }
@@ -149,19 +134,11 @@ mod tests {
     fn name_selector_narrows_the_request_to_one_object() {
         for (path, query, expected) in [
             ("nodes", "fieldSelector=metadata.name%3Da", ("list", "a")),
-            (
-                "nodes",
-                "watch=1&fieldSelector=x%3Dy,metadata.name%3Da",
-                ("watch", "a"),
-            ),
+            ("nodes", "watch=1&fieldSelector=x%3Dy,metadata.name%3Da", ("watch", "a")),
             ("nodes", "fieldSelector=metadata.name!%3Da", ("list", "")),
             ("nodes", "fieldSelector=metadata.name%3D..", ("list", "")),
             ("nodes/b", "fieldSelector=metadata.name%3Da", ("get", "b")),
-            (
-                "watch/nodes",
-                "fieldSelector=metadata.name%3Da",
-                ("watch", ""),
-            ),
+            ("watch/nodes", "fieldSelector=metadata.name%3Da", ("watch", "")),
         ] {
             let query = Query::parse(Some(query)).unwrap();
             let path = format!("/apis/m.io/v1/{path}");

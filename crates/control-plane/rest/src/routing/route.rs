@@ -79,12 +79,7 @@ impl ParsedRequest {
             Route::Unknown => *method == Method::GET && query.flag("watch"),
             _ => false,
         };
-        Self {
-            route,
-            query,
-            is_long_running,
-            timeout,
-        }
+        Self { route, query, is_long_running, timeout }
     }
 
     /// The target of a resource request.

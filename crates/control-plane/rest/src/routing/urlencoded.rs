@@ -15,9 +15,7 @@ pub fn decode(text: &str) -> Result<Cow<'_, str>, Status> {
     if !text.split('%').skip(1).all(starts_with_hex) {
         return Err(invalid_escape());
     }
-    percent_decode_str(text)
-        .decode_utf8()
-        .map_err(|_| invalid_escape())
+    percent_decode_str(text).decode_utf8().map_err(|_| invalid_escape())
 }
 
 /// Splits a query string into decoded pairs, in order; keys may repeat.

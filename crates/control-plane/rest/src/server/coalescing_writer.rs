@@ -34,14 +34,7 @@ pub struct CoalescingWriter<IO> {
 
 impl<IO> CoalescingWriter<IO> {
     pub fn new(io: IO, is_http2: bool, activity: SessionActivity) -> Self {
-        Self {
-            io,
-            is_http2,
-            activity,
-            buffer: Vec::new(),
-            written: 0,
-            has_new_data: false,
-        }
+        Self { io, is_http2, activity, buffer: Vec::new(), written: 0, has_new_data: false }
     }
 
     /// Unwraps the connection for an upgrade. Only HTTP/1 is upgraded, so nothing is buffered.
@@ -106,8 +99,7 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for CoalescingWriter<IO> {
         self.buffer.reserve_exact(BUFFER_BYTES - before);
         for buf in bufs {
             let remaining = BUFFER_BYTES - self.buffer.len();
-            self.buffer
-                .extend_from_slice(&buf[..buf.len().min(remaining)]);
+            self.buffer.extend_from_slice(&buf[..buf.len().min(remaining)]);
         }
         self.has_new_data = true;
         Poll::Ready(Ok(self.buffer.len() - before))
@@ -200,11 +192,7 @@ mod tests {
 
         let before = wakes.0.load(Ordering::SeqCst);
         send(&mut io, &mut cx, &[100, 16_384]);
-        assert_eq!(
-            io.io.0,
-            [3100, 100, 16_384],
-            "very small and very large writes pass through"
-        );
+        assert_eq!(io.io.0, [3100, 100, 16_384], "very small and very large writes pass through");
         assert_eq!(wakes.0.load(Ordering::SeqCst), before);
 
         io.io.0.clear();

@@ -52,10 +52,8 @@ mod tests {
         let addr = |text: &str| text.parse::<SocketAddr>().unwrap();
         let open = OpenConnections::default();
         let _other = open.register(addr("10.0.0.101:6443"), addr("10.0.0.7:1000"));
-        let mapped = open.register(
-            addr("[::ffff:10.0.0.100]:6443"),
-            addr("[::ffff:10.0.0.8]:2000"),
-        );
+        let mapped =
+            open.register(addr("[::ffff:10.0.0.100]:6443"), addr("[::ffff:10.0.0.8]:2000"));
         let clients = || open.clients_of(addr("10.0.0.100:6443"), 10);
         assert_eq!(clients(), [addr("10.0.0.8:2000")]);
         drop(mapped);

@@ -44,13 +44,7 @@ pub(crate) fn end_on_shutdown(response: Response, mut stopping: watch::Receiver<
         return response;
     }
     let stop = async move { drop(stopping.wait_for(|stop| *stop).await) };
-    response.map(|body| {
-        Body::new(ShutdownAwareBody {
-            body,
-            stop: Some(stop.boxed()),
-            is_grpc,
-        })
-    })
+    response.map(|body| Body::new(ShutdownAwareBody { body, stop: Some(stop.boxed()), is_grpc }))
 }
 
 struct ShutdownAwareBody {

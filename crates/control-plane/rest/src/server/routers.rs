@@ -18,11 +18,7 @@ pub struct Routers {
 
 impl From<Router> for Routers {
     fn from(rest: Router) -> Self {
-        Self {
-            rest,
-            grpc: None,
-            connections: OpenConnections::default(),
-        }
+        Self { rest, grpc: None, connections: OpenConnections::default() }
     }
 }
 
@@ -30,18 +26,12 @@ impl Routers {
     pub fn with_grpc(rest: Router, grpc: Router) -> Self {
         // gRPC needs tracing and panic recovery too: over HTTP/1.1, a panic in a handler would end the process.
         let grpc = Some(grpc.layer(from_fn(layers::trace_and_recover_middleware)));
-        Self {
-            grpc,
-            ..rest.into()
-        }
+        Self { grpc, ..rest.into() }
     }
 
     /// Registers the connections that present a client certificate, so that a revocation can close them.
     pub fn track_connections(self, connections: OpenConnections) -> Self {
-        Self {
-            connections,
-            ..self
-        }
+        Self { connections, ..self }
     }
 
     /// Selects the router by `Content-Type`, regardless of the path.

@@ -23,10 +23,7 @@ impl Pki {
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let key = rcgen::KeyPair::generate().unwrap();
         let ca = params.self_signed(&key).unwrap();
-        Self {
-            ca,
-            issuer: rcgen::Issuer::new(params, key),
-        }
+        Self { ca, issuer: rcgen::Issuer::new(params, key) }
     }
 
     fn issue(&self, name: &str) -> (rcgen::Certificate, rcgen::KeyPair) {
@@ -46,9 +43,7 @@ impl Pki {
         let mut config = match identity {
             Some((cert, key)) => {
                 let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
-                builder
-                    .with_client_auth_cert(vec![cert.der().clone()], key)
-                    .unwrap()
+                builder.with_client_auth_cert(vec![cert.der().clone()], key).unwrap()
             }
             None => builder.with_no_client_auth(),
         };
@@ -75,11 +70,7 @@ async fn start_server() -> TestServer {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let router = Router::new().fallback(|request: axum::extract::Request| async move {
-        request
-            .extensions()
-            .get::<PeerCert>()
-            .map_or(0, |cert| cert.0.der.len())
-            .to_string()
+        request.extensions().get::<PeerCert>().map_or(0, |cert| cert.0.der.len()).to_string()
     });
     let (stop, stopped) = tokio::sync::oneshot::channel();
     let unavailable = watch::Sender::new(false);
@@ -92,14 +83,7 @@ async fn start_server() -> TestServer {
         let shutdown = Box::pin(async { drop(stopped.await) });
         serve(listener, Arc::new(tls), router.into(), state, shutdown).await;
     });
-    TestServer {
-        pki,
-        cert,
-        address,
-        unavailable,
-        stop,
-        server,
-    }
+    TestServer { pki, cert, address, unavailable, stop, server }
 }
 
 async fn connect(
@@ -107,21 +91,15 @@ async fn connect(
     connector: &TlsConnector,
 ) -> std::io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
     let stream = TcpStream::connect(test_server.address).await?;
-    connector
-        .connect(ServerName::try_from("localhost").unwrap(), stream)
-        .await
+    connector.connect(ServerName::try_from("localhost").unwrap(), stream).await
 }
 
 async fn get(test_server: &TestServer, connector: &TlsConnector) -> (StatusCode, HeaderMap, Bytes) {
     use http_body_util::BodyExt as _;
     let stream = TokioIo::new(connect(test_server, connector).await.unwrap());
-    let (mut client, connection) = http2::handshake(TokioExecutor::new(), stream)
-        .await
-        .unwrap();
+    let (mut client, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
     let driver = spawn(TaskKind::Connection, async move { drop(connection.await) });
-    let request = hyper::Request::get("https://localhost/")
-        .body(Body::empty())
-        .unwrap();
+    let request = hyper::Request::get("https://localhost/").body(Body::empty()).unwrap();
     let (parts, body) = client.send_request(request).await.unwrap().into_parts();
     let body = body.collect().await.unwrap().to_bytes();
     driver.abort();
@@ -135,23 +113,15 @@ async fn requests_carry_the_client_certificate_and_failed_handshakes_are_isolate
     assert_eq!(get(&test_server, &anonymous).await.2, "0");
     let identity = test_server.pki.issue("client");
     let size = identity.0.der().len().to_string();
-    assert_eq!(
-        get(&test_server, &test_server.pki.connector(Some(identity)))
-            .await
-            .2,
-        size
-    );
+    assert_eq!(get(&test_server, &test_server.pki.connector(Some(identity))).await.2, size);
 
     // The handshake fails for a certificate from another CA, and for plain HTTP.
     let other = Pki::new().issue("client");
-    let mut rejected = connect(&test_server, &test_server.pki.connector(Some(other)))
-        .await
-        .unwrap();
+    let mut rejected =
+        connect(&test_server, &test_server.pki.connector(Some(other))).await.unwrap();
     assert!(rejected.read_u8().await.is_err());
     let mut raw = TcpStream::connect(test_server.address).await.unwrap();
-    tokio::io::AsyncWriteExt::write_all(&mut raw, b"GET / HTTP/1.1\r\n\r\n")
-        .await
-        .unwrap();
+    tokio::io::AsyncWriteExt::write_all(&mut raw, b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     let mut response = Vec::new();
     let _ = raw.read_to_end(&mut response).await;
     assert_eq!(get(&test_server, &anonymous).await.0, StatusCode::OK);
@@ -182,9 +152,7 @@ async fn shutdown_ends_watches_and_grpc_streams_cleanly() {
         let body = Body::from_stream(first.chain(futures::stream::pending()));
         let mut response = axum::response::Response::new(body);
         let kind = http::HeaderValue::from_static(kind);
-        response
-            .headers_mut()
-            .insert(http::header::CONTENT_TYPE, kind);
+        response.headers_mut().insert(http::header::CONTENT_TYPE, kind);
         response
     };
     let mut watch_body = make_response("application/json");
@@ -198,10 +166,7 @@ async fn shutdown_ends_watches_and_grpc_streams_cleanly() {
     assert!(watch_body.trailers().is_none() && watch_body.to_bytes() == "event");
     let grpc_body = grpc_body.collect().await.unwrap();
     assert_eq!(grpc_body.trailers().unwrap()["grpc-status"], "14");
-    assert!(
-        other.collect().now_or_never().is_none(),
-        "other responses get the grace period"
-    );
+    assert!(other.collect().now_or_never().is_none(), "other responses get the grace period");
 }
 
 #[tokio::test]
@@ -214,20 +179,12 @@ async fn renewed_certificate_is_used_for_new_connections() {
     };
     let before = leaf_cert(&connect(&test_server, &anonymous).await.unwrap());
     let (cert, key) = test_server.pki.issue("localhost");
-    test_server
-        .cert
-        .renew(&cert.pem(), &key.serialize_pem())
-        .unwrap();
+    test_server.cert.renew(&cert.pem(), &key.serialize_pem()).unwrap();
     let after = leaf_cert(&connect(&test_server, &anonymous).await.unwrap());
     assert_eq!(after, cert.der().to_vec());
     assert_ne!(before, after);
     let wrong_key = rcgen::KeyPair::generate().unwrap();
-    assert!(
-        test_server
-            .cert
-            .renew(&cert.pem(), &wrong_key.serialize_pem())
-            .is_err()
-    );
+    assert!(test_server.cert.renew(&cert.pem(), &wrong_key.serialize_pem()).is_err());
 }
 
 #[tokio::test(start_paused = true)]
@@ -284,9 +241,7 @@ async fn small_unread_frames_on_many_streams_are_tolerated() {
     });
     spawn(TaskKind::Request, async move {
         let io = TokioIo::new(server);
-        let _ = http_builder()
-            .serve_connection_with_upgrades(io, service)
-            .await;
+        let _ = http_builder().serve_connection_with_upgrades(io, service).await;
     });
     let io = TokioIo::new(client);
     let (sender, connection) = http2::handshake(TokioExecutor::new(), io).await.unwrap();

@@ -21,12 +21,8 @@ use crate::state::AppState;
 /// The WebSocket subprotocol that tunnels SPDY.
 const SPDY_TUNNEL: &str = "SPDY/3.1+portforward.k8s.io";
 /// The supported WebSocket protocols.
-const WEBSOCKET_PROTOCOLS: &[&str] = &[
-    SPDY_TUNNEL,
-    "v4.channel.k8s.io",
-    "v4.base64.channel.k8s.io",
-    "",
-];
+const WEBSOCKET_PROTOCOLS: &[&str] =
+    &[SPDY_TUNNEL, "v4.channel.k8s.io", "v4.base64.channel.k8s.io", ""];
 /// The supported stream protocols over SPDY.
 const SPDY_PROTOCOLS: &[&str] = &["portforward.k8s.io"];
 /// The maximum number of ports over one WebSocket, which has 256 channels: two for each port.
@@ -45,21 +41,15 @@ impl Dial for PodDialer {
     async fn dial(&self, port: u16) -> Result<Tunnel, Status> {
         let request = NodeStreamRequest {
             node: self.node.clone(),
-            request: NodeRequest::PortForward(PodPort {
-                pod_uid: self.uid.clone(),
-                port,
-            }),
+            request: NodeRequest::PortForward(PodPort { pod_uid: self.uid.clone(), port }),
         };
-        self.api
-            .connect_node(&self.user, request)
-            .await
-            .map_err(|mut status| {
-                status.message = format!(
-                    "error forwarding port {port} to pod {}, uid : {}",
-                    self.uid, status.message
-                );
-                status
-            })
+        self.api.connect_node(&self.user, request).await.map_err(|mut status| {
+            status.message = format!(
+                "error forwarding port {port} to pod {}, uid : {}",
+                self.uid, status.message
+            );
+            status
+        })
     }
 }
 
@@ -74,13 +64,9 @@ pub async fn serve(
     // Admission gets the ports if they are valid. Invalid ones are rejected later, in the same order as upstream.
     let requested_ports = parse_ports(&parsed.query).unwrap_or_default();
     let api = &state.api;
-    let on_node = api
-        .port_forward(&context, target, verb, &requested_ports)
-        .await?;
+    let on_node = api.port_forward(&context, target, verb, &requested_ports).await?;
     let NodeRequest::PortForward(PodPort { pod_uid, .. }) = on_node.request else {
-        return Err(Status::internal(
-            "expected a port-forward request for the node",
-        ));
+        return Err(Status::internal("expected a port-forward request for the node"));
     };
     let dialer = PodDialer {
         api: state.api.clone(),
@@ -116,9 +102,7 @@ fn switch(
             }
         }
     };
-    Ok(upgrade::switch(
-        connection, requested, protocol, context, serve,
-    ))
+    Ok(upgrade::switch(connection, requested, protocol, context, serve))
 }
 
 /// Parses the ports in the query like upstream. Only WebSocket channels need them.
@@ -137,9 +121,7 @@ fn parse_ports(query: &Query) -> Result<Vec<u16>, Rejection> {
     match ports.len() {
         0 => Err(reject("query parameter \"port\" is required".to_owned())),
         1..=MAX_PORTS => Ok(ports),
-        _ => Err(reject(format!(
-            "at most {MAX_PORTS} ports can be forwarded at once"
-        ))),
+        _ => Err(reject(format!("at most {MAX_PORTS} ports can be forwarded at once"))),
     }
 }
 
@@ -151,14 +133,7 @@ mod tests {
     fn ports_are_parsed_like_upstream() {
         let ports = |text: &str| parse_ports(&Query::parse(Some(text)).unwrap());
         assert_eq!(ports("ports=80&ports=81,82").unwrap(), [80, 81, 82]);
-        for bad in [
-            "",
-            "ports=",
-            "ports=0",
-            "ports=65536",
-            "ports=a",
-            "ports=80,",
-        ] {
+        for bad in ["", "ports=", "ports=0", "ports=65536", "ports=a", "ports=80,"] {
             assert!(ports(bad).is_err(), "{bad}");
         }
         let many = vec!["ports=1"; MAX_PORTS + 1].join("&");

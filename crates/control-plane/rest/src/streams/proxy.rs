@@ -50,9 +50,7 @@ pub async fn serve(
     let verb = parsed.verb(request.method());
     let links = Links::new(target, request.uri(), request.headers());
     let api = &state.api;
-    let backend = api
-        .resolve_proxy(&context, target, verb, links.rest())
-        .await?;
+    let backend = api.resolve_proxy(&context, target, verb, links.rest()).await?;
     if request.headers().contains_key(UPGRADE) {
         return forward_upgrade(state, &backend, &links, context, request).await;
     }
@@ -123,9 +121,8 @@ fn upstream_request(request: Request, links: &Links) -> Result<http::Request<Bod
     let mut outgoing = http::Request::new(body);
     *outgoing.method_mut() = parts.method;
     *outgoing.headers_mut() = parts.headers;
-    *outgoing.uri_mut() = uri
-        .parse()
-        .map_err(|error| Status::bad_request(format!("invalid proxy path: {error}")))?;
+    *outgoing.uri_mut() =
+        uri.parse().map_err(|error| Status::bad_request(format!("invalid proxy path: {error}")))?;
     Ok(outgoing)
 }
 
@@ -140,18 +137,14 @@ async fn send(
         Status::new(Reason::ServiceUnavailable, message)
     };
     let stream = state.api.dial_proxy(&context.user.name, backend).await?;
-    reverse_proxy::send_http1(stream, request, TaskKind::Connection)
-        .await
-        .map_err(failed)
+    reverse_proxy::send_http1(stream, request, TaskKind::Connection).await.map_err(failed)
 }
 
 /// Builds the response for the client, with rewritten links.
 fn client_response(response: http::Response<Incoming>, links: &Links) -> Response {
     let (mut parts, body) = response.into_parts();
     reverse_proxy::strip_hop_by_hop(&mut parts.headers);
-    reverse_proxy::remove_headers(&mut parts.headers, |name| {
-        CORS_HEADERS.contains(&name.as_str())
-    });
+    reverse_proxy::remove_headers(&mut parts.headers, |name| CORS_HEADERS.contains(&name.as_str()));
     let text = |name| parts.headers.get(name)?.to_str().ok();
     if let Some(location) = text(LOCATION) {
         if let Ok(location) = HeaderValue::try_from(links.rewrite(location)) {

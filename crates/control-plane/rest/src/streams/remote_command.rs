@@ -25,12 +25,8 @@ const WEBSOCKET_PROTOCOLS: &[&str] = &[
     "",
 ];
 /// The supported stream protocols over SPDY.
-const SPDY_PROTOCOLS: &[&str] = &[
-    "v4.channel.k8s.io",
-    "v3.channel.k8s.io",
-    "v2.channel.k8s.io",
-    "channel.k8s.io",
-];
+const SPDY_PROTOCOLS: &[&str] =
+    &["v4.channel.k8s.io", "v3.channel.k8s.io", "v2.channel.k8s.io", "channel.k8s.io"];
 
 pub async fn serve(
     state: &Arc<AppState>,
@@ -93,7 +89,5 @@ async fn switch(
             UpgradeRequest::Spdy(_) => over_spdy::run(io, &buffered, dialect, tunnel).await,
         }
     };
-    Ok(upgrade::switch(
-        connection, requested, protocol, context, serve,
-    ))
+    Ok(upgrade::switch(connection, requested, protocol, context, serve))
 }

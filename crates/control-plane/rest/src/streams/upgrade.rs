@@ -239,10 +239,7 @@ mod tests {
             ("upgrade", "websocket"),
             ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ=="),
             ("sec-websocket-version", "13"),
-            (
-                "sec-websocket-protocol",
-                "v5.channel.k8s.io, v4.channel.k8s.io",
-            ),
+            ("sec-websocket-protocol", "v5.channel.k8s.io, v4.channel.k8s.io"),
         ]);
         let Ok(UpgradeRequest::WebSocket(accept, offered)) = parse(&Method::GET, &sent) else {
             panic!("expected a WebSocket upgrade");

@@ -24,9 +24,7 @@ fn summarize(event: &Value) -> String {
         event["objectRef"]["resource"].as_str().unwrap_or("-"),
         event["stage"].as_str().unwrap_or_default(),
         event["responseStatus"]["code"],
-        event["annotations"]["authorization.k8s.io/decision"]
-            .as_str()
-            .unwrap_or("-"),
+        event["annotations"]["authorization.k8s.io/decision"].as_str().unwrap_or("-"),
     )
 }
 
@@ -66,10 +64,8 @@ async fn client_audit_id_is_echoed_and_recorded() {
     assert_eq!(response.header("audit-id"), "mine");
     let response = client.get(PODS, "*/*").await;
     let generated = response.header("audit-id").to_owned();
-    let ids: Vec<Value> = events(&mut entries)
-        .iter()
-        .map(|event| event["auditID"].clone())
-        .collect();
+    let ids: Vec<Value> =
+        events(&mut entries).iter().map(|event| event["auditID"].clone()).collect();
     assert_eq!(ids, ["mine", "mine", &generated, &generated]);
 }
 
@@ -107,15 +103,11 @@ async fn bodies_are_recorded_according_to_the_policy() {
     let patch = json!({"metadata": {"labels": {"a": "b"}}}).to_string();
     client.write("PATCH", &path, MERGE_PATCH, patch).await;
     let delete = json!({"kind": "DeleteOptions", "apiVersion": "v1", "gracePeriodSeconds": 0});
-    client
-        .write("DELETE", &path, JSON, delete.to_string())
-        .await;
+    client.write("DELETE", &path, JSON, delete.to_string()).await;
     let events = events(&mut entries);
     assert!(!json!(events).to_string().contains("hidden"));
-    let complete: Vec<&Value> = events
-        .iter()
-        .filter(|event| event["stage"] == "ResponseComplete")
-        .collect();
+    let complete: Vec<&Value> =
+        events.iter().filter(|event| event["stage"] == "ResponseComplete").collect();
     let (created, listed, deleted) = (complete[0], complete[1], complete[5]);
     assert_eq!(created["requestObject"]["metadata"]["name"], "a");
     assert_eq!(created["responseObject"]["kind"], "Pod");

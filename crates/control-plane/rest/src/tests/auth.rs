@@ -27,25 +27,12 @@ impl Client {
 #[tokio::test]
 async fn anonymous_users_only_reach_health_endpoints() {
     let client = Client::new().await;
-    for path in [
-        "/livez",
-        "/readyz",
-        "/healthz",
-        "/livez/ping",
-        "/readyz?verbose",
-    ] {
+    for path in ["/livez", "/readyz", "/healthz", "/livez/ping", "/readyz?verbose"] {
         assert_eq!(client.call(Request::get(path)).await.code, 200, "{path}");
     }
-    for path in [
-        "/api",
-        "/apis",
-        "/metrics",
-        "/version",
-        "/openid/v1/jwks",
-        PODS,
-        "/nope",
-        "/openapi/v3",
-    ] {
+    for path in
+        ["/api", "/apis", "/metrics", "/version", "/openid/v1/jwks", PODS, "/nope", "/openapi/v3"]
+    {
         let response = client.call(Request::get(path)).await;
         response.assert_error(401, "Unauthorized");
     }
@@ -193,9 +180,7 @@ async fn reviews_are_create_only_and_honor_impersonation() {
     impersonating.assert_error(403, message);
     assert_eq!(send("impersonate-group", "x").await.code, 400);
     for (method, name, code) in [("GET", "", 405), ("GET", "/x", 404), ("DELETE", "", 405)] {
-        let response = client
-            .call(as_admin(method, &format!("{path}{name}")))
-            .await;
+        let response = client.call(as_admin(method, &format!("{path}{name}"))).await;
         assert_eq!(response.code, code, "{method} {name}");
     }
     let request = as_jane("POST", PODS)

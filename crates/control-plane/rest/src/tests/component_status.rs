@@ -14,10 +14,7 @@ struct FakeComponents;
 
 impl Components for FakeComponents {
     fn check_health(&self) -> BoxFuture<'static, Vec<Component>> {
-        let component = |name: &str, health| Component {
-            name: name.to_owned(),
-            health,
-        };
+        let component = |name: &str, health| Component { name: name.to_owned(), health };
         let components = vec![
             component("store-b", Err("no answer within 2 s".to_owned())),
             component("scheduler", Ok("ok".to_owned())),
@@ -27,10 +24,7 @@ impl Components for FakeComponents {
 }
 
 async fn client() -> Client {
-    let options = Options {
-        components: Arc::new(FakeComponents),
-        ..Options::default()
-    };
+    let options = Options { components: Arc::new(FakeComponents), ..Options::default() };
     let server = testing::server_with_options(MemoryStore::default(), options).await;
     Client(router(server, RestOptions::default()))
 }
@@ -63,9 +57,7 @@ async fn component_statuses_support_list_get_and_selectors() {
     let table = "application/json;as=Table;v=v1;g=meta.k8s.io";
     let table = client.get(PATH, table).await.json();
     assert_eq!(table["rows"][1]["cells"][1], "Unhealthy");
-    let protobuf = client
-        .get(PATH, "application/vnd.kubernetes.protobuf")
-        .await;
+    let protobuf = client.get(PATH, "application/vnd.kubernetes.protobuf").await;
     assert_eq!(protobuf.code, 200);
 }
 
@@ -76,10 +68,7 @@ async fn component_statuses_reject_writes_and_watches() {
     let message = "watch is not supported on resources of kind \"componentstatuses\"";
     watch.assert_error(405, message);
     let body = json!({"metadata": {"name": "mine"}}).to_string();
-    for (method, path) in [
-        ("POST", PATH.to_owned()),
-        ("DELETE", format!("{PATH}/scheduler")),
-    ] {
+    for (method, path) in [("POST", PATH.to_owned()), ("DELETE", format!("{PATH}/scheduler"))] {
         let response = client.write(method, &path, JSON, body.clone()).await;
         assert_eq!(response.code, 405, "{method}");
     }

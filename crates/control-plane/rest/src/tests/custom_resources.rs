@@ -103,9 +103,8 @@ async fn custom_resources_support_tables_and_warnings() {
     let (_, client) = server_with_crd().await;
     let created = create(&client, "a").await;
     assert_eq!(created.code, 201, "{}", created.json());
-    let warnings: Vec<&str> = (created.headers.get_all("warning").iter())
-        .map(|value| value.to_str().unwrap())
-        .collect();
+    let warnings: Vec<&str> =
+        (created.headers.get_all("warning").iter()).map(|value| value.to_str().unwrap()).collect();
     let unknown_field = "unknown field \\\"spec.unknown\\\"";
     assert!(warnings[0].contains(unknown_field), "{warnings:?}");
     assert!(warnings[1].contains("stable.example.com/v1 CronTab is deprecated"));
@@ -117,9 +116,7 @@ async fn custom_resources_support_tables_and_warnings() {
     let path = format!("{CRONTABS}/a");
     let yaml = client.get(&path, "application/yaml").await;
     assert!(String::from_utf8_lossy(&yaml.body).contains("cron: "));
-    let rejected = client
-        .get(CRONTABS, "application/vnd.kubernetes.protobuf")
-        .await;
+    let rejected = client.get(CRONTABS, "application/vnd.kubernetes.protobuf").await;
     assert_eq!(rejected.code, 406);
     let strategic = "application/strategic-merge-patch+json";
     let patched = client.write("PATCH", &path, strategic, "{}").await;
@@ -168,10 +165,7 @@ spec:
 
     let path = format!("{CRONTABS}?fieldValidation=Strict");
     let unknown = format!("{YAML}  unknown: 1\n");
-    let message = client
-        .write("POST", &path, "application/yaml", unknown)
-        .await
-        .message();
+    let message = client.write("POST", &path, "application/yaml", unknown).await.message();
     let expected =
         format!("strict decoding error: {DUPLICATE_KEY_ERROR}, unknown field \"spec.unknown\"");
     assert!(message.ends_with(&expected), "{message}");

@@ -83,12 +83,7 @@ struct FixedDialer(SocketAddr);
 
 impl Dialer for FixedDialer {
     fn dial(&self, _: &Address) -> BoxFuture<'static, io::Result<Box<dyn Io>>> {
-        Direct.dial(&Address {
-            ip: self.0.ip(),
-            port: self.0.port(),
-            node: None,
-            pod_uid: None,
-        })
+        Direct.dial(&Address { ip: self.0.ip(), port: self.0.port(), node: None, pod_uid: None })
     }
 }
 
@@ -135,9 +130,7 @@ async fn echo_request(
             let (mut reader, mut writer) = tokio::io::split(TokioIo::new(upgraded.await.unwrap()));
             let _ = tokio::io::copy(&mut reader, &mut writer).await;
         });
-        let response = http::Response::builder()
-            .status(101)
-            .header(UPGRADE, protocol);
+        let response = http::Response::builder().status(101).header(UPGRADE, protocol);
         let response = response.header(CONNECTION, "Upgrade");
         return response.body(Default::default());
     }
@@ -156,10 +149,7 @@ async fn server_with_api_services() -> (Client, ApiServer) {
         dialer: Arc::new(FixedDialer(start_echo_server().await)),
         allow_loopback: false,
     };
-    let options = Options {
-        outbound,
-        ..Options::default()
-    };
+    let options = Options { outbound, ..Options::default() };
     let api = testing::server_with_options(MemoryStore::default(), options).await;
     let service = json!({"metadata": {"name": "metrics"}, "spec": {"ports": [{"port": 443}]}});
     testing::create(&api, "services", "default", service).await;
@@ -168,10 +158,7 @@ async fn server_with_api_services() -> (Client, ApiServer) {
         "addressType": "IPv4", "ports": [{"port": 4443}], "endpoints": [{"addresses": ["10.1.2.3"]}],
     });
     testing::create(&api, "endpointslices.discovery.k8s.io", "default", slice).await;
-    for (group, service) in [
-        ("metrics.example.com", "metrics"),
-        ("dead.example.com", "nobody"),
-    ] {
+    for (group, service) in [("metrics.example.com", "metrics"), ("dead.example.com", "nobody")] {
         let registered = json!({
             "metadata": {"name": format!("v1beta1.{group}")},
             "spec": {
@@ -231,9 +218,7 @@ async fn upgrades_are_proxied_to_aggregated_servers() {
 #[tokio::test]
 async fn unavailable_aggregated_server_only_affects_its_group() {
     let (client, _) = server_with_api_services().await;
-    let dead = client
-        .get("/apis/dead.example.com/v1beta1/things", JSON)
-        .await;
+    let dead = client.get("/apis/dead.example.com/v1beta1/things", JSON).await;
     assert_eq!(dead.code, 503);
     assert_eq!(client.get(PODS, JSON).await.code, 200);
     let groups = client.get_json("/apis").await;

@@ -8,10 +8,7 @@ use super::*;
 
 /// A server with two seats. jane's lists and watches go to a level with a queue, her other requests to one without.
 async fn small_server() -> (Client, kontiki_apiserver::ApiServer) {
-    let options = Options {
-        requests_in_flight: 2,
-        ..Options::default()
-    };
+    let options = Options { requests_in_flight: 2, ..Options::default() };
     let server = testing::server_with_options(MemoryStore::default(), options).await;
     let level = |name: &str, response: serde_json::Value| {
         json!({"metadata": {"name": name}, "spec": {"type": "Limited", "limited": {
@@ -42,9 +39,7 @@ async fn small_server() -> (Client, kontiki_apiserver::ApiServer) {
 /// Occupies the only seat that jane can get for a verb.
 async fn seat(server: &kontiki_apiserver::ApiServer, verb: &str) -> Seat {
     let target = testing::collection("pods", "default");
-    let (_, seat) = server
-        .acquire_seat(&testing::jane(), verb, PODS, Some(&target), None)
-        .await;
+    let (_, seat) = server.acquire_seat(&testing::jane(), verb, PODS, Some(&target), None).await;
     seat.unwrap().unwrap()
 }
 
@@ -55,18 +50,13 @@ async fn responses_name_the_flow_schema_and_priority_level() {
     let uid = |resource: &str| {
         let snapshot = server.store().snapshot();
         let resource = format!("{resource}.flowcontrol.apiserver.k8s.io");
-        let object = snapshot
-            .find(&ResourceId::new(&resource), "", "queuing")
-            .unwrap();
+        let object = snapshot.find(&ResourceId::new(&resource), "", "queuing").unwrap();
         object.header.uid.to_string()
     };
     assert_eq!(response.code, 403);
     for (header, resource) in [
         ("x-kubernetes-pf-flowschema-uid", "flowschemas"),
-        (
-            "x-kubernetes-pf-prioritylevel-uid",
-            "prioritylevelconfigurations",
-        ),
+        ("x-kubernetes-pf-prioritylevel-uid", "prioritylevelconfigurations"),
     ] {
         assert_eq!(response.header(header), uid(resource));
     }
@@ -119,9 +109,7 @@ async fn established_watches_hold_no_seat() {
     let watch = as_admin("GET", &format!("{PODS}?watch=1"));
     let watch = client.response(watch.body(Body::empty()).unwrap()).await;
     assert_eq!(watch.status(), StatusCode::OK);
-    let rejected = client
-        .call(as_jane("GET", &format!("{PODS}?watch=1")))
-        .await;
+    let rejected = client.call(as_jane("GET", &format!("{PODS}?watch=1"))).await;
     assert_eq!(rejected.code, 403);
     drop(seat(&server, "list").await);
 }

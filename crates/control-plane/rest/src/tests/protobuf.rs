@@ -106,9 +106,7 @@ async fn lists_and_metadata_in_protobuf() {
     let accept = format!("{PROTOBUF};{table},application/json;{table}");
     let fallback = client.get(CONFIG_MAPS, &accept).await;
     assert_eq!(fallback.json()["kind"], "Table");
-    let rejected = client
-        .get(CONFIG_MAPS, &format!("{PROTOBUF};{table}"))
-        .await;
+    let rejected = client.get(CONFIG_MAPS, &format!("{PROTOBUF};{table}")).await;
     assert_eq!(
         rejected.message(),
         "only the following media types are accepted: application/json, application/yaml, \
@@ -127,23 +125,16 @@ async fn long_lists_are_measured_streamed_and_compressed() {
     let plain = client.get(CONFIG_MAPS, PROTOBUF).await;
     assert!(plain.body.len() > 3_000_000);
     assert_eq!(plain.protobuf(), list);
-    let request = as_admin("GET", CONFIG_MAPS)
-        .header("accept", PROTOBUF)
-        .header("accept-encoding", "gzip");
+    let request =
+        as_admin("GET", CONFIG_MAPS).header("accept", PROTOBUF).header("accept-encoding", "gzip");
     assert_eq!(client.call(request).await.gunzip(), plain.body);
 
     // The remembered lengths are those of whole objects, and of one revision.
     let accept = format!("{PROTOBUF};g=meta.k8s.io;v=v1;as=PartialObjectMetadataList");
     let partial = client.get(CONFIG_MAPS, &accept).await.protobuf();
-    assert_eq!(
-        partial["items"][29]["metadata"],
-        list["items"][29]["metadata"]
-    );
+    assert_eq!(partial["items"][29]["metadata"], list["items"][29]["metadata"]);
     let (path, patch) = (format!("{CONFIG_MAPS}/c29"), r#"{"data":{"text":"y"}}"#);
-    assert_eq!(
-        client.write("PATCH", &path, MERGE_PATCH, patch).await.code,
-        200
-    );
+    assert_eq!(client.write("PATCH", &path, MERGE_PATCH, patch).await.code, 200);
     let list = client.get_json(CONFIG_MAPS).await;
     assert_eq!(client.get(CONFIG_MAPS, PROTOBUF).await.protobuf(), list);
 }
@@ -205,9 +196,7 @@ async fn stored_pods_are_translated_without_a_tree() {
     });
     let patch = json!({"status": {"phase": "Running", "containerStatuses": [container]}});
     let status = format!("{path}/status");
-    let running = client
-        .write("PATCH", &status, MERGE_PATCH, patch.to_string())
-        .await;
+    let running = client.write("PATCH", &status, MERGE_PATCH, patch.to_string()).await;
     assert_eq!(running.code, 200, "{running:?}");
     assert_translated().await;
 }
@@ -290,9 +279,7 @@ async fn malformed_protobuf_is_rejected() {
     let message = rejected.protobuf()["message"].to_string();
     let expected = "cannot be handled as a ConfigMap";
     assert!(message.contains(expected), "{message}");
-    let rejected = client
-        .write("PATCH", &format!("{CONFIG_MAPS}/a"), PROTOBUF, "")
-        .await;
+    let rejected = client.write("PATCH", &format!("{CONFIG_MAPS}/a"), PROTOBUF, "").await;
     assert_eq!(rejected.code, 415);
     // Errors use the accepted format, whichever step they come from.
     let request = Request::get(CONFIG_MAPS).header("accept", PROTOBUF);

@@ -72,16 +72,8 @@ async fn rejected_stream_requests_close_the_connection() {
         ("a/attach?stdout=1", 400, "Upgrade request required"),
         ("a/portforward", 400, "Upgrade request required"),
         ("none/exec", 404, "pods \"none\" not found"),
-        (
-            "a/exec?container=b",
-            400,
-            "container b is not valid for pod a",
-        ),
-        (
-            "nowhere/exec",
-            400,
-            "pod nowhere does not have a host assigned",
-        ),
+        ("a/exec?container=b", 400, "container b is not valid for pod a"),
+        ("nowhere/exec", 400, "pod nowhere does not have a host assigned"),
         ("none/proxy/", 404, "pods \"none\" not found"),
         ("a:x:y:z/proxy/", 400, "invalid pod request \"a:x:y:z\""),
         ("a:0/proxy/", 400, "invalid pod request \"a:0\""),
@@ -91,22 +83,13 @@ async fn rejected_stream_requests_close_the_connection() {
         rejected.assert_error(code, message);
         assert_eq!(rejected.header("connection"), "close", "{path}");
     }
-    let no_streams = client
-        .websocket(ADMIN_TOKEN, &format!("{PODS}/a/exec?command=x"))
-        .await;
+    let no_streams = client.websocket(ADMIN_TOKEN, &format!("{PODS}/a/exec?command=x")).await;
     assert_eq!(no_streams.code, 400);
-    assert_eq!(
-        no_streams.body,
-        "you must specify at least 1 of stdin, stdout, stderr\n"
-    );
-    let put = client
-        .write("PUT", &format!("{PODS}/a/exec"), JSON, "{}")
-        .await;
+    assert_eq!(no_streams.body, "you must specify at least 1 of stdin, stdout, stderr\n");
+    let put = client.write("PUT", &format!("{PODS}/a/exec"), JSON, "{}").await;
     assert_eq!(put.code, 405);
     for path in ["?watch=1", "/a/log", "/a/exec"] {
-        let rejected = client
-            .websocket(PLAIN_TOKEN, &format!("{PODS}{path}"))
-            .await;
+        let rejected = client.websocket(PLAIN_TOKEN, &format!("{PODS}{path}")).await;
         let outcome = (rejected.code, rejected.header("connection"));
         assert_eq!(outcome, (403, "close"), "{path}");
     }
@@ -126,9 +109,7 @@ async fn proxy_to_a_service_without_endpoints_returns_503() {
         ("web:80", "no endpoints available for service \"web\""),
         ("web:81", "no service port 81 found for service \"web\""),
     ] {
-        let rejected = client
-            .get(&format!("{services}/{name}/proxy/x"), "*/*")
-            .await;
+        let rejected = client.get(&format!("{services}/{name}/proxy/x"), "*/*").await;
         rejected.assert_error(503, message);
     }
 }

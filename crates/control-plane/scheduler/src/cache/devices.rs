@@ -116,10 +116,7 @@ impl Claim {
     fn new(object: Arc<ResourceClaim>) -> Self {
         let devices = object.spec.as_ref().and_then(|it| it.devices.as_ref());
         let requests = devices.and_then(|it| it.requests.as_deref());
-        Self {
-            requests: requests.into_iter().flatten().map(alternatives).collect(),
-            object,
-        }
+        Self { requests: requests.into_iter().flatten().map(alternatives).collect(), object }
     }
 
     /// Selects the nodes that can access the allocated devices. `None` means all nodes.
@@ -162,9 +159,7 @@ fn alternatives(request: &DeviceRequest) -> Vec<Alternative> {
 /// The devices that an allocation holds exclusively.
 fn exclusive_devices(allocation: &AllocationResult) -> impl Iterator<Item = DeviceId> {
     let devices = allocation.devices.as_ref();
-    let results = devices
-        .and_then(|it| it.results.as_deref())
-        .unwrap_or_default();
+    let results = devices.and_then(|it| it.results.as_deref()).unwrap_or_default();
     let exclusive = results.iter().filter(|it| it.admin_access != Some(true));
     exclusive.map(|it| (it.driver.clone(), it.pool.clone(), it.device.clone()))
 }
@@ -230,16 +225,9 @@ impl Devices {
 
     /// Whether the pods of an allocation are evicted, now or later, because of a taint on one of its devices.
     fn is_evicting(&self, allocation: &AllocationResult) -> bool {
-        let mut results = allocation
-            .devices
-            .iter()
-            .flat_map(|it| it.results.or_empty());
+        let mut results = allocation.devices.iter().flat_map(|it| it.results.or_empty());
         results.any(|result| {
-            let specs = self
-                .slices_by_node()
-                .values()
-                .flatten()
-                .map(|it| &it.slice.spec);
+            let specs = self.slices_by_node().values().flatten().map(|it| &it.slice.spec);
             let published = specs
                 .filter(|spec| spec.driver == result.driver && spec.pool.name == result.pool)
                 .flat_map(|spec| spec.devices.or_empty())
@@ -317,9 +305,7 @@ impl Devices {
             for alternative in claim.requests.iter().flatten() {
                 if !self.classes.contains_key(&alternative.class) {
                     let (request, class) = (&alternative.name, &alternative.class);
-                    return Err(format!(
-                        "request {request}: device class {class} does not exist"
-                    ));
+                    return Err(format!("request {request}: device class {class} does not exist"));
                 }
             }
             pod_claims.pending.push(claim.clone());
@@ -346,11 +332,7 @@ impl Devices {
         let mut updates = Vec::new();
         let mut push = |claim: &Claim, allocation| {
             let claim = claim.object.metadata.name.clone().unwrap_or_default();
-            updates.push(ClaimUpdate {
-                claim,
-                allocation,
-                extended: None,
-            });
+            updates.push(ClaimUpdate { claim, allocation, extended: None });
         };
         for claim in &pod_claims.allocated {
             if !is_reserved_for(&claim.object, &pod.uid) {
@@ -379,8 +361,7 @@ impl Devices {
             };
             let key = (pod.namespace().to_owned(), update.claim.clone());
             let (pod_uid, devices) = (pod.uid.clone(), exclusive_devices(allocation).collect());
-            self.assumed
-                .insert(key, AssumedAllocation { pod_uid, devices });
+            self.assumed.insert(key, AssumedAllocation { pod_uid, devices });
         }
     }
 }

@@ -16,10 +16,7 @@ pub struct LabelIndex<T> {
 
 impl<T> Default for LabelIndex<T> {
     fn default() -> Self {
-        Self {
-            items: BTreeMap::new(),
-            labels: BTreeMap::new(),
-        }
+        Self { items: BTreeMap::new(), labels: BTreeMap::new() }
     }
 }
 
@@ -45,13 +42,10 @@ impl<T> LabelIndex<T> {
 
     /// The items that a node with these labels may be able to reach. The caller must still check each one.
     pub fn candidates<'a>(&'a self, labels: &Labels) -> impl Iterator<Item = &'a T> {
-        let items = self
-            .items
-            .iter()
-            .filter_map(move |(key, values)| match key.as_str() {
-                "" => values.get(""),
-                _ => values.get(labels.get(key)?),
-            });
+        let items = self.items.iter().filter_map(move |(key, values)| match key.as_str() {
+            "" => values.get(""),
+            _ => values.get(labels.get(key)?),
+        });
         items.flat_map(BTreeMap::values)
     }
 }

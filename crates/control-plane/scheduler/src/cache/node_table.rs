@@ -105,9 +105,7 @@ impl NodeTable {
             self.n_pods.push(0);
             self.n_claims.push(0);
             self.ports.push(Vec::new());
-            self.columns
-                .iter_mut()
-                .for_each(|column| column.set(slot, None, false));
+            self.columns.iter_mut().for_each(|column| column.set(slot, None, false));
         }
         self.slots.insert(name.into(), slot as u32);
         slot
@@ -119,8 +117,7 @@ impl NodeTable {
 
     pub fn name(&self, slot: usize) -> &str {
         let node = self.nodes[slot].as_ref();
-        node.and_then(|node| node.metadata.name.as_deref())
-            .unwrap_or_default()
+        node.and_then(|node| node.metadata.name.as_deref()).unwrap_or_default()
     }
 
     pub fn labels(&self, slot: usize) -> Option<&Labels> {
@@ -130,10 +127,7 @@ impl NodeTable {
     /// The node's name and labels, for matching node selectors.
     pub fn node_ref(&self, slot: usize) -> NodeRef<'_> {
         static NO_LABELS: Labels = Labels::new();
-        NodeRef {
-            name: self.name(slot),
-            labels: self.labels(slot).unwrap_or(&NO_LABELS),
-        }
+        NodeRef { name: self.name(slot), labels: self.labels(slot).unwrap_or(&NO_LABELS) }
     }
 
     fn spec(&self, slot: usize) -> Option<&NodeSpec> {
@@ -164,9 +158,8 @@ impl NodeTable {
         if changed {
             let allocatable = allocatable(&node);
             self.allocatable[slot] = Resources::from_quantities(allocatable);
-            self.allocatable_pods[slot] = allocatable
-                .and_then(|list| list.get("pods"))
-                .map_or(0, units);
+            self.allocatable_pods[slot] =
+                allocatable.and_then(|list| list.get("pods")).map_or(0, units);
             let labels = node.metadata.labels.as_ref();
             let has_pods = self.n_pods[slot] > 0;
             for column in &mut self.columns {
@@ -209,9 +202,7 @@ impl NodeTable {
         self.allocatable[slot] = Resources::default();
         self.allocatable_pods[slot] = 0;
         let has_pods = self.n_pods[slot] > 0;
-        self.columns
-            .iter_mut()
-            .for_each(|column| column.set(slot, None, has_pods));
+        self.columns.iter_mut().for_each(|column| column.set(slot, None, has_pods));
         self.changed.push(slot);
         self.free_if_unused(name, slot);
     }
@@ -229,10 +220,7 @@ impl NodeTable {
         self.requested[slot].add(&pod.requests, sign);
         self.non_zero_requests[slot].add(&pod.non_zero_requests, sign);
         self.n_pods[slot] += sign;
-        assert!(
-            self.n_pods[slot] >= 0,
-            "a pod was removed from its node twice"
-        );
+        assert!(self.n_pods[slot] >= 0, "a pod was removed from its node twice");
         self.n_claims[slot] += sign * pod.claims.len() as i64;
         for port in &pod.ports {
             if sign > 0 {

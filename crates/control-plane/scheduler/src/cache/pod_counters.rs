@@ -33,18 +33,12 @@ pub struct CounterKey {
 impl CounterKey {
     /// The pods that match all of these affinity or anti-affinity terms.
     pub fn for_terms(terms: &[AffinityTerm]) -> Self {
-        Self {
-            sets: terms.iter().map(|term| term.pods.clone()).collect(),
-            skip_terminating: false,
-        }
+        Self { sets: terms.iter().map(|term| term.pods.clone()).collect(), skip_terminating: false }
     }
 
     /// The pods that a spread constraint counts.
     pub fn for_spread(pods: &Arc<PodSet>) -> Self {
-        Self {
-            sets: vec![pods.clone()],
-            skip_terminating: true,
-        }
+        Self { sets: vec![pods.clone()], skip_terminating: true }
     }
 }
 
@@ -151,9 +145,7 @@ impl PodCounters {
         // During the initial load, a pod's group is usually among the last ones, which saves hashing its labels.
         let mut last = self.groups.iter().enumerate().rev().take(RECENT_GROUPS);
         let recent = last.find(|(_, it)| Arc::ptr_eq(&it.group, group));
-        let known = recent
-            .map(|(id, _)| id as u32)
-            .or_else(|| self.group_ids.get(group).copied());
+        let known = recent.map(|(id, _)| id as u32).or_else(|| self.group_ids.get(group).copied());
         let id = known.unwrap_or_else(|| {
             self.push_group(GroupCounts {
                 group: Arc::clone(group),
@@ -185,8 +177,7 @@ impl PodCounters {
         let id = self.terms.len() as u32;
         let anchors = self.anchors(std::slice::from_ref(&existing.term.pods), &self.term_index);
         self.term_index.insert(id, anchors);
-        self.term_ids
-            .insert((existing.kind, existing.term.clone()), id);
+        self.term_ids.insert((existing.kind, existing.term.clone()), id);
         self.terms.push(existing);
         id
     }
@@ -215,10 +206,7 @@ impl PodCounters {
         }
         self.group_ids.clear();
         self.group_index = AnchorIndex::default();
-        for counts in std::mem::take(&mut self.groups)
-            .into_iter()
-            .filter(has_pods)
-        {
+        for counts in std::mem::take(&mut self.groups).into_iter().filter(has_pods) {
             self.push_group(counts);
         }
         self.term_ids.clear();
@@ -232,9 +220,7 @@ impl PodCounters {
     pub fn clear_domain_counts(&mut self) {
         let counters = self.counters.iter_mut().map(|(_, pods)| pods);
         let terms = self.terms.iter_mut().map(|term| &mut term.pods);
-        counters
-            .chain(terms)
-            .for_each(TopologyCounts::clear_domain_counts);
+        counters.chain(terms).for_each(TopologyCounts::clear_domain_counts);
     }
 
     /// Returns the index of a counter, and creates the counter if necessary.
@@ -247,17 +233,11 @@ impl PodCounters {
         for id in self.group_index.find(anchors.iter().copied()) {
             let group = &self.groups[id as usize];
             if is_in_all(&self.namespaces, &key, &group.group) {
-                let pods = if key.skip_terminating {
-                    &group.non_terminating
-                } else {
-                    &group.all
-                };
-                pods.iter()
-                    .for_each(|(slot, count)| counts.per_node.add(slot, i64::from(count)));
+                let pods = if key.skip_terminating { &group.non_terminating } else { &group.all };
+                pods.iter().for_each(|(slot, count)| counts.per_node.add(slot, i64::from(count)));
             }
         }
-        self.counter_index
-            .insert(self.counters.len() as u32, anchors);
+        self.counter_index.insert(self.counters.len() as u32, anchors);
         self.keys.insert(key.clone(), self.counters.len() as u32);
         self.counters.push((key, counts));
         self.counters.len() - 1

@@ -43,12 +43,7 @@ impl Anchor {
                 choices.push(values.iter().map(|value| Self::label(key, value)).collect());
             }
             if set.namespace_selector.is_none() {
-                choices.push(
-                    set.namespaces
-                        .iter()
-                        .map(|it| Self::namespace(it))
-                        .collect(),
-                );
+                choices.push(set.namespaces.iter().map(|it| Self::namespace(it)).collect());
             }
         }
         choices
@@ -97,9 +92,7 @@ mod tests {
         let labels = |owner: u32| [("a", "common".to_owned()), ("owner", owner.to_string())];
         let group = |owner: u32| LabelGroup {
             namespace: "default".into(),
-            labels: labels(owner)
-                .map(|(key, value)| (key.into(), value.into()))
-                .into(),
+            labels: labels(owner).map(|(key, value)| (key.into(), value.into())).into(),
         };
         let (mut groups, mut selectors) = (AnchorIndex::default(), AnchorIndex::default());
         for owner in 0..1000 {

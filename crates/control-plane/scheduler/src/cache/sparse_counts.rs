@@ -114,11 +114,7 @@ mod tests {
         let mut was_table = false;
         for step in 0..4_000_usize {
             // 199 indexes are filled and then emptied again, with an occasional distant one.
-            let index = if step % 500 == 499 {
-                9_000
-            } else {
-                step * 7 % 199
-            };
+            let index = if step % 500 == 499 { 9_000 } else { step * 7 % 199 };
             let delta = if step < 2_000 { 1 } else { -1 };
             counts.add(index, delta);
             let count = reference.entry(index).or_default();

@@ -24,10 +24,7 @@ pub struct TopologyColumn {
 
 impl TopologyColumn {
     pub fn new(key: Arc<str>) -> Self {
-        Self {
-            key,
-            ..Self::default()
-        }
+        Self { key, ..Self::default() }
     }
 
     /// The exclusive upper bound of domain ids.

@@ -44,11 +44,7 @@ impl TopologyCounts {
                 counts.add(id as usize, i64::from(count));
             }
         }
-        let sums = DomainSums {
-            column,
-            version,
-            counts,
-        };
+        let sums = DomainSums { column, version, counts };
         match existing {
             Some(idx) => self.per_domain[idx] = sums,
             None => self.per_domain.push(sums),
@@ -62,8 +58,6 @@ impl TopologyCounts {
     /// The counts per domain of a column. `aggregate` must have been called for it.
     pub fn per_domain(&self, column: usize) -> &SparseCounts {
         let existing = self.per_domain.iter().find(|it| it.column == column);
-        &existing
-            .expect("`aggregate` runs before counts per domain are read")
-            .counts
+        &existing.expect("`aggregate` runs before counts per domain are read").counts
     }
 }

@@ -250,10 +250,7 @@ fn index_label(volume: &PersistentVolume) -> Label {
 }
 
 fn missing_claim_message(pod: &DecodedPod, name: &str) -> String {
-    let mut sources = pod
-        .volumes()
-        .iter()
-        .flat_map(|it| &it.persistent_volume_claim);
+    let mut sources = pod.volumes().iter().flat_map(|it| &it.persistent_volume_claim);
     if sources.any(|source| source.claim_name == name) {
         return format!("persistentvolumeclaim \"{name}\" not found");
     }

@@ -107,8 +107,7 @@ impl Workloads {
         if let Some(owner) = owner
             && let Some(kind) = Owner::from_kind(&owner.api_version, &owner.kind)
             && let Some(owner_selector) =
-                self.owners
-                    .get(&(kind, namespace.to_owned(), owner.name.clone()))
+                self.owners.get(&(kind, namespace.to_owned(), owner.name.clone()))
         {
             selector = selector.and(owner_selector);
         }

@@ -184,9 +184,7 @@ impl EquivalenceClass {
         let is_best = |score: &i32| *score == best;
         let start = start.min(self.scores.len());
         let later = self.scores[start..].iter().position(is_best);
-        later
-            .map(|idx| idx + start)
-            .or_else(|| self.scores.iter().position(is_best))
+        later.map(|idx| idx + start).or_else(|| self.scores.iter().position(is_best))
     }
 }
 

@@ -37,15 +37,12 @@ impl NodeRejections {
 
     /// Each distinct rejection, with the number of nodes that it applies to.
     pub fn counts(&self) -> Vec<(&Rejection, usize)> {
-        self.counted()
-            .map(|((_, rejection), n)| (rejection, n))
-            .collect()
+        self.counted().map(|((_, rejection), n)| (rejection, n)).collect()
     }
 
     /// A bit mask of the plugins that rejected any node.
     pub fn plugins(&self) -> u32 {
-        self.counted()
-            .fold(0, |mask, ((plugin, _), _)| mask | 1 << plugin)
+        self.counted().fold(0, |mask, ((plugin, _), _)| mask | 1 << plugin)
     }
 }
 
@@ -112,10 +109,8 @@ fn rejections(
     class: &EquivalenceClass,
     reserved: &NominatedRejections,
 ) -> NodeRejections {
-    let mut rejections = NodeRejections {
-        codes: class.codes.clone(),
-        reasons: class.reasons.clone(),
-    };
+    let mut rejections =
+        NodeRejections { codes: class.codes.clone(), reasons: class.reasons.clone() };
     for slot in (0..class.codes.len()).filter(|slot| class.fits(*slot)) {
         if let Err((plugin, rejection)) = cycle.run_cluster_filters(slot) {
             rejections.codes[slot] = rejections.reasons.code(plugin, rejection);
@@ -183,11 +178,7 @@ fn groups(cycle: &CycleState<'_>, class: &EquivalenceClass, scorers: &[usize]) -
         let max = raw.iter().copied().max().unwrap_or(0);
         groups.split(max as usize + 1, raw.iter().map(|score| *score as u32))
     });
-    if is_grouped {
-        groups
-    } else {
-        ScoreGroups::each(n_slots)
-    }
+    if is_grouped { groups } else { ScoreGroups::each(n_slots) }
 }
 
 /// The total scores, in the order of `slots`.

@@ -53,10 +53,8 @@ pub fn message(n_nodes: usize, rejections: &[(&Rejection, usize)]) -> String {
             *counts.entry(reason).or_default() += n;
         }
     }
-    let mut parts: Vec<_> = counts
-        .iter()
-        .map(|(reason, count)| format!("{count} {reason}"))
-        .collect();
+    let mut parts: Vec<_> =
+        counts.iter().map(|(reason, count)| format!("{count} {reason}")).collect();
     parts.sort();
     format!("0/{n_nodes} nodes are available: {}.", parts.join(", "))
 }

@@ -33,10 +33,7 @@ impl<'a> CycleState<'a> {
             if !self.profile.filters(idx) {
                 continue;
             }
-            let rejection = |reason| PreFilterRejection {
-                plugin: idx,
-                reason,
-            };
+            let rejection = |reason| PreFilterRejection { plugin: idx, reason };
             let applies = plugin.pre_filter(self).map_err(rejection)?;
             if applies && plugin.scope() == Scope::Cluster {
                 self.filters.push(idx);

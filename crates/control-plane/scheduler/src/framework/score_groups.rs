@@ -18,18 +18,12 @@ pub struct ScoreGroups {
 impl ScoreGroups {
     /// All nodes in one group.
     pub fn one(n_slots: usize) -> Self {
-        Self {
-            by_slot: vec![0; n_slots],
-            n_groups: 1,
-        }
+        Self { by_slot: vec![0; n_slots], n_groups: 1 }
     }
 
     /// Every node in its own group.
     pub fn each(n_slots: usize) -> Self {
-        Self {
-            by_slot: (0..n_slots as u32).collect(),
-            n_groups: n_slots,
-        }
+        Self { by_slot: (0..n_slots as u32).collect(), n_groups: n_slots }
     }
 
     /// Splits the groups by one number per slot, each below `n_numbers`. Returns false if that makes too many groups, in which

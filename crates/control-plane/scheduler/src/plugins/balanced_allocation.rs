@@ -29,10 +29,7 @@ impl Plugin for BalancedAllocation {
         }
         let fraction =
             |allocatable: i64, requested: i64| (requested as f64 / allocatable as f64).min(1.0);
-        let cpu = fraction(
-            allocatable.cpu_milli,
-            requested.cpu_milli + requests.cpu_milli,
-        );
+        let cpu = fraction(allocatable.cpu_milli, requested.cpu_milli + requests.cpu_milli);
         let memory = fraction(allocatable.memory, requested.memory + requests.memory);
         // The standard deviation of two values is half their difference.
         ((1.0 - ((cpu - memory) / 2.0).abs()) * MAX_SCORE as f64) as i64

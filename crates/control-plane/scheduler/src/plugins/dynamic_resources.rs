@@ -49,9 +49,8 @@ impl Plugin for DynamicResources {
 
     fn remedy(&self, cycle: &CycleState<'_>, _: usize) -> String {
         let claims = cycle.devices.pending.iter().chain(&cycle.devices.allocated);
-        let names: Vec<&str> = claims
-            .filter_map(|claim| claim.object.metadata.name.as_deref())
-            .collect();
+        let names: Vec<&str> =
+            claims.filter_map(|claim| claim.object.metadata.name.as_deref()).collect();
         if names.is_empty() {
             return "free devices for its extended resources".to_owned();
         }

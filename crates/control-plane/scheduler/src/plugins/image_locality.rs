@@ -19,12 +19,7 @@ pub struct ImageLocality;
 /// All containers, including init containers.
 fn containers<'a>(cycle: &CycleState<'a>) -> impl Iterator<Item = &'a Container> + use<'a> {
     let spec = cycle.pod.spec().into_iter();
-    spec.flat_map(|spec| {
-        spec.init_containers
-            .iter()
-            .flatten()
-            .chain(&spec.containers)
-    })
+    spec.flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers))
 }
 
 fn images<'a>(cycle: &CycleState<'a>) -> impl Iterator<Item = String> + use<'a> {
@@ -38,11 +33,7 @@ fn scaled_size(size: i64, nodes: &SlotMap<i64>, table: &NodeTable) -> i64 {
 
 fn normalized(image: &str) -> String {
     let tagged = image.rfind(':') > image.rfind('/');
-    if tagged {
-        image.to_owned()
-    } else {
-        format!("{image}:latest")
-    }
+    if tagged { image.to_owned() } else { format!("{image}:latest") }
 }
 
 impl Plugin for ImageLocality {

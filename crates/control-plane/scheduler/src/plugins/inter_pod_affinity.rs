@@ -62,13 +62,9 @@ impl<'a> ByTopology<'a> {
             Some(existing) if std::ptr::eq(&*existing.pods, pods) => {}
             Some(existing) => {
                 let sums = existing.pods.to_mut();
-                pods.iter()
-                    .for_each(|(id, count)| sums.add(id, i64::from(count)));
+                pods.iter().for_each(|(id, count)| sums.add(id, i64::from(count)));
             }
-            None => self.0.push(DomainCounts {
-                column,
-                pods: Cow::Borrowed(pods),
-            }),
+            None => self.0.push(DomainCounts { column, pods: Cow::Borrowed(pods) }),
         }
     }
 

@@ -18,9 +18,7 @@ impl NodeAffinity {
 
 fn preferred(pod: &DecodedPod) -> Option<&[PreferredSchedulingTerm]> {
     let affinity = pod.spec()?.affinity.as_ref()?.node_affinity.as_ref()?;
-    affinity
-        .preferred_during_scheduling_ignored_during_execution
-        .as_deref()
+    affinity.preferred_during_scheduling_ignored_during_execution.as_deref()
 }
 
 /// Whether a node matches the pod's node selector and required node affinity.

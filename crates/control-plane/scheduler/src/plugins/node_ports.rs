@@ -11,9 +11,7 @@ pub struct NodePorts;
 /// The pod's host ports that are in use on a node.
 fn conflicts<'a>(cycle: &CycleState<'a>, slot: usize) -> impl Iterator<Item = &'a HostPort> {
     let (ports, used) = (&cycle.pod.ports, &cycle.cache.table.ports[slot]);
-    ports
-        .iter()
-        .filter(|port| used.iter().any(|other| other.conflicts(port)))
+    ports.iter().filter(|port| used.iter().any(|other| other.conflicts(port)))
 }
 
 impl Plugin for NodePorts {

@@ -29,12 +29,7 @@ fn for_each_insufficient<'a>(
         let (request, allocatable) = (amount(requests), amount(allocatable));
         let free = allocatable - amount(used);
         if request > 0 && request > free {
-            visit(InsufficientResource {
-                name,
-                request,
-                free,
-                allocatable,
-            });
+            visit(InsufficientResource { name, request, free, allocatable });
         }
     };
     check("cpu", &|it| it.cpu_milli);
@@ -70,11 +65,7 @@ impl Plugin for NodeResourcesFit {
         if reasons.is_empty() {
             return Ok(());
         }
-        Err(Rejection {
-            reason: reasons.remove(0),
-            more_reasons: reasons,
-            unresolvable,
-        })
+        Err(Rejection { reason: reasons.remove(0), more_reasons: reasons, unresolvable })
     }
 
     fn requeues_on(&self, event: ClusterEvent) -> bool {

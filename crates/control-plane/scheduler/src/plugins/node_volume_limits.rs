@@ -56,10 +56,7 @@ impl Plugin for NodeVolumeLimits {
     }
 
     fn requeues_on(&self, event: ClusterEvent) -> bool {
-        matches!(
-            event,
-            ClusterEvent::Node | ClusterEvent::PodReleased | ClusterEvent::Volume
-        )
+        matches!(event, ClusterEvent::Node | ClusterEvent::PodReleased | ClusterEvent::Volume)
     }
 
     fn remedy(&self, _: &CycleState<'_>, _: usize) -> String {

@@ -117,12 +117,7 @@ impl<'a> HardConstraint<'a> {
         let too_few_domains = (n_domains as i64) < spread.min_domains;
         let minimum = minimum.filter(|_| !too_few_domains).map_or(0, i64::from);
         let self_match = i64::from(cycle.cache.counters.is_in(&spread.pods, cycle.pod));
-        Self {
-            spread,
-            column,
-            pods,
-            max_count: spread.max_skew + minimum - self_match,
-        }
+        Self { spread, column, pods, max_count: spread.max_skew + minimum - self_match }
     }
 
     fn count(&self, slot: usize) -> Option<i64> {
@@ -149,11 +144,7 @@ impl<'a> SoftConstraint<'a> {
         let is_by_slot = &*spread.topology_key == HOSTNAME;
         let (pods, size) = if is_by_slot {
             let pods = cycle.cache.counters.pod_counts(counter.index);
-            let size = if scores_all {
-                feasible.len()
-            } else {
-                scored().count()
-            };
+            let size = if scores_all { feasible.len() } else { scored().count() };
             (pods.per_node.to_dense(cycle.cache.table.n_slots()), size)
         } else {
             let required_bits = required_bits(spread);
@@ -258,10 +249,7 @@ impl Plugin for PodTopologySpread {
     }
 
     fn requeues_on(&self, event: ClusterEvent) -> bool {
-        !matches!(
-            event,
-            ClusterEvent::Volume | ClusterEvent::Namespace | ClusterEvent::Device
-        )
+        !matches!(event, ClusterEvent::Volume | ClusterEvent::Namespace | ClusterEvent::Device)
     }
 
     fn remedy(&self, cycle: &CycleState<'_>, slot: usize) -> String {
@@ -291,11 +279,8 @@ impl Plugin for PodTopologySpread {
 
     fn pre_score(&self, cycle: &mut CycleState<'_>, feasible: &[u32]) {
         let require_all_labels = cycle.lookups.defaults.is_empty();
-        let spreads = if require_all_labels {
-            &cycle.pod.soft_spread
-        } else {
-            &cycle.lookups.defaults
-        };
+        let spreads =
+            if require_all_labels { &cycle.pod.soft_spread } else { &cycle.lookups.defaults };
         let counters = &cycle.lookups.soft;
         let columns = columns(cycle, counters);
         let soft: Vec<_> = spreads

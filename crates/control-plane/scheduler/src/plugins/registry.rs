@@ -60,11 +60,7 @@ impl Profile {
         disabled: &BTreeSet<String>,
         weights: &BTreeMap<String, i64>,
     ) -> Result<Self, ProfileError> {
-        let mut profile = Self {
-            name: name.into(),
-            strategy,
-            ..Self::default()
-        };
+        let mut profile = Self { name: name.into(), strategy, ..Self::default() };
         let find =
             |name| plugin_index(name).ok_or_else(|| ProfileError::UnknownPlugin(name.into()));
         for name in disabled {

@@ -13,8 +13,7 @@ pub struct TaintToleration;
 
 pub fn tolerations(pod: &DecodedPod) -> &[Toleration] {
     let spec = pod.spec();
-    spec.and_then(|spec| spec.tolerations.as_deref())
-        .unwrap_or_default()
+    spec.and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default()
 }
 
 fn untolerated<'a>(

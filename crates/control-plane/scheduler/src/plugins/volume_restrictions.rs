@@ -46,10 +46,7 @@ fn is_claim_in_use(cycle: &CycleState<'_>) -> bool {
     cycle.pod.claims.iter().any(|name| {
         let claim = cache.volumes.claim(namespace, name);
         let modes = claim.and_then(|it| it.spec.as_ref()?.access_modes.as_ref());
-        modes
-            .into_iter()
-            .flatten()
-            .any(|mode| mode == "ReadWriteOncePod")
+        modes.into_iter().flatten().any(|mode| mode == "ReadWriteOncePod")
             && cache.is_claimed(namespace, name)
     })
 }
@@ -75,18 +72,11 @@ impl Plugin for VolumeRestrictions {
         {
             return Err(Rejection::resolvable(DISK_CONFLICT));
         }
-        if is_claim_in_use(cycle) {
-            Err(Rejection::resolvable(IN_USE))
-        } else {
-            Ok(())
-        }
+        if is_claim_in_use(cycle) { Err(Rejection::resolvable(IN_USE)) } else { Ok(()) }
     }
 
     fn requeues_on(&self, event: ClusterEvent) -> bool {
-        matches!(
-            event,
-            ClusterEvent::Node | ClusterEvent::PodReleased | ClusterEvent::Volume
-        )
+        matches!(event, ClusterEvent::Node | ClusterEvent::PodReleased | ClusterEvent::Volume)
     }
 
     fn remedy(&self, _: &CycleState<'_>, _: usize) -> String {

@@ -85,10 +85,7 @@ impl<'a> InterPodSpec<'a> {
     /// Whether any term or constraint uses the values of the pod's own labels.
     fn uses_pod_labels(&self) -> bool {
         let weighted = [self.preferred_affinity, self.preferred_anti_affinity];
-        let preferred = weighted
-            .into_iter()
-            .flatten()
-            .map(|it| &it.pod_affinity_term);
+        let preferred = weighted.into_iter().flatten().map(|it| &it.pod_affinity_term);
         let required = self.affinity.iter().chain(self.anti_affinity);
         let mut terms = required.chain(preferred);
         terms.any(|it| it.match_label_keys.is_some() || it.mismatch_label_keys.is_some())
@@ -185,10 +182,7 @@ impl PodConstraints {
         let ports = host_ports(spec);
         Self {
             scheduler_name: spec.scheduler_name.clone(),
-            is_gated: spec
-                .scheduling_gates
-                .as_ref()
-                .is_some_and(|it| !it.is_empty()),
+            is_gated: spec.scheduling_gates.as_ref().is_some_and(|it| !it.is_empty()),
             priority: spec.priority.unwrap_or(0),
             affinity: inter_pod.affinity.iter().map(term).collect(),
             anti_affinity: inter_pod.anti_affinity.iter().map(term).collect(),
@@ -216,9 +210,7 @@ impl PodConstraints {
 /// The terms of the required node affinity, if any.
 fn node_terms(spec: &PodSpec) -> Option<&[NodeSelectorTerm]> {
     let affinity = spec.affinity.as_ref()?.node_affinity.as_ref()?;
-    let required = affinity
-        .required_during_scheduling_ignored_during_execution
-        .as_ref()?;
+    let required = affinity.required_during_scheduling_ignored_during_execution.as_ref()?;
     Some(&required.node_selector_terms)
 }
 
@@ -251,10 +243,7 @@ fn signature(
     non_zero_requests: &Resources,
     ports: &[HostPort],
 ) -> Arc<str> {
-    let ports: Vec<_> = ports
-        .iter()
-        .map(|it| (it.port, &it.protocol, &it.ip))
-        .collect();
+    let ports: Vec<_> = ports.iter().map(|it| (it.port, &it.protocol, &it.ip)).collect();
     let affinity = spec.affinity.as_ref();
     let parts = (
         &spec.scheduler_name,
@@ -265,7 +254,5 @@ fn signature(
         non_zero_requests.to_serializable(),
         ports,
     );
-    serde_json::to_string(&parts)
-        .expect("maps with string keys always serialize to JSON")
-        .into()
+    serde_json::to_string(&parts).expect("maps with string keys always serialize to JSON").into()
 }

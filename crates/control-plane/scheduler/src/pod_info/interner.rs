@@ -29,10 +29,7 @@ struct Pool<T> {
 
 impl<T> Default for Pool<T> {
     fn default() -> Self {
-        Self {
-            values: HashSet::new(),
-            n_used: 0,
-        }
+        Self { values: HashSet::new(), n_used: 0 }
     }
 }
 
@@ -133,10 +130,7 @@ impl PodInterner {
     }
 
     fn find(&self, digest: &str, group: &Arc<LabelGroup>) -> Option<Arc<PodConstraints>> {
-        let by_group = || {
-            self.by_digest_and_group
-                .get(&(digest.into(), Arc::clone(group)))
-        };
+        let by_group = || self.by_digest_and_group.get(&(digest.into(), Arc::clone(group)));
         self.by_digest.get(digest).or_else(by_group).cloned()
     }
 
@@ -151,9 +145,7 @@ impl PodInterner {
             self.by_digest_and_group.clear();
         }
         match group {
-            Some(group) => self
-                .by_digest_and_group
-                .insert((digest.into(), group), constraints),
+            Some(group) => self.by_digest_and_group.insert((digest.into(), group), constraints),
             None => self.by_digest.insert(digest.into(), constraints),
         };
     }

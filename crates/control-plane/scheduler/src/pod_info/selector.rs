@@ -16,11 +16,7 @@ struct Requirement {
 
 impl Requirement {
     fn new(key: &str, operator: Operator, values: Vec<String>) -> Self {
-        Self {
-            key: key.to_owned(),
-            operator,
-            values,
-        }
+        Self { key: key.to_owned(), operator, values }
     }
 
     fn equals((key, value): (&String, &String)) -> Self {

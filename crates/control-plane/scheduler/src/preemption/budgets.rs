@@ -37,9 +37,7 @@ impl Budgets {
     ) -> (Vec<Arc<PodInfo>>, Vec<Arc<PodInfo>>) {
         let allowed = |budget: &Budget| {
             let status = budget.object.status.as_ref();
-            status
-                .and_then(|status| status.disruptions_allowed)
-                .unwrap_or(0)
+            status.and_then(|status| status.disruptions_allowed).unwrap_or(0)
         };
         let mut remaining: Vec<i32> = self.0.values().map(allowed).collect();
         pods.iter().cloned().partition(|pod| {

@@ -73,11 +73,7 @@ fn typed<T>(object: &impl Object, exists: bool) -> Option<Option<Arc<T>>>
 where
     T: DeserializeOwned + Send + Sync + 'static,
 {
-    if exists {
-        object.typed().map(Some)
-    } else {
-        Some(None)
-    }
+    if exists { object.typed().map(Some) } else { Some(None) }
 }
 
 impl Scheduler {

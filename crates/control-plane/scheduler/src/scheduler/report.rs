@@ -53,10 +53,7 @@ impl NodeReport {
 impl Scheduler {
     /// Runs all plugins on all nodes. A pod that is already bound is evaluated as if it were pending.
     pub fn report(&mut self, pod: Arc<Pod>) -> Report {
-        let info = DecodedPod {
-            info: self.interner.intern_decoded(&pod),
-            pod,
-        };
+        let info = DecodedPod { info: self.interner.intern_decoded(&pod), pod };
         let placed = self.cache.remove_pod(&info.uid);
         let profile = self.profile(&info).cloned().unwrap_or_default();
         let nominees = self.competing_nominees(&info);
@@ -100,10 +97,7 @@ impl Scheduler {
             });
         }
         for (plugin, scores) in scores(&mut cycle, &feasible) {
-            let fitting = report
-                .nodes
-                .iter_mut()
-                .filter(|it| it.filter_failures.is_empty());
+            let fitting = report.nodes.iter_mut().filter(|it| it.filter_failures.is_empty());
             for (node, score) in fitting.zip(scores) {
                 node.scores.push((plugin, score));
             }

@@ -82,12 +82,8 @@ impl Scheduler {
             }
             Err(failed) => failed,
         };
-        let preemptor = Preemptor {
-            pod: &pod,
-            profile: &profile,
-            eligible: &eligible,
-            nominated: &nominees,
-        };
+        let preemptor =
+            Preemptor { pod: &pod, profile: &profile, eligible: &eligible, nominated: &nominees };
         let n_nodes = self.cache.table.n_present();
         let (nominated, mut victims, reason) = self.try_preemption(&preemptor, &failure);
         self.release_nomination(old_nomination, nominated.as_ref(), now_ms);
@@ -96,8 +92,7 @@ impl Scheduler {
         if has_peers && rejected_by & ClusterEvent::PodAssigned.plugins() != 0 {
             rejected_by |= DEPENDS_ON_PEERS;
         }
-        self.queue
-            .add_unschedulable(pod.info.clone(), attempts, rejected_by, now_ms);
+        self.queue.add_unschedulable(pod.info.clone(), attempts, rejected_by, now_ms);
         // A victim that still waits for its volumes is not bound yet: releasing it frees its resources at once.
         victims.retain(|victim| !self.release_if_waiting(&victim.uid, now_ms));
         Decision::Unschedulable {
@@ -147,12 +142,8 @@ impl Scheduler {
         class.refresh(&CycleState::new(&self.cache, pod, &lookups, profile));
         let mut reserved = NominatedRejections::new();
         if !nominees.is_empty() {
-            let preemptor = Preemptor {
-                pod,
-                profile,
-                eligible: &class.eligible,
-                nominated: nominees,
-            };
+            let preemptor =
+                Preemptor { pod, profile, eligible: &class.eligible, nominated: nominees };
             let mut slots: Vec<usize> = nominees.iter().map(|(slot, _)| *slot).collect();
             slots.sort_unstable();
             slots.dedup();
@@ -203,9 +194,9 @@ impl Scheduler {
             let slot = self.cache.table.find(&node);
             let is_unresolvable = |slot: usize| match failure {
                 FitError::PreFilter(_) => true,
-                FitError::Filter(rejections) => rejections
-                    .iter()
-                    .any(|(other, (_, it))| other == slot && it.unresolvable),
+                FitError::Filter(rejections) => {
+                    rejections.iter().any(|(other, (_, it))| other == slot && it.unresolvable)
+                }
             };
             let is_terminating_victim =
                 |other: &Arc<PodInfo>| other.priority < pod.priority && is_preempted(other);

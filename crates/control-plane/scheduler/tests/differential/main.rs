@@ -44,9 +44,7 @@ impl Harness {
         };
         let class = json!({"metadata": {"name": CLASS}, "provisioner": "disks",
             "volumeBindingMode": "WaitForFirstConsumer"});
-        harness
-            .scheduler
-            .storage_class_changed(CLASS, Some(typed(&class)), 0);
+        harness.scheduler.storage_class_changed(CLASS, Some(typed(&class)), 0);
         for (name, labels) in [("a", json!({})), ("b", json!({"team": "red"}))] {
             let typed = serde_json::from_value(labels.clone()).unwrap();
             harness.scheduler.namespace_upserted(name, typed, 0);
@@ -127,19 +125,12 @@ impl Harness {
         self.compare(&pod, &report);
         self.scheduler.pod_upserted(typed(&pod), 0);
         let decision = self.scheduler.schedule(0, 1).pop().unwrap();
-        let feasible = report
-            .nodes
-            .iter()
-            .filter(|node| node.filter_failures.is_empty());
+        let feasible = report.nodes.iter().filter(|node| node.filter_failures.is_empty());
         let best = feasible.map(|node| node.total()).max();
         match decision {
             Decision::Bind { node, .. } => {
                 let chosen = report.nodes.iter().find(|it| it.node == node).unwrap();
-                assert_eq!(
-                    chosen.filter_failures,
-                    [],
-                    "{node} fails a filter for {pod:#}"
-                );
+                assert_eq!(chosen.filter_failures, [], "{node} fails a filter for {pod:#}");
                 assert_eq!(Some(chosen.total()), best, "{node} {report:#?} {pod:#}");
                 pod["spec"]["nodeName"] = json!(node);
                 self.scheduler.pod_upserted(typed(&pod), 0);
@@ -156,10 +147,7 @@ impl Harness {
     fn compare(&mut self, pod: &Value, report: &Report) {
         let unschedulable = self.reference.fails_pre_filter(pod);
         let conflict = "pod affinity terms conflict";
-        let rejected = report
-            .pre_filter_failure
-            .as_ref()
-            .filter(|(_, reason)| reason != conflict);
+        let rejected = report.pre_filter_failure.as_ref().filter(|(_, reason)| reason != conflict);
         assert_eq!(rejected.is_some(), unschedulable, "{report:#?} {pod:#}");
         if report.pre_filter_failure.is_some() {
             return;

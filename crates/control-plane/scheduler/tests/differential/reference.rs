@@ -50,9 +50,7 @@ fn requirement(it: &Value, value: Option<&str>) -> bool {
     let values = list(&it["values"]);
     let listed = value.is_some_and(|value| values.iter().any(|one| text(one) == value));
     let number = |text: &str| text.parse::<i64>().ok();
-    let operands = value
-        .and_then(number)
-        .zip(values.first().and_then(|it| number(text(it))));
+    let operands = value.and_then(number).zip(values.first().and_then(|it| number(text(it))));
     match text(&it["operator"]) {
         "In" => listed,
         "NotIn" => !listed,
@@ -85,9 +83,8 @@ fn tolerates(pod: &Value, taint: &Value) -> bool {
 }
 
 fn tolerates_taints(pod: &Value, node: &Value) -> bool {
-    let mut hard = list(&node["spec"]["taints"])
-        .iter()
-        .filter(|taint| taint["effect"] != "PreferNoSchedule");
+    let mut hard =
+        list(&node["spec"]["taints"]).iter().filter(|taint| taint["effect"] != "PreferNoSchedule");
     hard.all(|taint| tolerates(pod, taint))
 }
 
@@ -159,9 +156,7 @@ impl Reference {
 
     /// Each pod whose node exists, with that node.
     fn placed(&self) -> impl Iterator<Item = (&Value, &Value)> {
-        self.pods
-            .values()
-            .filter_map(|(pod, other_node)| Some((pod, self.nodes.get(other_node)?)))
+        self.pods.values().filter_map(|(pod, other_node)| Some((pod, self.nodes.get(other_node)?)))
     }
 
     /// Whether the pod must be rejected regardless of the node.
@@ -175,10 +170,7 @@ impl Reference {
         let cordon =
             serde_json::json!({"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"});
         let all = [
-            (
-                "NodeUnschedulable",
-                node["spec"]["unschedulable"] != true || tolerates(pod, &cordon),
-            ),
+            ("NodeUnschedulable", node["spec"]["unschedulable"] != true || tolerates(pod, &cordon)),
             ("TaintToleration", tolerates_taints(pod, node)),
             ("NodeAffinity", matches_node_affinity(pod, node)),
             ("NodePorts", self.has_free_ports(pod, name)),
@@ -189,10 +181,7 @@ impl Reference {
             ("PodTopologySpread", self.satisfies_spread(pod, node)),
             ("InterPodAffinity", self.satisfies_pod_affinity(pod, node)),
         ];
-        all.into_iter()
-            .filter(|(_, admits)| !admits)
-            .map(|(plugin, _)| plugin)
-            .collect()
+        all.into_iter().filter(|(_, admits)| !admits).map(|(plugin, _)| plugin).collect()
     }
 
     fn has_free_ports(&self, pod: &Value, node: &str) -> bool {
@@ -300,9 +289,8 @@ impl Reference {
         let affinity = required_terms(pod, "podAffinity");
         let is_peer = |other: &Value| affinity.iter().all(|it| self.term_matches(it, pod, other));
         let peer_nodes = || self.placed().filter(|it| is_peer(it.0)).map(|it| it.1);
-        let has_peer_in_domain = affinity
-            .iter()
-            .all(|term| peer_nodes().any(|it| same_domain(term, it)));
+        let has_peer_in_domain =
+            affinity.iter().all(|term| peer_nodes().any(|it| same_domain(term, it)));
         // The first pod of a group with affinity to itself may go to any node that has the topology labels.
         let is_counted = |node: &Value| affinity.iter().any(|term| domain(term, node).is_some());
         let first = !peer_nodes().any(is_counted)

@@ -21,12 +21,7 @@ const MAX_CONNECTIONS: usize = 256;
 pub async fn run<D: Dial>(io: impl AsyncRead + AsyncWrite + Send + Unpin, buffered: &[u8], pod: D) {
     let (read, write) = tokio::io::split(io);
     let (sender, queue) = spdy::channel();
-    let session = Session {
-        pod,
-        sender,
-        pairs: HashMap::new(),
-        open: HashMap::new(),
-    };
+    let session = Session { pod, sender, pairs: HashMap::new(), open: HashMap::new() };
     // The connections end by themselves after the session, because their queues are closed.
     let session = session.run(Reader::new(read, buffered));
     queue.write_during(write, session).await;
@@ -59,11 +54,7 @@ impl<D: Dial> Session<D> {
     async fn handle_event(&mut self, event: Event) -> Result<(), Disconnected> {
         match event {
             Event::Open { stream, headers } => self.handle_open(stream, &headers).await?,
-            Event::Data {
-                stream,
-                data,
-                is_last,
-            } => {
+            Event::Data { stream, data, is_last } => {
                 let Some(queue) = self.open.get(&stream) else {
                     return Ok(());
                 };
@@ -97,9 +88,8 @@ impl<D: Dial> Session<D> {
             found.map(|(_, value)| value.as_str())
         };
         let kind = header("streamtype").filter(|kind| matches!(*kind, "error" | "data"));
-        let port = header("port")
-            .and_then(|port| port.parse::<u16>().ok())
-            .filter(|port| *port > 0);
+        let port =
+            header("port").and_then(|port| port.parse::<u16>().ok()).filter(|port| *port > 0);
         self.open.retain(|_, queue| !queue.is_closed());
         let is_below_limit =
             self.open.len() < MAX_CONNECTIONS && self.pairs.len() < MAX_CONNECTIONS;
@@ -122,19 +112,11 @@ impl<D: Dial> Session<D> {
             return self.sender.reset(stream, reset::REFUSED_STREAM).await;
         }
         self.sender.reply(stream).await?;
-        if let StreamPair {
-            error: Some(error),
-            data: Some((data, port)),
-        } = *pair
-        {
+        if let StreamPair { error: Some(error), data: Some((data, port)) } = *pair {
             self.pairs.remove(&request);
             let (queue, from_client) = mpsc::channel(TUNNEL_CHUNKS);
             self.open.insert(data, queue);
-            let connection = Connection {
-                error,
-                data,
-                sender: self.sender.clone(),
-            };
+            let connection = Connection { error, data, sender: self.sender.clone() };
             let pod = self.pod.clone();
             spawn(TaskKind::Request, connection.run(pod, port, from_client));
         }

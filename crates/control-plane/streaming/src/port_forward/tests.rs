@@ -22,13 +22,8 @@ impl Dial for Echo {
         }
         let (to_node, node_rx) = mpsc::channel::<Frame>(8);
         let frames = tokio_stream::wrappers::ReceiverStream::new(node_rx);
-        let from_node = frames
-            .take_while(|frame| std::future::ready(!frame.is_end))
-            .map(Ok);
-        Ok(Tunnel {
-            to_node,
-            from_node: from_node.boxed(),
-        })
+        let from_node = frames.take_while(|frame| std::future::ready(!frame.is_end)).map(Ok);
+        Ok(Tunnel { to_node, from_node: from_node.boxed() })
     }
 }
 

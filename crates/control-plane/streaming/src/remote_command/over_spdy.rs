@@ -94,11 +94,7 @@ async fn from_client<R: AsyncRead + Unpin>(
                     opened.send_modify(|streams| streams[channel_id] = stream);
                 }
             }
-            Event::Data {
-                stream,
-                data,
-                is_last,
-            } if is_stream(channel::STDIN, stream) => {
+            Event::Data { stream, data, is_last } if is_stream(channel::STDIN, stream) => {
                 // If this fails, the process has ended. `to_client` reports that.
                 if !data.is_empty() {
                     let _ = to_node.send(Frame::data(channel::STDIN, data)).await;

@@ -38,10 +38,7 @@ fn echo() -> Tunnel {
             }
         }
     });
-    Tunnel {
-        to_node,
-        from_node: tokio_stream::wrappers::ReceiverStream::new(from_node).boxed(),
-    }
+    Tunnel { to_node, from_node: tokio_stream::wrappers::ReceiverStream::new(from_node).boxed() }
 }
 
 fn masked(first: u8, payload: &[u8]) -> Vec<u8> {
@@ -71,11 +68,8 @@ async fn websocket(dialect: Dialect, sent: &[u8]) -> Vec<u8> {
 
 #[tokio::test]
 async fn websocket_v5_closes_stdin_and_reports_the_exit_status() {
-    let sent = [
-        masked(0x82, b"\x00hello"),
-        masked(0x89, b"are you there"),
-        masked(0x82, &[255, 0]),
-    ];
+    let sent =
+        [masked(0x82, b"\x00hello"), masked(0x89, b"are you there"), masked(0x82, &[255, 0])];
     let received = websocket(DIALECT, &sent.concat()).await;
     let expected = [
         frame(0x82, &[&[1]]),
@@ -86,22 +80,14 @@ async fn websocket_v5_closes_stdin_and_reports_the_exit_status() {
     .concat();
     // The position of the pong depends on task scheduling.
     let pong = frame(0x8A, &[b"are you there"]);
-    let pos = received
-        .windows(pong.len())
-        .position(|part| part == pong)
-        .unwrap();
+    let pos = received.windows(pong.len()).position(|part| part == pong).unwrap();
     let rest = [&received[..pos], &received[pos + pong.len()..]].concat();
     assert_eq!(rest, expected);
 }
 
 #[tokio::test]
 async fn base64_protocol_uses_digit_channels_and_plain_text_errors() {
-    let dialect = Dialect {
-        is_base64: true,
-        has_close: false,
-        has_text_errors: true,
-        ..DIALECT
-    };
+    let dialect = Dialect { is_base64: true, has_close: false, has_text_errors: true, ..DIALECT };
     let sent = [masked(0x81, b"0aGVsbG8="), masked(0x88, &[3, 0xE8])].concat();
     let received = websocket(dialect, &sent).await;
     assert_eq!(received[..3], [0x81, 1, b'1']);

@@ -37,11 +37,7 @@ pub enum FrameType {
 
 impl FrameHeader {
     pub fn new(frame_type: FrameType, is_fin: bool, length: usize) -> Self {
-        Self {
-            frame_type,
-            is_fin,
-            length,
-        }
+        Self { frame_type, is_fin, length }
     }
 
     pub fn parse(bytes: [u8; HEADER_BYTES]) -> Result<Self, Error> {

@@ -114,9 +114,7 @@ impl Encoder {
         }
         // Incompressible text grows by a few bytes. The flush and the header of the zlib stream need some more.
         let mut compressed = Vec::with_capacity(2 * plain.len() + 128);
-        let done = self
-            .0
-            .compress_vec(&plain, &mut compressed, FlushCompress::Sync);
+        let done = self.0.compress_vec(&plain, &mut compressed, FlushCompress::Sync);
         debug_assert!(done.is_ok() && compressed.len() < compressed.capacity());
         compressed
     }
@@ -157,9 +155,7 @@ mod tests {
             let mut compress = Compress::new(Compression::best(), true);
             compress.set_dictionary(&DICTIONARY).unwrap();
             let mut compressed = Vec::with_capacity(plain.len() + 128);
-            compress
-                .compress_vec(plain, &mut compressed, FlushCompress::Sync)
-                .unwrap();
+            compress.compress_vec(plain, &mut compressed, FlushCompress::Sync).unwrap();
             compressed
         };
         let bomb = compressed(&vec![0; 8 * 1024 * 1024]);
@@ -169,10 +165,7 @@ mod tests {
             ("not zlib", vec![0xFF; 64]),
             ("empty", Vec::new()),
             ("too many headers", compressed(&u32::MAX.to_be_bytes())),
-            (
-                "long name",
-                compressed(&[0, 0, 0, 1, 0xFF, 0xFF, 0xFF, 0xFF]),
-            ),
+            ("long name", compressed(&[0, 0, 0, 1, 0xFF, 0xFF, 0xFF, 0xFF])),
             ("truncated", compressed(&[0, 0, 0, 1, 0, 0, 0, 1, b'a'])),
         ] {
             assert!(Decoder::default().decode(&block).is_err(), "{reason}");

@@ -82,11 +82,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 let data = self.buffer.split_to(n_available).freeze();
                 let remaining = remaining - data.len();
                 self.data = (remaining > 0).then_some((stream, remaining, is_last));
-                return Ok(Some(Event::Data {
-                    stream,
-                    data,
-                    is_last: is_last && remaining == 0,
-                }));
+                return Ok(Some(Event::Data { stream, data, is_last: is_last && remaining == 0 }));
             }
             let Some(header) = self.buffer.first_chunk::<HEADER_BYTES>() else {
                 return Ok(None);
@@ -132,11 +128,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 if !is_fin {
                     return Ok(None);
                 }
-                Event::Data {
-                    stream,
-                    data: Bytes::new(),
-                    is_last: true,
-                }
+                Event::Data { stream, data: Bytes::new(), is_last: true }
             }
             kind::RST_STREAM => Event::Reset(frame::stream(body)?),
             kind::PING => Event::Ping(frame::number(body, 0)?),
@@ -158,20 +150,14 @@ mod tests {
     }
 
     async fn read(bytes: &[u8], step: usize) -> Result<Vec<String>, Error> {
-        let chunks: Vec<std::io::Result<Bytes>> = bytes
-            .chunks(step)
-            .map(|chunk| Ok(Bytes::copy_from_slice(chunk)))
-            .collect();
+        let chunks: Vec<std::io::Result<Bytes>> =
+            bytes.chunks(step).map(|chunk| Ok(Bytes::copy_from_slice(chunk))).collect();
         let io = tokio_util::io::StreamReader::new(futures::stream::iter(chunks));
         let mut reader = Reader::new(io, b"");
         let mut events: Vec<String> = Vec::new();
         while let Some(event) = reader.next().await? {
             match event {
-                Event::Data {
-                    stream,
-                    data,
-                    is_last,
-                } => {
+                Event::Data { stream, data, is_last } => {
                     let text = String::from_utf8_lossy(&data).into_owned();
                     let name = format!("{stream}:");
                     match events.last_mut().filter(|last| last.starts_with(&name)) {
@@ -229,9 +215,7 @@ mod tests {
     async fn malformed_frames_are_protocol_errors() {
         let open_two = |first: u32, second: u32| {
             let mut encoder = Encoder::default();
-            [first, second]
-                .map(|stream| open(&mut encoder, stream, "a"))
-                .concat()
+            [first, second].map(|stream| open(&mut encoder, stream, "a")).concat()
         };
         for (reason, bytes) in [
             ("an even stream", open_two(1, 2)),
@@ -239,10 +223,7 @@ mod tests {
             ("backwards", open_two(3, 1)),
             ("a short SYN_STREAM", control(kind::SYN_STREAM, &[0; 9])),
             ("a short PING", control(kind::PING, &[0; 3])),
-            (
-                "HTTP",
-                b"GET / HTTP/1.1\r\n\xFF".map(|byte| byte | 0x80).to_vec(),
-            ),
+            ("HTTP", b"GET / HTTP/1.1\r\n\xFF".map(|byte| byte | 0x80).to_vec()),
         ] {
             let result = read(&bytes, 4096).await;
             assert!(matches!(result, Err(Error::Protocol(_))), "{reason}");

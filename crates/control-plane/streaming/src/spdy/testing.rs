@@ -34,11 +34,7 @@ pub struct Received {
 impl Received {
     pub fn record(&mut self, event: Event) {
         match event {
-            Event::Data {
-                stream,
-                data,
-                is_last,
-            } => {
+            Event::Data { stream, data, is_last } => {
                 if !data.is_empty() {
                     self.data.entry(stream).or_default().extend(data);
                 }

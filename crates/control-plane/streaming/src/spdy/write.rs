@@ -42,10 +42,7 @@ pub struct Queue {
 pub fn channel() -> (Sender, Queue) {
     let (messages, message_rx) = mpsc::channel(TUNNEL_CHUNKS);
     let (pongs, pong_rx) = mpsc::channel(1);
-    let queue = Queue {
-        messages: message_rx,
-        pongs: pong_rx,
-    };
+    let queue = Queue { messages: message_rx, pongs: pong_rx };
     (Sender { messages, pongs }, queue)
 }
 
@@ -130,10 +127,7 @@ fn encode_message(frame: &mut Vec<u8>, encoder: &mut Encoder, message: Message) 
     match message {
         Message::Reply(stream) => {
             let block = encoder.encode(&[]);
-            *frame = control(
-                kind::SYN_REPLY,
-                &[&stream.to_be_bytes()[..], &block].concat(),
-            );
+            *frame = control(kind::SYN_REPLY, &[&stream.to_be_bytes()[..], &block].concat());
         }
         Message::Data(stream, data, is_last) => {
             let header = FrameHeader::new(FrameType::Data(stream), is_last, data.len());

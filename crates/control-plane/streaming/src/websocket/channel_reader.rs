@@ -21,11 +21,7 @@ pub struct ChannelReader<R> {
 
 impl<R: AsyncRead + Unpin> ChannelReader<R> {
     pub fn new(reader: Reader<R>, is_base64: bool) -> Self {
-        Self {
-            reader,
-            channels: ChannelDecoder::new(is_base64),
-            next: None,
-        }
+        Self { reader, channels: ChannelDecoder::new(is_base64), next: None }
     }
 
     /// The next data, at most `limits::TUNNEL_CHUNK_BYTES`, or the code to close the WebSocket with if there is no more. Answers

@@ -32,11 +32,7 @@ pub struct ChannelDecoder {
 
 impl ChannelDecoder {
     pub fn new(is_base64: bool) -> Self {
-        Self {
-            is_base64,
-            channel: None,
-            rest: Vec::with_capacity(BASE64_GROUP),
-        }
+        Self { is_base64, channel: None, rest: Vec::with_capacity(BASE64_GROUP) }
     }
 
     pub fn push(&mut self, chunk: Chunk) -> Result<Option<ChannelEvent>, Error> {
@@ -58,11 +54,7 @@ impl ChannelDecoder {
         if channel == CLOSE_CHANNEL && !self.is_base64 {
             return Ok(data.first().map(|closed| ChannelEvent::Closed(*closed)));
         }
-        let data = if self.is_base64 {
-            self.decode(&data, chunk.is_last)?
-        } else {
-            data
-        };
+        let data = if self.is_base64 { self.decode(&data, chunk.is_last)? } else { data };
         // Empty messages are allowed and ignored.
         Ok((!data.is_empty()).then_some(ChannelEvent::Data(channel, data)))
     }
@@ -110,9 +102,7 @@ mod tests {
             is_first: idx == 0,
             is_last: idx + 1 == n_chunks,
         });
-        chunks
-            .filter_map(|chunk| channels.push(chunk).unwrap())
-            .collect()
+        chunks.filter_map(|chunk| channels.push(chunk).unwrap()).collect()
     }
 
     fn joined(events: Vec<ChannelEvent>) -> (u8, Vec<u8>) {
@@ -149,11 +139,7 @@ mod tests {
         assert_eq!(events, [ChannelEvent::Closed(0)]);
         assert_eq!(decode_in_chunks(&mut channels, &[0], 1), []);
         let mut channels = ChannelDecoder::new(true);
-        let invalid = Chunk {
-            data: Bytes::from_static(b"0!!!!"),
-            is_first: true,
-            is_last: true,
-        };
+        let invalid = Chunk { data: Bytes::from_static(b"0!!!!"), is_first: true, is_last: true };
         assert!(channels.push(invalid).is_err());
     }
 }

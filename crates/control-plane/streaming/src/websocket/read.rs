@@ -154,9 +154,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
 
     /// Takes a control frame out of the buffer. `None` if it is incomplete.
     fn control_payload(&mut self, header: Header) -> Result<Option<Bytes>, Error> {
-        let Header {
-            mut frame, n_bytes, ..
-        } = header;
+        let Header { mut frame, n_bytes, .. } = header;
         if !frame.is_final || frame.remaining > MAX_CONTROL_BYTES {
             return Err(Error::Protocol("a control frame is too long"));
         }
@@ -176,9 +174,7 @@ fn header(buffer: &[u8]) -> Result<Option<Header>, Error> {
         return Ok(None);
     };
     if first & 0x70 != 0 {
-        return Err(Error::Protocol(
-            "reserved bits are set, but no extension was negotiated",
-        ));
+        return Err(Error::Protocol("reserved bits are set, but no extension was negotiated"));
     }
     let opcode = first & 0x0F;
     if !matches!(opcode, CONTINUATION | TEXT | BINARY | CLOSE | PING | PONG) {
@@ -199,9 +195,7 @@ fn header(buffer: &[u8]) -> Result<Option<Header>, Error> {
     let remaining = if length_bytes == 0 {
         u64::from(second & 0x7F)
     } else {
-        length
-            .iter()
-            .fold(0, |sum, byte| (sum << 8) | u64::from(*byte))
+        length.iter().fold(0, |sum, byte| (sum << 8) | u64::from(*byte))
     };
     if remaining > i64::MAX as u64 {
         return Err(Error::Protocol("the frame length is out of range"));
@@ -210,11 +204,7 @@ fn header(buffer: &[u8]) -> Result<Option<Header>, Error> {
     mask.copy_from_slice(&rest[..MASK_BYTES]);
     Ok(Some(Header {
         opcode,
-        frame: Frame {
-            remaining,
-            mask,
-            is_final: first & 0x80 != 0,
-        },
+        frame: Frame { remaining, mask, is_final: first & 0x80 != 0 },
         n_bytes: 2 + length_bytes + MASK_BYTES,
     }))
 }
@@ -253,12 +243,7 @@ mod tests {
             }
         }
         frame.extend_from_slice(&mask);
-        frame.extend(
-            payload
-                .iter()
-                .enumerate()
-                .map(|(idx, byte)| byte ^ mask[idx % 4]),
-        );
+        frame.extend(payload.iter().enumerate().map(|(idx, byte)| byte ^ mask[idx % 4]));
         frame
     }
 
@@ -332,18 +317,12 @@ mod tests {
             ("reserved bits", frame(0xC2, b"x")),
             ("reserved opcode", frame(0x83, b"x")),
             ("nothing to continue", frame(0x80, b"x")),
-            (
-                "interleaved messages",
-                [frame(0x02, b"x"), frame(0x82, b"y")].concat(),
-            ),
+            ("interleaved messages", [frame(0x02, b"x"), frame(0x82, b"y")].concat()),
             ("long ping", frame(0x89, &[0; 126])),
             ("fragmented ping", frame(0x09, b"x")),
             ("length out of range", too_long),
         ] {
-            assert!(
-                matches!(read(&bytes, 4096).await, Err(Error::Protocol(_))),
-                "{reason}"
-            );
+            assert!(matches!(read(&bytes, 4096).await, Err(Error::Protocol(_))), "{reason}");
         }
     }
 

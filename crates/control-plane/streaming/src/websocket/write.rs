@@ -14,10 +14,7 @@ pub struct Writer<W> {
 
 impl<W: AsyncWrite + Unpin> Writer<W> {
     pub fn new(io: W) -> Self {
-        Self {
-            io,
-            head: Vec::new(),
-        }
+        Self { io, head: Vec::new() }
     }
 
     /// Sends a binary message, given in parts. Only the last part may be long, because the others are copied.
@@ -96,10 +93,7 @@ mod tests {
             let mut written = Vec::new();
             let payload = vec![1; n_bytes];
             let parts = payload.split_at(n_bytes / 2);
-            Writer::new(&mut written)
-                .binary(&[parts.0, parts.1])
-                .await
-                .unwrap();
+            Writer::new(&mut written).binary(&[parts.0, parts.1]).await.unwrap();
             assert_eq!(written[..header.len()], header);
             assert_eq!(written[header.len()..], payload);
         }

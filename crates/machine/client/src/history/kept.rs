@@ -212,13 +212,7 @@ pub(super) async fn read(
 fn assemble(page: Page) -> History {
     let mut history = History::new(0);
     for item in page.items.into_iter().rev() {
-        let Change {
-            revision,
-            user,
-            time,
-            n_contents,
-            ..
-        } = item.change;
+        let Change { revision, user, time, n_contents, .. } = item.change;
         let origin = Origin::User { user, time };
         // An object can be deleted a second time while its namespace is being deleted.
         if history.ends_with_deletion_of(&item.before.object) {
@@ -227,12 +221,7 @@ fn assemble(page: Page) -> History {
         observe(&mut history, item.before);
         match item.after {
             Some(after) => {
-                history.push(Version::new(
-                    revision,
-                    ChangeType::Changed,
-                    after.object,
-                    origin,
-                ));
+                history.push(Version::new(revision, ChangeType::Changed, after.object, origin));
             }
             None => push_deletion(&mut history, revision, origin, n_contents),
         }
@@ -251,11 +240,7 @@ fn assemble(page: Page) -> History {
 
 /// Adds a state that the object was in, whoever brought it about.
 fn observe(history: &mut History, stored: Stored) {
-    let Stored {
-        object,
-        created,
-        creator,
-    } = stored;
+    let Stored { object, created, creator } = stored;
     let last = history.versions.last();
     let is_same = last.is_some_and(|it| it.object["metadata"]["uid"] == object["metadata"]["uid"]);
     let (revision, change, origin) = match creator {
@@ -278,10 +263,7 @@ fn push_deletion(history: &mut History, revision: u64, origin: Origin, n_content
     let last = history.versions.last();
     if let Some(last) = last.filter(|it| it.change != ChangeType::Deleted) {
         let version = Version::new(revision, ChangeType::Deleted, last.object.clone(), origin);
-        history.push(Version {
-            n_contents,
-            ..version
-        });
+        history.push(Version { n_contents, ..version });
     }
 }
 
@@ -321,19 +303,9 @@ mod tests {
     #[test]
     fn unrecorded_changes_and_deletions_are_blamed_on_nobody() {
         let items = [
-            item(
-                5,
-                "bob",
-                by("ann", stored("u", 2, 3, 1)),
-                stored("u", 2, 5, 2),
-            ),
+            item(5, "bob", by("ann", stored("u", 2, 3, 1)), stored("u", 2, 5, 2)),
             item(9, "cem", stored("u", 2, 7, 3), stored("u", 2, 9, 4)),
-            item(
-                30,
-                "eve",
-                by("dan", stored("v", 20, 20, 1)),
-                stored("v", 20, 30, 2),
-            ),
+            item(30, "eve", by("dan", stored("v", 20, 20, 1)), stored("v", 20, 30, 2)),
         ];
         assert_eq!(
             summary(&history(&items, Value::Null)),
@@ -343,26 +315,17 @@ mod tests {
 
     #[test]
     fn only_revisions_of_the_object_select_a_version() {
-        let items = [item(
-            8,
-            "bob",
-            by("ann", stored("u", 2, 4, 1)),
-            stored("u", 2, 8, 2),
-        )];
+        let items = [item(8, "bob", by("ann", stored("u", 2, 4, 1)), stored("u", 2, 8, 2))];
         let history = history(&items, stored("u", 2, 9, 2));
-        let found: Vec<_> = (1..=10)
-            .map(|revision| history.at(revision).map_or(0, |it| it.revision))
-            .collect();
+        let found: Vec<_> =
+            (1..=10).map(|revision| history.at(revision).map_or(0, |it| it.revision)).collect();
         assert_eq!(found, [0, 2, 2, 2, 0, 0, 0, 8, 8, 0]);
     }
 
     #[test]
     fn object_that_is_still_there_is_terminating() {
         let deletion = |revision, user| item(revision, user, stored("u", 2, 3, 1), Value::Null);
-        let history = history(
-            &[deletion(5, "ann"), deletion(6, "bob")],
-            stored("u", 2, 6, 1),
-        );
+        let history = history(&[deletion(5, "ann"), deletion(6, "bob")], stored("u", 2, 6, 1));
         assert_eq!(summary(&history), "3 Initial -, 5 Deleted ann");
         assert!(history.is_terminating);
     }

@@ -53,16 +53,14 @@ async fn events(
     let message = last["message"].as_str();
     let message = message.or(last["object"]["message"].as_str());
     let message = message.unwrap_or_default();
-    let oldest = message
-        .rsplit_once('(')
-        .and_then(|(_, rest)| rest.trim_end_matches(')').parse().ok());
+    let oldest =
+        message.rsplit_once('(').and_then(|(_, rest)| rest.trim_end_matches(')').parse().ok());
     let oldest = oldest.with_context(|| format!("failed to read the history: {message}"))?;
     Ok(Err(oldest))
 }
 
 fn lines(body: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
-    body.split(|byte| *byte == b'\n')
-        .filter(|line| !line.is_empty())
+    body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty())
 }
 
 /// The object at a revision; `None` when that revision is no longer retained.
@@ -132,10 +130,7 @@ mod tests {
         };
         let events: String = (1..=9).map(event).collect();
         for (n_changes, size_bytes) in [(2, 1 << 20), (100, 2 * event(1).len())] {
-            let limits = Limits {
-                n_changes,
-                size_bytes,
-            };
+            let limits = Limits { n_changes, size_bytes };
             let history = assemble(0, None, events.as_bytes(), limits).unwrap();
             let revisions: Vec<u64> = history.versions.iter().map(|it| it.revision).collect();
             assert_eq!((revisions, history.n_omitted), (vec![7, 8, 9], 6));

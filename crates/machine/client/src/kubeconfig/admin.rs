@@ -57,9 +57,7 @@ pub fn write_with_replicas(
         "client-certificate-data": STANDARD.encode(&identity.cert_pem),
         "client-key-data": STANDARD.encode(elliptic::for_kubeconfig(&identity.key_pem)),
     });
-    let clusters = clusters
-        .iter()
-        .map(|(name, it)| json!({ "name": name, "cluster": it }));
+    let clusters = clusters.iter().map(|(name, it)| json!({ "name": name, "cluster": it }));
     let previous_replicas = previous_replicas(&before);
     let mut after = before.clone();
     for (list, mut own) in [

@@ -42,9 +42,7 @@ impl KubeconfigArgs {
         let mut configured = listed.unwrap_or_default();
         configured.push(client_config.endpoint().to_owned());
         let bearer = client_config.token.as_ref();
-        let bearer = bearer
-            .map(|token| format!("Bearer {token}").parse())
-            .transpose();
+        let bearer = bearer.map(|token| format!("Bearer {token}").parse()).transpose();
         let bearer = bearer.context("the kubeconfig's token is malformed")?;
         let mut picker = ReplicaPicker::new(configured).with_authorization(bearer);
         if let Some(file) = cache_file(&client_config) {
@@ -53,10 +51,9 @@ impl KubeconfigArgs {
         picker.prefer(client_config.endpoint());
         let dial = |endpoint| grpc::channel_to(&client_config, endpoint);
         match picker.connect(dial).await {
-            Ok(connection) => Ok((
-                client_config.at(&connection.endpoint),
-                connection.replicas().cloned(),
-            )),
+            Ok(connection) => {
+                Ok((client_config.at(&connection.endpoint), connection.replicas().cloned()))
+            }
             Err(no_replica) => Ok((last_resort(&client_config, no_replica)?, None)),
         }
     }

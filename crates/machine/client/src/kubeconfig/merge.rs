@@ -38,21 +38,15 @@ impl MergedKubeconfig {
                 .merge(read_file(path)?)
                 .with_context(|| format!("failed to merge {files}"))?;
         }
-        let name = context
-            .map(str::to_owned)
-            .or(kubeconfig.current_context)
-            .with_context(|| {
+        let name =
+            context.map(str::to_owned).or(kubeconfig.current_context).with_context(|| {
                 format!("{files} has no current context; select one with --context")
             })?;
         let contexts = &kubeconfig.contexts;
         let entry = contexts.iter().find(|entry| entry.name == name);
         let Some(context) = entry.and_then(|entry| entry.context.clone()) else {
             let names: Vec<&str> = contexts.iter().map(|entry| &*entry.name).collect();
-            let names = if names.is_empty() {
-                "none".to_owned()
-            } else {
-                names.join(", ")
-            };
+            let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
             bail!("there is no context {name:?} in {files}, which has: {names}");
         };
         let cluster = kubeconfig
@@ -71,13 +65,7 @@ impl MergedKubeconfig {
                 .auth_info
                 .clone(),
         };
-        Ok(Self {
-            files,
-            name,
-            context,
-            cluster,
-            user: user.unwrap_or_default(),
-        })
+        Ok(Self { files, name, context, cluster, user: user.unwrap_or_default() })
     }
 
     /// The name of the context.
@@ -111,14 +99,9 @@ impl MergedKubeconfig {
         let user = &self.user;
         // `kube-client` only exposes the key and the token by serializing them.
         let secrets = serde_json::to_value(user)?;
-        let cert = pem(
-            user.client_certificate_data.as_deref(),
-            user.client_certificate.as_deref(),
-        )?;
-        let key = pem(
-            secrets["client-key-data"].as_str(),
-            user.client_key.as_deref(),
-        )?;
+        let cert =
+            pem(user.client_certificate_data.as_deref(), user.client_certificate.as_deref())?;
+        let key = pem(secrets["client-key-data"].as_str(), user.client_key.as_deref())?;
         let token = match (non_empty(secrets["token"].as_str()), &user.token_file) {
             (Some(token), _) => Some(token.to_owned()),
             // `kube-client` would send the file's final newline.
@@ -281,8 +264,7 @@ fn pem(data: Option<&str>, file: Option<&str>) -> Result<Option<String>> {
     };
     let bytes = STANDARD.decode(data.trim()).ok();
     let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
-    text.map(Some)
-        .context("a certificate or key in the kubeconfig is not base64-encoded PEM")
+    text.map(Some).context("a certificate or key in the kubeconfig is not base64-encoded PEM")
 }
 
 #[cfg(test)]
@@ -307,10 +289,7 @@ mod tests {
         };
         let empty = file("empty", "clusters: null\ncurrent-context: ''\n".to_owned());
         let one = file("one", kubeconfig_text("one", "first"));
-        let two = file(
-            "two",
-            kubeconfig_text("two", "second") + "current-context: two\n",
-        );
+        let two = file("two", kubeconfig_text("two", "second") + "current-context: two\n");
         let paths = [empty.clone(), one, two];
         for (chosen, name) in [(None, "two"), (Some("one"), "one")] {
             let merged = MergedKubeconfig::read(&paths, chosen).unwrap();

@@ -92,15 +92,7 @@ mod tests {
             (502, "Bad Gateway", None),
         ] {
             let body = body.into();
-            assert_eq!(
-                from_report(&Response {
-                    code,
-                    body,
-                    warnings: Vec::new()
-                })
-                .ok(),
-                expected
-            );
+            assert_eq!(from_report(&Response { code, body, warnings: Vec::new() }).ok(), expected);
         }
     }
 }

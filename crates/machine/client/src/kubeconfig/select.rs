@@ -44,11 +44,7 @@ impl std::error::Error for NoCluster {}
 
 impl Selection {
     pub(super) fn new(files: Vec<PathBuf>, context: Option<&str>) -> Self {
-        Self {
-            files,
-            context: context.map(str::to_owned),
-            passed_over: None,
-        }
+        Self { files, context: context.map(str::to_owned), passed_over: None }
     }
 
     pub(super) fn read(&self) -> Result<MergedKubeconfig> {
@@ -138,10 +134,7 @@ impl DefaultFiles {
 
     /// The name of the named local cluster whose entry `up` has added to kubectl's file.
     pub fn local_name<'a>(&self, merged: &'a MergedKubeconfig) -> Option<&'a str> {
-        let name = merged
-            .cluster_name()
-            .strip_prefix(CONTEXT)?
-            .strip_prefix('-')?;
+        let name = merged.cluster_name().strip_prefix(CONTEXT)?.strip_prefix('-')?;
         self.named_file(name).exists().then_some(name)
     }
 
@@ -201,11 +194,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let (kubectl, local) = (dir.path().join("config"), dir.path().join("local"));
             let named = dir.path().join("named");
-            let files = DefaultFiles {
-                kubectl,
-                local,
-                named,
-            };
+            let files = DefaultFiles { kubectl, local, named };
             Self { files, _dir: dir }
         }
 
@@ -314,9 +303,6 @@ mod tests {
         std::fs::write(kubectl, text.replace(": kontiki\n", ": kontiki-dev\n")).unwrap();
         let selection = home.files.select(None).unwrap();
         assert_eq!(selection.files, [kubectl.clone(), named]);
-        assert_eq!(
-            home.files.local_name(&selection.read().unwrap()),
-            Some("dev")
-        );
+        assert_eq!(home.files.local_name(&selection.read().unwrap()), Some("dev"));
     }
 }

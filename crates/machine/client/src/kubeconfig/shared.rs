@@ -38,11 +38,7 @@ pub fn remove(file: &Path, own: &Path) -> Result<()> {
 /// taken.
 pub fn add_as(file: &Path, own: &Path, context: &str) -> Result<bool> {
     let (own, keys) = (read(own)?, entries(context));
-    let mut all = if file.exists() {
-        read(file)?
-    } else {
-        Value::Null
-    };
+    let mut all = if file.exists() { read(file)? } else { Value::Null };
     // An empty file is a valid kubeconfig.
     if all.is_null() {
         all = json!({"apiVersion": "v1", "kind": "Config"});
@@ -176,10 +172,7 @@ mod tests {
         assert!(add(&file, &own(dir.path(), 2)).unwrap());
         let config = read(&file).unwrap();
         assert_eq!(config["contexts"][1]["context"]["namespace"], "dev");
-        assert_eq!(
-            config["clusters"][1]["cluster"]["server"],
-            "https://127.0.0.1:2"
-        );
+        assert_eq!(config["clusters"][1]["cluster"]["server"], "https://127.0.0.1:2");
         remove(&file, &own(dir.path(), 1)).unwrap();
         assert_eq!(read(&file).unwrap(), config, "that is another cluster");
         remove(&file, &own(dir.path(), 2)).unwrap();

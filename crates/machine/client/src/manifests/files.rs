@@ -16,12 +16,7 @@ const MAX_FILE_BYTES: usize = 128 << 20;
 #[derive(Debug, Default, clap::Args)]
 pub struct ManifestArgs {
     /// Manifest files, directories, or - for standard input
-    #[arg(
-        short,
-        long,
-        required_unless_present = "kustomize",
-        value_name = "FILE"
-    )]
+    #[arg(short, long, required_unless_present = "kustomize", value_name = "FILE")]
     filename: Vec<PathBuf>,
     /// Also read the subdirectories of directories
     #[arg(short = 'R', long)]
@@ -68,9 +63,7 @@ impl ManifestArgs {
         let files = self.filename.iter().map(|it| ("-f", it));
         let paths = files.chain(self.kustomize.iter().map(|it| ("-k", it)));
         let words = paths.flat_map(|(flag, path)| [flag.to_owned(), path.display().to_string()]);
-        words
-            .chain(self.recursive.then(|| "-R".to_owned()))
-            .collect()
+        words.chain(self.recursive.then(|| "-R".to_owned())).collect()
     }
 }
 
@@ -85,10 +78,7 @@ impl Manifests {
         let n_bytes =
             source.and_then(|it| it.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes));
         if n_bytes.with_context(|| format!("cannot read {name}"))? > MAX_FILE_BYTES {
-            bail!(
-                "{name} is larger than {} MiB; split it",
-                MAX_FILE_BYTES >> 20
-            );
+            bail!("{name} is larger than {} MiB; split it", MAX_FILE_BYTES >> 20);
         }
         self.parse(&bytes, name, Limits::FILE)
     }
@@ -134,21 +124,12 @@ mod tests {
         }
         std::os::unix::fs::symlink(dir.path(), dir.path().join("loop")).unwrap();
         let kinds = |recursive: bool| {
-            let args = ManifestArgs {
-                filename: vec![dir.path().into()],
-                recursive,
-                kustomize: None,
-            };
+            let args =
+                ManifestArgs { filename: vec![dir.path().into()], recursive, kustomize: None };
             let objects = args.read().unwrap().objects;
-            objects
-                .iter()
-                .map(|it| text(&it["kind"]).to_owned())
-                .collect::<Vec<_>>()
+            objects.iter().map(|it| text(&it["kind"]).to_owned()).collect::<Vec<_>>()
         };
         assert_eq!(kinds(false), ["a.json", "b.yml"]);
-        assert_eq!(
-            kinds(true),
-            ["a/z.yaml", "a.json", "b.yml", "c.yaml/d.yaml"]
-        );
+        assert_eq!(kinds(true), ["a/z.yaml", "a.json", "b.yml", "c.yaml/d.yaml"]);
     }
 }

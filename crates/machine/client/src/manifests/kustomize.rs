@@ -20,11 +20,7 @@ fn build_with(
     warnings: &mut Vec<String>,
 ) -> Result<Vec<u8>> {
     for (program, subcommand) in builders {
-        let output = match Command::new(program)
-            .args([subcommand, "--"])
-            .arg(dir)
-            .output()
-        {
+        let output = match Command::new(program).args([subcommand, "--"]).arg(dir).output() {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
             output => output.with_context(|| format!("cannot run {program}"))?,
         };
@@ -33,11 +29,7 @@ fn build_with(
             let (dir, messages) = (dir.display(), messages.trim());
             bail!("`{program} {subcommand} {dir}` failed: {messages}");
         }
-        warnings.extend(
-            messages
-                .lines()
-                .map(|it| it.trim_start_matches("# Warning: ").to_owned()),
-        );
+        warnings.extend(messages.lines().map(|it| it.trim_start_matches("# Warning: ").to_owned()));
         return Ok(output.stdout);
     }
     bail!("-k needs kubectl or kustomize, and neither is in PATH; install one of them")
@@ -52,10 +44,7 @@ mod tests {
         let build =
             |builders: &[(&str, &str)]| build_with(builders, Path::new("app"), &mut Vec::new());
         let missing = ("/nonexistent/kubectl", "kustomize");
-        assert_eq!(
-            build(&[missing, ("echo", "build")]).unwrap(),
-            b"build -- app\n"
-        );
+        assert_eq!(build(&[missing, ("echo", "build")]).unwrap(), b"build -- app\n");
         let error = build(&[("false", "build"), ("echo", "build")]).unwrap_err();
         assert!(error.to_string().starts_with("`false build app` failed"));
         let error = build(&[missing]).unwrap_err();

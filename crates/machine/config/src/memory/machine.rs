@@ -68,11 +68,7 @@ impl Machine<'_> {
         let total_kib = text
             .lines()
             .find_map(|line| {
-                line.strip_prefix("MemTotal:")?
-                    .split_whitespace()
-                    .next()?
-                    .parse::<u64>()
-                    .ok()
+                line.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse::<u64>().ok()
             })
             .with_context(|| format!("{} has no MemTotal", path.display()))?;
         Ok(total_kib << 10)
@@ -86,19 +82,13 @@ impl Machine<'_> {
         for line in memberships.lines() {
             let (mount, names, cgroup) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
                 [_, "", cgroup] => ("sys/fs/cgroup", &["memory.max", "memory.high"][..], cgroup),
-                [_, "memory", cgroup] => (
-                    "sys/fs/cgroup/memory",
-                    &["memory.limit_in_bytes"][..],
-                    cgroup,
-                ),
+                [_, "memory", cgroup] => {
+                    ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"][..], cgroup)
+                }
                 _ => continue,
             };
             for ancestor in Path::new(cgroup.trim_start_matches('/')).ancestors() {
-                files.extend(
-                    names
-                        .iter()
-                        .map(|name| self.0.join(mount).join(ancestor).join(name)),
-                );
+                files.extend(names.iter().map(|name| self.0.join(mount).join(ancestor).join(name)));
             }
         }
         // A file without a limit contains `max`.
@@ -109,9 +99,7 @@ impl Machine<'_> {
 
 /// The memory of the replicas on a machine that is also a node: a quarter, within bounds.
 fn share_beside_node(total_bytes: u64) -> u64 {
-    (total_bytes / 4)
-        .clamp(MIN_SHARE_BYTES, MAX_SHARE_BYTES)
-        .min(total_bytes / 2)
+    (total_bytes / 4).clamp(MIN_SHARE_BYTES, MAX_SHARE_BYTES).min(total_bytes / 2)
 }
 
 fn is_in_use(data_dir: &Path) -> bool {
@@ -123,14 +111,9 @@ fn is_in_use(data_dir: &Path) -> bool {
 fn siblings(data_dir: &Path, default_name: &str, prefix: &str) -> Vec<PathBuf> {
     let has_role = |name: &str| {
         name == default_name
-            || name
-                .strip_prefix(prefix)
-                .is_some_and(|it| it.parse::<u32>().is_ok())
+            || name.strip_prefix(prefix).is_some_and(|it| it.parse::<u32>().is_ok())
     };
-    let entries = fs::read_dir(data_dir.join(".."))
-        .into_iter()
-        .flatten()
-        .flatten();
+    let entries = fs::read_dir(data_dir.join("..")).into_iter().flatten().flatten();
     entries
         .filter(|entry| entry.file_name().to_str().is_some_and(has_role))
         .map(|entry| entry.path())
@@ -147,10 +130,7 @@ mod tests {
     /// A machine with 16 GiB and these files.
     fn machine(files: &[(&str, &str)]) -> TempDir {
         let root = tempfile::tempdir().unwrap();
-        let meminfo = (
-            "proc/meminfo",
-            "MemTotal:       16777216 kB\nMemFree: 1 kB\n",
-        );
+        let meminfo = ("proc/meminfo", "MemTotal:       16777216 kB\nMemFree: 1 kB\n");
         for (name, text) in files.iter().chain([&meminfo]) {
             let path = root.path().join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -160,40 +140,25 @@ mod tests {
     }
 
     fn replica_mib(root: &TempDir, data_dir: &str) -> u64 {
-        Machine(root.path())
-            .replica_memory(&root.path().join(data_dir))
-            .unwrap()
-            >> 20
+        Machine(root.path()).replica_memory(&root.path().join(data_dir)).unwrap() >> 20
     }
 
     fn reserved_mib(root: &TempDir, data_dir: &str) -> u64 {
-        Machine(root.path())
-            .reserved_memory(&root.path().join(data_dir))
-            .unwrap()
-            >> 20
+        Machine(root.path()).reserved_memory(&root.path().join(data_dir)).unwrap() >> 20
     }
 
     #[test]
     fn lowest_limit_of_the_cgroup_and_its_ancestors_counts() {
         let unit = machine(&[
             ("proc/self/cgroup", "0::/system.slice/kontiki.service\n"),
-            (
-                "sys/fs/cgroup/system.slice/kontiki.service/memory.max",
-                "max\n",
-            ),
-            (
-                "sys/fs/cgroup/system.slice/kontiki.service/memory.high",
-                "2147483648\n",
-            ),
+            ("sys/fs/cgroup/system.slice/kontiki.service/memory.max", "max\n"),
+            ("sys/fs/cgroup/system.slice/kontiki.service/memory.high", "2147483648\n"),
             ("sys/fs/cgroup/system.slice/memory.max", "1073741824\n"),
         ]);
         assert_eq!(replica_mib(&unit, "data"), 1024);
         for (limit, expected_mib) in [("629145600\n", 600), ("9223372036854771712\n", 16_384)] {
             let container = machine(&[
-                (
-                    "proc/self/cgroup",
-                    "5:cpu,cpuacct:/docker/1\n4:memory:/docker/1\n0::/\n",
-                ),
+                ("proc/self/cgroup", "5:cpu,cpuacct:/docker/1\n4:memory:/docker/1\n0::/\n"),
                 ("sys/fs/cgroup/memory/memory.limit_in_bytes", limit),
             ]);
             assert_eq!(replica_mib(&container, "data"), expected_mib);
@@ -234,9 +199,6 @@ mod tests {
             ("etc/kontiki/agent.toml", "data-dir = 'ROOT/lib/agent'"),
         ]);
         assert_eq!(replica_mib(&replica, "lib/server"), 16_384);
-        assert_eq!(
-            reserved_mib(&machine(&[("lib/agent/pki/key", "")]), "lib/agent"),
-            0
-        );
+        assert_eq!(reserved_mib(&machine(&[("lib/agent/pki/key", "")]), "lib/agent"), 0);
     }
 }

@@ -77,9 +77,6 @@ mod tests {
         assert_eq!(tlv(4, &[0; 200])[..3], [4, 0x81, 200]);
         assert_eq!(tlv(4, &[0; 300])[..4], [4, 0x82, 1, 44]);
         assert_eq!(encode_time(0).unwrap()[2..], *b"700101000000Z");
-        assert_eq!(
-            encode_time(2_524_608_000).unwrap()[2..],
-            *b"20500101000000Z"
-        );
+        assert_eq!(encode_time(2_524_608_000).unwrap()[2..], *b"20500101000000Z");
     }
 }

@@ -50,13 +50,7 @@ impl Files {
 
     fn digest(&mut self, path: &Path) -> Result<Digest, Error> {
         let file = path.metadata().map_err(cannot("read", path))?;
-        let version = (
-            file.dev(),
-            file.ino(),
-            file.len(),
-            file.ctime(),
-            file.ctime_nsec(),
-        );
+        let version = (file.dev(), file.ino(), file.len(), file.ctime(), file.ctime_nsec());
         if let Some((_, digest)) = self.digests.iter().find(|(it, _)| *it == version) {
             return Ok(digest.clone());
         }
@@ -79,10 +73,7 @@ impl Files {
         if self.folder.digest_of(&path).is_some() {
             path = self.folder.read()?.installed.map_or(path, |it| it.path);
         }
-        Ok(Installed {
-            sha256: self.digest(&path)?,
-            path,
-        })
+        Ok(Installed { sha256: self.digest(&path)?, path })
     }
 
     /// The verified binary with this hash.
@@ -144,17 +135,11 @@ impl Files {
     pub fn free_bytes(&self) -> Result<u64, Error> {
         let space = nix::sys::statvfs::statvfs(&self.data_dir).map_err(io::Error::from);
         let space = space.map_err(cannot("read", &self.data_dir))?;
-        Ok(space
-            .blocks_available()
-            .saturating_mul(space.fragment_size()))
+        Ok(space.blocks_available().saturating_mul(space.fragment_size()))
     }
 
     pub fn file_system(&self) -> Result<String, Error> {
-        let device = self
-            .data_dir
-            .metadata()
-            .map_err(cannot("read", &self.data_dir))?
-            .dev();
+        let device = self.data_dir.metadata().map_err(cannot("read", &self.data_dir))?.dev();
         let boot_id = Path::new("/proc/sys/kernel/random/boot_id");
         let boot_id = fs::read_to_string(boot_id).map_err(cannot("read", boot_id))?;
         Ok(format!("{}/{device}", boot_id.trim()))
@@ -192,24 +177,12 @@ impl Files {
         if part.data.is_empty() || part.offset != length || is_linked {
             return Ok(length);
         }
-        let (needed, free) = (
-            part.size_bytes - length + RESERVED_BYTES,
-            self.free_bytes()?,
-        );
+        let (needed, free) = (part.size_bytes - length + RESERVED_BYTES, self.free_bytes()?);
         if free < needed {
-            return Err(Error::NoSpace {
-                path: self.data_dir.clone(),
-                needed,
-                free,
-            });
+            return Err(Error::NoSpace { path: self.data_dir.clone(), needed, free });
         }
-        let file = File::options()
-            .create(true)
-            .append(true)
-            .mode(0o700)
-            .open(&path);
-        file.and_then(|mut file| file.write_all(&part.data))
-            .map_err(cannot("write", &path))?;
+        let file = File::options().create(true).append(true).mode(0o700).open(&path);
+        file.and_then(|mut file| file.write_all(&part.data)).map_err(cannot("write", &path))?;
         Ok(end)
     }
 
@@ -227,10 +200,7 @@ impl Files {
                 if path.starts_with(&self.folder.0) {
                     fs::remove_file(&path).map_err(cannot("remove", &path))?;
                 }
-                return Err(inspected
-                    .err()
-                    .filter(|_| is_intact)
-                    .unwrap_or(Error::Checksum));
+                return Err(inspected.err().filter(|_| is_intact).unwrap_or(Error::Checksum));
             }
         };
         if binary.architecture != std::env::consts::ARCH {
@@ -241,9 +211,7 @@ impl Files {
         }
         let path = self.folder.binary(digest);
         let synced = File::open(&partial).and_then(|file| file.sync_all());
-        synced
-            .and_then(|()| rename(&partial, &path))
-            .map_err(cannot("write", &path))?;
+        synced.and_then(|()| rename(&partial, &path)).map_err(cannot("write", &path))?;
         Ok(path)
     }
 
@@ -262,21 +230,14 @@ impl Files {
                     "{shown} has been replaced meanwhile, and will run after the next restart"
                 ));
             }
-            if self
-                .replaceable_tree
-                .as_ref()
-                .is_none_or(|tree| !path.starts_with(tree))
-            {
+            if self.replaceable_tree.as_ref().is_none_or(|tree| !path.starts_with(tree)) {
                 return Ok(format!(
                     "{shown} is unchanged, and starts the new binary from the data directory"
                 ));
             }
             replace(path, &self.folder.binary(&current)).map_err(cannot("replace", path))?;
         }
-        record.installed = Some(Installed {
-            path: path.clone(),
-            sha256: current,
-        });
+        record.installed = Some(Installed { path: path.clone(), sha256: current });
         record.current = None;
         self.folder.write(record)?;
         Ok(format!("{shown} is the new binary"))

@@ -20,10 +20,7 @@ pub(super) fn run(binary: &Path) -> Result<(), Error> {
     let output = tempfile::tempfile().map_err(cannot("write to", &std::env::temp_dir()))?;
     let stderr = output.try_clone().map_err(cannot("run", binary))?;
     let mut command = Role::Rehearsal.command(binary);
-    command
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(stderr);
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr);
     let mut child = command.spawn().map_err(|error| {
         Error::Rehearsal(match error.kind() {
             ErrorKind::PermissionDenied => {
@@ -37,31 +34,19 @@ pub(super) fn run(binary: &Path) -> Result<(), Error> {
         match child.try_wait().map_err(cannot("run", binary))? {
             Some(status) if status.success() => return Ok(()),
             Some(status) => {
-                return Err(Error::Rehearsal(format!(
-                    "{} ({status})",
-                    last_line(&output)
-                )));
+                return Err(Error::Rehearsal(format!("{} ({status})", last_line(&output))));
             }
             None => std::thread::sleep(POLL),
         }
     }
     let _ = child.kill().and_then(|()| child.wait());
-    Err(Error::Rehearsal(format!(
-        "it did not check its config within {} s",
-        TIMEOUT.as_secs()
-    )))
+    Err(Error::Rehearsal(format!("it did not check its config within {} s", TIMEOUT.as_secs())))
 }
 
 fn last_line(output: &File) -> String {
     let length = output.metadata().map_or(0, |it| it.len());
     let mut tail = [0; TAIL_BYTES as usize];
-    let n_bytes = output
-        .read_at(&mut tail, length.saturating_sub(TAIL_BYTES))
-        .unwrap_or(0);
+    let n_bytes = output.read_at(&mut tail, length.saturating_sub(TAIL_BYTES)).unwrap_or(0);
     let text = String::from_utf8_lossy(&tail[..n_bytes]);
-    text.trim()
-        .lines()
-        .last()
-        .unwrap_or("no message")
-        .to_owned()
+    text.trim().lines().last().unwrap_or("no message").to_owned()
 }

@@ -31,12 +31,7 @@ impl Process {
             replaceable_tree: None,
             digests: Vec::new(),
         };
-        Self(Upgrader::with_files(
-            files,
-            Build::find(&fake(0)).unwrap(),
-            true,
-            false,
-        ))
+        Self(Upgrader::with_files(files, Build::find(&fake(0)).unwrap(), true, false))
     }
 
     fn files(&self) -> tokio::sync::MutexGuard<'_, Files> {
@@ -44,10 +39,7 @@ impl Process {
     }
 
     fn ask(&self, action: Action) -> Result<ProcessResponse, Error> {
-        let request = ProcessRequest {
-            user: "admin".into(),
-            action: Some(action),
-        };
+        let request = ProcessRequest { user: "admin".into(), action: Some(action) };
         self.0.answer(&mut self.files(), request, true)
     }
 
@@ -95,9 +87,7 @@ fn begin(id: &str) -> Action {
 }
 
 fn confirm(id: &str) -> Action {
-    Action::Confirm(ConfirmTrial {
-        trial_id: id.into(),
-    })
+    Action::Confirm(ConfirmTrial { trial_id: id.into() })
 }
 
 #[test]
@@ -107,9 +97,7 @@ fn older_package_is_told_to_start_the_upgraded_binary() {
         let mut process = Process::start(dir.path(), "server");
         process.upgrade();
         fs::write(dir.path().join("bin/kontiki"), &package).unwrap();
-        let warning = process
-            .files()
-            .prevent_downgrade(&process.0.build, &mut None);
+        let warning = process.files().prevent_downgrade(&process.0.build, &mut None);
         assert_eq!(warning.unwrap().is_some(), is_kept);
         // This is the condition on which every version starts `current` in its own place.
         let record = process.files().folder.read().unwrap();
@@ -133,9 +121,7 @@ fn older_binary_over_a_replaced_one_keeps_a_copy_of_the_running_one() {
     fs::rename(&copy, &running).unwrap();
     (files.own_path, files.own_content) = (installed.clone(), running);
     fs::write(&installed, older_fake()).unwrap();
-    files
-        .prevent_downgrade(&process.0.build, &mut None)
-        .unwrap();
+    files.prevent_downgrade(&process.0.build, &mut None).unwrap();
     assert_eq!(files.folder.read().unwrap().current, Some(new_digest()));
     assert_eq!(fs::read(copy).unwrap(), new());
 }
@@ -148,30 +134,16 @@ fn transfer_is_resumed_bounded_and_checksummed() {
     for repeated in [part(0, &new()[..50]), part(60, b"gap"), part(0, b"")] {
         assert_eq!(process.receive(repeated).unwrap(), 50);
     }
-    assert!(matches!(
-        process.receive(part(50, &new())),
-        Err(Error::InvalidPart)
-    ));
-    let large = |size_bytes| ReceiveBinary {
-        size_bytes,
-        ..part(50, &vec![0; PART_BYTES + 1])
-    };
-    assert!(matches!(
-        process.receive(large(MAX_BINARY_BYTES)),
-        Err(Error::InvalidPart)
-    ));
-    assert!(matches!(
-        process.receive(large(MAX_BINARY_BYTES + 1)),
-        Err(Error::TooLarge)
-    ));
+    assert!(matches!(process.receive(part(50, &new())), Err(Error::InvalidPart)));
+    let large = |size_bytes| ReceiveBinary { size_bytes, ..part(50, &vec![0; PART_BYTES + 1]) };
+    assert!(matches!(process.receive(large(MAX_BINARY_BYTES)), Err(Error::InvalidPart)));
+    assert!(matches!(process.receive(large(MAX_BINARY_BYTES + 1)), Err(Error::TooLarge)));
     assert!(matches!(process.ask(begin("id")), Err(Error::Missing)));
 
     let mut damaged = new();
     damaged[70] = 1;
     process.receive(part(50, &damaged[50..])).unwrap();
-    let check = Action::Check(CheckBinary {
-        sha256: new_digest().to_string(),
-    });
+    let check = Action::Check(CheckBinary { sha256: new_digest().to_string() });
     assert!(matches!(process.ask(check), Err(Error::Checksum)));
     assert_eq!(process.receive(part(0, b"")).unwrap(), 0);
 }
@@ -181,10 +153,7 @@ fn process_that_has_it_turned_off_only_tells_its_status() {
     let dir = tempfile::tempdir().unwrap();
     let mut process = Process::start(dir.path(), "server");
     process.0.is_enabled = false;
-    let status = process
-        .ask(Action::GetStatus(GetProcessStatus {}))
-        .unwrap()
-        .status;
+    let status = process.ask(Action::GetStatus(GetProcessStatus {})).unwrap().status;
     assert!(status.unwrap().disabled);
     for action in [Action::Receive(part(0, &new())), begin("id"), confirm("id")] {
         assert!(matches!(process.ask(action), Err(Error::Disabled)));
@@ -227,19 +196,13 @@ fn shared_binary_is_only_replaced_where_no_package_owns_it() {
     let [mut server, mut agent] = ["server", "agent"].map(|name| Process::start(dir.path(), name));
     server.upgrade();
     let link_from = server.files().folder.0.display().to_string();
-    let linked = agent.receive(ReceiveBinary {
-        link_from,
-        ..part(0, b"")
-    });
+    let linked = agent.receive(ReceiveBinary { link_from, ..part(0, b"") });
     assert_eq!(linked.unwrap(), new().len() as u64);
     agent.upgrade();
 
     let installed = || fs::read(dir.path().join("bin/kontiki")).unwrap();
     let finish = |process: &Process| {
-        process
-            .ask(Action::Finish(FinishUpgrade { install: true }))
-            .unwrap()
-            .note
+        process.ask(Action::Finish(FinishUpgrade { install: true })).unwrap().note
     };
     assert!(finish(&server).contains("is unchanged"));
     assert_eq!(installed(), fake(0));

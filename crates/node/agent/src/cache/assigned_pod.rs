@@ -42,11 +42,7 @@ pub(super) fn decode(
     // Any user can set this annotation, and a static pod preempts others and is never evicted. The
     // kubelet overwrites it too.
     if static_pod_uid(&pod).is_none()
-        && let Some(source) = pod
-            .metadata
-            .annotations
-            .as_mut()
-            .and_then(|all| all.get_mut(SOURCE))
+        && let Some(source) = pod.metadata.annotations.as_mut().and_then(|all| all.get_mut(SOURCE))
     {
         "api".clone_into(source);
     }
@@ -78,10 +74,7 @@ mod tests {
 
     fn assign(cache: &ObjectCache, pod: &Value) {
         let field = |name: &str| pod["metadata"][name].as_str().unwrap();
-        cache.apply(
-            false,
-            vec![change(PODS, field("namespace"), "web", field("uid"), pod)],
-        );
+        cache.apply(false, vec![change(PODS, field("namespace"), "web", field("uid"), pod)]);
     }
 
     #[test]
@@ -105,11 +98,7 @@ mod tests {
             ("red", "neighbour", "mirror"),
         ] {
             assign(&cache, &pod(namespace, "mirror", &json!({MIRROR: target})));
-            assert_eq!(
-                cache.running_uid("mirror"),
-                expected,
-                "{namespace} {target}"
-            );
+            assert_eq!(cache.running_uid("mirror"), expected, "{namespace} {target}");
             assign(&cache, &pod(namespace, "replaced", &json!({})));
         }
     }
@@ -125,10 +114,7 @@ mod tests {
             cache.apply(is_complete, assignment.clone());
             assert!(cache.desired_pods().contains_key("u"));
             let warnings = cache.take_pod_warnings();
-            assert_eq!(
-                (warnings[0].reason, warnings[0].pod.uid()),
-                ("FailedDecode", "u")
-            );
+            assert_eq!((warnings[0].reason, warnings[0].pod.uid()), ("FailedDecode", "u"));
         }
         assert!(cache.take_pod_warnings().is_empty());
     }

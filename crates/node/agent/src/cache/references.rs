@@ -46,11 +46,7 @@ pub struct ReferencedObjects<'a> {
 
 impl<'a> ReferencedObjects<'a> {
     pub fn new(cache: &'a ObjectCache, namespace: &'a str) -> Self {
-        Self {
-            cache,
-            namespace,
-            decoded: BTreeMap::new(),
-        }
+        Self { cache, namespace, decoded: BTreeMap::new() }
     }
 
     /// Whether [`Self::get`] has returned this object before.
@@ -71,10 +67,7 @@ impl<'a> ReferencedObjects<'a> {
 
     fn decode(&self, kind: ObjectKind, name: &str) -> Option<ObjectData> {
         let bytes = |map: Option<BTreeMap<String, ByteString>>| {
-            map.into_iter()
-                .flatten()
-                .map(|(key, value)| (key, value.0))
-                .collect()
+            map.into_iter().flatten().map(|(key, value)| (key, value.0)).collect()
         };
         Some(match kind {
             ObjectKind::ConfigMap => {
@@ -87,10 +80,7 @@ impl<'a> ReferencedObjects<'a> {
             }
             ObjectKind::Secret => {
                 let secret: Secret = self.cache.get(SECRETS, self.namespace, name)?;
-                ObjectData {
-                    data: bytes(secret.data),
-                    binary_data: BTreeMap::new(),
-                }
+                ObjectData { data: bytes(secret.data), binary_data: BTreeMap::new() }
             }
         })
     }

@@ -30,10 +30,7 @@ pub struct Hierarchy {
 impl Hierarchy {
     pub fn at(root: &Path) -> Self {
         let is_unified = root.join("cgroup.controllers").exists();
-        Self {
-            root: root.to_owned(),
-            version: if is_unified { Version::V2 } else { Version::V1 },
-        }
+        Self { root: root.to_owned(), version: if is_unified { Version::V2 } else { Version::V1 } }
     }
 
     pub fn check_controllers(&self) -> Result<(), Error> {
@@ -83,11 +80,7 @@ impl Hierarchy {
             ],
             Version::V2 => [
                 ("cpu", "cpu.weight", limits.cpu_weight().to_string()),
-                (
-                    "cpu",
-                    "cpu.max",
-                    format!("{} {CPU_PERIOD_US}", or(quota, "max")),
-                ),
+                ("cpu", "cpu.max", format!("{} {CPU_PERIOD_US}", or(quota, "max"))),
                 ("memory", "memory.max", or(memory, "max")),
             ],
         };

@@ -127,14 +127,10 @@ fn properties(version: Version, limits: Limits) -> Vec<String> {
             format!("CPUShares={}", limits.cpu_shares),
             format!("MemoryLimit={memory}"),
         ],
-        Version::V2 => vec![
-            format!("CPUWeight={}", limits.cpu_weight()),
-            format!("MemoryMax={memory}"),
-        ],
+        Version::V2 => {
+            vec![format!("CPUWeight={}", limits.cpu_weight()), format!("MemoryMax={memory}")]
+        }
     };
-    properties.extend([
-        format!("CPUQuota={quota}"),
-        "MemoryAccounting=yes".to_owned(),
-    ]);
+    properties.extend([format!("CPUQuota={quota}"), "MemoryAccounting=yes".to_owned()]);
     properties
 }

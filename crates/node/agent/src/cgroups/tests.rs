@@ -53,10 +53,7 @@ impl Machine {
         let agent = testing::agent_in(Some(self.dir.join(name)));
         let mut node = testing::node_info(Arc::clone(&agent.node.clock), Some(self.dir.join(name)));
         node.name = name.to_owned();
-        let (dir, main) = (
-            self.dir.to_str().unwrap(),
-            if self.is_v2 { "" } else { "/memory" },
-        );
+        let (dir, main) = (self.dir.to_str().unwrap(), if self.is_v2 { "" } else { "/memory" });
         let systemd = Systemd {
             run_dir: self.dir.join("systemd"),
             systemctl: ["sh", "-c", SYSTEMCTL, dir, main].map(str::to_owned).into(),
@@ -64,12 +61,7 @@ impl Machine {
         let root = self.path("");
         let cgroups = Cgroups {
             host: Host { root, systemd },
-            ..Cgroups::new(
-                &Arc::new(node),
-                &agent.runtime,
-                &agent.events,
-                &agent.pressure,
-            )
+            ..Cgroups::new(&Arc::new(node), &agent.runtime, &agent.events, &agent.pressure)
         };
         cgroups.use_driver(driver.to_owned()).await;
         Node { agent, cgroups }
@@ -129,9 +121,7 @@ impl Node {
         let batch = self.agent.outbox.take();
         self.agent.outbox.commit_all_for_test();
         let events = batch.into_iter().flat_map(|batch| batch.events_json);
-        events
-            .map(|json| String::from_utf8_lossy(&json).into_owned())
-            .collect()
+        events.map(|json| String::from_utf8_lossy(&json).into_owned()).collect()
     }
 }
 
@@ -147,29 +137,17 @@ fn guaranteed(cpu: &str, memory: &str) -> Arc<Pod> {
 }
 
 fn burstable(uid: &str) -> Arc<Pod> {
-    pod(
-        uid,
-        &json!({"requests": {"cpu": "500m"}, "limits": {"memory": "64Mi"}}),
-    )
+    pod(uid, &json!({"requests": {"cpu": "500m"}, "limits": {"memory": "64Mi"}}))
 }
 
 #[tokio::test]
 async fn cgroup_v1_has_the_kubelets_names_weights_and_limits() {
     let machine = Machine::v1();
     let node = machine.node("a", "cgroupfs").await;
-    assert_eq!(
-        node.place(&guaranteed("250m", "32Mi")).await,
-        "/kubepods/podg-1"
-    );
-    assert_eq!(
-        node.place(&burstable("b-1")).await,
-        "/kubepods/burstable/podb-1"
-    );
+    assert_eq!(node.place(&guaranteed("250m", "32Mi")).await, "/kubepods/podg-1");
+    assert_eq!(node.place(&burstable("b-1")).await, "/kubepods/burstable/podb-1");
     node.place(&burstable("b-2")).await;
-    assert_eq!(
-        node.place(&pod("e", &json!({}))).await,
-        "/kubepods/besteffort/pode"
-    );
+    assert_eq!(node.place(&pod("e", &json!({}))).await, "/kubepods/besteffort/pode");
     for (file, value) in [
         ("cpu/kubepods/cpu.shares", "2048"),
         ("memory/kubepods/memory.limit_in_bytes", "1073741824"),
@@ -187,12 +165,7 @@ async fn cgroup_v1_has_the_kubelets_names_weights_and_limits() {
     node.cgroups.reconcile().await;
     assert_eq!(machine.read("cpu/kubepods/burstable/cpu.shares"), "512");
     for controller in ["cpu", "memory", "freezer"] {
-        assert!(
-            !machine
-                .path(controller)
-                .join("kubepods/burstable/podb-1")
-                .exists()
-        );
+        assert!(!machine.path(controller).join("kubepods/burstable/podb-1").exists());
     }
 }
 
@@ -205,14 +178,8 @@ async fn cgroup_v2_has_limits_and_kills_whole_containers() {
     machine.write("kubepods/podg-1/c1/cgroup.procs", "7\n");
     for (container, n_kills) in [("c1", 0), ("c2", 1)] {
         let events = format!("oom 1\noom_kill {n_kills}\n");
-        machine.write(
-            &format!("kubepods/podg-1/{container}/memory.oom.group"),
-            "0\n",
-        );
-        machine.write(
-            &format!("kubepods/podg-1/{container}/memory.events.local"),
-            &events,
-        );
+        machine.write(&format!("kubepods/podg-1/{container}/memory.oom.group"), "0\n");
+        machine.write(&format!("kubepods/podg-1/{container}/memory.events.local"), &events);
     }
     node.observe_sandbox(&pod);
     for (file, value) in [
@@ -238,15 +205,11 @@ async fn cgroup_v2_has_limits_and_kills_whole_containers() {
 #[tokio::test]
 async fn systemd_gets_limits_as_properties_of_slices() {
     let v1 = "CPUAccounting=yes CPUShares=261 MemoryLimit=33554432";
-    for (machine, limits) in [
-        (Machine::v1(), v1),
-        (Machine::v2(), "CPUWeight=10 MemoryMax=33554432"),
-    ] {
+    for (machine, limits) in
+        [(Machine::v1(), v1), (Machine::v2(), "CPUWeight=10 MemoryMax=33554432")]
+    {
         let node = machine.node("a", "systemd").await;
-        assert_eq!(
-            node.place(&burstable("b-1")).await,
-            "kubepods-burstable-podb_1.slice"
-        );
+        assert_eq!(node.place(&burstable("b-1")).await, "kubepods-burstable-podb_1.slice");
         machine.take_calls();
         let slice = "kubepods-podg_1.slice";
         for _ in 0..2 {
@@ -259,9 +222,7 @@ async fn systemd_gets_limits_as_properties_of_slices() {
         let unit = fs::read_to_string(units.join(slice)).unwrap();
         assert!(unit.contains("DefaultDependencies=no"), "{unit}");
 
-        let properties = machine
-            .dir
-            .join(format!("systemd/system.control/{slice}.d"));
+        let properties = machine.dir.join(format!("systemd/system.control/{slice}.d"));
         fs::create_dir_all(&properties).unwrap();
         node.cgroups.release("g-1");
         node.cgroups.reconcile().await;
@@ -277,11 +238,7 @@ async fn resize_raises_limits_before_the_containers_and_lowers_them_after() {
     let machine = Machine::v2();
     let limits =
         || ["cpu.max", "memory.max"].map(|it| machine.read(&format!("kubepods/podg-1/{it}")));
-    machine
-        .node("a", "cgroupfs")
-        .await
-        .place(&guaranteed("1", "32Mi"))
-        .await;
+    machine.node("a", "cgroupfs").await.place(&guaranteed("1", "32Mi")).await;
     // The restarted agent only has the files to tell the current limits.
     let node = machine.node("a", "cgroupfs").await;
     let resized = guaranteed("2", "16Mi");
@@ -297,10 +254,7 @@ async fn resize_raises_limits_before_the_containers_and_lowers_them_after() {
     node.cgroups.reconcile().await;
     assert_eq!(limits(), ["200000 100000", "33554432"]);
     let events = node.take_events();
-    assert!(
-        matches!(&events[..], [it] if it.contains("below current usage")),
-        "{events:?}"
-    );
+    assert!(matches!(&events[..], [it] if it.contains("below current usage")), "{events:?}");
 
     machine.write("kubepods/podg-1/memory.current", "1000000\n");
     node.cgroups.reconcile().await;
@@ -341,25 +295,15 @@ async fn restarted_agent_removes_only_empty_orphans() {
     assert_eq!(machine.read("kubepods/burstable/cpu.weight"), "59");
     node.cgroups.update(&burstable("assigned"), true);
     node.cgroups.reconcile().await;
-    let exists = |uid: &str| {
-        machine
-            .path(&format!("kubepods/burstable/pod{uid}"))
-            .exists()
-    };
-    assert_eq!(
-        ["running", "assigned", "gone"].map(exists),
-        [true, true, false]
-    );
+    let exists = |uid: &str| machine.path(&format!("kubepods/burstable/pod{uid}")).exists();
+    assert_eq!(["running", "assigned", "gone"].map(exists), [true, true, false]);
 }
 
 #[tokio::test]
 async fn agents_of_one_machine_keep_their_own_cgroups() {
     for (driver, usual) in [("cgroupfs", "kubepods"), ("systemd", "kubepods.slice")] {
         let machine = Machine::v2();
-        let (first, second) = (
-            machine.node("a", driver).await,
-            machine.node("b", driver).await,
-        );
+        let (first, second) = (machine.node("a", driver).await, machine.node("b", driver).await);
         let pod = burstable("b");
         let (of_first, of_second) = (first.place(&pod).await, second.place(&pod).await);
         assert!(!of_first.contains("kubepods_") && of_second.contains("kubepods_"));
@@ -377,10 +321,7 @@ async fn agents_of_one_machine_keep_their_own_cgroups() {
         for node in [first, second, third] {
             node.cgroups.remove_all().await.unwrap();
         }
-        assert_eq!(
-            hierarchy::children(&machine.path("")),
-            [machine.path(usual)]
-        );
+        assert_eq!(hierarchy::children(&machine.path("")), [machine.path(usual)]);
     }
 }
 
@@ -389,11 +330,7 @@ async fn pods_run_without_cgroups_that_cannot_be_reached() {
     let without_systemd = Machine::v2();
     fs::remove_dir_all(without_systemd.dir.join("systemd")).unwrap();
     for (machine, driver, cause) in [
-        (
-            Machine::empty(false),
-            "cgroupfs",
-            "cpu controller is not available",
-        ),
+        (Machine::empty(false), "cgroupfs", "cpu controller is not available"),
         (Machine::v2(), "none", "cgroup driver is"),
         (without_systemd, "systemd", "kubepods.slice: No such file"),
     ] {
@@ -401,10 +338,7 @@ async fn pods_run_without_cgroups_that_cannot_be_reached() {
         node.cgroups.use_driver(driver.to_owned()).await;
         assert_eq!(node.place(&burstable("b")).await, "");
         let events = node.take_events();
-        assert!(
-            matches!(&events[..], [it] if it.contains(cause)),
-            "{events:?}"
-        );
+        assert!(matches!(&events[..], [it] if it.contains(cause)), "{events:?}");
         node.cgroups.remove_all().await.unwrap();
     }
 }
@@ -419,10 +353,7 @@ async fn sandbox_outside_of_its_cgroup_shows_that_the_engine_has_others() {
     node.cgroups.use_driver("cgroupfs".to_owned()).await;
     assert_eq!(node.place(&pod).await, "");
     let events = node.take_events();
-    assert!(
-        matches!(&events[..], [it] if it.contains("other cgroups")),
-        "{events:?}"
-    );
+    assert!(matches!(&events[..], [it] if it.contains("other cgroups")), "{events:?}");
 }
 
 #[tokio::test]

@@ -27,10 +27,7 @@ pub struct Host {
 
 impl Default for Host {
     fn default() -> Self {
-        Self {
-            root: hierarchy::ROOT.into(),
-            systemd: Systemd::default(),
-        }
+        Self { root: hierarchy::ROOT.into(), systemd: Systemd::default() }
     }
 }
 

@@ -23,9 +23,7 @@ fn container_path(memberships: &str, id: &str) -> Option<PathBuf> {
     if id.len() != ID_DIGITS {
         return None;
     }
-    let paths = memberships
-        .lines()
-        .filter_map(|line| line.splitn(3, ':').nth(2));
+    let paths = memberships.lines().filter_map(|line| line.splitn(3, ':').nth(2));
     // A path leads upwards if the cgroup is outside of the agent's cgroup namespace.
     paths.filter(|path| !path.contains("/..")).find_map(|path| {
         let names: Vec<&str> = path.split('/').filter(|name| !name.is_empty()).collect();
@@ -62,12 +60,7 @@ fn stats(hierarchy: &Hierarchy, path: &Path) -> Option<Stats> {
 pub(super) fn memory(hierarchy: &Hierarchy, path: &Path) -> Option<Stats> {
     let dir = hierarchy.dir("memory", path);
     let (usage, inactive, rss, cache) = match hierarchy.version {
-        Version::V1 => (
-            "memory.usage_in_bytes",
-            "total_inactive_file",
-            "total_rss",
-            "total_cache",
-        ),
+        Version::V1 => ("memory.usage_in_bytes", "total_inactive_file", "total_rss", "total_cache"),
         Version::V2 => ("memory.current", "inactive_file", "anon", "file"),
     };
     let memory_bytes = read_number(&dir.join(usage))?;
@@ -114,10 +107,7 @@ mod tests {
             stats(&Hierarchy::at(&root), Path::new("c"))
         };
         let v1 = usage(&[
-            (
-                "cpu/c/cpu.stat",
-                "nr_periods 9\nnr_throttled 3\nthrottled_time 7000\n",
-            ),
+            ("cpu/c/cpu.stat", "nr_periods 9\nnr_throttled 3\nthrottled_time 7000\n"),
             ("cpuacct/c/cpuacct.usage", "5000\n"),
             ("memory/c/memory.usage_in_bytes", "100\n"),
             (
@@ -127,15 +117,9 @@ mod tests {
         ]);
         let v2 = usage(&[
             ("cgroup.controllers", "cpu memory\n"),
-            (
-                "c/cpu.stat",
-                "usage_usec 5\nnr_periods 9\nnr_throttled 3\nthrottled_usec 7\n",
-            ),
+            ("c/cpu.stat", "usage_usec 5\nnr_periods 9\nnr_throttled 3\nthrottled_usec 7\n"),
             ("c/memory.current", "100\n"),
-            (
-                "c/memory.stat",
-                "anon 60\nfile_dirty 1\nfile 30\ninactive_file 10\n",
-            ),
+            ("c/memory.stat", "anon 60\nfile_dirty 1\nfile 30\ninactive_file 10\n"),
         ]);
         let expected = Stats {
             cpu_ns: 5000,
@@ -144,11 +128,7 @@ mod tests {
             rss_bytes: 60,
             cache_bytes: 30,
             memory_failures: 0,
-            throttling: Throttling {
-                periods: 9,
-                throttled_periods: 3,
-                throttled_ns: 7000,
-            },
+            throttling: Throttling { periods: 9, throttled_periods: 3, throttled_ns: 7000 },
         };
         assert_eq!((v1, v2), (Some(expected), Some(expected)));
         assert_eq!(usage(&[]), None);

@@ -42,10 +42,7 @@ pub fn resolve(container: &Container) -> (Vec<String>, Vec<String>) {
     let known = |names: &[String]| names.iter().filter_map(|name| canonical(name)).collect();
     let [added, dropped]: [BTreeSet<&str>; 2] = requested(container).map(known);
     let added = added.difference(&dropped).map(|name| (*name).to_owned());
-    (
-        added.collect(),
-        dropped.iter().copied().map(str::to_owned).collect(),
-    )
+    (added.collect(), dropped.iter().copied().map(str::to_owned).collect())
 }
 
 /// A warning about the names that [`resolve`] ignores, if there are any.

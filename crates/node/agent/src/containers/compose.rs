@@ -71,10 +71,7 @@ pub fn container_options(pod: &Pod, container: &Container) -> Result<ContainerOp
 
 /// The image as the security settings see it, so that `runAsUser` and `runAsNonRoot` overrule the option `user`.
 pub fn with_user(image: &Image, options: &ContainerOptions) -> Image {
-    Image {
-        user: options.user.clone().unwrap_or_else(|| image.user.clone()),
-        ..image.clone()
-    }
+    Image { user: options.user.clone().unwrap_or_else(|| image.user.clone()), ..image.clone() }
 }
 
 /// Adds the options to a container that has its security settings.
@@ -154,12 +151,7 @@ pub fn unkept_volumes(pod: &Pod, container: &Container, image: &Image) -> Vec<St
             "the files in {path}, a VOLUME of the image, are lost at each restart or update; to keep them, add that path to `volumes`"
         )
     };
-    image
-        .volumes
-        .iter()
-        .filter(is_unkept)
-        .map(message)
-        .collect()
+    image.volumes.iter().filter(is_unkept).map(message).collect()
 }
 
 /// Whether a container of the pod asks for this volume as a device.
@@ -210,10 +202,7 @@ pub fn fills(
         let is_whole = mount.sub_path.is_none() && mount.sub_path_expr.is_none();
         // A container inherits the labels of its image. These would let it pose as a container of
         // another pod, or name the directory that is deleted with it.
-        let own = [
-            (labels::POD_UID, FILL_POD_UID),
-            (labels::CONTAINER, labels::PAUSE),
-        ];
+        let own = [(labels::POD_UID, FILL_POD_UID), (labels::CONTAINER, labels::PAUSE)];
         let own = own.map(|(key, value)| (key, value.to_owned()));
         let labels = node.label_selector().into_iter().chain(own);
         (is_whole && !is_protected).then(|| Fill {
@@ -276,10 +265,7 @@ mod tests {
         let pod = pod(&json!({"containers": {"c": options}}), &context);
         let container = &pod.spec().containers[0];
         let options = container_options(&pod, container)?;
-        let (mut spec, image) = (
-            ContainerSpec::default(),
-            with_user(&Image::default(), &options),
-        );
+        let (mut spec, image) = (ContainerSpec::default(), with_user(&Image::default(), &options));
         security::apply(&mut spec, &default_node_info(), &pod, container, &image)?;
         apply(&mut spec, &pod, container, &image, options)?;
         Ok(spec)
@@ -306,9 +292,7 @@ mod tests {
     fn a_device_needs_a_mount_and_gets_no_more_than_that() {
         let is_read_only = |volume: &str, target: &str| {
             let options = json!({"devices": [{"volume": volume, "target": target}]});
-            spec(options, json!({}))
-                .ok()
-                .map(|it| it.devices[0].read_only)
+            spec(options, json!({})).ok().map(|it| it.devices[0].read_only)
         };
         assert_eq!(is_read_only("tun", "/dev/a"), Some(false));
         assert_eq!(is_read_only("tun", "/dev/ro"), Some(true));
@@ -320,22 +304,15 @@ mod tests {
     #[test]
     fn the_images_health_check_is_a_probe_in_compose_pods_only() {
         let check = json!({"command": ["echo", "$(A)"], "intervalSeconds": 5, "retries": 7});
-        let image = Image {
-            health_check: serde_json::from_value(check).unwrap(),
-            ..Image::default()
-        };
+        let image =
+            Image { health_check: serde_json::from_value(check).unwrap(), ..Image::default() };
         let labels = |pod: &Pod| {
             let (mut spec, container) = (ContainerSpec::default(), &pod.spec().containers[0]);
             let options = container_options(pod, container).unwrap();
             apply(&mut spec, pod, container, &image, options).unwrap();
             spec.labels
         };
-        let with = |check| {
-            pod(
-                &json!({"containers": {"c": {"healthCheck": check}}}),
-                &json!({}),
-            )
-        };
+        let with = |check| pod(&json!({"containers": {"c": {"healthCheck": check}}}), &json!({}));
         let mut changed = with(json!({"retries": 2}));
         let own = labels(&changed);
         assert_eq!(
@@ -362,10 +339,8 @@ mod tests {
 
     #[test]
     fn volumes_of_the_image_without_a_mount_are_reported() {
-        let image = Image {
-            volumes: vec!["/dev/logs/".into(), "/dev/logs/db".into()],
-            ..Image::default()
-        };
+        let image =
+            Image { volumes: vec!["/dev/logs/".into(), "/dev/logs/db".into()], ..Image::default() };
         let unkept = |pod: &Pod| unkept_volumes(pod, &pod.spec().containers[0], &image);
         let mut pod = pod(&json!({}), &json!({}));
         assert_eq!(unkept(&pod).len(), 1);
@@ -395,10 +370,7 @@ mod tests {
     fn container_that_fills_a_volume_takes_no_identity_from_its_image() {
         let dir = crate::testing::TempDir::new();
         let agent = crate::testing::agent_in(Some(dir.clone()));
-        let pod = pod(
-            &json!({"containers": {"c": {"fill": ["/dev/a"]}}}),
-            &json!({}),
-        );
+        let pod = pod(&json!({"containers": {"c": {"fill": ["/dev/a"]}}}), &json!({}));
         let container = &pod.spec().containers[0];
         let fills = fills(&agent.workers.volumes, &pod, container, &Image::default());
         assert_eq!(fills[0].labels[labels::POD_UID], FILL_POD_UID);

@@ -90,11 +90,7 @@ pub fn pause_oom_score() -> i64 {
 
 /// Negative scores become 0 without the privilege to lower them, which is common in nested environments.
 fn permitted(score: i64) -> i64 {
-    if score < 0 && !machine::may_protect_processes() {
-        0
-    } else {
-        score
-    }
+    if score < 0 && !machine::may_protect_processes() { 0 } else { score }
 }
 
 #[cfg(test)]

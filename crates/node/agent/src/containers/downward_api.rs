@@ -82,9 +82,7 @@ fn subscript(path: &str) -> Option<(&str, &str)> {
 
 /// Formats a map as the `key="value"` lines of a downward API file.
 fn lines<'a>(map: impl Iterator<Item = (&'a String, &'a String)>) -> String {
-    map.map(|(key, value)| format!("{key}={value:?}"))
-        .collect::<Vec<_>>()
-        .join("\n")
+    map.map(|(key, value)| format!("{key}={value:?}")).collect::<Vec<_>>().join("\n")
 }
 
 /// The value of a `resourceFieldRef`, divided and rounded up. Limits default to the node's allocatable resources.

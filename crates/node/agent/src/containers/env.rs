@@ -92,9 +92,7 @@ impl Builder<'_> {
             {
                 let mut variables = Variables::new();
                 add_service(&mut variables, &name, &service);
-                variables
-                    .into_iter()
-                    .try_for_each(|(name, value)| self.set(name, value))?;
+                variables.into_iter().try_for_each(|(name, value)| self.set(name, value))?;
             }
         }
         Ok(())
@@ -102,14 +100,9 @@ impl Builder<'_> {
 
     fn add_all_keys(&mut self, source: &EnvFromSource) -> Result<(), Error> {
         let prefix = source.prefix.as_deref().unwrap_or("");
-        let config_map = source
-            .config_map_ref
-            .iter()
-            .map(|it| (ObjectKind::ConfigMap, &it.name, it.optional));
-        let secret = source
-            .secret_ref
-            .iter()
-            .map(|it| (ObjectKind::Secret, &it.name, it.optional));
+        let config_map =
+            source.config_map_ref.iter().map(|it| (ObjectKind::ConfigMap, &it.name, it.optional));
+        let secret = source.secret_ref.iter().map(|it| (ObjectKind::Secret, &it.name, it.optional));
         for (kind, name, optional) in config_map.chain(secret) {
             if let Some(object) = self.object(kind, name, optional)? {
                 for (key, value) in &object.data {
@@ -134,20 +127,12 @@ impl Builder<'_> {
 
     fn value_from(&mut self, source: &EnvVarSource) -> Result<Option<String>, Error> {
         if let Some(reference) = &source.field_ref {
-            return Ok(Some(field(
-                self.pod,
-                self.addresses,
-                &reference.field_path,
-            )?));
+            return Ok(Some(field(self.pod, self.addresses, &reference.field_path)?));
         }
         if let Some(reference) = &source.resource_field_ref {
             let name = reference.container_name.as_deref();
             let named = name.and_then(|name| self.pod.container(name));
-            return Ok(Some(resource(
-                self.node,
-                named.unwrap_or(self.container),
-                reference,
-            )?));
+            return Ok(Some(resource(self.node, named.unwrap_or(self.container), reference)?));
         }
         if let Some(it) = &source.config_map_key_ref {
             return self.key(ObjectKind::ConfigMap, &it.name, &it.key, it.optional);
@@ -155,11 +140,7 @@ impl Builder<'_> {
         if let Some(it) = &source.secret_key_ref {
             return self.key(ObjectKind::Secret, &it.name, &it.key, it.optional);
         }
-        if let Some(reference) = source
-            .file_key_ref
-            .as_ref()
-            .filter(|_| self.node.writes_files)
-        {
+        if let Some(reference) = source.file_key_ref.as_ref().filter(|_| self.node.writes_files) {
             return self.files.value(self.node, self.pod, reference);
         }
         Ok(None)
@@ -185,10 +166,7 @@ impl Builder<'_> {
     ) -> Result<Option<String>, Error> {
         let found = self.object(kind, name, optional)?;
         let value = found.and_then(|found| found.data.get(key).map(|value| text(value)));
-        let (key, object) = (
-            key.to_owned(),
-            format!("{kind:?} {}/{name}", self.pod.namespace()),
-        );
+        let (key, object) = (key.to_owned(), format!("{kind:?} {}/{name}", self.pod.namespace()));
         require(value, optional, Error::MissingKey { key, object })
     }
 }
@@ -259,20 +237,9 @@ mod tests {
         let pod = json!({"metadata": {"namespace": "red"}, "spec": spec});
         let pod: Pod = serde_json::from_value(pod).unwrap();
         let (node, container) = (default_node_info(), &pod.spec().containers[0]);
-        let addresses = PodAddresses {
-            pod_ip: None,
-            pod_ipv6: None,
-            host_ip: node.ip(),
-            host_ipv6: None,
-        };
-        build(
-            &node,
-            &cache,
-            &pod,
-            container,
-            &addresses,
-            &mut Budget::new(&pod, container),
-        )
+        let addresses =
+            PodAddresses { pod_ip: None, pod_ipv6: None, host_ip: node.ip(), host_ipv6: None };
+        build(&node, &cache, &pod, container, &addresses, &mut Budget::new(&pod, container))
     }
 
     #[test]
@@ -308,9 +275,6 @@ mod tests {
         let container = json!({"env": [{"name": "V", "value": "x".repeat(100_000)}]});
         assert!(environment(&container, 100).is_ok());
         let error = environment(&container, 200).unwrap_err();
-        assert!(
-            matches!(error, Error::EnvironmentTooLarge(83_886)),
-            "{error}"
-        );
+        assert!(matches!(error, Error::EnvironmentTooLarge(83_886)), "{error}");
     }
 }

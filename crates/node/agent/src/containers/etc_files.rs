@@ -66,10 +66,7 @@ pub fn hosts(pod: &Pod, addresses: &PodAddresses, domain: &str, host_file: &str)
              ::1\tlocalhost ip6-localhost ip6-loopback\nfe00::0\tip6-localnet\n\
              fe00::0\tip6-mcastprefix\nfe00::1\tip6-allnodes\nfe00::2\tip6-allrouters\n\
              {}",
-            addresses
-                .pod_ips()
-                .map(|ip| format!("{ip}\t{names}\n"))
-                .collect::<String>()
+            addresses.pod_ips().map(|ip| format!("{ip}\t{names}\n")).collect::<String>()
         )
     };
     text.push_str(&compose::hosts(pod, addresses));
@@ -121,10 +118,7 @@ mod tests {
             host_ipv6: None,
         };
         let text = hosts(&pod, &addresses, "cluster.local", "");
-        assert!(
-            text.contains("10.1.1.1\tweb-0.db.shop.svc.cluster.local\tweb-0\n"),
-            "{text}"
-        );
+        assert!(text.contains("10.1.1.1\tweb-0.db.shop.svc.cluster.local\tweb-0\n"), "{text}");
         assert!(text.contains("1.2.3.4\ta\tb\n"), "{text}");
     }
 }

@@ -41,10 +41,7 @@ struct Links {
 impl LogLinks {
     /// Creates links below `root`, or none if that is `None`.
     pub fn below(root: Option<PathBuf>) -> Self {
-        Self {
-            root,
-            has_failed: AtomicBool::new(false),
-        }
+        Self { root, has_failed: AtomicBool::new(false) }
     }
 
     fn links_of(&self, id: &str, container_labels: &BTreeMap<String, String>) -> Option<Links> {
@@ -158,9 +155,7 @@ mod tests {
         Container {
             id: format!("{uid}{attempt}"),
             name: String::new(),
-            labels: labels
-                .map(|(key, value)| (key.to_owned(), value.to_owned()))
-                .into(),
+            labels: labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
             state: ContainerState::Running { started_ms: 1 },
             pid: 1,
             image: String::new(),
@@ -195,10 +190,7 @@ mod tests {
         }
         let (by_name, by_pod) = (root.join("containers"), root.join("pods"));
         let first = by_name.join("web_shop_main-u10.log");
-        assert_eq!(
-            fs::read_link(&first).unwrap(),
-            by_pod.join("shop_web_u1/main/0.log")
-        );
+        assert_eq!(fs::read_link(&first).unwrap(), by_pod.join("shop_web_u1/main/0.log"));
         assert_eq!(fs::canonicalize(&first).unwrap(), logs[0]);
 
         links.remove(&found[0].id, &found[0].labels);

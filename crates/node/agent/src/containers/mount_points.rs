@@ -20,25 +20,14 @@ const MAX_DEPTH: usize = 32;
 pub fn create(spec: &ContainerSpec, written_sources: &BTreeSet<String>) -> Result<(), Error> {
     // Images have no host path. The engine mounts `/etc/hostname` even if the agent does not.
     let mut sources = BTreeMap::from([(Path::new("/etc/hostname"), Source::File)]);
-    sources.extend(
-        spec.images
-            .iter()
-            .map(|it| (Path::new(&it.target), Source::Image)),
-    );
-    sources.extend(
-        spec.mounts
-            .iter()
-            .map(|it| (Path::new(&it.target), Source::Host(&it.source))),
-    );
+    sources.extend(spec.images.iter().map(|it| (Path::new(&it.target), Source::Image)));
+    sources.extend(spec.mounts.iter().map(|it| (Path::new(&it.target), Source::Host(&it.source))));
 
     let mut changed = BTreeSet::new();
     // The mounts around the current one. Paths sort by components, so each comes right before those below it.
     let mut enclosing: Vec<(&Path, Source<'_>)> = Vec::new();
     let result = sources.into_iter().try_for_each(|(target, source)| {
-        while enclosing
-            .pop_if(|(outer, _)| !target.starts_with(outer))
-            .is_some()
-        {}
+        while enclosing.pop_if(|(outer, _)| !target.starts_with(outer)).is_some() {}
         if let Some(&(outer, Source::Host(root))) = enclosing.last()
             && written_sources.contains(root)
             && let Ok(within) = target.strip_prefix(outer)
@@ -51,10 +40,7 @@ pub fn create(spec: &ContainerSpec, written_sources: &BTreeSet<String>) -> Resul
         Ok(())
     });
     // This also follows a failure, because other containers need the links that were replaced until then.
-    for root in changed
-        .into_iter()
-        .filter(|root| atomic_writer::has_written(root))
-    {
+    for root in changed.into_iter().filter(|root| atomic_writer::has_written(root)) {
         atomic_writer::link_names(root).map_err(crate::files::with_path(root))?;
     }
     result
@@ -84,9 +70,7 @@ impl Source<'_> {
 fn create_one(root: &Path, within: &Path, is_dir: bool) -> io::Result<()> {
     let depth = within.iter().count();
     if depth > MAX_DEPTH {
-        return Err(io::Error::other(format!(
-            "it is more than {MAX_DEPTH} directories deep"
-        )));
+        return Err(io::Error::other(format!("it is more than {MAX_DEPTH} directories deep")));
     }
     if within.to_string_lossy().starts_with("..") {
         return Err(io::Error::other("names that start with `..` are reserved"));
@@ -165,11 +149,9 @@ mod tests {
         assert_eq!([read("conf.d/a"), read("main.conf")], ["old", "old"]);
         let points = ["var/cache", "conf.d/extra", "main.conf", "key"].map(|it| volume.join(it));
         let identities = || {
-            points.each_ref().map(|it| {
-                fs::symlink_metadata(it)
-                    .map(|it| (it.ino(), it.is_dir()))
-                    .unwrap()
-            })
+            points
+                .each_ref()
+                .map(|it| fs::symlink_metadata(it).map(|it| (it.ino(), it.is_dir())).unwrap())
         };
         let before = identities();
         assert_eq!(before.map(|(_, is_dir)| is_dir), [true, true, false, false]);
@@ -194,11 +176,7 @@ mod tests {
         write_all(&volume, &["key"], "value");
         symlink(&*outside, volume.join("folder")).unwrap();
         symlink(outside.join("new"), volume.join("dangling")).unwrap();
-        mount_below(
-            &volume,
-            &[(&source, "/app/folder/a/b"), (&file, "/app/dangling")],
-        )
-        .unwrap();
+        mount_below(&volume, &[(&source, "/app/folder/a/b"), (&file, "/app/dangling")]).unwrap();
         assert!(volume.join("folder/a/b").is_dir() && volume.join("dangling").is_file());
         assert_eq!(fs::read_dir(&*outside).unwrap().count(), 0);
 

@@ -47,11 +47,7 @@ pub fn add_volumes(
         spec.mounts.retain(|earlier| earlier.target != mount_path);
         spec.relabel.remove(&mount_path);
         if let Some(image) = image_volume::engine_mounted_image(&volumes.node, pod, volume) {
-            spec.images.push(ImageMount {
-                image,
-                sub_path,
-                target: mount_path,
-            });
+            spec.images.push(ImageMount { image, sub_path, target: mount_path });
             continue;
         }
         let mut source = volumes.source(pod, volume);
@@ -208,19 +204,12 @@ pub fn block_devices(
             read_only: is_read_only_volume(volume),
         })
     };
-    container
-        .volume_devices
-        .iter()
-        .flatten()
-        .map(device)
-        .collect()
+    container.volume_devices.iter().flatten().map(device).collect()
 }
 
 fn volume<'a>(pod: &'a Pod, name: &str) -> Result<&'a Volume, Error> {
     let mut volumes = pod.spec().volumes.iter().flatten();
-    volumes
-        .find(|volume| volume.name == name)
-        .ok_or_else(|| Error::UnknownVolume(name.to_owned()))
+    volumes.find(|volume| volume.name == name).ok_or_else(|| Error::UnknownVolume(name.to_owned()))
 }
 
 fn text(path: &Path) -> String {

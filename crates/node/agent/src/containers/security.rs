@@ -145,19 +145,15 @@ fn seccomp(node: &NodeInfo, profile: Option<SeccompProfile>) -> Result<Seccomp, 
         "RuntimeDefault" => Ok(Seccomp::Default),
         "Localhost" => {
             let name = profile.localhost_profile.unwrap_or_default();
-            let is_within = Path::new(&name)
-                .components()
-                .all(|part| matches!(part, Component::Normal(_)));
+            let is_within =
+                Path::new(&name).components().all(|part| matches!(part, Component::Normal(_)));
             let path = node.data_dir.join(PROFILES).join(&name);
             let text = if is_within && !name.is_empty() {
                 std::fs::read_to_string(&path)
             } else {
-                Err(std::io::Error::other(
-                    "the path must stay within the profile directory",
-                ))
+                Err(std::io::Error::other("the path must stay within the profile directory"))
             };
-            text.map(Seccomp::Profile)
-                .map_err(|error| Error::Seccomp(path, error))
+            text.map(Seccomp::Profile).map_err(|error| Error::Seccomp(path, error))
         }
         _ => Ok(Seccomp::Unconfined),
     }
@@ -201,10 +197,7 @@ mod tests {
         let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p"}})).unwrap();
         let user = |own: serde_json::Value, image: &str| {
             let own = serde_json::from_value(own).unwrap();
-            let image = Image {
-                user: image.into(),
-                ..Image::default()
-            };
+            let image = Image { user: image.into(), ..Image::default() };
             let context = PodSecurityContext::default();
             user(&pod, &own, &context, &image, "c").map_err(|error| error.to_string())
         };
@@ -216,17 +209,8 @@ mod tests {
         for valid in ["101", "0101:0", "2147483647"] {
             assert_eq!(user(strict(), valid).unwrap(), None);
         }
-        for invalid in [
-            "2147483648",
-            "4294967296",
-            "4294967296:5",
-            "99999999999999999999",
-        ] {
-            assert!(
-                user(strict(), invalid)
-                    .unwrap_err()
-                    .contains("invalid user")
-            );
+        for invalid in ["2147483648", "4294967296", "4294967296:5", "99999999999999999999"] {
+            assert!(user(strict(), invalid).unwrap_err().contains("invalid user"));
         }
         for zero in ["+0", "-0", " 0", ":5"] {
             assert!(user(strict(), zero).is_err(), "{zero}");
@@ -235,21 +219,13 @@ mod tests {
         let error = user(as_root, "101").unwrap_err();
         assert!(error.contains("breaks non-root"));
         let group = json!({"runAsGroup": 7});
-        assert_eq!(
-            user(group.clone(), "nginx:nginx").unwrap().unwrap(),
-            "nginx:7"
-        );
+        assert_eq!(user(group.clone(), "nginx:nginx").unwrap().unwrap(), "nginx:7");
         assert_eq!(user(group, "").unwrap().unwrap(), "0:7");
     }
 
     #[test]
     fn localhost_profile_cannot_turn_apparmor_off() {
-        for name in [
-            "unconfined",
-            ":ns:unconfined",
-            "unconfined//&unconfined",
-            "unconfined\0",
-        ] {
+        for name in ["unconfined", ":ns:unconfined", "unconfined//&unconfined", "unconfined\0"] {
             assert!(localhost_apparmor(name.into()).is_err(), "{name}");
         }
         for name in ["k8s-nginx", "/usr/sbin/nginx", "almost-unconfined"] {

@@ -80,10 +80,7 @@ pub fn pause(
         pid: host_or_private(spec.host_pid),
         hostname: (!host_network).then(|| hostname.to_owned()),
         runtime: runtime.to_owned(),
-        resources: ContainerResources {
-            cpu_shares: Some(2),
-            ..ContainerResources::default()
-        },
+        resources: ContainerResources { cpu_shares: Some(2), ..ContainerResources::default() },
         oom_score_adj: container_resources::pause_oom_score(),
         selinux: security::selinux_label(selinux),
         sysctls: sysctls::for_sandbox(pod),
@@ -104,29 +101,16 @@ pub fn container(
     can_recurse: bool,
 ) -> Result<ContainerSpec, Error> {
     let mut budget = Budget::new(pod, container);
-    let env = build(
-        &volumes.node,
-        &volumes.cache,
-        pod,
-        container,
-        addresses,
-        &mut budget,
-    )?;
+    let env = build(&volumes.node, &volumes.cache, pod, container, addresses, &mut budget)?;
     let plugin_devices = ContainerDevices::read(&volumes.node, pod, &container.name);
     let env = plugin_devices.with_env(env);
     let lookup = |name: &str| env.get(name).cloned();
     let mut expanded = |words: &Option<Vec<String>>| {
         let words = words.as_ref().filter(|words| !words.is_empty());
-        words
-            .map(|words| budget.expand_words(words, lookup))
-            .transpose()
+        words.map(|words| budget.expand_words(words, lookup)).transpose()
     };
     let host_or_sandbox = |is_host: bool| {
-        if is_host {
-            Namespace::Host
-        } else {
-            Namespace::Of(sandbox.to_owned())
-        }
+        if is_host { Namespace::Host } else { Namespace::Of(sandbox.to_owned()) }
     };
     let host_pid = pod.spec().host_pid == Some(true);
     let shares_pid = host_pid || pod.spec().share_process_namespace == Some(true);
@@ -136,10 +120,7 @@ pub fn container(
         labels: container_labels(&volumes.node, pod, container, attempt, image, can_recurse),
         entrypoint: expanded(&container.command)?,
         cmd: expanded(&container.args)?,
-        env: env
-            .iter()
-            .map(|(name, value)| format!("{name}={value}"))
-            .collect(),
+        env: env.iter().map(|(name, value)| format!("{name}={value}")).collect(),
         working_dir: container.working_dir.clone(),
         stdin: container.stdin == Some(true),
         stdin_once: container.stdin_once == Some(true),
@@ -147,11 +128,7 @@ pub fn container(
         cdi_devices: devices::ids(&volumes.node, pod, container),
         network: host_or_sandbox(pod.on_host_network()),
         ipc: host_or_sandbox(pod.spec().host_ipc == Some(true)),
-        pid: if shares_pid {
-            host_or_sandbox(host_pid)
-        } else {
-            Namespace::Private
-        },
+        pid: if shares_pid { host_or_sandbox(host_pid) } else { Namespace::Private },
         resources: container_resources::compute(pod, container)?,
         oom_score_adj: container_resources::oom_score(&volumes.node, pod, container),
         ..ContainerSpec::default()
@@ -215,10 +192,7 @@ pub fn message_path(container: &Container) -> &str {
 
 /// The file on the machine that is mounted at [`message_path`].
 pub fn message_file(node: &NodeInfo, pod: &Pod, container: &str, attempt: u32) -> PathBuf {
-    node.pod_dir(pod.uid())
-        .join("containers")
-        .join(container)
-        .join(attempt.to_string())
+    node.pod_dir(pod.uid()).join("containers").join(container).join(attempt.to_string())
 }
 
 /// Writes the files of `/etc` that all containers of the pod share.
@@ -252,15 +226,10 @@ mod tests {
     #[test]
     fn digest_prefers_the_repository_in_the_pod_spec() {
         let digests = ["mirror/web@sha256:1", "web@sha256:1"].map(str::to_owned);
-        let mut image = Image {
-            digests: digests.to_vec(),
-            ..Image::default()
-        };
-        for (reference, expected) in [
-            ("web:2", &digests[1]),
-            ("web@sha256:1", &digests[1]),
-            ("webs:2", &digests[0]),
-        ] {
+        let mut image = Image { digests: digests.to_vec(), ..Image::default() };
+        for (reference, expected) in
+            [("web:2", &digests[1]), ("web@sha256:1", &digests[1]), ("webs:2", &digests[0])]
+        {
             assert_eq!(digest(&image, reference), Some(expected));
         }
         image.digests.clear();

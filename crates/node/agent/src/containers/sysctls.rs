@@ -63,9 +63,7 @@ pub fn set_for_interfaces(pod: &Pod, pid: u32) -> io::Result<()> {
             })
         })
     })?;
-    thread
-        .join()
-        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 #[cfg(test)]

@@ -25,10 +25,7 @@ pub async fn serve(volumes: &VolumeManager, driver: &str, method: &str, request:
     let result = async {
         if driver == LOCAL_PATH {
             let request = parse_request(request)?;
-            return volumes
-                .local_path
-                .call(&volumes.node, method, &request)
-                .await;
+            return volumes.local_path.call(&volumes.node, method, &request).await;
         }
         let driver = volumes.csi.get(driver);
         let driver = driver.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -72,9 +69,7 @@ async fn dispatch(
             let path = "/csi.v1.Node/NodeExpandVolume";
             forward::<_, ExpandVolumeResponse>(driver, path, request).await
         }
-        other => Err(Status::invalid_argument(format!(
-            "unsupported CSI method {other}"
-        ))),
+        other => Err(Status::invalid_argument(format!("unsupported CSI method {other}"))),
     }
 }
 

@@ -156,10 +156,7 @@ impl VolumeCapability {
         let fs_type = fs_type.unwrap_or_default().to_owned();
         Self {
             block: None,
-            mount: Some(Mount {
-                fs_type,
-                mount_flags,
-            }),
+            mount: Some(Mount { fs_type, mount_flags }),
             access_mode: Some(AccessMode { mode }),
         }
     }
@@ -237,12 +234,7 @@ impl Driver {
         let mut rpcs = response.capabilities.into_iter().filter_map(|it| it.rpc);
         let stages = rpcs.any(|rpc| rpc.kind == STAGE_UNSTAGE_VOLUME);
         let info = call(channel, "/csi.v1.Node/NodeGetInfo", Empty {}).await?;
-        Ok(Self {
-            name,
-            socket,
-            stages,
-            info,
-        })
+        Ok(Self { name, socket, stages, info })
     }
 
     async fn unary<Q: prost::Message + Default + 'static>(
@@ -265,8 +257,7 @@ impl Driver {
 
     pub(super) async fn unpublish(&self, handle: &str, target: &Path) -> Result<(), Error> {
         let request = volume_path_request(handle, target);
-        self.unary("/csi.v1.Node/NodeUnpublishVolume", request)
-            .await
+        self.unary("/csi.v1.Node/NodeUnpublishVolume", request).await
     }
 
     pub(super) async fn unstage(&self, handle: &str, staged: &Path) -> Result<(), Error> {
@@ -276,8 +267,5 @@ impl Driver {
 }
 
 fn volume_path_request(handle: &str, path: &Path) -> VolumePathRequest {
-    VolumePathRequest {
-        volume_id: handle.to_owned(),
-        path: path.to_string_lossy().into_owned(),
-    }
+    VolumePathRequest { volume_id: handle.to_owned(), path: path.to_string_lossy().into_owned() }
 }

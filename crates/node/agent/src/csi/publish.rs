@@ -59,11 +59,8 @@ async fn publish_one(
     // Without a CSIDriver object, upstream's defaults apply.
     let spec = object.await?.unwrap_or_default().spec;
     let is_attached = spec.attach_required != Some(false) && !volume.is_inline;
-    let publish_context = if is_attached {
-        wait_for_attachment(volumes, &volume).await?
-    } else {
-        BTreeMap::new()
-    };
+    let publish_context =
+        if is_attached { wait_for_attachment(volumes, &volume).await? } else { BTreeMap::new() };
     let staged = (driver.stages && !volume.is_inline)
         .then(|| volumes.csi.staging(&volume.driver, &volume.handle));
     let record = VolumeRecord {
@@ -190,10 +187,8 @@ async fn get_attachment(
 ) -> Result<BTreeMap<String, String>, Error> {
     let VolumeRequest { handle, driver, .. } = volume;
     let name = attachment_name(handle, driver, &volumes.node.name);
-    let found: Option<VolumeAttachment> = volumes
-        .api_client
-        .get("storage.k8s.io", "volumeattachments", &name)
-        .await?;
+    let found: Option<VolumeAttachment> =
+        volumes.api_client.get("storage.k8s.io", "volumeattachments", &name).await?;
     match found.and_then(|found| found.status) {
         Some(status) if status.attached => Ok(status.attachment_metadata.unwrap_or_default()),
         status => {

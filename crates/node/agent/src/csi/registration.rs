@@ -102,10 +102,7 @@ impl PluginWatcher {
             };
             let period_s = object.and_then(|it| it.spec.node_allocatable_update_period_seconds);
             let wait_s = period_s.map_or(NO_UPDATE_PERIOD_S, i64::unsigned_abs);
-            due_ms.insert(
-                name.clone(),
-                now_ms.saturating_add(wait_s.saturating_mul(1000)),
-            );
+            due_ms.insert(name.clone(), now_ms.saturating_add(wait_s.saturating_mul(1000)));
             if period_s.is_none() {
                 continue;
             }
@@ -175,10 +172,7 @@ impl PluginWatcher {
         let result = self.add_plugin(socket, &info).await;
         let answer = RegistrationStatus {
             plugin_registered: result.is_ok(),
-            error: result
-                .as_ref()
-                .err()
-                .map_or_else(String::new, Error::to_string),
+            error: result.as_ref().err().map_or_else(String::new, Error::to_string),
         };
         let path = "/pluginregistration.Registration/NotifyRegistrationStatus";
         let _: Empty = call(channel, path, answer).await?;
@@ -204,10 +198,7 @@ impl PluginWatcher {
                     endpoint => Path::new(endpoint),
                 };
                 let versions = &info.supported_versions;
-                let registered = self
-                    .device_plugins
-                    .register(&info.name, versions, endpoint)
-                    .await;
+                let registered = self.device_plugins.register(&info.name, versions, endpoint).await;
                 registered.map_err(|error| Error::DevicePlugin(error.into()))?;
                 Ok(Plugin::Devices(endpoint.to_owned()))
             }
@@ -218,9 +209,8 @@ impl PluginWatcher {
     /// Updates the CSINode object, which lists the drivers. It is owned by the node, which has this uid.
     async fn update_csi_node(&self, own_uid: &str) -> Result<(), api_client::Error> {
         let registered = self.csi.registered.lock().clone();
-        let topologies = registered
-            .values()
-            .filter_map(|driver| driver.info.accessible_topology.clone());
+        let topologies =
+            registered.values().filter_map(|driver| driver.info.accessible_topology.clone());
         let labels: BTreeMap<String, String> =
             topologies.flat_map(|topology| topology.segments).collect();
         if !labels.is_empty() {
@@ -230,9 +220,7 @@ impl PluginWatcher {
                 "kind": "Node",
                 "metadata": {"name": self.node.name, "labels": labels},
             });
-            self.api_client
-                .apply("", "nodes", &self.node.name, &object)
-                .await?;
+            self.api_client.apply("", "nodes", &self.node.name, &object).await?;
         }
         let drivers = registered.iter().map(|(name, driver)| {
             let topology = driver.info.accessible_topology.clone().unwrap_or_default();
@@ -254,9 +242,7 @@ impl PluginWatcher {
             "metadata": {"name": self.node.name, "ownerReferences": [owner]},
             "spec": {"drivers": drivers.collect::<Vec<_>>()},
         });
-        self.api_client
-            .apply("storage.k8s.io", "csinodes", &self.node.name, &object)
-            .await
+        self.api_client.apply("storage.k8s.io", "csinodes", &self.node.name, &object).await
     }
 }
 

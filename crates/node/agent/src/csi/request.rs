@@ -66,10 +66,7 @@ pub(super) fn volume_request(
     // A claim can name any volume, so check that the volume is bound to this claim.
     let found = claims::volume(cache, pod, &claim).ok()?;
     let (name, spec) = (found.metadata.name?, found.spec?);
-    let source = spec
-        .csi
-        .clone()
-        .filter(|source| source.driver != LOCAL_PATH)?;
+    let source = spec.csi.clone().filter(|source| source.driver != LOCAL_PATH)?;
     let secret = |named: Option<SecretReference>| {
         let named = named?;
         named.namespace.zip(named.name)

@@ -47,10 +47,7 @@ fn fs_group_follows_access_mode_and_driver_policy() {
     assert!(takes(&["ReadWriteOnce", "ReadOnlyMany"], false, by_type));
     assert!(!takes(&["ReadWriteMany"], false, by_type));
     assert!(takes(&["ReadWriteMany"], false, "File"));
-    assert!(
-        !takes(&["ReadWriteOnce"], true, "File"),
-        "read-only volumes are never changed"
-    );
+    assert!(!takes(&["ReadWriteOnce"], true, "File"), "read-only volumes are never changed");
 }
 
 #[test]

@@ -107,12 +107,7 @@ impl DraDrivers {
             "" => registered.to_owned(),
             endpoint => PathBuf::from(endpoint),
         };
-        let driver = Driver {
-            name: info.name.clone(),
-            socket,
-            prepare,
-            unprepare,
-        };
+        let driver = Driver { name: info.name.clone(), socket, prepare, unprepare };
         self.forget(registered);
         self.drivers.lock().push((registered.to_owned(), driver));
         Ok(())
@@ -120,9 +115,7 @@ impl DraDrivers {
 
     /// Removes the driver whose registration socket is gone.
     pub(crate) fn forget(&self, registered: &Path) {
-        self.drivers
-            .lock()
-            .retain(|(socket, _)| socket != registered);
+        self.drivers.lock().retain(|(socket, _)| socket != registered);
     }
 
     /// Fails if no driver of this name is registered.
@@ -180,9 +173,7 @@ impl PreparedClaim {
             uid: self.uid.clone(),
             name: self.name.clone(),
         };
-        ClaimsRequest {
-            claims: vec![claim],
-        }
+        ClaimsRequest { claims: vec![claim] }
     }
 
     fn failed(

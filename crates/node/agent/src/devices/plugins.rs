@@ -73,11 +73,7 @@ pub enum Error {
     #[error(
         "requested number of devices unavailable for {resource}. Requested: {requested}, Available: {available}"
     )]
-    Unavailable {
-        resource: String,
-        requested: usize,
-        available: usize,
-    },
+    Unavailable { resource: String, requested: usize, available: usize },
     #[error("{0} of the device plugin for {1} timed out")]
     Timeout(&'static str, String),
     #[error("the device plugin for {0} sent no response for the container")]
@@ -117,15 +113,11 @@ pub struct DeviceCounts {
 impl DeviceCounts {
     /// Adds the resources to a node's status.
     pub fn added_to(&self, mut status: Value) -> Value {
-        for (list, counts) in [
-            ("capacity", &self.capacity),
-            ("allocatable", &self.allocatable),
-        ] {
+        for (list, counts) in [("capacity", &self.capacity), ("allocatable", &self.allocatable)] {
             for (name, count) in counts {
                 let count = i64::try_from(*count).unwrap_or(i64::MAX);
-                status[list][name] = Quantity::from_units(count, Format::DecimalSi)
-                    .to_string()
-                    .into();
+                status[list][name] =
+                    Quantity::from_units(count, Format::DecimalSi).to_string().into();
             }
         }
         status
@@ -210,15 +202,9 @@ impl DevicePlugins {
     pub fn counts(&self) -> DeviceCounts {
         let mut counts = DeviceCounts::default();
         for (name, resource) in self.resources.lock().iter() {
-            let capacity = if resource.is_expired() {
-                0
-            } else {
-                resource.n_devices
-            };
+            let capacity = if resource.is_expired() { 0 } else { resource.n_devices };
             counts.capacity.insert(name.clone(), capacity);
-            counts
-                .allocatable
-                .insert(name.clone(), resource.healthy.len());
+            counts.allocatable.insert(name.clone(), resource.healthy.len());
         }
         counts
     }
@@ -249,9 +235,7 @@ impl DevicePlugins {
             let names = resources.keys().cloned().chain([name.to_owned()]);
             record::write_resources(&self.node, names.collect())?;
         }
-        let resource = resources
-            .entry(name.to_owned())
-            .or_insert_with(Resource::new);
+        let resource = resources.entry(name.to_owned()).or_insert_with(Resource::new);
         resource.disconnect();
         let generation = resource.watch.as_ref().map_or(0, |it| it.generation + 1);
         let watch = Arc::clone(self).watch(name.to_owned(), generation, plugin);
@@ -279,9 +263,7 @@ impl DevicePlugins {
     async fn watch(self: Arc<Self>, name: String, generation: u64, plugin: Plugin) {
         let update = |change: &mut dyn FnMut(&mut Resource)| {
             let is_current = |it: &&mut Resource| {
-                it.watch
-                    .as_ref()
-                    .is_some_and(|it| it.generation == generation)
+                it.watch.as_ref().is_some_and(|it| it.generation == generation)
             };
             if let Some(resource) = self.resources.lock().get_mut(&name).filter(is_current) {
                 change(resource);
@@ -316,15 +298,9 @@ impl DevicePlugins {
         let devices = ContainerDevices::read(&self.node, pod, container);
         for allocation in devices.0.into_iter().filter(|it| it.needs_pre_start) {
             let name = allocation.resource;
-            let plugin = self
-                .resources
-                .lock()
-                .get(&name)
-                .and_then(|it| it.plugin.clone());
+            let plugin = self.resources.lock().get(&name).and_then(|it| it.plugin.clone());
             let plugin = plugin.ok_or_else(|| Error::NotRegistered(name.clone()))?;
-            let request = DeviceIds {
-                ids: allocation.ids,
-            };
+            let request = DeviceIds { ids: allocation.ids };
             let prepared = call::<_, Empty>(plugin.channel, messages::PRE_START_CONTAINER, request);
             let prepared = tokio::time::timeout(PRE_START_TIMEOUT, prepared).await;
             prepared.map_err(|_| Error::Timeout("PreStartContainer", name))??;

@@ -35,10 +35,7 @@ fn ready() -> PrepareResult {
         request_names: vec![name.to_owned()],
         cdi_device_ids: vec![format!("acme.com/gpu={name}")],
     };
-    PrepareResult {
-        devices: vec![device("big"), device("small/first")],
-        error: String::new(),
-    }
+    PrepareResult { devices: vec![device("big"), device("small/first")], error: String::new() }
 }
 
 impl tower::Service<http::Request<Body>> for Driver {
@@ -68,9 +65,8 @@ impl tower::Service<http::Request<Body>> for Driver {
                 Grpc::new(codec).unary(service, request).await
             } else {
                 let service = tower::service_fn(move |request| async move {
-                    let claims = uids(request)
-                        .map(|uid| (uid, UnprepareResult::default()))
-                        .collect();
+                    let claims =
+                        uids(request).map(|uid| (uid, UnprepareResult::default())).collect();
                     Ok::<_, Status>(Response::new(UnprepareResponse { claims }))
                 });
                 let codec = ProstCodec::<UnprepareResponse, ClaimsRequest>::default();
@@ -147,23 +143,13 @@ async fn shared_claim_is_prepared_per_pod_and_unprepared_with_the_last() {
         let container: Container = serde_json::from_value(container).unwrap();
         ids(&agent.node, &first, &container)
     };
-    assert!(
-        device_ids(json!([])).is_empty(),
-        "a container without claims gets no devices"
-    );
+    assert!(device_ids(json!([])).is_empty(), "a container without claims gets no devices");
     let (big, small) = ("acme.com/gpu=big", "acme.com/gpu=small/first");
     assert_eq!(device_ids(json!([{"name": "gpu"}])), [big, small]);
-    assert_eq!(
-        device_ids(json!([{"name": "gpu", "request": "small"}])),
-        [small]
-    );
+    assert_eq!(device_ids(json!([{"name": "gpu", "request": "small"}])), [small]);
 
     unprepare(&agent.node, &agent.devices, "u1").await.unwrap();
-    assert_eq!(
-        *driver.0.lock(),
-        ["prepare", "prepare"],
-        "the other pod still uses the claim"
-    );
+    assert_eq!(*driver.0.lock(), ["prepare", "prepare"], "the other pod still uses the claim");
     unprepare(&agent.node, &agent.devices, "u2").await.unwrap();
     unprepare(&agent.node, &agent.devices, "u2").await.unwrap();
     assert_eq!(*driver.0.lock(), ["prepare", "prepare", "unprepare"]);

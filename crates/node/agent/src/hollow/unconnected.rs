@@ -38,19 +38,12 @@ impl Unconnected {
         let agent = Components::from_config(&config, node);
         let pods = PodManager::new(Arc::clone(&agent.workers));
         let engine = Arc::clone(&pods).forward_engine_events();
-        Ok(Self {
-            config,
-            agent,
-            pods,
-            _engine: AbortOnDrop(spawn(TaskKind::Agent, engine)),
-        })
+        Ok(Self { config, agent, pods, _engine: AbortOnDrop(spawn(TaskKind::Agent, engine)) })
     }
 
     pub async fn hello(&self) -> Hello {
-        let (health, running) = (
-            self.agent.status.initial_health().await,
-            self.pods.running_uids(),
-        );
+        let (health, running) =
+            (self.agent.status.initial_health().await, self.pods.running_uids());
         self.agent.outbox.restart();
         link::hello(&self.config, &self.agent.status, &health, running)
     }

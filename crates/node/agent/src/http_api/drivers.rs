@@ -17,10 +17,7 @@ pub(super) async fn call<B: Body>(
     let Some((driver, method)) = call.split_once('/') else {
         return respond(StatusCode::NOT_FOUND, TEXT, "404 page not found\n");
     };
-    match Limited::new(request.into_body(), RPC_MESSAGE_BYTES)
-        .collect()
-        .await
-    {
+    match Limited::new(request.into_body(), RPC_MESSAGE_BYTES).collect().await {
         Ok(body) => {
             let answer = control::serve(volumes, driver, method, &body.to_bytes()).await;
             respond(StatusCode::OK, JSON, answer.to_string())

@@ -12,10 +12,8 @@ use super::{Body, HttpResponse, JSON, TEXT, respond};
 pub(super) async fn list(runtime: &dyn Runtime) -> HttpResponse {
     match runtime.images().await {
         Ok(images) => {
-            let all: Vec<_> = images
-                .iter()
-                .map(|it| json!({"id": it.id, "tags": it.tags}))
-                .collect();
+            let all: Vec<_> =
+                images.iter().map(|it| json!({"id": it.id, "tags": it.tags})).collect();
             respond(StatusCode::OK, JSON, json!({"images": all}).to_string())
         }
         Err(error) => respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{error}\n")),

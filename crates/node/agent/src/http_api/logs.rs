@@ -18,12 +18,8 @@ use super::{HTML, HttpResponse, TEXT, respond, streamed};
 
 const LOG_DIR: &str = "/var/log";
 const MAX_ENTRIES: usize = 10_000;
-const PATH_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'/')
-    .remove(b'-')
-    .remove(b'_')
-    .remove(b'.')
-    .remove(b'~');
+const PATH_ESCAPES: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 pub(super) async fn serve(path: &str) -> HttpResponse {
     let relative = decoded(path.trim_matches('/'));
@@ -86,11 +82,7 @@ fn page(dir: &str, names: &[String]) -> String {
     let mut page = String::from(
         "<!doctype html>\n<meta name=\"viewport\" content=\"width=device-width\">\n<pre>\n",
     );
-    let dir = if dir.is_empty() {
-        String::new()
-    } else {
-        format!("{dir}/")
-    };
+    let dir = if dir.is_empty() { String::new() } else { format!("{dir}/") };
     for name in names {
         let link = format!("/logs/{dir}{name}");
         let link = utf8_percent_encode(&link, PATH_ESCAPES);
@@ -130,10 +122,7 @@ mod tests {
         let Ok(Entry::Directory(page)) = open(&root, "pods") else {
             panic!("a folder");
         };
-        assert!(
-            page.contains("<a href=\"/logs/pods/%3Cb%3E.log\">&lt;b&gt;.log</a>"),
-            "{page}"
-        );
+        assert!(page.contains("<a href=\"/logs/pods/%3Cb%3E.log\">&lt;b&gt;.log</a>"), "{page}");
         let Ok(Entry::File(mut file, 4)) = open(&root, "pods/<b>.log") else {
             panic!("a file");
         };
@@ -142,13 +131,8 @@ mod tests {
         assert_eq!(text, "line");
         let link = utf8_percent_encode("/logs/<b>%.log", PATH_ESCAPES).to_string();
         assert_eq!(decoded(&link), "/logs/<b>%.log");
-        for unsafe_path in [
-            "innocent.log",
-            "etc/shadow",
-            "../etc",
-            "pods/../../etc",
-            "/etc/shadow",
-        ] {
+        for unsafe_path in ["innocent.log", "etc/shadow", "../etc", "pods/../../etc", "/etc/shadow"]
+        {
             assert!(open(&root, unsafe_path).is_err(), "{unsafe_path}");
         }
     }

@@ -111,11 +111,7 @@ fn entries(secret: &Secret) -> BTreeMap<String, Entry> {
     parsed.unwrap_or_else(|error| {
         let name = secret.metadata.name.as_deref().unwrap_or("");
         // Do not log the error's text, which could contain the secret.
-        tracing::warn!(
-            secret = name,
-            line = error.line(),
-            "a pull secret is malformed"
-        );
+        tracing::warn!(secret = name, line = error.line(), "a pull secret is malformed");
         BTreeMap::new()
     })
 }
@@ -162,9 +158,7 @@ fn credentials(registry: &str, entry: Entry) -> Credentials {
 
 fn decode(auth: &str) -> Option<(String, String)> {
     use base64::Engine as _;
-    let bytes = base64::engine::general_purpose::STANDARD
-        .decode(auth)
-        .ok()?;
+    let bytes = base64::engine::general_purpose::STANDARD.decode(auth).ok()?;
     let text = String::from_utf8(bytes).ok()?;
     let (username, password) = text.trim_end_matches('\0').split_once(':')?;
     Some((username.to_owned(), password.to_owned()))
@@ -172,9 +166,7 @@ fn decode(auth: &str) -> Option<(String, String)> {
 
 /// The repository prefix of a configuration key: `registry.example` for `https://registry.example/v1/`.
 fn prefix(key: &str) -> String {
-    let key = key
-        .trim_start_matches("https://")
-        .trim_start_matches("http://");
+    let key = key.trim_start_matches("https://").trim_start_matches("http://");
     let key = key.trim_end_matches('/');
     let key = key.trim_end_matches("/v1").trim_end_matches("/v2");
     let (host, path) = key.split_at(key.find('/').unwrap_or(key.len()));
@@ -197,9 +189,7 @@ fn covers(prefix: &str, repository: &str) -> bool {
     port == its_port
         && its_path.starts_with(&path)
         && parts.clone().count() == its_parts.clone().count()
-        && parts
-            .zip(its_parts)
-            .all(|(part, its)| matches_wildcard(part, its))
+        && parts.zip(its_parts).all(|(part, its)| matches_wildcard(part, its))
 }
 
 fn matches_wildcard(pattern: &str, text: &str) -> bool {
@@ -244,10 +234,7 @@ mod tests {
         }}"#;
         let config: Config = serde_json::from_str(config).unwrap();
         let found = matching(config.auths, "reg.example/team/app");
-        let found: Vec<_> = found
-            .iter()
-            .map(|it| (&*it.username, &*it.password))
-            .collect();
+        let found: Vec<_> = found.iter().map(|it| (&*it.username, &*it.password)).collect();
         assert_eq!(found, [("team", "secret"), ("all", "p")]);
     }
 }

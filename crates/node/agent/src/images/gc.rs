@@ -46,18 +46,14 @@ impl ImageCollector {
         };
         let used_percent = || {
             let (size, free) = machine::disk(&root);
-            (size.saturating_sub(free) * 100)
-                .checked_div(size)
-                .unwrap_or(0)
+            (size.saturating_sub(free) * 100).checked_div(size).unwrap_or(0)
         };
         if !is_low && used_percent() < HIGH_PERCENT {
             return;
         }
         let pods = images.cache.desired_pods();
-        let mounted: Vec<&str> = pods
-            .values()
-            .flat_map(|pod| image_volume::references(pod))
-            .collect();
+        let mounted: Vec<&str> =
+            pods.values().flat_map(|pod| image_volume::references(pod)).collect();
         let since_ms = now_ms.saturating_sub(MIN_AGE_MS);
         for (id, references) in images.pulled.unused(&images.node, since_ms) {
             if references.iter().any(|it| mounted.contains(&it.as_str())) {

@@ -65,10 +65,7 @@ struct Access {
 impl Access {
     fn add(&mut self, by: Option<&PullSecret>) {
         let Some(secret) = by else {
-            *self = Self {
-                everyone: true,
-                secrets: Vec::new(),
-            };
+            *self = Self { everyone: true, secrets: Vec::new() };
             return;
         };
         if !self.everyone {
@@ -229,10 +226,7 @@ fn read(path: &Path) -> Images {
         Err(_) => {
             tracing::error!(path = %path.display(), "pods must pull all local images again; to trust them, remove this file and restart the agent");
             // The latest possible use keeps the marker from being evicted or collected.
-            let marker = Record {
-                used_ms: u64::MAX,
-                ..Record::default()
-            };
+            let marker = Record { used_ms: u64::MAX, ..Record::default() };
             return [(LOST.to_owned(), marker)].into();
         }
     };

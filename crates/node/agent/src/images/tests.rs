@@ -88,10 +88,7 @@ async fn helper_runs_only_for_a_pull_that_no_pull_secret_allows() {
     node.engine.set_owner(IMAGE, "machine");
     node.ensure("r", IMAGE, "Always").await.unwrap();
     let users = ["team", "team", "machine"];
-    assert_eq!(
-        node.pulls(),
-        users.map(|it| format!("pull {IMAGE} as {it}"))
-    );
+    assert_eq!(node.pulls(), users.map(|it| format!("pull {IMAGE} as {it}")));
 }
 
 #[tokio::test]
@@ -139,11 +136,8 @@ async fn slow_pull_holds_up_no_pod_whose_image_is_here_or_another_one() {
     assert!((&mut slow).now_or_never().is_none());
     assert_eq!(node.pulls().len(), 2);
     node.engine.set_pulls_hang(false);
-    for (image, policy) in [
-        (IMAGE, "Always"),
-        (IMAGE, "IfNotPresent"),
-        ("other:1", "IfNotPresent"),
-    ] {
+    for (image, policy) in [(IMAGE, "Always"), (IMAGE, "IfNotPresent"), ("other:1", "IfNotPresent")]
+    {
         let limit = Duration::from_secs(10);
         let provided = tokio::time::timeout(limit, node.ensure("p", image, policy)).await;
         provided.unwrap().unwrap();

@@ -52,9 +52,7 @@ impl CertificateFiles {
 
     fn load_into(&self, proxy: &Proxy) -> Result<(), Error> {
         let (chain, key) = (read(&self.chain)?, read(&self.key)?);
-        proxy
-            .set_default_certificate(&chain, &key)
-            .map_err(Error::Invalid)
+        proxy.set_default_certificate(&chain, &key).map_err(Error::Invalid)
     }
 }
 

@@ -47,10 +47,7 @@ impl Slices {
         for ((namespace, _), (_, slice)) in &self.0 {
             let labels = slice.metadata.labels.as_ref();
             if let Some(service) = labels.and_then(|labels| labels.get(SERVICE_NAME)) {
-                by_service
-                    .entry((namespace, service))
-                    .or_default()
-                    .push(slice);
+                by_service.entry((namespace, service)).or_default().push(slice);
             }
         }
         let mut backends = Backends::default();
@@ -58,12 +55,7 @@ impl Slices {
             for (name, ports) in services {
                 if let Some(service) = cache.get::<Service>(resources::SERVICES, namespace, name) {
                     let slices = by_service.get(&(*namespace, *name));
-                    add_service(
-                        &mut backends,
-                        &service,
-                        slices.map_or(&[], Vec::as_slice),
-                        ports,
-                    );
+                    add_service(&mut backends, &service, slices.map_or(&[], Vec::as_slice), ports);
                 }
             }
         }
@@ -92,9 +84,7 @@ fn add_service(
     let mut remaining = wanted.clone();
     let ports = service.spec.iter().flat_map(|it| it.ports.iter().flatten());
     for port in ports {
-        let ServicePort {
-            name, app_protocol, ..
-        } = port;
+        let ServicePort { name, app_protocol, .. } = port;
         let sources = by_name.get(name_of(name)).map_or(&[][..], Vec::as_slice);
         let of_state = |state: usize| {
             let mut found: Vec<SocketAddr> = sources
@@ -108,13 +98,8 @@ fn add_service(
             found.dedup();
             found
         };
-        for key in [
-            Port::Number(port.port),
-            Port::Name(name_of(name).to_owned()),
-        ] {
-            let Some(backend) = wanted
-                .get_key_value(&key)
-                .and_then(|it| remaining.remove(it.0))
+        for key in [Port::Number(port.port), Port::Name(name_of(name).to_owned())] {
+            let Some(backend) = wanted.get_key_value(&key).and_then(|it| remaining.remove(it.0))
             else {
                 continue;
             };
@@ -140,10 +125,7 @@ fn addresses(slice: &EndpointSlice) -> Addresses {
     let (mut ready, mut serving) = (Vec::new(), Vec::new());
     for endpoint in slice.endpoints.iter().flatten() {
         let conditions = endpoint.conditions.clone().unwrap_or_default();
-        let ips = endpoint
-            .addresses
-            .iter()
-            .filter_map(|it| it.parse::<IpAddr>().ok());
+        let ips = endpoint.addresses.iter().filter_map(|it| it.parse::<IpAddr>().ok());
         if conditions.ready != Some(false) {
             ready.extend(ips);
         } else if conditions.serving == Some(true) {

@@ -91,9 +91,7 @@ fn random_ingress(random: &SeededRandom, percent: u32) -> Vec<AssignmentChange> 
     let annotations = json!({"nginx.ingress.kubernetes.io/use-regex": is_regex.to_string()});
     let suffix = if is_regex { "/(v[0-9]+)(/.*)?" } else { "" };
     let rules = many(n_hosts, |host| {
-        let paths = many(n_paths, |idx| {
-            path(&format!("/{host}/{idx}{suffix}"), "large", idx + 1)
-        });
+        let paths = many(n_paths, |idx| path(&format!("/{host}/{idx}{suffix}"), "large", idx + 1));
         json!({"host": format!("host-{host}.test"), "http": {"paths": paths}})
     });
     vec![routes("large", &annotations, &rules)]
@@ -117,10 +115,7 @@ fn random_policy(random: &SeededRandom, percent: u32) -> Vec<AssignmentChange> {
 
 fn random_service(random: &SeededRandom, percent: u32) -> Vec<AssignmentChange> {
     let (n_addresses, n_ports) = factors(random, percent * 200);
-    let ports = many(
-        n_ports,
-        |idx| json!({"name": format!("p{idx}"), "port": idx + 1}),
-    );
+    let ports = many(n_ports, |idx| json!({"name": format!("p{idx}"), "port": idx + 1}));
     let spec = json!({
         "clusterIP": "10.96.0.7",
         "externalIPs": many(n_addresses - 1, |idx| json!(ip(100_000 + idx))),
@@ -154,15 +149,8 @@ fn apply(mut changes: Vec<AssignmentChange>) -> [u64; 2] {
     let runtime = builder.enable_all().build().unwrap();
     let _context = runtime.enter();
     let linux = Linux::new("c", "n1", 1500, None).with_resolv_conf(Some("".into()));
-    let ip = |line: &str| {
-        assert!(
-            Command::new("ip")
-                .args(line.split(' '))
-                .status()
-                .unwrap()
-                .success()
-        )
-    };
+    let ip =
+        |line: &str| assert!(Command::new("ip").args(line.split(' ')).status().unwrap().success());
     ip("link set lo up");
     let configuring = linux.configure(NodeNetwork {
         pod_cidr: "10.244.1.0/24".parse().unwrap(),
@@ -177,16 +165,9 @@ fn apply(mut changes: Vec<AssignmentChange>) -> [u64; 2] {
     runtime.block_on(configuring).unwrap();
     ip("route add 10.96.0.8/32 dev lo src 10.244.1.1");
     linux.adopt("u", [10, 244, 1, 2].into());
-    let backend = runtime
-        .block_on(TcpListener::bind((GATEWAY, 8080)))
-        .unwrap();
+    let backend = runtime.block_on(TcpListener::bind((GATEWAY, 8080))).unwrap();
     let (spec, ports) = (json!({"clusterIP": "10.96.0.8"}), json!([{"port": 8080}]));
-    changes.extend(service(
-        "neighbour",
-        &spec,
-        &ports,
-        &json!([{"addresses": [GATEWAY]}]),
-    ));
+    changes.extend(service("neighbour", &spec, &ports, &json!([{"addresses": [GATEWAY]}])));
     let rule = json!({"host": "neighbour.test", "http": {"paths": [path("/", "neighbour", 8080)]}});
     changes.push(routes("neighbour", &json!({}), &json!([rule])));
     let agent = agent_in(None);
@@ -196,9 +177,7 @@ fn apply(mut changes: Vec<AssignmentChange>) -> [u64; 2] {
     let proxy = kontiki_ingress::Proxy::default();
     agent.cache.apply(true, changes);
     let allocated = allocation_counter::measure(|| {
-        runtime
-            .block_on(syncer.serve(agent.cache.take_network_delta()))
-            .unwrap();
+        runtime.block_on(syncer.serve(agent.cache.take_network_delta())).unwrap();
         ProxyConfig::default().update_proxy(&agent.cache, &proxy);
     });
     assert_eq!(syncer.network.pod_network.warnings(), []);
@@ -215,10 +194,7 @@ fn check(random_object: fn(&SeededRandom, u32) -> Vec<AssignmentChange>) {
         let [small, large] =
             [12, 96].map(|percent| apply(random_object(&SeededRandom::new(seed), percent)));
         // Quadratic growth would be a factor of 64.
-        let is_linear = small
-            .iter()
-            .zip(large)
-            .all(|(small, large)| large < 12 * small);
+        let is_linear = small.iter().zip(large).all(|(small, large)| large < 12 * small);
         assert!(is_linear, "seed {seed}: {small:?} bytes, then {large:?}");
     }
 }

@@ -208,24 +208,17 @@ impl<A: Address> Slices<A> {
         let affinity = (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| {
             let config = spec.session_affinity_config.as_ref();
             let seconds = config.and_then(|config| config.client_ip.as_ref()?.timeout_seconds);
-            seconds.map_or(DEFAULT_AFFINITY, |seconds| {
-                Duration::from_secs(seconds.max(1) as u64)
-            })
+            seconds.map_or(DEFAULT_AFFINITY, |seconds| Duration::from_secs(seconds.max(1) as u64))
         });
         let status = object.status.as_ref();
         let balancer = status.and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
         let local = |policy: &Option<String>| policy.as_deref() == Some("Local");
         let slices = self.by_service.get(name);
         let slices: Vec<&Slice<A>> = slices.into_iter().flat_map(BTreeMap::values).collect();
-        let ready = slices
-            .iter()
-            .flat_map(|slice| &slice.endpoints)
-            .filter(|served| served.endpoint.ready);
+        let ready =
+            slices.iter().flat_map(|slice| &slice.endpoints).filter(|served| served.endpoint.ready);
         let hosts: BTreeSet<Host<A>> = ready
-            .map(|served| Host {
-                ip: served.endpoint.ip,
-                name: served.name.clone(),
-            })
+            .map(|served| Host { ip: served.endpoint.ip, name: served.name.clone() })
             .collect();
         let ports = spec.ports.iter().flatten();
         Some(Service {
@@ -291,15 +284,7 @@ fn endpoints<A: Address>(sources: &[Source<'_, A>], limit: usize) -> Vec<Endpoin
         .iter()
         .flat_map(|&(port, endpoints)| {
             let share = endpoints.iter().take(limit.div_ceil(sources.len()));
-            share.map(move |it| {
-                (
-                    Endpoint {
-                        port,
-                        ..it.endpoint.clone()
-                    },
-                    it.hints,
-                )
-            })
+            share.map(move |it| (Endpoint { port, ..it.endpoint.clone() }, it.hints))
         })
         .collect();
     if all.len() > limit {
@@ -320,9 +305,7 @@ fn topology(cache: &ObjectCache, node_name: &str) -> Topology {
     let labels = node.and_then(|node| node.metadata.labels);
     Topology {
         node: node_name.to_owned(),
-        zone: labels
-            .and_then(|mut it| it.remove(ZONE))
-            .unwrap_or_default(),
+        zone: labels.and_then(|mut it| it.remove(ZONE)).unwrap_or_default(),
     }
 }
 
@@ -361,10 +344,7 @@ fn compact<A: Address>(slice: &EndpointSlice, topology: &Topology) -> Slice<A> {
         (&topology.node, endpoint.ip).hash(&mut hasher);
         (!endpoint.ready, !endpoint.local, hasher.finish())
     });
-    Slice {
-        ports: ports.collect(),
-        endpoints,
-    }
+    Slice { ports: ports.collect(), endpoints }
 }
 
 fn parsed<T: std::str::FromStr>(texts: &Option<Vec<String>>) -> Vec<T> {
@@ -399,11 +379,7 @@ pub fn policies(cache: &ObjectCache) -> Vec<Isolation> {
                 && label_selector::matches(&policy.pods, pod.metadata.labels.as_ref())
         });
         let selected = selected.map(|(uid, _, ports)| ((*uid).clone(), ports.clone()));
-        let has_rules = policy
-            .ingress
-            .iter()
-            .chain(&policy.egress)
-            .any(|it| !it.is_empty());
+        let has_rules = policy.ingress.iter().chain(&policy.egress).any(|it| !it.is_empty());
         let fields = (!has_rules).then(|| parse::<Value>(&json)).flatten();
         Some(Isolation {
             name: format!("{namespace}/{name}"),

@@ -103,9 +103,7 @@ pub fn is_new(pod: &Pod) -> bool {
 }
 
 fn has_started(pod: &Pod) -> bool {
-    pod.status
-        .as_ref()
-        .is_some_and(|status| status.start_time.is_some())
+    pod.status.as_ref().is_some_and(|status| status.start_time.is_some())
 }
 
 impl PodAdmitter {
@@ -158,9 +156,8 @@ impl PodAdmitter {
             return Vec::new();
         }
         let allocations = self.allocated.lock();
-        let allowed = self
-            .check_node_features(pod)
-            .and_then(|()| self.check_affinity_and_taints(pod));
+        let allowed =
+            self.check_node_features(pod).and_then(|()| self.check_affinity_and_taints(pod));
         match allowed.and_then(|()| check_host_ports(unavailable(&allocations, pod), pod)) {
             Ok(()) => insufficient(unavailable(&allocations, pod), &self.node.allocatable, pod),
             Err(_) => Vec::new(),
@@ -246,18 +243,13 @@ impl PodAdmitter {
         let policy = context.and_then(|context| context.supplemental_groups_policy.as_deref());
         if policy == Some("Strict") {
             let message = "SupplementalGroupsPolicy=Strict is not supported in this node";
-            return Err(Rejection::new(
-                "SupplementalGroupsPolicyNotSupported",
-                message,
-            ));
+            return Err(Rejection::new("SupplementalGroupsPolicyNotSupported", message));
         }
         Ok(())
     }
 
     fn check_affinity_and_taints(&self, pod: &Pod) -> Result<(), Rejection> {
-        let Some(object) = self
-            .cache
-            .get::<NodeObject>(OWN_NODE_RESOURCE, "", &self.node.name)
+        let Some(object) = self.cache.get::<NodeObject>(OWN_NODE_RESOURCE, "", &self.node.name)
         else {
             return Ok(());
         };
@@ -350,14 +342,8 @@ fn check_host_ports<'a>(
     // with the same address, with all addresses, and with the first address.
     let is_wanted = |taken: &HostPort| {
         [taken.ip.as_str(), "0.0.0.0", ""].into_iter().any(|ip| {
-            let first = HostPort {
-                ip: ip.to_owned(),
-                ..taken.clone()
-            };
-            ports
-                .range(first..)
-                .next()
-                .is_some_and(|port| port.conflicts(taken))
+            let first = HostPort { ip: ip.to_owned(), ..taken.clone() };
+            ports.range(first..).next().is_some_and(|port| port.conflicts(taken))
         })
     };
     if !ports.is_empty() && others.flat_map(|allocated| &allocated.ports).any(is_wanted) {
@@ -371,12 +357,10 @@ fn check_host_ports<'a>(
 /// `*` in `allowed` matches any suffix.
 fn forbidden_sysctl(pod: &Pod, sysctl: &Sysctl, allowed: &[String]) -> Option<String> {
     let name = sysctl.name.replace('/', ".");
-    let is_allowed = allowed
-        .iter()
-        .any(|pattern| match pattern.strip_suffix('*') {
-            Some(start) => name.starts_with(start),
-            None => *pattern == name,
-        });
+    let is_allowed = allowed.iter().any(|pattern| match pattern.strip_suffix('*') {
+        Some(start) => name.starts_with(start),
+        None => *pattern == name,
+    });
     if !is_allowed && !SAFE_SYSCTLS.contains(&name.as_str()) {
         return Some(format!("forbidden sysctl: {name:?} not allowlisted"));
     }
@@ -388,9 +372,7 @@ fn forbidden_sysctl(pod: &Pod, sysctl: &Sysctl, allowed: &[String]) -> Option<St
     } else {
         return None;
     };
-    Some(format!(
-        "forbidden sysctl: {name:?} not allowed with host {namespace} enabled"
-    ))
+    Some(format!("forbidden sysctl: {name:?} not allowed with host {namespace} enabled"))
 }
 
 #[cfg(test)]
@@ -405,10 +387,8 @@ mod tests {
     }
 
     fn spec_with(cpu: &str, port: Option<u16>) -> Value {
-        let ports: Vec<Value> = port
-            .iter()
-            .map(|it| json!({"hostPort": it, "containerPort": 80}))
-            .collect();
+        let ports: Vec<Value> =
+            port.iter().map(|it| json!({"hostPort": it, "containerPort": 80})).collect();
         json!({"containers": [{"name": "c", "ports": ports, "resources": {"requests": {"cpu": cpu}}}]})
     }
 
@@ -439,15 +419,11 @@ mod tests {
     fn critical_pod_waits_only_for_resources_it_needs() {
         let agent = crate::testing::agent_in(None);
         let admitter = &agent.workers.admitter;
-        admitter
-            .admit(&pod("a", &spec_with("1", Some(80))))
-            .unwrap();
+        admitter.admit(&pod("a", &spec_with("1", Some(80)))).unwrap();
         admitter.mark_evicted("a");
-        for (cpu, port, has_room) in [
-            ("500m", None, true),
-            ("1500m", None, false),
-            ("500m", Some(80), false),
-        ] {
+        for (cpu, port, has_room) in
+            [("500m", None, true), ("1500m", None, false), ("500m", Some(80), false)]
+        {
             let mut spec = spec_with(cpu, port);
             spec["priority"] = 2_000_000_000.into();
             let critical = pod("critical", &spec);
@@ -490,10 +466,7 @@ mod tests {
     fn sysctls_must_be_allowed_and_namespaced() {
         let allowed = ["net.core.*".to_owned()];
         let message = |name: &str, spec: Value| {
-            let sysctl = Sysctl {
-                name: name.into(),
-                value: "1".into(),
-            };
+            let sysctl = Sysctl { name: name.into(), value: "1".into() };
             forbidden_sysctl(&pod("p", &spec), &sysctl, &allowed)
         };
         let plain = || json!({"containers": []});

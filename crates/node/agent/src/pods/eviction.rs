@@ -47,9 +47,7 @@ impl EvictionManager {
         loop {
             tokio::time::sleep(PERIOD).await;
             check(&self.node, &self.pressure);
-            collector
-                .collect(&self.images, storage(&self.node, &self.pressure).is_low())
-                .await;
+            collector.collect(&self.images, storage(&self.node, &self.pressure).is_low()).await;
             // The effect of an eviction can only be measured after it has finished.
             if pods.is_evicting() || self.evict_for_limits(&pods).await {
                 continue;
@@ -85,9 +83,7 @@ impl EvictionManager {
             own.map(|it| it.used.working_set_bytes).sum()
         };
         let active = pods.active().into_iter();
-        let all = active
-            .map(|pod| Candidate::new(used(pod.uid()), pod))
-            .collect();
+        let all = active.map(|pod| Candidate::new(used(pod.uid()), pod)).collect();
         self.evict_first(pods, rank::rank(all, level.resource), level);
     }
 
@@ -128,17 +124,8 @@ impl EvictionManager {
             return false;
         }
         self.events.warning(pod, None, EVICTED, &message);
-        tracing::warn!(
-            pod = pod.name(),
-            namespace = pod.namespace(),
-            message,
-            "evicting a pod"
-        );
-        let eviction = Eviction {
-            reason: EVICTED,
-            message,
-            grace_s: GRACE_S,
-        };
+        tracing::warn!(pod = pod.name(), namespace = pod.namespace(), message, "evicting a pod");
+        let eviction = Eviction { reason: EVICTED, message, grace_s: GRACE_S };
         pods.evict(pod.uid(), eviction);
         true
     }

@@ -31,11 +31,7 @@ pub struct LimitExceeded {
 
 fn at_most(limit: usize, count: usize, parts: &'static str) -> Result<(), LimitExceeded> {
     if count > limit {
-        return Err(LimitExceeded {
-            parts,
-            count,
-            limit,
-        });
+        return Err(LimitExceeded { parts, count, limit });
     }
     Ok(())
 }
@@ -45,11 +41,7 @@ fn len<T>(list: &Option<Vec<T>>) -> usize {
 }
 
 fn check_mounts(n_mounts: usize) -> Result<(), LimitExceeded> {
-    at_most(
-        MAX_MOUNTS_PER_CONTAINER,
-        n_mounts,
-        "mounts in one container",
-    )
+    at_most(MAX_MOUNTS_PER_CONTAINER, n_mounts, "mounts in one container")
 }
 
 /// Checks the parts of a pod that cannot be added later.
@@ -66,17 +58,9 @@ pub fn check(pod: &Pod) -> Result<(), LimitExceeded> {
         .filter(|mount| mount.sub_path.is_some() || mount.sub_path_expr.is_some())
         .count();
     at_most(MAX_SUB_PATHS, n_sub_paths, "mounts with a subPath")?;
-    let projected = spec
-        .volumes
-        .iter()
-        .flatten()
-        .filter_map(|it| it.projected.as_ref());
+    let projected = spec.volumes.iter().flatten().filter_map(|it| it.projected.as_ref());
     let n_sources = projected.map(|it| len(&it.sources)).sum();
-    at_most(
-        MAX_PROJECTED_SOURCES,
-        n_sources,
-        "sources of projected volumes",
-    )?;
+    at_most(MAX_PROJECTED_SOURCES, n_sources, "sources of projected volumes")?;
     let n_dns_options = spec.dns_config.as_ref().map_or(0, |dns| len(&dns.options));
     [
         (len(&spec.image_pull_secrets), "image pull secrets"),
@@ -119,30 +103,15 @@ mod tests {
     fn each_limit_is_inclusive() {
         type Spec = fn(usize) -> Value;
         let cases: [(usize, Spec); 9] = [
-            (
-                MAX_CONTAINERS,
-                |n| json!({"containers": items(1), "initContainers": items(n - 1)}),
-            ),
+            (MAX_CONTAINERS, |n| json!({"containers": items(1), "initContainers": items(n - 1)})),
             (MAX_VOLUMES, |n| json!({"volumes": items(n)})),
-            (
-                MAX_MOUNTS_PER_CONTAINER,
-                |n| json!({"containers": [{"volumeDevices": items(n)}]}),
-            ),
-            (
-                MAX_SUB_PATHS,
-                |n| json!({"containers": [{"volumeMounts": items(n)}]}),
-            ),
-            (
-                MAX_PROJECTED_SOURCES,
-                |n| json!({"volumes": [{"projected": {"sources": items(n)}}]}),
-            ),
+            (MAX_MOUNTS_PER_CONTAINER, |n| json!({"containers": [{"volumeDevices": items(n)}]})),
+            (MAX_SUB_PATHS, |n| json!({"containers": [{"volumeMounts": items(n)}]})),
+            (MAX_PROJECTED_SOURCES, |n| json!({"volumes": [{"projected": {"sources": items(n)}}]})),
             (MAX_LIST_ITEMS, |n| json!({"imagePullSecrets": items(n)})),
             (MAX_LIST_ITEMS, |n| json!({"resourceClaims": items(n)})),
             (MAX_LIST_ITEMS, |n| json!({"readinessGates": items(n)})),
-            (
-                MAX_LIST_ITEMS,
-                |n| json!({"dnsConfig": {"options": items(n)}}),
-            ),
+            (MAX_LIST_ITEMS, |n| json!({"dnsConfig": {"options": items(n)}})),
         ];
         for (limit, spec) in cases {
             assert_eq!(check(&pod(&spec(limit))), Ok(()));
@@ -159,10 +128,7 @@ mod tests {
             (json!([large, {"name": "small"}]), 1, true),
         ] {
             let mut pod = pod(&json!({"ephemeralContainers": containers}));
-            assert_eq!(
-                remove_excess_ephemeral_containers(&mut pod).is_some(),
-                is_exceeded
-            );
+            assert_eq!(remove_excess_ephemeral_containers(&mut pod).is_some(), is_exceeded);
             assert_eq!(len(&pod.spec().ephemeral_containers), n_left);
         }
     }

@@ -48,11 +48,7 @@ pub async fn wait(
 
 async fn terminate(pods: &PodManager, grace_s: u64, critical: bool) {
     let deadline = Instant::now() + Duration::from_secs(grace_s);
-    let all = || {
-        pods.active()
-            .into_iter()
-            .filter(|pod| has_critical_priority(pod) == critical)
-    };
+    let all = || pods.active().into_iter().filter(|pod| has_critical_priority(pod) == critical);
     for pod in all() {
         use crate::pod::PodExt as _;
         let eviction = Eviction {
@@ -68,10 +64,7 @@ async fn terminate(pods: &PodManager, grace_s: u64, critical: bool) {
 }
 
 async fn is_system_stopping() -> bool {
-    let output = Command::new("systemctl")
-        .arg("is-system-running")
-        .kill_on_drop(true)
-        .output();
+    let output = Command::new("systemctl").arg("is-system-running").kill_on_drop(true).output();
     let output = tokio::time::timeout(SYSTEMCTL_TIMEOUT, output).await;
     matches!(output, Ok(Ok(answer)) if answer.stdout.trim_ascii() == b"stopping")
 }

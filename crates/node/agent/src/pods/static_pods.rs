@@ -38,10 +38,7 @@ pub async fn watch(
         let before = cache.replace_static_pods(found);
         // Also without a change: a pod whose manifest came back while it was terminating can start only now.
         if is_some || !before.is_empty() {
-            pods.assigned(ChangedResources {
-                pods: true,
-                ..ChangedResources::default()
-            });
+            pods.assigned(ChangedResources { pods: true, ..ChangedResources::default() });
         }
         if let Ok(mut api) = api_client.client()
             && let Err(error) = mirror_pods::sync(&node, &cache, &mut api).await

@@ -136,12 +136,7 @@ impl Worker {
             let mut last_ips = last.pod_ips.iter().flatten();
             (pod_ip, last_ips.find_map(|it| it.ip.parse().ok()))
         };
-        let addresses = PodAddresses {
-            pod_ip,
-            pod_ipv6,
-            host_ip,
-            host_ipv6,
-        };
+        let addresses = PodAddresses { pod_ip, pod_ipv6, host_ip, host_ipv6 };
         let mut worker = Self {
             deps,
             mailbox,
@@ -280,9 +275,7 @@ impl Worker {
             wait = wait.min(Duration::from_millis(left_ms.max(10)));
         }
         wait = wait.min(self.until_connection());
-        Ok(Some(
-            wait.min(self.until_deadline()).min(self.until_volumes()),
-        ))
+        Ok(Some(wait.min(self.until_deadline()).min(self.until_volumes())))
     }
 
     /// Reports the back-off of a restart, once for each back-off.

@@ -68,9 +68,8 @@ fn probe_command(
     action: &ExecAction,
 ) -> Result<Vec<String>, Error> {
     let variables = container.env.iter().flatten();
-    let variables: BTreeMap<&str, &str> = variables
-        .map(|it| (it.name.as_str(), it.value.as_deref().unwrap_or("")))
-        .collect();
+    let variables: BTreeMap<&str, &str> =
+        variables.map(|it| (it.name.as_str(), it.value.as_deref().unwrap_or(""))).collect();
     let words = action.command.as_deref().unwrap_or_default();
     Budget::new(pod, container)
         .expand_words(words, |name| variables.get(name).copied())

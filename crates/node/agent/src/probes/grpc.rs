@@ -13,13 +13,9 @@ pub(super) async fn probe(ip: &str, port: u16, service: &str) -> Result<(), Erro
     let address = format!("{ip}:{port}");
     let failed = |error| Error::GrpcConnect(address.clone(), error);
     let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(failed)?;
-    let endpoint = endpoint
-        .user_agent(kontiki_kinds::version::PROBE_USER_AGENT)
-        .map_err(failed)?;
+    let endpoint = endpoint.user_agent(kontiki_kinds::version::PROBE_USER_AGENT).map_err(failed)?;
     let channel = endpoint.connect().await.map_err(failed)?;
-    let request = HealthCheckRequest {
-        service: service.to_owned(),
-    };
+    let request = HealthCheckRequest { service: service.to_owned() };
     match HealthClient::new(channel).check(request).await {
         Ok(response) => match response.into_inner().status() {
             ServingStatus::Serving => Ok(()),
@@ -42,9 +38,7 @@ mod tests {
     #[tokio::test]
     async fn grpc_probe_checks_the_serving_status() {
         let (reporter, service) = tonic_health::server::health_reporter();
-        reporter
-            .set_service_status("down", tonic_health::ServingStatus::NotServing)
-            .await;
+        reporter.set_service_status("down", tonic_health::ServingStatus::NotServing).await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let serving = Server::builder()

@@ -128,14 +128,10 @@ fn read(head: &str) -> Option<HttpResponse> {
     let mut lines = head.lines();
     let status_line = lines.next()?.strip_prefix("HTTP/")?;
     let code = status_line.split(' ').nth(1)?.parse().ok()?;
-    let mut headers = lines
-        .take_while(|line| !line.is_empty())
-        .filter_map(|line| line.split_once(':'));
+    let mut headers =
+        lines.take_while(|line| !line.is_empty()).filter_map(|line| line.split_once(':'));
     let location = headers.find(|(name, _)| name.eq_ignore_ascii_case("location"));
-    Some(HttpResponse {
-        code,
-        location: location.map(|(_, value)| value.trim().to_owned()),
-    })
+    Some(HttpResponse { code, location: location.map(|(_, value)| value.trim().to_owned()) })
 }
 
 #[cfg(test)]

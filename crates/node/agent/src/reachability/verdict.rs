@@ -64,10 +64,7 @@ impl Failure {
         };
         let path = self.path;
         match &self.fault {
-            Fault::Mtu {
-                lost_bytes,
-                passing_bytes,
-            } => {
+            Fault::Mtu { lost_bytes, passing_bytes } => {
                 let remedy = match passing_bytes {
                     Some(bytes) => format!("set mtu = {bytes} in the agents' config"),
                     None => "lower mtu in the agents' config".to_owned(),
@@ -249,10 +246,7 @@ mod tests {
 
     #[test]
     fn causes_name_their_remedies() {
-        let mtu = Fault::Mtu {
-            lost_bytes: 1450,
-            passing_bytes: Some(1350),
-        };
+        let mtu = Fault::Mtu { lost_bytes: 1450, passing_bytes: Some(1350) };
         for (fault, path, expected) in [
             (BLOCKED, Path::Vxlan, "UDP port 8472"),
             (BLOCKED, Path::WireGuard { port: 8473 }, "UDP port 8473"),

@@ -53,10 +53,8 @@ impl ApiClient {
         resource: &str,
         name: &str,
     ) -> Result<Option<T>, Error> {
-        let request = GetRequest {
-            r#ref: Some(reference(group, resource, name)),
-            allow_stale: false,
-        };
+        let request =
+            GetRequest { r#ref: Some(reference(group, resource, name)), allow_stale: false };
         match self.client()?.get(request).await {
             Ok(answer) => {
                 let object = answer.into_inner().object.unwrap_or_default();
@@ -116,14 +114,12 @@ impl Objects for ApiClient {
         namespace: &str,
         name: &str,
     ) -> Result<Option<T>, Error> {
-        let request = GetRequest {
-            r#ref: Some(typed_reference::<T>(namespace, name)),
-            allow_stale: false,
-        };
+        let request =
+            GetRequest { r#ref: Some(typed_reference::<T>(namespace, name)), allow_stale: false };
         match in_time(self.client()?.get(request)).await {
-            Ok(answer) => Ok(Some(serde_json::from_slice(
-                &answer.object.unwrap_or_default().json,
-            )?)),
+            Ok(answer) => {
+                Ok(Some(serde_json::from_slice(&answer.object.unwrap_or_default().json)?))
+            }
             // A node is not told whether an object that it may not read exists.
             Err(Error::Status(status))
                 if matches!(status.code(), Code::NotFound | Code::PermissionDenied) =>
@@ -172,9 +168,7 @@ impl Objects for ApiClient {
             }),
         };
         let answer = in_time(self.client()?.create(request)).await?;
-        Ok(serde_json::from_slice(
-            &answer.object.unwrap_or_default().json,
-        )?)
+        Ok(serde_json::from_slice(&answer.object.unwrap_or_default().json)?)
     }
 }
 
@@ -186,10 +180,7 @@ async fn in_time<T>(
 }
 
 fn typed_reference<T: Resource>(namespace: &str, name: &str) -> ObjectRef {
-    ObjectRef {
-        namespace: namespace.to_owned(),
-        ..reference(T::GROUP, T::URL_PATH_SEGMENT, name)
-    }
+    ObjectRef { namespace: namespace.to_owned(), ..reference(T::GROUP, T::URL_PATH_SEGMENT, name) }
 }
 
 fn reference(group: &str, resource: &str, name: &str) -> ObjectRef {

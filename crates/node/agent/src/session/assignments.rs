@@ -29,11 +29,7 @@ impl Assignments {
         }
         self.last = Some(message.sequence);
         let earlier_parts = self.parts.take();
-        let earlier_parts = if message.complete {
-            Some(Vec::new())
-        } else {
-            earlier_parts
-        };
+        let earlier_parts = if message.complete { Some(Vec::new()) } else { earlier_parts };
         let complete = earlier_parts.is_some();
         let mut changes = earlier_parts.unwrap_or_default();
         changes.extend(message.changes);
@@ -50,16 +46,8 @@ mod tests {
     use super::*;
 
     fn message(sequence: u64, complete: bool, more: bool, name: &str) -> Assignment {
-        let change = AssignmentChange {
-            name: name.into(),
-            ..AssignmentChange::default()
-        };
-        Assignment {
-            sequence,
-            complete,
-            more,
-            changes: vec![change],
-        }
+        let change = AssignmentChange { name: name.into(), ..AssignmentChange::default() };
+        Assignment { sequence, complete, more, changes: vec![change] }
     }
 
     fn names(taken: Result<Option<AssignmentUpdate>, OutOfSequence>) -> (bool, String) {

@@ -82,27 +82,12 @@ impl Link {
         if !hello.without_network {
             kontiki_feed::offer(&mut hello, position);
         }
-        let first = SessionRequest {
-            message: Some(session_request::Message::Hello(hello)),
-        };
-        outgoing
-            .send(first)
-            .await
-            .map_err(|error| SessionEnd::Broken(error.to_string()))?;
+        let first = SessionRequest { message: Some(session_request::Message::Hello(hello)) };
+        outgoing.send(first).await.map_err(|error| SessionEnd::Broken(error.to_string()))?;
         let opening = client.session(ReceiverStream::new(receiver));
         let response = tokio::time::timeout(ACCEPT_TIMEOUT, opening).await;
-        let incoming = response
-            .map_err(|_| SessionEnd::TimedOut)?
-            .map_err(broken)?
-            .into_inner();
-        Ok(Self {
-            channel,
-            client,
-            outgoing,
-            incoming,
-            activity,
-            n_heartbeats: 0,
-        })
+        let incoming = response.map_err(|_| SessionEnd::TimedOut)?.map_err(broken)?.into_inner();
+        Ok(Self { channel, client, outgoing, incoming, activity, n_heartbeats: 0 })
     }
 
     pub async fn welcome(&mut self) -> Result<Welcome, SessionEnd> {
@@ -111,9 +96,7 @@ impl Link {
             session_response::Message::Redirect(redirect) => {
                 Err(SessionEnd::Redirected(redirect.reason))
             }
-            _ => Err(SessionEnd::Broken(
-                "the server's first message is not a Welcome".into(),
-            )),
+            _ => Err(SessionEnd::Broken("the server's first message is not a Welcome".into())),
         }
     }
 
@@ -122,9 +105,7 @@ impl Link {
             let response = self.incoming.message().await.map_err(broken)?;
             self.activity.record_message();
             match response {
-                Some(SessionResponse {
-                    message: Some(message),
-                }) => return Ok(message),
+                Some(SessionResponse { message: Some(message) }) => return Ok(message),
                 // An unknown message of a newer server.
                 Some(SessionResponse { message: None }) => {}
                 None => return Err(SessionEnd::Broken("the server closed the session".into())),
@@ -134,11 +115,8 @@ impl Link {
 
     pub async fn heartbeat(&mut self) -> Result<(), SessionEnd> {
         self.n_heartbeats += 1;
-        let heartbeat = Heartbeat {
-            sequence: self.n_heartbeats,
-        };
-        self.send(session_request::Message::Heartbeat(heartbeat))
-            .await
+        let heartbeat = Heartbeat { sequence: self.n_heartbeats };
+        self.send(session_request::Message::Heartbeat(heartbeat)).await
     }
 
     pub async fn statuses(&self, batch: StatusBatch) -> Result<(), SessionEnd> {
@@ -146,9 +124,7 @@ impl Link {
     }
 
     async fn send(&self, message: session_request::Message) -> Result<(), SessionEnd> {
-        let request = SessionRequest {
-            message: Some(message),
-        };
+        let request = SessionRequest { message: Some(message) };
         let sent = self.outgoing.send(request).await;
         sent.map_err(|_| SessionEnd::Broken("the server stopped listening".into()))
     }

@@ -57,10 +57,7 @@ struct Inner {
 
 impl Outbox {
     pub fn put_pod(&self, update: PodStatusUpdate) {
-        let unsent = QueuedStatus {
-            update,
-            not_before: None,
-        };
+        let unsent = QueuedStatus { update, not_before: None };
         let uid = unsent.update.uid.clone();
         self.inner.lock().pods.insert(uid, unsent);
         self.changed.notify_one();
@@ -150,11 +147,7 @@ impl Outbox {
         let n_events = fitting.count();
         let events_json = inner.events.drain(..n_events).collect();
         let node_status_json = inner.node.take();
-        let batch = StatusBatch {
-            pods,
-            node_status_json,
-            events_json,
-        };
+        let batch = StatusBatch { pods, node_status_json, events_json };
         if batch == StatusBatch::default() {
             return None;
         }
@@ -184,10 +177,7 @@ impl Outbox {
         for batch in open.into_iter().rev() {
             for update in batch.pods {
                 let uid = update.uid.clone();
-                inner.pods.entry(uid).or_insert(QueuedStatus {
-                    update,
-                    not_before: None,
-                });
+                inner.pods.entry(uid).or_insert(QueuedStatus { update, not_before: None });
             }
             if inner.node.is_none() {
                 inner.node = batch.node_status_json;
@@ -211,11 +201,7 @@ mod tests {
 
     fn update(uid: &str, status: &'static str) -> PodStatusUpdate {
         let status_json = Bytes::from_static(status.as_bytes());
-        PodStatusUpdate {
-            uid: uid.into(),
-            status_json,
-            ..PodStatusUpdate::default()
-        }
+        PodStatusUpdate { uid: uid.into(), status_json, ..PodStatusUpdate::default() }
     }
 
     #[test]
@@ -252,10 +238,7 @@ mod tests {
         outbox.committed(1);
         outbox.put_pod(update("b", "2"));
         outbox.restart();
-        assert_eq!(
-            outbox.take().unwrap().pods,
-            [update("b", "2"), update("c", "1")]
-        );
+        assert_eq!(outbox.take().unwrap().pods, [update("b", "2"), update("c", "1")]);
         outbox.committed(1);
         outbox.restart();
         assert!(outbox.take().is_none());
@@ -267,10 +250,7 @@ mod tests {
         for uid in ["a", "b", "c"] {
             let status_json = Bytes::from(vec![b' '; BATCH_BYTES / 2]);
             let status = update(uid, "");
-            outbox.put_pod(PodStatusUpdate {
-                status_json,
-                ..status
-            });
+            outbox.put_pod(PodStatusUpdate { status_json, ..status });
         }
         for _ in 0..3 {
             outbox.put_event(Bytes::from(vec![b' '; BATCH_BYTES / 2]));

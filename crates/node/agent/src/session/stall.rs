@@ -22,11 +22,7 @@ pub(super) struct StallDetector {
 
 impl StallDetector {
     pub(super) fn new(condition: watch::Sender<Option<String>>) -> Self {
-        Self {
-            waiting_since: None,
-            last_end: None,
-            condition,
-        }
+        Self { waiting_since: None, last_end: None, condition }
     }
 
     pub(super) fn session_opened(&mut self) {
@@ -42,10 +38,7 @@ impl StallDetector {
 
     pub(super) fn complete_assignment_arrived(&mut self) {
         (self.waiting_since, self.last_end) = (None, None);
-        if self
-            .condition
-            .send_if_modified(|message| message.take().is_some())
-        {
+        if self.condition.send_if_modified(|message| message.take().is_some()) {
             tracing::info!("assignments arrive again");
         }
     }
@@ -53,9 +46,7 @@ impl StallDetector {
     /// Sets the condition if the node has waited too long. Its message then stays the same, so that
     /// the Node is not written again for each session.
     pub(super) fn check(&self) {
-        let is_overdue = self
-            .waiting_since
-            .is_some_and(|since| since.elapsed() >= STALL_TIMEOUT);
+        let is_overdue = self.waiting_since.is_some_and(|since| since.elapsed() >= STALL_TIMEOUT);
         if !is_overdue || self.condition.borrow().is_some() {
             return;
         }
@@ -88,28 +79,16 @@ mod tests {
             advance(STALL_TIMEOUT / 2).await;
             detector.session_ended(&"too large");
         }
-        assert!(
-            condition()
-                .await
-                .unwrap()
-                .ends_with("ended with: too large")
-        );
+        assert!(condition().await.unwrap().ends_with("ended with: too large"));
         detector.complete_assignment_arrived();
         assert_eq!(condition().await, None);
 
         advance(STALL_TIMEOUT).await;
         detector.session_ended(&"no replica is reachable");
-        assert_eq!(
-            condition().await,
-            None,
-            "a control plane that is down is no stall"
-        );
+        assert_eq!(condition().await, None, "a control plane that is down is no stall");
         detector.session_opened();
         advance(STALL_TIMEOUT).await;
         detector.check();
-        assert!(
-            condition().await.is_some(),
-            "a session may stay open and silent"
-        );
+        assert!(condition().await.is_some(), "a session may stay open and silent");
     }
 }

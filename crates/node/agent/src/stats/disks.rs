@@ -91,10 +91,7 @@ impl Disks {
         });
         let sizes = sizes.buffer_unordered(CONCURRENCY);
         let sizes = async { Ok(sizes.filter_map(std::future::ready).collect().await) };
-        let sizes = self
-            .containers
-            .get(volumes.node.monotonic_ms(), sizes)
-            .await?;
+        let sizes = self.containers.get(volumes.node.monotonic_ms(), sizes).await?;
         for container in &mut usage.containers {
             container.disk = sizes.get(&container.id).copied();
         }
@@ -171,8 +168,7 @@ struct PathProbes(Arc<Mutex<BTreeSet<PathBuf>>>);
 
 impl PathProbes {
     async fn space(&self, path: PathBuf, is_directory: bool) -> Option<Space> {
-        self.probe(path, move |path| space(path, is_directory))
-            .await
+        self.probe(path, move |path| space(path, is_directory)).await
     }
 
     async fn probe<T: Send + 'static>(

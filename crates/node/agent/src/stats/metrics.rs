@@ -138,9 +138,7 @@ pub fn cadvisor(node: &NodeInfo, usage: &Usage) -> String {
     });
     add(&mut text, CONTAINERS, containers.clone());
     add(&mut text, MEMORY, containers.clone());
-    let limited = containers
-        .clone()
-        .filter(|(_, _, it)| it.stats.throttling.periods > 0);
+    let limited = containers.clone().filter(|(_, _, it)| it.stats.throttling.periods > 0);
     add(&mut text, THROTTLING, limited);
     let measured = containers.filter(|(_, _, it)| it.disk.is_some());
     add(&mut text, DISKS, measured);
@@ -211,11 +209,7 @@ mod tests {
             namespace: "a".into(),
             pod_uid: pod_uid.into(),
             claim: claim.map(str::to_owned),
-            space: Space {
-                inodes: 5,
-                inodes_free: 2,
-                ..Space::default()
-            },
+            space: Space { inodes: 5, inodes_free: 2, ..Space::default() },
             ..VolumeUsage::default()
         };
         let shared = [volume("1", Some("data")), volume("2", Some("data"))];

@@ -84,9 +84,7 @@ fn add_disks(
         }
         part
     };
-    let volumes = volumes
-        .iter()
-        .filter(|it| it.pod_uid == containers[0].pod_uid);
+    let volumes = volumes.iter().filter(|it| it.pod_uid == containers[0].pod_uid);
     let mut total = 0;
     for (idx, container) in containers.iter().enumerate() {
         let Some(disk) = container.disk else {
@@ -186,12 +184,7 @@ mod tests {
 
     #[test]
     fn summary_includes_pod_disk_usage() {
-        let disk = |root_bytes, log_bytes| {
-            Some(Disk {
-                root_bytes,
-                log_bytes,
-            })
-        };
+        let disk = |root_bytes, log_bytes| Some(Disk { root_bytes, log_bytes });
         let container = |name: &str, disk: Option<Disk>| ContainerUsage {
             pod_uid: "u".into(),
             container: name.into(),
@@ -203,19 +196,12 @@ mod tests {
             pod_uid: pod_uid.into(),
             claim: claim.map(str::to_owned),
             is_ephemeral: claim.is_none(),
-            space: Space {
-                used_bytes: 100,
-                ..Space::default()
-            },
+            space: Space { used_bytes: 100, ..Space::default() },
             ..VolumeUsage::default()
         };
         let mut usage = Usage {
             containers: vec![container("one", disk(1, 2)), container("two", None)],
-            volumes: vec![
-                volume("u", None),
-                volume("u", Some("data")),
-                volume("other", None),
-            ],
+            volumes: vec![volume("u", None), volume("u", Some("data")), volume("other", None)],
             ..Usage::default()
         };
         let agent = crate::testing::agent_in(None);

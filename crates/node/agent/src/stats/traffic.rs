@@ -28,10 +28,8 @@ pub fn has_own_namespace(pid: u32) -> bool {
 fn read(table: &str) -> Vec<Traffic> {
     let lines = table.lines().skip(2).filter_map(|line| {
         let (name, counters) = line.split_once(':')?;
-        let counters: Vec<u64> = counters
-            .split_whitespace()
-            .filter_map(|number| number.parse().ok())
-            .collect();
+        let counters: Vec<u64> =
+            counters.split_whitespace().filter_map(|number| number.parse().ok()).collect();
         let at = |idx: usize| counters.get(idx).copied().unwrap_or(0);
         Some(Traffic {
             name: name.trim().to_owned(),
@@ -52,13 +50,8 @@ mod tests {
     fn parses_proc_net_dev() {
         let table = "Inter-| Receive | Transmit\n face |bytes ...\n    lo: 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16\n  \
                      eth0:10 2 3 0 0 0 0 0 90 1 4 0 0 0 0 0\n";
-        let expected = Traffic {
-            name: "eth0".into(),
-            rx_bytes: 10,
-            rx_errors: 3,
-            tx_bytes: 90,
-            tx_errors: 4,
-        };
+        let expected =
+            Traffic { name: "eth0".into(), rx_bytes: 10, rx_errors: 3, tx_bytes: 90, tx_errors: 4 };
         assert_eq!(read(table), [expected]);
     }
 }

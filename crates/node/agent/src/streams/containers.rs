@@ -11,9 +11,7 @@ pub(super) async fn attempts(
     pod_uid: &str,
     container: &str,
 ) -> Result<Vec<String>, Failure> {
-    let mut selector = server
-        .node
-        .pod_label_selector(&server.cache.running_uid(pod_uid));
+    let mut selector = server.node.pod_label_selector(&server.cache.running_uid(pod_uid));
     selector.push((labels::CONTAINER, container.to_owned()));
     let found = server.runtime.list(selector).await;
     let mut found =
@@ -32,9 +30,8 @@ pub(super) async fn running(
 ) -> Result<Container, Failure> {
     let refuse = |reason: String| Failure::new(Reason::InternalError, reason);
     let attempts = attempts(server, pod_uid, container).await?;
-    let newest = attempts
-        .first()
-        .ok_or_else(|| refuse(format!("container not found (\"{container}\")")))?;
+    let newest =
+        attempts.first().ok_or_else(|| refuse(format!("container not found (\"{container}\")")))?;
     let found = server.runtime.inspect(newest).await?;
     let state = match found.state {
         ContainerState::Running { .. } => return Ok(found),

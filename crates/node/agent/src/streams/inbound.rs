@@ -62,11 +62,7 @@ impl Inbound {
     }
 
     fn new(body: Body) -> Self {
-        Self {
-            body,
-            rest: Bytes::new(),
-            part: BytesMut::new(),
-        }
+        Self { body, rest: Bytes::new(), part: BytesMut::new() }
     }
 
     /// The next message, if all of it has arrived.
@@ -152,9 +148,7 @@ mod tests {
     use super::*;
 
     fn data_message(data: &'static str) -> TunnelResponse {
-        TunnelResponse {
-            message: Some(Message::Data(data.into())),
-        }
+        TunnelResponse { message: Some(Message::Data(data.into())) }
     }
 
     fn encoded(message: &TunnelResponse) -> Vec<u8> {
@@ -164,21 +158,14 @@ mod tests {
     }
 
     fn inbound(frames: Vec<Bytes>) -> Inbound {
-        let frames = frames
-            .into_iter()
-            .map(|data| Ok::<_, Status>(Frame::data(data)));
+        let frames = frames.into_iter().map(|data| Ok::<_, Status>(Frame::data(data)));
         Inbound::new(Body::new(StreamBody::new(futures::stream::iter(frames))))
     }
 
     #[tokio::test]
     async fn messages_are_reassembled_across_frames() {
         let nothing = TunnelResponse { message: None };
-        let sent = [
-            data_message("standard"),
-            data_message(""),
-            nothing,
-            data_message("input"),
-        ];
+        let sent = [data_message("standard"), data_message(""), nothing, data_message("input")];
         let all: Vec<u8> = sent.iter().flat_map(encoded).collect();
         for step in 1..=all.len() {
             let frames = all.chunks(step).map(Bytes::copy_from_slice).collect();

@@ -38,9 +38,7 @@ async fn send(
     let engine =
         |error: kontiki_runtime::Error| Failure::new(Reason::InternalError, error.to_string());
     let mut lines = server.runtime.logs(&id, &options).await.map_err(engine)?;
-    let mut left = request
-        .limit_bytes
-        .map_or(usize::MAX, |limit| limit.max(0) as usize);
+    let mut left = request.limit_bytes.map_or(usize::MAX, |limit| limit.max(0) as usize);
     while left > 0 {
         let Some(chunk) = lines.next().await else {
             break;

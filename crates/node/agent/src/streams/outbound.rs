@@ -20,9 +20,7 @@ impl Outbound {
     }
 
     async fn send(&self, message: Message) -> Result<(), TunnelClosed> {
-        let request = TunnelRequest {
-            message: Some(message),
-        };
+        let request = TunnelRequest { message: Some(message) };
         self.0.send(request).await.map_err(|_| TunnelClosed)
     }
 
@@ -49,11 +47,7 @@ impl Outbound {
     }
 
     pub(super) async fn close(&self, channel: u8) -> Result<(), TunnelClosed> {
-        let end = ChannelData {
-            channel: channel.into(),
-            data: Bytes::new(),
-            end: true,
-        };
+        let end = ChannelData { channel: channel.into(), data: Bytes::new(), end: true };
         self.send(Message::Channel(end)).await
     }
 
@@ -61,10 +55,9 @@ impl Outbound {
     pub(super) async fn end(&self, ended: Result<(), Failure>) {
         let end = match ended {
             Ok(()) => TunnelEnd::default(),
-            Err(failure) => TunnelEnd {
-                error: failure.message,
-                code: u32::from(failure.reason.http_code()),
-            },
+            Err(failure) => {
+                TunnelEnd { error: failure.message, code: u32::from(failure.reason.http_code()) }
+            }
         };
         let _ = self.send(Message::End(end)).await;
     }

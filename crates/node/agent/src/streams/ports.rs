@@ -67,10 +67,7 @@ pub(super) async fn dial(
 fn port(port: u32) -> Result<u16, Failure> {
     let valid = u16::try_from(port).ok().filter(|port| *port > 0);
     valid.ok_or_else(|| {
-        Failure::new(
-            Reason::BadRequest,
-            format!("invalid port {port}: expected 1 to 65535"),
-        )
+        Failure::new(Reason::BadRequest, format!("invalid port {port}: expected 1 to 65535"))
     })
 }
 

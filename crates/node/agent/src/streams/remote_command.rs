@@ -280,13 +280,9 @@ mod tests {
         let size = |text: &str| read_size(text.as_bytes()).map(|it| (it.width, it.height));
         assert_eq!(size("{\"Width\":80,\"Height\":24}\n"), Some((80, 24)));
         assert_eq!(size("{\"width\":80,\"height\":24}"), Some((80, 24)));
-        for nonsense in [
-            "",
-            "{}",
-            "{\"Width\":0,\"Height\":0}",
-            "{\"Width\":70000,\"Height\":1}",
-            "[]",
-        ] {
+        for nonsense in
+            ["", "{}", "{\"Width\":0,\"Height\":0}", "{\"Width\":70000,\"Height\":1}", "[]"]
+        {
             assert_eq!(size(nonsense), None, "{nonsense}");
         }
     }
@@ -295,9 +291,6 @@ mod tests {
     fn exit_code_is_reported_as_a_status_cause() {
         let status = exited(&["sh".into(), "-c".into(), "exit 3".into()], 3);
         assert_eq!(status["reason"], "NonZeroExitCode");
-        assert_eq!(
-            status["details"]["causes"][0],
-            json!({"reason": "ExitCode", "message": "3"})
-        );
+        assert_eq!(status["details"]["causes"][0], json!({"reason": "ExitCode", "message": "3"}));
     }
 }

@@ -36,11 +36,7 @@ pub struct File {
 
 impl File {
     pub fn new(bytes: impl Into<Vec<u8>>, mode: u32) -> Self {
-        Self {
-            bytes: bytes.into(),
-            mode,
-            owner: None,
-        }
+        Self { bytes: bytes.into(), mode, owner: None }
     }
 }
 
@@ -78,10 +74,8 @@ pub fn write(root: &Path, files: &Files, group: Option<i64>) -> io::Result<()> {
 /// Where a container's `subPath` is in the volume at `root`. Such a mount gets no updates, so if it is a directory, its set of
 /// files is kept until the container starts again.
 pub fn pin_sub_path(root: &Path, sub_path: &str, container: &str) -> io::Result<String> {
-    let mut parts = Path::new(sub_path)
-        .components()
-        .filter(|part| *part != Component::CurDir)
-        .peekable();
+    let mut parts =
+        Path::new(sub_path).components().filter(|part| *part != Component::CurDir).peekable();
     let is_below = parts.peek().is_some() && parts.all(|part| matches!(part, Component::Normal(_)));
     let in_set = format!("{CURRENT}/{sub_path}");
     if !is_below || !root.join(&in_set).exists() {
@@ -136,11 +130,7 @@ fn write_file(path: &Path, file: &File, group: Option<i64>) -> io::Result<()> {
 fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     use std::os::unix::fs::OpenOptionsExt as _;
     let mut options = fs::OpenOptions::new();
-    let mut file = options
-        .write(true)
-        .create_new(true)
-        .mode(PRIVATE_MODE)
-        .open(path)?;
+    let mut file = options.write(true).create_new(true).mode(PRIVATE_MODE).open(path)?;
     io::Write::write_all(&mut file, bytes)
 }
 
@@ -170,10 +160,7 @@ pub fn link_names(root: &Path) -> io::Result<()> {
         }
         let to_root: PathBuf = dir.iter().map(|_| Component::ParentDir).collect();
         for name in unlinked {
-            symlink(
-                to_root.join(&in_set).join(&name),
-                root.join(&dir).join(&name),
-            )?;
+            symlink(to_root.join(&in_set).join(&name), root.join(&dir).join(&name))?;
         }
     }
     Ok(())
@@ -202,9 +189,7 @@ fn is_current(current: &Path, files: &Files) -> bool {
 }
 
 fn count_files(dir: &Path) -> usize {
-    crate::files::list(dir)
-        .map(|path| if path.is_dir() { count_files(&path) } else { 1 })
-        .sum()
+    crate::files::list(dir).map(|path| if path.is_dir() { count_files(&path) } else { 1 }).sum()
 }
 
 #[cfg(test)]

@@ -83,22 +83,14 @@ impl BackupJobs {
     async fn run(&self, job: Job, access: Access) -> Result<Outcome> {
         let (node, handle) = (&self.node, &job.handle);
         ensure!(node.writes_files, "a hollow node has no files");
-        ensure!(
-            local_path::is_plain(handle),
-            "{handle:?} is not the name of a volume's directory"
-        );
+        ensure!(local_path::is_plain(handle), "{handle:?} is not the name of a volume's directory");
         self.remove_abandoned_restores().await?;
         let _reservation = self
             .reserve(handle)
             .with_context(|| format!("another backup or restore of {handle} is still running"))?;
         let volume = local_path::path(node, handle);
         match job.action {
-            Action::BackUp {
-                cluster,
-                claim,
-                keep,
-                is_final,
-            } => {
+            Action::BackUp { cluster, claim, keep, is_final } => {
                 ensure!(
                     volume.is_dir(),
                     "the directory {} is missing on node {}",
@@ -136,9 +128,7 @@ impl BackupJobs {
         for entry in fs::read_dir(staging).into_iter().flatten().flatten() {
             if let Some(_reservation) = self.reserve(&entry.file_name().to_string_lossy()) {
                 let removing = run_blocking(move || Ok(dirs::remove(&entry.path())?));
-                removing
-                    .await
-                    .context("cannot remove an unfinished restore")?;
+                removing.await.context("cannot remove an unfinished restore")?;
             }
         }
         Ok(())
@@ -190,10 +180,9 @@ impl BackupJobs {
             run_blocking(move || Ok((repository.back_up(options)?, repository))).await
         };
         let (mut outcome, saved) = match saving.await {
-            Ok((backup, repository)) => (
-                Outcome::from(Ok(backup.clone())),
-                Some((backup, repository)),
-            ),
+            Ok((backup, repository)) => {
+                (Outcome::from(Ok(backup.clone())), Some((backup, repository)))
+            }
             Err(error) => (Outcome::from(Err(error)), None),
         };
         if let Some(hooks) = &hooks
@@ -235,11 +224,7 @@ impl BackupJobs {
                 .filter_map(|mut it| Some((it.labels.remove(labels::CONTAINER)?, it.id)))
                 .filter(|(name, _)| name != labels::PAUSE)
                 .collect();
-            consumers.push(Consumer {
-                pod,
-                volumes,
-                running,
-            });
+            consumers.push(Consumer { pod, volumes, running });
         }
         consumers.sort_by(|a, b| a.pod.name().cmp(b.pod.name()));
         Ok(consumers)
@@ -247,17 +232,9 @@ impl BackupJobs {
 }
 
 fn restore(access: Access, id: &str, staging: &Path, volume: &Path) -> Result<Backup> {
-    ensure!(
-        !volume.try_exists()?,
-        "the directory {} already exists",
-        volume.display()
-    );
-    let repository = Repository::open(
-        access.files,
-        &access.password,
-        access.runtime,
-        access.failure,
-    )?;
+    ensure!(!volume.try_exists()?, "the directory {} already exists", volume.display());
+    let repository =
+        Repository::open(access.files, &access.password, access.runtime, access.failure)?;
     let repository = repository.context("the claim has no backups")?;
     let (hidden, volumes) = (staging.parent().zip(volume.parent())).context("invalid path")?;
     dirs::make_dir(hidden, 0o700).with_context(|| format!("cannot create {}", hidden.display()))?;

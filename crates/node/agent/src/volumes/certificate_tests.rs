@@ -75,10 +75,7 @@ fn pod_with(source: Value) -> (Pod, VolumeProjection) {
             "volumes": [{"name": "v", "projected": {"sources": [source]}}],
         },
     });
-    (
-        serde_json::from_value(pod).unwrap(),
-        serde_json::from_value(source).unwrap(),
-    )
+    (serde_json::from_value(pod).unwrap(), serde_json::from_value(source).unwrap())
 }
 
 #[tokio::test(start_paused = true)]
@@ -89,38 +86,23 @@ async fn certificate_is_renewed_with_a_new_key_and_kept_while_that_fails() {
         );
         let (api, certificates) = (FakeApi::default(), PodCertificates::default());
         let prepare = async |now_ms| {
-            certificates
-                .prepare(&api, &pod, now_ms)
-                .await
-                .map_err(|it| it.to_string())
+            certificates.prepare(&api, &pod, now_ms).await.map_err(|it| it.to_string())
         };
-        let current = || {
-            certificates
-                .get(&pod, "v", source.pod_certificate.as_ref().unwrap())
-                .unwrap()
-        };
+        let current =
+            || certificates.get(&pod, "v", source.pod_certificate.as_ref().unwrap()).unwrap();
 
         for _ in 0..2 {
             let waiting = "volume \"v\" : waiting for the signer example.com/mesh to answer the PodCertificateRequest 0";
             assert_eq!(prepare(0).await, Err(waiting.to_owned()));
         }
         api.answer("Issued", b"first", HOUR_MS);
-        assert_eq!(
-            (prepare(0).await, prepare(HOUR_MS - 1).await),
-            (Ok(()), Ok(()))
-        );
+        assert_eq!((prepare(0).await, prepare(HOUR_MS - 1).await), (Ok(()), Ok(())));
         let first = current();
-        assert_eq!(
-            (&first.chain, api.requests.lock().len()),
-            (&format(CERTIFICATE, b"first"), 1)
-        );
+        assert_eq!((&first.chain, api.requests.lock().len()), (&format(CERTIFICATE, b"first"), 1));
 
         assert_eq!(prepare(HOUR_MS).await, Ok(()));
         api.answer("Denied", b"", 0);
-        assert_eq!(
-            (prepare(2 * HOUR_MS - 1).await, current().key),
-            (Ok(()), first.key.clone())
-        );
+        assert_eq!((prepare(2 * HOUR_MS - 1).await, current().key), (Ok(()), first.key.clone()));
         let denied = "volume \"v\" : the signer did not issue a certificate: Denied (Policy): no";
         assert_eq!(prepare(2 * HOUR_MS).await, Err(denied.to_owned()));
 

@@ -83,11 +83,7 @@ pub fn ensure(volumes: &VolumeManager, pod: &Pod, claim: &str) -> Result<(), Err
     if let Some(host) = spec.host_path {
         return host_path::ensure(&host.path, host.type_.as_deref().unwrap_or(""));
     }
-    if path.exists() {
-        Ok(())
-    } else {
-        Err(Error::MissingPath(path))
-    }
+    if path.exists() { Ok(()) } else { Err(Error::MissingPath(path)) }
 }
 
 /// Whether a volume of the pod is a device rather than a file system.

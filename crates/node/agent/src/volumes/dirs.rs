@@ -72,9 +72,7 @@ fn unescaped(field: &str) -> String {
     let mut parts = field.split('\\');
     let mut text = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let code = part
-            .get(..3)
-            .and_then(|code| u8::from_str_radix(code, 8).ok());
+        let code = part.get(..3).and_then(|code| u8::from_str_radix(code, 8).ok());
         match code {
             Some(code) => {
                 text.push(char::from(code));

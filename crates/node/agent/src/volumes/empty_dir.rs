@@ -93,9 +93,6 @@ mod tests {
         assert_eq!(mebibytes(&spec, Some(2000)), 900);
         spec["resources"] = json!({"limits": {"memory": "100Mi"}});
         assert_eq!(mebibytes(&spec, Some(500)), 100);
-        assert_eq!(
-            mebibytes(&json!({"containers": [limited, limited]}), None),
-            32
-        );
+        assert_eq!(mebibytes(&json!({"containers": [limited, limited]}), None), 32);
     }
 }

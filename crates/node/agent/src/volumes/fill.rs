@@ -43,9 +43,7 @@ fn name_of(fill: &Fill) -> String {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .map_err(io::Error::other)?
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
 /// Fills the volume at `fill.directory` if it is empty. Only the fills of one volume wait for each other.
@@ -90,11 +88,7 @@ async fn sweep(runtime: &dyn Runtime, stages: &Path) {
 
 /// Removes the container of a private directory, and then the directory, by which a later sweep would find both.
 async fn discard(runtime: &dyn Runtime, stage: PathBuf) {
-    let name = stage
-        .file_name()
-        .unwrap_or_default()
-        .to_string_lossy()
-        .into_owned();
+    let name = stage.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let removed = match runtime.remove(&name).await {
         Ok(()) => blocking(move || dirs::remove(&stage)).await,
         Err(error) => Err(io::Error::other(error)),

@@ -32,11 +32,7 @@ pub(crate) fn ensure(path: &str, kind: &str) -> Result<(), Error> {
         "BlockDevice" => (is(FileTypeExt::is_block_device), "a block device"),
         other => return Err(Error::InvalidHostPathType(other.to_owned())),
     };
-    if is_right {
-        Ok(())
-    } else {
-        Err(Error::WrongHostPathType(path.to_owned(), expected))
-    }
+    if is_right { Ok(()) } else { Err(Error::WrongHostPathType(path.to_owned(), expected)) }
 }
 
 #[cfg(test)]

@@ -36,11 +36,7 @@ pub async fn generate(key_type: &str) -> Result<NewKey, Error> {
         params.distinguished_name = DistinguishedName::new();
         Ok(NewKey {
             pem: key.serialize_pem(),
-            stub: params
-                .serialize_request(&key)
-                .map_err(failed)?
-                .der()
-                .to_vec(),
+            stub: params.serialize_request(&key).map_err(failed)?.der().to_vec(),
         })
     });
     generated.await.map_err(failed)?

@@ -63,10 +63,7 @@ fn nfs_mount(cache: &ObjectCache, pod: &Pod, volume: &Volume) -> Option<NfsMount
     }
     let found = claims::volume(cache, pod, &claims::name(pod, volume)?).ok()?;
     let spec = found.spec?;
-    Some(NfsMount {
-        source: spec.nfs?,
-        options: spec.mount_options.unwrap_or_default(),
-    })
+    Some(NfsMount { source: spec.nfs?, options: spec.mount_options.unwrap_or_default() })
 }
 
 /// Mounts those NFS volumes of a pod that are not mounted yet.
@@ -103,10 +100,7 @@ async fn mount(export: &NfsMount, target: &Path) -> Result<(), Error> {
     let mut command = Command::new("mount");
     command.args(export.arguments(target)).process_group(0);
     command.stdin(Stdio::null()).stdout(Stdio::null());
-    let child = command
-        .stderr(Stdio::piped())
-        .spawn()
-        .map_err(Error::Mount)?;
+    let child = command.stderr(Stdio::piped()).spawn().map_err(Error::Mount)?;
     let mut group = ProcessGroupGuard(child.id());
     let output = tokio::time::timeout(WAIT, child.wait_with_output()).await;
     let output = output.map_err(|_| Error::NfsTimeout)?;

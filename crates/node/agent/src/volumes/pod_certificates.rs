@@ -72,16 +72,8 @@ type SourceKey = (String, String, [Option<String>; 3]);
 pub struct PodCertificates(Mutex<BTreeMap<SourceKey, State>>);
 
 fn source_key(pod: &Pod, volume: &str, source: &PodCertificateProjection) -> SourceKey {
-    let paths = [
-        &source.credential_bundle_path,
-        &source.key_path,
-        &source.certificate_chain_path,
-    ];
-    (
-        pod.uid().to_owned(),
-        volume.to_owned(),
-        paths.map(Clone::clone),
-    )
+    let paths = [&source.credential_bundle_path, &source.key_path, &source.certificate_chain_path];
+    (pod.uid().to_owned(), volume.to_owned(), paths.map(Clone::clone))
 }
 
 impl PodCertificates {
@@ -96,18 +88,11 @@ impl PodCertificates {
         for (volume, source) in sources(pod, |source| source.pod_certificate.as_ref()) {
             let key = source_key(pod, volume, source);
             let mut state = self.0.lock().get(&key).cloned().unwrap_or_default();
-            if state
-                .current
-                .as_ref()
-                .is_some_and(|it| now_ms < it.refresh_ms)
-            {
+            if state.current.as_ref().is_some_and(|it| now_ms < it.refresh_ms) {
                 continue;
             }
             let advanced = state.advance(api, pod, source, now_ms).await;
-            let is_valid = state
-                .current
-                .as_ref()
-                .is_some_and(|it| now_ms < it.expires_ms);
+            let is_valid = state.current.as_ref().is_some_and(|it| now_ms < it.expires_ms);
             self.0.lock().insert(key, state);
             match advanced {
                 Ok(()) => {}
@@ -128,9 +113,7 @@ impl PodCertificates {
     ) -> Result<Credential, Error> {
         let states = self.0.lock();
         let state = states.get(&source_key(pod, volume, source));
-        state
-            .and_then(|it| it.current.clone())
-            .ok_or(Error::Missing)
+        state.and_then(|it| it.current.clone()).ok_or(Error::Missing)
     }
 
     /// Drops the keys of a pod that is gone.
@@ -155,10 +138,7 @@ impl State {
             Some(Attempt::Asked { request, key }) => (request, key, 1),
             _ => {
                 let (request, key) = ask(api, pod, source).await?;
-                self.attempt = Some(Attempt::Asked {
-                    request: request.clone(),
-                    key: key.clone(),
-                });
+                self.attempt = Some(Attempt::Asked { request: request.clone(), key: key.clone() });
                 (request, key, FIRST_POLLS)
             }
         };
@@ -166,9 +146,7 @@ impl State {
             if poll > 0 {
                 tokio::time::sleep(POLL).await;
             }
-            let Some(found) = api
-                .find::<PodCertificateRequest>(pod.namespace(), &request)
-                .await?
+            let Some(found) = api.find::<PodCertificateRequest>(pod.namespace(), &request).await?
             else {
                 self.attempt = None;
                 break;
@@ -209,15 +187,11 @@ async fn ask(
     pod: &Pod,
     source: &PodCertificateProjection,
 ) -> Result<(String, String), Error> {
-    let (node_name, account_name) = (
-        pod.spec().node_name.or_empty(),
-        pod.spec().service_account_name.or_empty(),
-    );
+    let (node_name, account_name) =
+        (pod.spec().node_name.or_empty(), pod.spec().service_account_name.or_empty());
     let node = api.find::<Node>("", node_name).await?;
     let node = node.ok_or_else(|| Error::NotFound("node", node_name.to_owned()))?;
-    let account = api
-        .find::<ServiceAccount>(pod.namespace(), account_name)
-        .await?;
+    let account = api.find::<ServiceAccount>(pod.namespace(), account_name).await?;
     let account =
         account.ok_or_else(|| Error::NotFound("serviceaccount", account_name.to_owned()))?;
     let key = keys::generate(&source.key_type).await?;

@@ -35,14 +35,8 @@ pub(super) fn sources<T>(
 ) -> std::vec::IntoIter<(&str, &T)> {
     let mut found = Vec::new();
     for volume in pod.used_volumes() {
-        let all = volume
-            .projected
-            .iter()
-            .flat_map(|it| it.sources.iter().flatten());
-        found.extend(
-            all.filter_map(of_type)
-                .map(|source| (volume.name.as_str(), source)),
-        );
+        let all = volume.projected.iter().flat_map(|it| it.sources.iter().flatten());
+        found.extend(all.filter_map(of_type).map(|source| (volume.name.as_str(), source)));
     }
     found.into_iter()
 }
@@ -94,12 +88,7 @@ impl<'a> Projection<'a> {
         } else if let Some(source) = &volume.secret {
             self.mode = source.default_mode.unwrap_or(DEFAULT_MODE);
             let name = source.secret_name.as_deref().unwrap_or_default();
-            self.add_object(
-                ObjectKind::Secret,
-                name,
-                source.items.as_deref(),
-                source.optional,
-            )
+            self.add_object(ObjectKind::Secret, name, source.items.as_deref(), source.optional)
         } else if let Some(source) = &volume.downward_api {
             self.mode = source.default_mode.unwrap_or(DEFAULT_MODE);
             self.add_fields(source.items.as_deref())
@@ -114,12 +103,7 @@ impl<'a> Projection<'a> {
 
     fn add(&mut self, volume: &str, source: &VolumeProjection) -> Result<(), Error> {
         if let Some(map) = &source.config_map {
-            self.add_object(
-                ObjectKind::ConfigMap,
-                &map.name,
-                map.items.as_deref(),
-                map.optional,
-            )?;
+            self.add_object(ObjectKind::ConfigMap, &map.name, map.items.as_deref(), map.optional)?;
         }
         if let Some(secret) = &source.secret {
             self.add_object(
@@ -140,9 +124,7 @@ impl<'a> Projection<'a> {
         }
         if let Some(certificate) = &source.pod_certificate {
             let Credential { key, chain, .. } =
-                self.volumes
-                    .certificates
-                    .get(self.pod, volume, certificate)?;
+                self.volumes.certificates.get(self.pod, volume, certificate)?;
             for (path, content) in [
                 (&certificate.credential_bundle_path, format!("{key}{chain}")),
                 (&certificate.key_path, key),
@@ -172,29 +154,18 @@ impl<'a> Projection<'a> {
             None => return Err(Error::NotFound(kind.lowercase(), name.to_owned())),
         };
         if is_first_use {
-            self.bytes_left += object
-                .all()
-                .map(|(key, bytes)| size_on_disk(key, bytes))
-                .sum::<usize>();
+            self.bytes_left +=
+                object.all().map(|(key, bytes)| size_on_disk(key, bytes)).sum::<usize>();
         }
         let Some(items) = items.filter(|items| !items.is_empty()) else {
-            return object
-                .all()
-                .try_for_each(|(key, bytes)| self.insert(key, None, bytes.clone()));
+            return object.all().try_for_each(|(key, bytes)| self.insert(key, None, bytes.clone()));
         };
-        for KeyToPath {
-            key, path, mode, ..
-        } in items
-        {
+        for KeyToPath { key, path, mode, .. } in items {
             match object.data.get(key).or(object.binary_data.get(key)) {
                 Some(bytes) => self.insert(path, *mode, bytes.clone())?,
                 None if is_optional => {}
                 None => {
-                    return Err(Error::MissingKey(
-                        kind.lowercase(),
-                        name.to_owned(),
-                        key.clone(),
-                    ));
+                    return Err(Error::MissingKey(kind.lowercase(), name.to_owned(), key.clone()));
                 }
             }
         }
@@ -249,10 +220,7 @@ impl<'a> Projection<'a> {
         } else {
             self.mode as u32
         };
-        let file = File {
-            owner,
-            ..File::new(content, mode)
-        };
+        let file = File { owner, ..File::new(content, mode) };
         self.insert_file(path, file)
     }
 }
@@ -316,9 +284,7 @@ mod tests {
             let volume = json!({"name": "v", "configMap": {"name": (idx % 4).to_string()}});
             serde_json::from_value(volume).unwrap()
         };
-        let n_volumes = (0..100)
-            .map_while(|idx| projection.files(&volume(idx)).ok())
-            .count();
+        let n_volumes = (0..100).map_while(|idx| projection.files(&volume(idx)).ok()).count();
         assert_eq!(n_volumes, 4 + (MAX_EXTRA_BYTES >> 20));
     }
 }

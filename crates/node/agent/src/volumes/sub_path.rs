@@ -50,9 +50,7 @@ fn open_by(
     flags: OFlag,
     resolve: ResolveFlag,
 ) -> nix::Result<OwnedFd> {
-    let how = OpenHow::new()
-        .flags(flags | OFlag::O_CLOEXEC)
-        .resolve(resolve);
+    let how = OpenHow::new().flags(flags | OFlag::O_CLOEXEC).resolve(resolve);
     for _ in 0..ATTEMPTS {
         match openat2(&root, path, how) {
             Err(Errno::EAGAIN) => {}

@@ -140,9 +140,7 @@ impl TokenManager {
     /// Whether the clock has been set back since one of the pod's tokens was requested. Such a token may not be valid yet.
     pub fn has_token_from_future(&self, pod: &Pod, now_ms: u64) -> bool {
         let cached = self.cached.lock();
-        cached
-            .iter()
-            .any(|(key, cached)| cached.requested_ms > now_ms && key.pod_uid == pod.uid())
+        cached.iter().any(|(key, cached)| cached.requested_ms > now_ms && key.pod_uid == pod.uid())
     }
 
     /// Fetches missing tokens for the pod's volumes, and renews those that are due. Fails, with the name of the first volume,
@@ -199,9 +197,7 @@ impl TokenManager {
         let (pods, ca_digest) = (cache.desired_pods(), self.ca_digest.lock().clone());
         let is_running = |uid: &String| pods.get(uid).is_some_and(|pod| !pod.phase().is_terminal());
         let cached = self.cached.lock();
-        cached
-            .iter()
-            .any(|(key, cached)| cached.ca_digest != ca_digest && is_running(&key.pod_uid))
+        cached.iter().any(|(key, cached)| cached.ca_digest != ca_digest && is_running(&key.pod_uid))
     }
 
     fn postpone(&self, key: &TokenKey, until_ms: u64) {
@@ -286,10 +282,7 @@ mod tests {
             |at_ms: u64, wanted_ms: u64| at_ms <= wanted_ms && at_ms + JITTER_MS > wanted_ms;
         let hour_ms = 3_600_000;
         let now_ms = 1_000_000_000;
-        assert!(within(
-            renewal(now_ms + hour_ms, 3600, &random),
-            now_ms + 2_880_000
-        ));
+        assert!(within(renewal(now_ms + hour_ms, 3600, &random), now_ms + 2_880_000));
         let week_ms = 7 * 24 * hour_ms;
         let at_ms = renewal(now_ms + week_ms, 7 * 24 * 3600, &random);
         assert!(within(at_ms, now_ms + 24 * hour_ms));

@@ -48,11 +48,7 @@ impl TrustBundles {
         let mut all = Ok(());
         for (volume, source) in sources(pod, |source| source.cluster_trust_bundle.as_ref()) {
             let selector = field_selector(source);
-            let age_ms = self
-                .0
-                .lock()
-                .get(&selector)
-                .map(|it| now_ms.saturating_sub(it.asked_ms));
+            let age_ms = self.0.lock().get(&selector).map(|it| now_ms.saturating_sub(it.asked_ms));
             // A pod that waits for its bundle asks at each of its attempts.
             if age_ms.is_some_and(|age_ms| age_ms < MAX_AGE_MS) && self.get(source).is_ok() {
                 continue;
@@ -66,21 +62,12 @@ impl TrustBundles {
                     Arc::clone(&old.bundles)
                 }
                 (Err(error), None) => {
-                    all = all.and(Err(VolumeError::new(
-                        volume,
-                        Error::FetchTrustBundles(error),
-                    )));
+                    all = all.and(Err(VolumeError::new(volume, Error::FetchTrustBundles(error))));
                     continue;
                 }
             };
             cached.retain(|_, it| now_ms.saturating_sub(it.asked_ms) < UNUSED_MS);
-            cached.insert(
-                selector,
-                Cached {
-                    bundles,
-                    asked_ms: now_ms,
-                },
-            );
+            cached.insert(selector, Cached { bundles, asked_ms: now_ms });
         }
         all
     }
@@ -88,11 +75,7 @@ impl TrustBundles {
     /// The content of a source's file: each certificate of its bundles once, without the text between them.
     pub fn get(&self, source: &ClusterTrustBundleProjection) -> Result<String, Error> {
         let selector = field_selector(source);
-        let cached = self
-            .0
-            .lock()
-            .get(&selector)
-            .map(|it| Arc::clone(&it.bundles));
+        let cached = self.0.lock().get(&selector).map(|it| Arc::clone(&it.bundles));
         let cached = cached.ok_or_else(|| Error::NoTrustBundle(selector.clone()))?;
         let is_selected = |bundle: &&ClusterTrustBundle| match &source.label_selector {
             Some(labels) => label_selector::matches(labels, bundle.metadata.labels.as_ref()),
@@ -113,9 +96,6 @@ impl TrustBundles {
                 )),
             });
         }
-        Ok(certificates
-            .iter()
-            .map(|der| pem_blocks::format(CERTIFICATE, der))
-            .collect())
+        Ok(certificates.iter().map(|der| pem_blocks::format(CERTIFICATE, der)).collect())
     }
 }

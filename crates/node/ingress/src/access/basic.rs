@@ -48,28 +48,17 @@ impl PasswordChecker {
     /// Fails with a challenge unless the request has the password of one of the users.
     pub async fn check(&self, auth: &BasicAuth, headers: &HeaderMap) -> Result<(), Response<Body>> {
         let (user, password) = credentials(headers).ok_or_else(|| challenge(auth))?;
-        let hash = auth
-            .users
-            .get(&user)
-            .ok_or_else(|| challenge(auth))?
-            .clone();
+        let hash = auth.users.get(&user).ok_or_else(|| challenge(auth))?.clone();
         let pair = [&hash.len().to_be_bytes(), hash.as_bytes(), &password].concat();
         let fingerprint = digest::digest(&digest::SHA256, &pair).as_ref().to_vec();
         let is_remembered = || self.correct.lock().contains(&fingerprint);
         if is_remembered() {
             return Ok(());
         }
-        let busy = || {
-            respond(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "too many passwords are being checked",
-            )
-        };
+        let busy =
+            || respond(StatusCode::SERVICE_UNAVAILABLE, "too many passwords are being checked");
         let _waiting = self.waiting.try_acquire().map_err(|_| busy())?;
-        let running = Arc::clone(&self.running)
-            .acquire_owned()
-            .await
-            .map_err(|_| busy())?;
+        let running = Arc::clone(&self.running).acquire_owned().await.map_err(|_| busy())?;
         // A browser sends many requests at once, and one of the others may have finished in the meantime.
         if is_remembered() {
             return Ok(());
@@ -91,12 +80,9 @@ impl PasswordChecker {
 
 fn credentials(headers: &HeaderMap) -> Option<(String, Vec<u8>)> {
     let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
-    let (_, encoded) = value
-        .split_once(' ')
-        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
-    let decoded = STANDARD_NO_PAD
-        .decode(encoded.trim().trim_end_matches('='))
-        .ok()?;
+    let (_, encoded) =
+        value.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
+    let decoded = STANDARD_NO_PAD.decode(encoded.trim().trim_end_matches('=')).ok()?;
     let colon = decoded.iter().position(|byte| *byte == b':')?;
     let (user, password) = (&decoded[..colon], &decoded[colon + 1..]);
     let user = String::from_utf8_lossy(user).into_owned();
@@ -104,15 +90,9 @@ fn credentials(headers: &HeaderMap) -> Option<(String, Vec<u8>)> {
 }
 
 fn challenge(auth: &BasicAuth) -> Response<Body> {
-    let mut response = respond(
-        StatusCode::UNAUTHORIZED,
-        "a valid user name and password are required",
-    );
+    let mut response =
+        respond(StatusCode::UNAUTHORIZED, "a valid user name and password are required");
     let realm = auth.realm.replace('\\', "\\\\").replace('"', "\\\"");
-    set_header(
-        response.headers_mut(),
-        "www-authenticate",
-        &format!("Basic realm=\"{realm}\""),
-    );
+    set_header(response.headers_mut(), "www-authenticate", &format!("Basic realm=\"{realm}\""));
     response
 }

@@ -59,23 +59,16 @@ pub async fn check(
     let (status, headers) = ask(proxy, auth, &variables).await.map_err(failed)?;
     let (mut refusal, sets_cookies) = match (status, &auth.signin) {
         _ if status.is_success() => {
-            for name in auth
-                .response_headers
-                .iter()
-                .filter_map(|it| it.parse().ok())
-            {
+            for name in auth.response_headers.iter().filter_map(|it| it.parse().ok()) {
                 copy_header(&name, &headers, &mut admission.identity);
             }
-            admission
-                .cookies
-                .extend(headers.get_all(header::SET_COOKIE).iter().cloned());
+            admission.cookies.extend(headers.get_all(header::SET_COOKIE).iter().cloned());
             admission.always_set_cookies |= auth.always_set_cookie;
             return Ok(());
         }
-        (StatusCode::UNAUTHORIZED, Some(signin)) => (
-            redirect_to(StatusCode::FOUND, &variables.expand(signin)),
-            true,
-        ),
+        (StatusCode::UNAUTHORIZED, Some(signin)) => {
+            (redirect_to(StatusCode::FOUND, &variables.expand(signin)), true)
+        }
         (StatusCode::UNAUTHORIZED, None) => {
             let mut refusal = respond(status, "authentication is required");
             copy_header(&header::WWW_AUTHENTICATE, &headers, refusal.headers_mut());
@@ -117,10 +110,7 @@ async fn ask(
         None => {
             let head = Head {
                 parts,
-                authority: head
-                    .host_and_port()
-                    .parse()
-                    .map_err(|_| Error::InvalidUrl)?,
+                authority: head.host_and_port().parse().map_err(|_| Error::InvalidUrl)?,
                 host: head.host.clone(),
                 secure: auth.is_https,
                 origin: head.origin.clone(),
@@ -136,11 +126,7 @@ async fn ask(
 fn subrequest(auth: &ExternalAuth, variables: &Variables<'_>) -> Option<Parts> {
     let (mut parts, ()) = Request::new(()).into_parts();
     parts.method = auth.method.parse().ok()?;
-    parts.uri = variables
-        .expand(&auth.path)
-        .parse::<PathAndQuery>()
-        .ok()?
-        .into();
+    parts.uri = variables.expand(&auth.path).parse::<PathAndQuery>().ok()?.into();
     parts.headers = variables.head.parts.headers.clone();
     parts.headers.remove(header::CONTENT_LENGTH);
     if !parts.method.is_safe() {

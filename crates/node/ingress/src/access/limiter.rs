@@ -49,10 +49,7 @@ impl Limiter {
         }
         let usage = clients
             .entry((ingress.to_owned(), client))
-            .or_insert_with(|| Usage {
-                empty_at: [now; 2],
-                in_flight: Arc::default(),
-            });
+            .or_insert_with(|| Usage { empty_at: [now; 2], in_flight: Arc::default() });
         if limits.concurrent > 0 && usage.n_in_flight() >= limits.concurrent as usize {
             return None;
         }
@@ -71,9 +68,7 @@ impl Limiter {
             *empty_at = now + backlog + interval;
         }
         usage.empty_at = empty_at;
-        Some(Permit {
-            _in_flight: Arc::clone(&usage.in_flight),
-        })
+        Some(Permit { _in_flight: Arc::clone(&usage.in_flight) })
     }
 }
 
@@ -96,15 +91,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_burst_is_admitted_and_then_the_rate() {
         let limiter = Limiter::default();
-        let limits = Limits {
-            per_second: 2,
-            burst_multiplier: 5,
-            ..Limits::default()
-        };
+        let limits = Limits { per_second: 2, burst_multiplier: 5, ..Limits::default() };
         let n_admitted = |ingress, number| {
-            (0..20)
-                .filter_map(|_| limiter.acquire(ingress, client(number), &limits))
-                .count()
+            (0..20).filter_map(|_| limiter.acquire(ingress, client(number), &limits)).count()
         };
         assert_eq!([n_admitted("a", 1), n_admitted("a", 1)], [11, 0]);
         assert_eq!([n_admitted("a", 2), n_admitted("b", 1)], [11, 11]);
@@ -115,10 +104,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn requests_in_flight_count_even_when_clients_are_forgotten() {
         let limiter = Limiter::default();
-        let limits = Limits {
-            concurrent: 1,
-            ..Limits::default()
-        };
+        let limits = Limits { concurrent: 1, ..Limits::default() };
         let permit = limiter.acquire("a", client(0), &limits).unwrap();
         for number in 1..=MAX_CLIENTS as u32 + 10 {
             assert!(limiter.acquire("a", client(number), &limits).is_some());

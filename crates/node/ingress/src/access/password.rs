@@ -23,18 +23,12 @@ pub fn verify(password: &[u8], hash: &str) -> bool {
         }
         Some(Hash::Sha1(encoded)) => {
             let decoded = STANDARD.decode(encoded).unwrap_or_default();
-            decoded
-                .split_at_checked(SHA1_OUTPUT_LEN)
-                .is_some_and(|(expected, salt)| {
-                    let actual = digest(&SHA1_FOR_LEGACY_USE_ONLY, &[password, salt].concat());
-                    actual.as_ref().ct_eq(expected).into()
-                })
+            decoded.split_at_checked(SHA1_OUTPUT_LEN).is_some_and(|(expected, salt)| {
+                let actual = digest(&SHA1_FOR_LEGACY_USE_ONLY, &[password, salt].concat());
+                actual.as_ref().ct_eq(expected).into()
+            })
         }
-        Some(Hash::Md5Crypt {
-            magic,
-            salt,
-            digest,
-        }) => {
+        Some(Hash::Md5Crypt { magic, salt, digest }) => {
             let actual = md5_crypt(password, magic.as_bytes(), salt.as_bytes());
             encode(&actual).ct_eq(digest.as_bytes()).into()
         }
@@ -53,11 +47,8 @@ fn md5_crypt(password: &[u8], magic: &[u8], salt: &[u8]) -> [u8; 16] {
         length_bits >>= 1;
     }
     (0..MD5_CRYPT_ROUNDS).fold(md5(&input), |previous, round| {
-        let (first, last) = if round % 2 == 1 {
-            (password, &previous[..])
-        } else {
-            (&previous[..], password)
-        };
+        let (first, last) =
+            if round % 2 == 1 { (password, &previous[..]) } else { (&previous[..], password) };
         let salt = if round % 3 == 0 { &[] } else { salt };
         let middle = if round % 7 == 0 { &[] } else { password };
         md5(&[first, salt, middle, last].concat())
@@ -66,18 +57,10 @@ fn md5_crypt(password: &[u8], magic: &[u8], salt: &[u8]) -> [u8; 16] {
 
 /// The encoding of MD5-crypt: shuffled groups of bytes, each in base 64 with the lowest digit first.
 fn encode(digest: &[u8; 16]) -> Vec<u8> {
-    let groups: [&[usize]; 6] = [
-        &[0, 6, 12],
-        &[1, 7, 13],
-        &[2, 8, 14],
-        &[3, 9, 15],
-        &[4, 10, 5],
-        &[11],
-    ];
+    let groups: [&[usize]; 6] =
+        [&[0, 6, 12], &[1, 7, 13], &[2, 8, 14], &[3, 9, 15], &[4, 10, 5], &[11]];
     let digits = groups.into_iter().flat_map(|group| {
-        let number = group
-            .iter()
-            .fold(0, |number, idx| (number << 8) | usize::from(digest[*idx]));
+        let number = group.iter().fold(0, |number, idx| (number << 8) | usize::from(digest[*idx]));
         (0..=group.len()).map(move |place| CRYPT_ALPHABET[(number >> (6 * place)) & 63])
     });
     digits.collect()

@@ -46,12 +46,7 @@ async fn mirror(
     }
     let mut body = Full::from(format!("{:?} {}", parts.version, parts.uri)).boxed();
     match parts.uri.path() {
-        "/auth"
-            if parts
-                .headers
-                .get("cookie")
-                .is_some_and(|it| it == "session") =>
-        {
+        "/auth" if parts.headers.get("cookie").is_some_and(|it| it == "session") => {
             response = response.header("x-user", &parts.headers["x-original-url"]);
             response = response.header("set-cookie", "renewed");
         }
@@ -77,11 +72,7 @@ async fn mirror_pod(acceptor: Option<TlsAcceptor>) -> SocketAddr {
                         let stream = TokioIo::new(acceptor.accept(stream).await.unwrap());
                         builder.serve_connection(stream, service).await
                     }
-                    None => {
-                        builder
-                            .serve_connection(TokioIo::new(stream), service)
-                            .await
-                    }
+                    None => builder.serve_connection(TokioIo::new(stream), service).await,
                 };
             });
         }
@@ -124,19 +115,14 @@ impl Site {
 
     async fn call(&self, request: http::request::Builder) -> Response<Incoming> {
         let request = request.body(Full::default()).unwrap();
-        connect(self.address)
-            .await
-            .send_request(request)
-            .await
-            .unwrap()
+        connect(self.address).await.send_request(request).await.unwrap()
     }
 
     async fn get(&self, path: &str, headers: &[(&str, &str)]) -> Response<Incoming> {
         let add = |request: http::request::Builder, (name, value): &(&str, &str)| {
             request.header(*name, *value)
         };
-        self.call(headers.iter().fold(request("GET", "a.io", path), add))
-            .await
+        self.call(headers.iter().fold(request("GET", "a.io", path), add)).await
     }
 
     /// The status and the body.
@@ -148,12 +134,7 @@ impl Site {
 
 /// The status and some headers, with `-` for a missing one.
 fn summary(response: &Response<Incoming>, names: &[&str]) -> String {
-    let value = |name: &&str| {
-        response
-            .headers()
-            .get(*name)
-            .map_or("-", |it| it.to_str().unwrap())
-    };
+    let value = |name: &&str| response.headers().get(*name).map_or("-", |it| it.to_str().unwrap());
     let values: Vec<&str> = names.iter().map(value).collect();
     format!("{} {}", response.status().as_u16(), values.join(" "))
 }
@@ -178,10 +159,7 @@ async fn paths_and_hosts_are_rewritten() {
     }
     assert!(site.text("/files../admin").await.starts_with("400"));
     let response = site.get("/app/x", &[]).await;
-    assert_eq!(
-        summary(&response, &["seen-host", "seen-x-forwarded-prefix"]),
-        "200 web.in /app"
-    );
+    assert_eq!(summary(&response, &["seen-host", "seen-x-forwarded-prefix"]), "200 web.in /app");
 }
 
 #[tokio::test]
@@ -190,16 +168,10 @@ async fn redirects_have_the_codes_of_ingress_nginx() {
         ("/app", "app-root=/app from-to-www-redirect=true"),
         ("/old", "permanent-redirect=https://b.io$request_uri"),
         ("/soon", "temporal-redirect=https://b.io/"),
-        (
-            "/m/(.*)",
-            "use-regex=true permanent-redirect=https://b.io/$1",
-        ),
+        ("/m/(.*)", "use-regex=true permanent-redirect=https://b.io/$1"),
         ("/forced", "force-ssl-redirect=true"),
         ("/plain", "ssl-redirect=false"),
-        (
-            "/.well-known/acme-challenge/x",
-            "auth-type=basic auth-secret=users",
-        ),
+        ("/.well-known/acme-challenge/x", "auth-type=basic auth-secret=users"),
     ])
     .await;
     let location =
@@ -209,43 +181,24 @@ async fn redirects_have_the_codes_of_ingress_nginx() {
     assert_eq!(location("a.io", "/old?y").await, "301 https://b.io/old?y");
     assert_eq!(location("a.io", "/soon").await, "302 https://b.io/");
     assert_eq!(location("a.io", "/m/x/y").await, "301 https://b.io/x/y");
-    assert_eq!(
-        location("a.io:80", "/forced").await,
-        "308 https://a.io/forced"
-    );
+    assert_eq!(location("a.io:80", "/forced").await, "308 https://a.io/forced");
     assert_eq!(location("a.io", "/app").await, "200 -");
-    site.proxy
-        .set_certificates(BTreeMap::from([("d/s".to_owned(), certificate("a.io").0)]));
+    site.proxy.set_certificates(BTreeMap::from([("d/s".to_owned(), certificate("a.io").0)]));
     assert_eq!(location("a.io", "/app").await, "308 https://a.io/app");
     assert_eq!(location("a.io", "/plain").await, "200 -");
-    assert_eq!(
-        location("a.io", "/.well-known/acme-challenge/x").await,
-        "200 -"
-    );
+    assert_eq!(location("a.io", "/.well-known/acme-challenge/x").await, "200 -");
 }
 
 #[tokio::test]
 async fn passwords_and_source_ranges_are_enforced() {
     let site = Site::new(&[
         ("/", ""),
-        (
-            "/admin",
-            "auth-type=basic auth-secret=users auth-realm=\"Staff\"",
-        ),
+        ("/admin", "auth-type=basic auth-secret=users auth-realm=\"Staff\""),
         ("/office", "whitelist-source-range=192.0.2.0/24"),
         ("/local", "allowlist-source-range=192.0.2.0/24,127.0.0.1"),
-        (
-            "/denied",
-            "allowlist-source-range=127.0.0.0/8 denylist-source-range=127.0.0.1",
-        ),
-        (
-            "/all",
-            "allowlist-source-range=192.0.2.1 auth-type=basic auth-secret=users",
-        ),
-        (
-            "/any",
-            "allowlist-source-range=192.0.2.1 auth-type=basic auth-secret=users satisfy=any",
-        ),
+        ("/denied", "allowlist-source-range=127.0.0.0/8 denylist-source-range=127.0.0.1"),
+        ("/all", "allowlist-source-range=192.0.2.1 auth-type=basic auth-secret=users"),
+        ("/any", "allowlist-source-range=192.0.2.1 auth-type=basic auth-secret=users satisfy=any"),
         ("/closed", "server-snippet=x"),
     ])
     .await;
@@ -265,41 +218,22 @@ async fn passwords_and_source_ranges_are_enforced() {
         ("/closed", "", 503),
         ("/CLOSED", "", 503),
     ] {
-        let headers = [
-            ("authorization", authorization),
-            ("x-forwarded-for", "192.0.2.1"),
-        ];
-        assert_eq!(
-            site.get(path, &headers).await.status(),
-            expected,
-            "{path} {authorization}"
-        );
+        let headers = [("authorization", authorization), ("x-forwarded-for", "192.0.2.1")];
+        assert_eq!(site.get(path, &headers).await.status(), expected, "{path} {authorization}");
     }
     let challenge = site.get("/admin", &[]).await;
-    assert_eq!(
-        challenge.headers()["www-authenticate"],
-        r#"Basic realm="\"Staff\"""#
-    );
+    assert_eq!(challenge.headers()["www-authenticate"], r#"Basic realm="\"Staff\"""#);
     let admitted = site.get("/admin", &[("authorization", ANN)]).await;
     assert_eq!(summary(&admitted, &["seen-authorization"]), "200 -");
 }
 
 #[tokio::test]
 async fn an_external_service_admits_requests() {
-    let own_pod = format!(
-        "auth-url=http://127.0.0.1:{}/",
-        mirror_pod(None).await.port()
-    );
+    let own_pod = format!("auth-url=http://127.0.0.1:{}/", mirror_pod(None).await.port());
     let site = Site::new(&[
         ("/auth", ""),
-        (
-            "/a",
-            "auth-url=http://web.d.svc.cluster.local/auth auth-response-headers=X-User,X-Role",
-        ),
-        (
-            "/b",
-            "auth-url=https://$host/auth auth-signin=https://$host/start",
-        ),
+        ("/a", "auth-url=http://web.d.svc.cluster.local/auth auth-response-headers=X-User,X-Role"),
+        ("/b", "auth-url=https://$host/auth auth-signin=https://$host/start"),
         ("/loop", "auth-url=http://$host/loop"),
         ("/gone", "auth-url=http://gone.d.svc/auth"),
         ("/node", own_pod.as_str()),
@@ -307,12 +241,8 @@ async fn an_external_service_admits_requests() {
         ("/name", own_pod.replace("127.0.0.1", "127.1").as_str()),
     ])
     .await;
-    let forged = [
-        ("cookie", "session"),
-        ("x-role", "root"),
-        ("x_user", "root"),
-        ("x-original-url", "/"),
-    ];
+    let forged =
+        [("cookie", "session"), ("x-role", "root"), ("x_user", "root"), ("x-original-url", "/")];
     let names = ["seen-x-user", "seen-x-role", "seen-x_user", "set-cookie"];
     assert_eq!(
         summary(&site.get("/a?q", &forged).await, &names),
@@ -324,12 +254,7 @@ async fn an_external_service_admits_requests() {
         summary(&site.get("/b?q=1", &[]).await, &["location"]),
         "302 https://a.io/start?rd=http://a.io%2Fb%3Fq%3D1"
     );
-    for (path, expected) in [
-        ("/loop", 500),
-        ("/gone", 500),
-        ("/node", 503),
-        ("/name", 500),
-    ] {
+    for (path, expected) in [("/loop", 500), ("/gone", 500), ("/node", 503), ("/name", 500)] {
         assert_eq!(site.get(path, &forged).await.status(), expected, "{path}");
     }
 }
@@ -345,13 +270,8 @@ async fn cors_preflights_need_no_credentials() {
         ("OPTIONS", "https://x.y.b.io", "401 - -"),
         ("OPTIONS", "https://x.b.io.c.io", "401 - -"),
     ] {
-        let response = site
-            .call(request(method, "a.io", "/").header("origin", origin))
-            .await;
-        let names = [
-            "access-control-allow-origin",
-            "access-control-allow-credentials",
-        ];
+        let response = site.call(request(method, "a.io", "/").header("origin", origin)).await;
+        let names = ["access-control-allow-origin", "access-control-allow-credentials"];
         assert_eq!(summary(&response, &names), expected);
     }
 }
@@ -364,30 +284,18 @@ async fn a_cookie_keeps_a_client_with_its_pod() {
     )])
     .await;
     let first = site.get("/shop", &[("cookie", "route=0")]).await;
-    let (cookie, attributes) = first.headers()["set-cookie"]
-        .to_str()
-        .unwrap()
-        .split_once("; ")
-        .unwrap();
+    let (cookie, attributes) =
+        first.headers()["set-cookie"].to_str().unwrap().split_once("; ").unwrap();
     assert_eq!(attributes, "Max-Age=60; Path=/shop; HttpOnly");
     for _ in 0..4 {
-        let next = site
-            .get("/shop", &[("cookie", &format!("a=b; {cookie}"))])
-            .await;
-        assert_eq!(
-            summary(&next, &["pod", "set-cookie"]),
-            summary(&first, &["pod", "none"])
-        );
+        let next = site.get("/shop", &[("cookie", &format!("a=b; {cookie}"))]).await;
+        assert_eq!(summary(&next, &["pod", "set-cookie"]), summary(&first, &["pod", "none"]));
     }
 }
 
 #[tokio::test]
 async fn bodies_and_requests_in_flight_are_limited() {
-    let site = Site::new(&[
-        ("/small", "proxy-body-size=4"),
-        ("/", "limit-connections=1"),
-    ])
-    .await;
+    let site = Site::new(&[("/small", "proxy-body-size=4"), ("/", "limit-connections=1")]).await;
     for (body, expected) in [("1234", 200), ("12345", 413)] {
         let sized = request("PUT", "a.io", "/small");
         assert_eq!(send(site.address, sized, body).await.0, expected);
@@ -395,9 +303,7 @@ async fn bodies_and_requests_in_flight_are_limited() {
         assert_eq!(send(site.address, chunked, body).await.0, expected);
     }
     let mut sender = connect(site.address).await;
-    let stalled = request("GET", "a.io", "/stall")
-        .body(Full::default())
-        .unwrap();
+    let stalled = request("GET", "a.io", "/stall").body(Full::default()).unwrap();
     let stalled = sender.send_request(stalled).await.unwrap();
     assert_eq!(stalled.status(), 200);
     assert_eq!(site.get("/", &[]).await.status(), 503);
@@ -407,14 +313,9 @@ async fn bodies_and_requests_in_flight_are_limited() {
 async fn pods_are_reached_over_tls_and_grpc() {
     let certificates = Arc::new(Certificates::default());
     let (own, _) = certificate("pod.io");
-    certificates
-        .set_default(own.chain_pem.as_bytes(), own.key_pem.as_bytes())
-        .unwrap();
+    certificates.set_default(own.chain_pem.as_bytes(), own.key_pem.as_bytes()).unwrap();
     let pod = mirror_pod(Some(crate::tls::config(certificates).into())).await;
-    let ingresses = [
-        ("/a", "backend-protocol=HTTPS"),
-        ("/b", "backend-protocol=GRPCS"),
-    ];
+    let ingresses = [("/a", "backend-protocol=HTTPS"), ("/b", "backend-protocol=GRPCS")];
     let site = Site::with_pods(&ingresses, vec![pod]).await;
     assert_eq!(site.text("/a").await, "200 HTTP/1.1 /a");
     assert_eq!(site.text("/b").await, "200 HTTP/2.0 https://a.io/b");
@@ -458,18 +359,12 @@ async fn an_upload_may_take_any_time_but_must_not_stall() {
     let connection =
         hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(server), service);
     spawn(TaskKind::Connection, connection);
-    client
-        .write_all(b"PUT / HTTP/1.1\r\ncontent-length: 100\r\n\r\n")
-        .await
-        .unwrap();
+    client.write_all(b"PUT / HTTP/1.1\r\ncontent-length: 100\r\n\r\n").await.unwrap();
     let body = SharedBody::new(received.recv().await, None).ok().unwrap();
     spawn(TaskKind::Request, body.clone().collect());
     let limit = Duration::from_secs(60);
-    let mut silence = std::pin::pin!(body.silence(SilenceLimits {
-        client: limit,
-        send: limit,
-        read: limit,
-    }));
+    let mut silence =
+        std::pin::pin!(body.silence(SilenceLimits { client: limit, send: limit, read: limit }));
     for _ in 0..10 {
         assert!(tokio::time::timeout(limit / 2, &mut silence).await.is_err());
         client.write_all(b"x").await.unwrap();

@@ -104,11 +104,7 @@ mod tests {
         for (case, response, expected) in [
             ("answer", address(0, 20), Some(20)),
             ("EDNS", address(0, 20).opt(0, &[]), Some(20)),
-            (
-                "glue",
-                address(0, 20).record(Section::Additional, 1, 3, &[0; 4]),
-                Some(3),
-            ),
+            ("glue", address(0, 20).record(Section::Additional, 1, 3, &[0; 4]), Some(3)),
             ("invalid TTL", address(0, u32::MAX), Some(0)),
             ("no data", with_soa(response(0)), Some(7)),
             ("alias without data", with_soa(address(0, 20)), Some(7)),

@@ -136,11 +136,7 @@ async fn long_responses_are_cut_for_udp_and_whole_over_tcp() {
         let mut response = ResponseBuilder::new(query, 0);
         let is_glue = query.name() == mock::name("glue.test");
         for number in 0..100 {
-            let section = if is_glue && number > 0 {
-                Additional
-            } else {
-                Answer
-            };
+            let section = if is_glue && number > 0 { Additional } else { Answer };
             response = response.record(section, 16, 60, &[number; 200]);
         }
         Some(response.opt(0, &OPTION).build())
@@ -190,11 +186,7 @@ async fn refusal_is_relayed_only_if_no_resolver_does_better() {
     let refuse = |query: &Message| Some(ResponseBuilder::new(query, rcode::REFUSED).build());
     let first = MockResolver::start(refuse).await;
     let second = MockResolver::start(move |query| {
-        if query.name() == mock::name("known.test") {
-            marked(query, 2, 0)
-        } else {
-            refuse(query)
-        }
+        if query.name() == mock::name("known.test") { marked(query, 2, 0) } else { refuse(query) }
     });
     let (server, _) = forwarder(&[&first, &second.await]).await;
     assert_eq!(mark(&server, "known.test").await, Some(2));

@@ -103,10 +103,7 @@ impl Message {
         }
         bytes.truncate(end);
         bytes.shrink_to_fit();
-        Some(Self {
-            bytes,
-            question_end,
-        })
+        Some(Self { bytes, question_end })
     }
 
     /// A query without EDNS. `name` is in wire format.
@@ -114,10 +111,7 @@ impl Message {
         let header = [0, flags, 1, 0, 0, 0].map(u16::to_be_bytes);
         let fields = [kind, CLASS_IN].map(u16::to_be_bytes);
         let bytes = [header.as_flattened(), name, fields.as_flattened()].concat();
-        Self {
-            question_end: bytes.len(),
-            bytes,
-        }
+        Self { question_end: bytes.len(), bytes }
     }
 
     /// The same query for another name, in wire format. Of its records, only the OPT record is kept.
@@ -306,10 +300,7 @@ impl Message {
 
     /// The first `end` bytes, which hold `counts` records in each section.
     fn cut(&self, end: usize, counts: [u16; 3]) -> Self {
-        let mut short = Self {
-            bytes: self.bytes[..end].to_vec(),
-            question_end: self.question_end,
-        };
+        let mut short = Self { bytes: self.bytes[..end].to_vec(), question_end: self.question_end };
         for (section, count) in SECTIONS.into_iter().zip(counts) {
             short.set_word(count_offset(section), count);
         }
@@ -344,10 +335,7 @@ impl Message {
 /// The response to a query of which only the header can be read.
 pub fn bare_response(id: u16, query_flags: u16, code: u16) -> Message {
     let header = [id, response_flags(query_flags, code), 0, 0, 0, 0].map(u16::to_be_bytes);
-    Message {
-        bytes: header.as_flattened().to_vec(),
-        question_end: HEADER_BYTES,
-    }
+    Message { bytes: header.as_flattened().to_vec(), question_end: HEADER_BYTES }
 }
 
 fn response_flags(query_flags: u16, code: u16) -> u16 {

@@ -93,10 +93,7 @@ impl MockResolver {
         respond: impl Fn(&Message) -> Option<Message> + Send + Sync + 'static,
     ) -> Self {
         let (socket, listener) = listen(Ipv4Addr::LOCALHOST).await.unwrap();
-        let resolver = Self {
-            address: socket.local_addr().unwrap(),
-            queries: Arc::default(),
-        };
+        let resolver = Self { address: socket.local_addr().unwrap(), queries: Arc::default() };
         let queries = Arc::clone(&resolver.queries);
         let over_udp = Arc::new(move |query: &Message| {
             queries.lock().push(query.clone());

@@ -80,12 +80,7 @@ impl Zone {
     ) -> Result<Self, SimpleDnsError> {
         let domain = domain.trim_matches('.').to_ascii_lowercase();
         name(&domain)?;
-        Ok(Self {
-            domain,
-            server,
-            ipv4,
-            ipv6,
-        })
+        Ok(Self { domain, server, ipv4, ipv6 })
     }
 
     /// Looks a name up. Returns `None` if it is outside of the zone.
@@ -123,11 +118,7 @@ impl Zone {
                 let ipv6 = self.ipv6.as_ref();
                 let exists = self.ipv4.has_namespace(namespace)
                     || ipv6.is_some_and(|ipv6| ipv6.has_namespace(namespace));
-                if exists {
-                    Answer::NoData
-                } else {
-                    Answer::NoName
-                }
+                if exists { Answer::NoData } else { Answer::NoName }
             }
             [inner @ .., service, namespace, "svc"] => {
                 let ipv4 = self.ipv4.service(namespace, service);
@@ -299,11 +290,7 @@ impl Lookup<'_> {
             [label] => {
                 let hosts = service.hosts.iter().filter(|host| host.label() == *label);
                 let ips: Vec<A> = hosts.map(|host| host.ip).collect();
-                if ips.is_empty() {
-                    Answer::NoName
-                } else {
-                    self.addresses(ips)
-                }
+                if ips.is_empty() { Answer::NoName } else { self.addresses(ips) }
             }
             [port, protocol] => {
                 let (port, protocol) = (port.strip_prefix('_'), protocol.strip_prefix('_'));
@@ -347,12 +334,7 @@ impl Lookup<'_> {
         let mut records = Vec::new();
         let (mut additional, mut seen) = (Vec::new(), HashSet::new());
         for (port, target, ip) in targets {
-            let srv = SRV {
-                priority: 0,
-                weight,
-                port,
-                target: target.clone(),
-            };
+            let srv = SRV { priority: 0, weight, port, target: target.clone() };
             records.push(record(self.query.name.clone(), RData::SRV(srv)));
             // An address always has the same name.
             if seen.insert(ip) {

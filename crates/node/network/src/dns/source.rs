@@ -43,10 +43,7 @@ fn settings(config: &ResolvConf, own: Ipv4Addr) -> Settings {
             servers.push(server);
         }
     }
-    Settings {
-        servers,
-        prefers_tcp: config.options.iter().any(|option| option == "use-vc"),
-    }
+    Settings { servers, prefers_tcp: config.options.iter().any(|option| option == "use-vc") }
 }
 
 #[cfg(test)]
@@ -59,10 +56,7 @@ mod tests {
         let mut source = file(path.clone(), Ipv4Addr::new(10, 96, 0, 10));
         let text = "nameserver 10.96.0.10\nnameserver 127.0.0.53\nnameserver 127.0.0.53\n";
         std::fs::write(&path, text).unwrap();
-        let stub = Settings {
-            servers: vec![([127, 0, 0, 53], 53).into()],
-            prefers_tcp: false,
-        };
+        let stub = Settings { servers: vec![([127, 0, 0, 53], 53).into()], prefers_tcp: false };
         assert_eq!(source(), Some(stub));
         std::fs::write(&path, "options use-vc").unwrap();
         assert!(source().is_some_and(|it| it.prefers_tcp && it.servers.is_empty()));

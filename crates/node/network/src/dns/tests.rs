@@ -16,17 +16,12 @@ const HOME: Ipv4Addr = Ipv4Addr::LOCALHOST;
 const DNS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
 
 pub(super) fn service(name: &str, target: Target, n_hosts: u8) -> Service {
-    let ips: Vec<Ipv4Addr> = (1..=n_hosts)
-        .map(|n| Ipv4Addr::new(10, 244, 1, n))
-        .collect();
+    let ips: Vec<Ipv4Addr> = (1..=n_hosts).map(|n| Ipv4Addr::new(10, 244, 1, n)).collect();
     let endpoint = |ip: &Ipv4Addr| Endpoint::for_test(*ip, 8080);
     Service {
         hosts: ips
             .iter()
-            .map(|ip| Host {
-                ip: *ip,
-                name: (ip.octets()[3] == 1).then(|| "db-0".into()),
-            })
+            .map(|ip| Host { ip: *ip, name: (ip.octets()[3] == 1).then(|| "db-0".into()) })
             .collect(),
         ..Service::for_test("shop", name, target, 80, ips.iter().map(endpoint).collect())
     }
@@ -84,11 +79,7 @@ fn answer_text(answer: &[u8]) -> String {
     });
     let mut records: Vec<String> = records.collect();
     records.sort();
-    if records.is_empty() {
-        format!("{:?}", answer.rcode())
-    } else {
-        records.join(" ")
-    }
+    if records.is_empty() { format!("{:?}", answer.rcode()) } else { records.join(" ") }
 }
 
 #[tokio::test]
@@ -107,21 +98,9 @@ async fn names_follow_the_specification() {
         ("WEB.shop.svc.Cluster.Local.", TYPE::A, "10.96.0.7"),
         ("web.shop.svc.cluster.local", TYPE::AAAA, "NoError"),
         ("web.mall.svc.cluster.local", TYPE::A, "NameError"),
-        (
-            "_http._tcp.web.shop.svc.cluster.local",
-            TYPE::SRV,
-            "web.shop.svc.cluster.local:80",
-        ),
-        (
-            "_http._udp.web.shop.svc.cluster.local",
-            TYPE::SRV,
-            "NameError",
-        ),
-        (
-            "db.shop.svc.cluster.local",
-            TYPE::A,
-            "10.244.1.1 10.244.1.2",
-        ),
+        ("_http._tcp.web.shop.svc.cluster.local", TYPE::SRV, "web.shop.svc.cluster.local:80"),
+        ("_http._udp.web.shop.svc.cluster.local", TYPE::SRV, "NameError"),
+        ("db.shop.svc.cluster.local", TYPE::A, "10.244.1.1 10.244.1.2"),
         (
             "_http._tcp.db.shop.svc.cluster.local",
             TYPE::SRV,
@@ -129,29 +108,13 @@ async fn names_follow_the_specification() {
         ),
         ("db-0.db.shop.svc.cluster.local", TYPE::A, "10.244.1.1"),
         ("none.shop.svc.cluster.local", TYPE::A, "NameError"),
-        (
-            "other.shop.svc.cluster.local",
-            TYPE::A,
-            "10.96.0.7 web.shop.svc.cluster.local",
-        ),
-        (
-            "other.shop.svc.cluster.local",
-            TYPE::CNAME,
-            "web.shop.svc.cluster.local",
-        ),
+        ("other.shop.svc.cluster.local", TYPE::A, "10.96.0.7 web.shop.svc.cluster.local"),
+        ("other.shop.svc.cluster.local", TYPE::CNAME, "web.shop.svc.cluster.local"),
         ("1-2-3-4.shop.pod.cluster.local", TYPE::A, "1.2.3.4"),
         ("dns-version.cluster.local", TYPE::TXT, "1.1.0"),
         ("shop.svc.cluster.local", TYPE::A, "NoError"),
-        (
-            "7.0.96.10.in-addr.arpa",
-            TYPE::PTR,
-            "web.shop.svc.cluster.local",
-        ),
-        (
-            "2.1.244.10.in-addr.arpa",
-            TYPE::PTR,
-            "10-244-1-2.db.shop.svc.cluster.local",
-        ),
+        ("7.0.96.10.in-addr.arpa", TYPE::PTR, "web.shop.svc.cluster.local"),
+        ("2.1.244.10.in-addr.arpa", TYPE::PTR, "10-244-1-2.db.shop.svc.cluster.local"),
         ("9.9.244.10.in-addr.arpa", TYPE::PTR, "NameError"),
         ("example.com", TYPE::A, "ServerFailure"),
     ] {
@@ -162,10 +125,7 @@ async fn names_follow_the_specification() {
 
 #[tokio::test]
 async fn dual_stack_names_have_a_and_aaaa_records() {
-    let hosts = |n: u16| Host {
-        ip: Ipv6Addr::new(0xfd00, 0, 0, 1, 0, 0, 0, n),
-        name: None,
-    };
+    let hosts = |n: u16| Host { ip: Ipv6Addr::new(0xfd00, 0, 0, 1, 0, 0, 0, n), name: None };
     let second = |name: &str, target, n_hosts: u16| Service {
         ports: Vec::new(),
         hosts: (1..=n_hosts).map(hosts).collect(),
@@ -184,10 +144,7 @@ async fn dual_stack_names_have_a_and_aaaa_records() {
         catalog: Arc::new(RwLock::new(catalog)),
     };
     let virtual_ip = Target::Virtual(Ipv4Addr::new(10, 96, 0, 7));
-    let first = vec![
-        service("web", virtual_ip, 2),
-        service("db", Target::Headless, 1),
-    ];
+    let first = vec![service("web", virtual_ip, 2), service("db", Target::Headless, 1)];
     let server = with_ipv6(first, Some(family)).await;
     let reverse = |digits: &str| {
         let digits: Vec<String> = digits.chars().rev().map(String::from).collect();
@@ -200,23 +157,11 @@ async fn dual_stack_names_have_a_and_aaaa_records() {
         ("web.shop.svc.cluster.local", TYPE::AAAA, "fd00:1::7"),
         ("only.shop.svc.cluster.local", TYPE::A, "NoError"),
         ("only.shop.svc.cluster.local", TYPE::AAAA, "fd00:1::7"),
-        (
-            "db.shop.svc.cluster.local",
-            TYPE::AAAA,
-            "fd00:0:0:1::1 fd00:0:0:1::2",
-        ),
-        (
-            "fd00-0-0-1--2.db.shop.svc.cluster.local",
-            TYPE::AAAA,
-            "fd00:0:0:1::2",
-        ),
+        ("db.shop.svc.cluster.local", TYPE::AAAA, "fd00:0:0:1::1 fd00:0:0:1::2"),
+        ("fd00-0-0-1--2.db.shop.svc.cluster.local", TYPE::AAAA, "fd00:0:0:1::2"),
         ("fd00--9.shop.pod.cluster.local", TYPE::AAAA, "fd00::9"),
         ("none.shop.svc.cluster.local", TYPE::AAAA, "NameError"),
-        (
-            &web,
-            TYPE::PTR,
-            "only.shop.svc.cluster.local web.shop.svc.cluster.local",
-        ),
+        (&web, TYPE::PTR, "only.shop.svc.cluster.local web.shop.svc.cluster.local"),
         (&nobody, TYPE::PTR, "NameError"),
     ] {
         let text = answer_text(&ask(&server, name, kind).await);
@@ -234,9 +179,7 @@ async fn long_answers_are_truncated_over_udp_and_complete_over_tcp() {
     assert!(cut.has_flags(PacketFlag::TRUNCATION) && !cut.answers.is_empty());
 
     let mut stream = TcpStream::connect(server.address).await.unwrap();
-    wire::write(&mut stream, &question(name, TYPE::A))
-        .await
-        .unwrap();
+    wire::write(&mut stream, &question(name, TYPE::A)).await.unwrap();
     let whole = wire::read(&mut stream).await.unwrap().unwrap();
     assert_eq!(Packet::parse(&whole).unwrap().answers.len(), 200);
 }
@@ -250,12 +193,7 @@ async fn malformed_queries_get_an_error_or_no_response() {
     two.extend(second);
     two[5] = 2;
     // A response, a fragment, a header that announces a missing question, and a message with two questions.
-    for message in [
-        &[0, 1, 0x80, 0, 0, 0][..],
-        &[0],
-        &[0, 9, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0],
-        &two,
-    ] {
+    for message in [&[0, 1, 0x80, 0, 0, 0][..], &[0], &[0, 9, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0], &two] {
         socket.send_to(message, server.address).await.unwrap();
     }
     for id in [9, 7] {
@@ -322,11 +260,7 @@ fn damaged_messages_are_rejected_or_stay_well_formed() {
 async fn compose_names_resolve_on_shared_networks_only() {
     let attached = |object: &str, n_hosts, network: &str, names: &[&str]| Service {
         networks: Some(Box::new(Networks {
-            names: [(
-                network.into(),
-                names.iter().map(|it| it.to_string()).collect(),
-            )]
-            .into(),
+            names: [(network.into(), names.iter().map(|it| it.to_string()).collect())].into(),
             links: [(format!("{object}-link"), "my_db".into())].into(),
         })),
         ..service(object, Target::Headless, n_hosts)

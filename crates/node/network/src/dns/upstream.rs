@@ -68,11 +68,7 @@ struct Pool {
 impl Upstream {
     pub fn new(source: Source) -> Self {
         Self {
-            loader: Mutex::new(Loader {
-                source,
-                loaded: None,
-                pool: Arc::default(),
-            }),
+            loader: Mutex::new(Loader { source, loaded: None, pool: Arc::default() }),
             slots: Semaphore::new(MAX_QUERIES),
             pending: Mutex::default(),
         }
@@ -148,11 +144,7 @@ impl Pool {
     }
 
     fn transport(&self, of_client: Transport) -> Transport {
-        if self.settings.prefers_tcp {
-            Transport::Tcp
-        } else {
-            of_client
-        }
+        if self.settings.prefers_tcp { Transport::Tcp } else { of_client }
     }
 
     /// The resolvers in the order in which they are tried. Those that have failed are checked again, so that they can return.

@@ -69,11 +69,7 @@ impl Received {
             name: name(message.name()),
             kind: QTYPE::try_from(number).unwrap_or(QTYPE::TYPE(TYPE::Unknown(number))),
         };
-        Some(Self::Request(Request {
-            message,
-            query,
-            class,
-        }))
+        Some(Self::Request(Request { message, query, class }))
     }
 }
 

@@ -71,11 +71,7 @@ impl Ranges {
     /// Each range in the syntax of nftables.
     pub fn texts(&self, text: impl Fn(u128) -> String) -> Vec<String> {
         let of_range = |&(first, last): &(u128, u128)| {
-            if first == last {
-                text(first)
-            } else {
-                format!("{}-{}", text(first), text(last))
-            }
+            if first == last { text(first) } else { format!("{}-{}", text(first), text(last)) }
         };
         self.0.iter().map(of_range).collect()
     }

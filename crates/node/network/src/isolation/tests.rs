@@ -12,10 +12,7 @@ fn port(protocol: &str, to: PortNumbers) -> Port {
 fn isolation(name: &str, ingress: Vec<Rule>) -> Isolation {
     Isolation {
         name: name.into(),
-        policy: Policy {
-            ingress: Some(ingress),
-            ..Policy::default()
-        },
+        policy: Policy { ingress: Some(ingress), ..Policy::default() },
         pods: vec![
             ("a".into(), [("TCP".into(), "http".into(), 8080)].into()),
             ("not-here-yet".into(), [].into()),
@@ -54,14 +51,8 @@ fn policies_become_chains_that_pod_chains_jump_to() {
             port("UDP", PortNumbers::Range(53, 60)),
         ]),
     };
-    let nobody = Rule {
-        peers: Some(Peers::default()),
-        ports: None,
-    };
-    let all = [
-        isolation("d/web", vec![web]),
-        isolation("d/none", vec![nobody]),
-    ];
+    let nobody = Rule { peers: Some(Peers::default()), ports: None };
+    let all = [isolation("d/web", vec![web]), isolation("d/none", vec![nobody])];
     let rules = translate(&all).merge(|_| true);
     let pod = &rules.chains["in_10_244_1_2"];
     assert_eq!((pod.len(), pod[2].as_str()), (3, "drop"));
@@ -85,10 +76,7 @@ fn networks_and_ports_are_not_multiplied() {
     let block = |idx| (format!("100.64.{}.{}/32", idx / 100, idx % 100 * 2), vec![]);
     let number = |idx: u16| port("TCP", PortNumbers::Range(2 * idx, 2 * idx));
     let rule = Rule {
-        peers: Some(Peers {
-            pods: Vec::new(),
-            blocks: (0..300).map(block).collect(),
-        }),
+        peers: Some(Peers { pods: Vec::new(), blocks: (0..300).map(block).collect() }),
         ports: Some((1..=300).map(number).collect()),
     };
     let rules = translate(&[isolation("d/web", vec![rule])]).merge(|_| true);

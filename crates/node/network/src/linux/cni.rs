@@ -44,18 +44,12 @@ pub struct Plugins {
 }
 
 fn failed(reason: impl std::fmt::Display) -> Error {
-    Error::Program {
-        program: "CNI plugin",
-        reason: reason.to_string(),
-    }
+    Error::Program { program: "CNI plugin", reason: reason.to_string() }
 }
 
 impl Plugins {
     pub fn new(paths: Cni) -> Self {
-        Self {
-            paths,
-            pod_locks: Mutex::default(),
-        }
+        Self { paths, pod_locks: Mutex::default() }
     }
 
     async fn lock_pod(&self, pod_uid: &str) -> OwnedMutexGuard<()> {
@@ -85,9 +79,7 @@ impl Plugins {
         let all = fs::read_dir(&self.paths.state_dir);
         let all = all.into_iter().flatten().flatten().map(|it| it.path());
         let is_own = |record_path: &PathBuf| {
-            record_path
-                .extension()
-                .is_some_and(|extension| extension == "json")
+            record_path.extension().is_some_and(|extension| extension == "json")
                 && pod_of(record_path).is_some_and(|uid| uid.starts_with(pod_uid))
         };
         all.filter(is_own).collect()
@@ -95,10 +87,7 @@ impl Plugins {
 
     pub fn pods(&self) -> BTreeSet<String> {
         let records = self.records("");
-        records
-            .iter()
-            .filter_map(|record_path| pod_of(record_path))
-            .collect()
+        records.iter().filter_map(|record_path| pod_of(record_path)).collect()
     }
 
     fn record_path(&self, attachment: &PodAttachment) -> PathBuf {
@@ -113,9 +102,7 @@ impl Plugins {
 
     /// Connects a pod, unless it is connected already, and returns its address.
     pub async fn add(&self, attachment: &PodAttachment) -> Result<Ipv4Addr> {
-        let PodAttachment {
-            pod_uid, sandbox, ..
-        } = attachment;
+        let PodAttachment { pod_uid, sandbox, .. } = attachment;
         let _guard = self.lock_pod(pod_uid).await;
         let record_path = self.record_path(attachment);
         if let Some(address) = read(&record_path).and_then(|record| address(&record["result"])) {
@@ -141,9 +128,7 @@ impl Plugins {
         fs::create_dir_all(&self.paths.state_dir).map_err(failed)?;
         write_record(&record_path, &record)?;
         let namespace = netns::hold(&record_path, attachment.pid).map_err(|error| {
-            failed(format!(
-                "failed to bind-mount the pod's network namespace: {error}"
-            ))
+            failed(format!("failed to bind-mount the pod's network namespace: {error}"))
         })?;
         for plugin in network["plugins"].as_array().into_iter().flatten() {
             record["result"] = self.run("ADD", plugin, &record, &namespace).await?;
@@ -171,9 +156,7 @@ impl Plugins {
     /// Runs DEL for records. If a plugin fails, its record is kept for another attempt.
     pub async fn undo(&self, records: Vec<PathBuf>) {
         for record_path in records {
-            let _guard = self
-                .lock_pod(&pod_of(&record_path).unwrap_or_default())
-                .await;
+            let _guard = self.lock_pod(&pod_of(&record_path).unwrap_or_default()).await;
             if let Err(error) = self.remove(&record_path).await {
                 tracing::warn!(%error, record_path = %record_path.display(), "CNI plugins failed to disconnect a pod");
             }
@@ -200,9 +183,7 @@ impl Plugins {
         let kind = plugin["type"].as_str().unwrap_or_default();
         let is_name = !kind.is_empty() && Path::new(kind).components().count() == 1;
         if !is_name || kind.starts_with('.') {
-            return Err(failed(format!(
-                "invalid plugin type {kind:?}: expected a file name"
-            )));
+            return Err(failed(format!("invalid plugin type {kind:?}: expected a file name")));
         }
         let request = request::request(plugin, record).to_string();
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -225,9 +206,7 @@ impl Plugins {
         if output.status.success() {
             return Ok(output_json);
         }
-        let message = output_json["msg"]
-            .as_str()
-            .unwrap_or("failed without an error message");
+        let message = output_json["msg"].as_str().unwrap_or("failed without an error message");
         let details = output_json["details"].as_str().unwrap_or_default();
         Err(failed(format!("{kind}: {message} {details}").trim_end()))
     }
@@ -237,9 +216,7 @@ impl Plugins {
 fn write_record(record_path: &Path, record: &Value) -> Result<()> {
     let new = record_path.with_extension("new");
     let written = fs::write(&new, record.to_string());
-    written
-        .and_then(|()| fs::rename(&new, record_path))
-        .map_err(failed)
+    written.and_then(|()| fs::rename(&new, record_path)).map_err(failed)
 }
 
 fn read(record_path: &Path) -> Option<Value> {

@@ -49,11 +49,7 @@ impl NftTables {
             let handle = netlink::find(&table.attributes, TABLE_HANDLE)?;
             let handle = u64::from_be_bytes(handle.try_into().ok()?);
             // Agents replace their own tables all the time, so only their presence counts.
-            let handle = if name.starts_with("kontiki_") {
-                0
-            } else {
-                handle
-            };
+            let handle = if name.starts_with("kontiki_") { 0 } else { handle };
             Some(((table.header[0], name), handle))
         });
         Self(tables.collect())
@@ -88,9 +84,7 @@ pub struct Firewall {
 impl Firewall {
     /// `data_dir` holds the record of what was added to firewalld.
     pub fn new(data_dir: &Path) -> Self {
-        Self {
-            firewalld: tokio::sync::Mutex::new(Firewalld::new(data_dir)),
-        }
+        Self { firewalld: tokio::sync::Mutex::new(Firewalld::new(data_dir)) }
     }
 
     /// Fails if the node's pods have no network, and adds lesser failures to `problems`.

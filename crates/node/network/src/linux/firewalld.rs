@@ -50,18 +50,13 @@ impl Entry {
             Kind::Source => "source",
             Kind::Port => "port",
         };
-        [
-            format!("--zone={}", self.zone),
-            format!("--{verb}-{kind}={}", self.value),
-        ]
+        [format!("--zone={}", self.zone), format!("--{verb}-{kind}={}", self.value)]
     }
 
     async fn add(&self, is_permanent: bool) -> Result<()> {
         let [zone, add] = self.arguments("add");
         let arguments = ["--permanent", &zone, &add];
-        require(PROGRAM, &arguments[usize::from(!is_permanent)..])
-            .await
-            .map(drop)
+        require(PROGRAM, &arguments[usize::from(!is_permanent)..]).await.map(drop)
     }
 
     async fn remove(&self) -> Result<()> {
@@ -90,10 +85,7 @@ pub struct Firewalld {
 
 impl Firewalld {
     pub fn new(data_dir: &Path) -> Self {
-        Self {
-            file: Some(data_dir.join(RECORD_FILE)),
-            ..Self::default()
-        }
+        Self { file: Some(data_dir.join(RECORD_FILE)), ..Self::default() }
     }
 
     /// Adds the entries for `openings`, and removes earlier ones that are no longer needed.
@@ -123,10 +115,7 @@ impl Firewalld {
         let mut outcome = Ok(());
         for (present, is_permanent) in [(&running, false), (&permanent, true)] {
             let additions = desired.difference(present).map(|it| it.add(is_permanent));
-            outcome = join_all(additions)
-                .await
-                .into_iter()
-                .fold(outcome, Result::and);
+            outcome = join_all(additions).await.into_iter().fold(outcome, Result::and);
         }
         for entry in &(&self.added - &desired) {
             entry.remove().await?;
@@ -184,10 +173,7 @@ impl Firewalld {
         let Some(file) = &self.file else {
             return Ok(());
         };
-        let record = Record {
-            version: RECORD_VERSION,
-            entries: self.added.clone(),
-        };
+        let record = Record { version: RECORD_VERSION, entries: self.added.clone() };
         let write = || {
             if record.entries.is_empty() {
                 return std::fs::remove_file(file);
@@ -234,11 +220,8 @@ async fn uplink_zones(openings: &Openings, running: &BTreeSet<Entry>) -> Result<
     }
     let is_uplink =
         |it: &&Entry| it.kind == Kind::Interface && openings.uplinks.contains(&it.value);
-    let mut zones: Vec<String> = running
-        .iter()
-        .filter(is_uplink)
-        .map(|it| it.zone.clone())
-        .collect();
+    let mut zones: Vec<String> =
+        running.iter().filter(is_uplink).map(|it| it.zone.clone()).collect();
     // A link that is in no zone belongs to the default one.
     if zones.len() < openings.uplinks.len().max(1) {
         let zone = require(PROGRAM, &["--get-default-zone"]).await?;
@@ -248,16 +231,9 @@ async fn uplink_zones(openings: &Openings, running: &BTreeSet<Entry>) -> Result<
 }
 
 fn entries(openings: &Openings, uplink_zones: &BTreeSet<String>) -> BTreeSet<Entry> {
-    let entry = |zone: &str, kind, value: String| Entry {
-        zone: zone.to_owned(),
-        kind,
-        value,
-    };
+    let entry = |zone: &str, kind, value: String| Entry { zone: zone.to_owned(), kind, value };
     let has_bridge = openings.ipv4.is_none_or(|pods| pods.gateway.is_some());
-    let links = openings
-        .tunnels
-        .iter()
-        .chain(has_bridge.then_some(&openings.bridge));
+    let links = openings.tunnels.iter().chain(has_bridge.then_some(&openings.bridge));
     let trust = |link: &String| entry(TRUSTED, Kind::Interface, link.clone());
     let mut entries: BTreeSet<Entry> = links.map(trust).collect();
     if openings.has_other_links {
@@ -307,10 +283,7 @@ mod tests {
         let listing = "public (default)\n  interfaces: \n  ports: 22/tcp 8472/udp\n  source-ports: 1/udp\n\n\
             work (active)\n  interfaces: eth0 eth1\n  sources: fd00::/56\n  rich rules: \n\trule accept\n";
         let running = parse_zones(listing);
-        let found: Vec<String> = running
-            .iter()
-            .map(|it| it.arguments("add").join(" "))
-            .collect();
+        let found: Vec<String> = running.iter().map(|it| it.arguments("add").join(" ")).collect();
         let expected = [
             "--zone=public --add-port=22/tcp",
             "--zone=public --add-port=8472/udp",
@@ -319,10 +292,7 @@ mod tests {
             "--zone=work --add-source=fd00::/56",
         ];
         assert_eq!(found, expected);
-        let openings = Openings {
-            uplinks: vec!["eth1".into()],
-            ..openings(false)
-        };
+        let openings = Openings { uplinks: vec!["eth1".into()], ..openings(false) };
         let zones = uplink_zones(&openings, &running).await.unwrap();
         assert_eq!(zones, BTreeSet::from(["work".to_owned()]));
     }

@@ -44,9 +44,7 @@ impl Family {
         let has_legacy = legacy_tables(self).lines().any(|it| it == "filter");
         let has_nft = nft_tables.handle(self.number, "filter").is_some();
         let variants = [(self.legacy, has_legacy), (self.nft, has_nft)];
-        let in_use = variants
-            .into_iter()
-            .filter_map(|(it, is_used)| is_used.then_some(it));
+        let in_use = variants.into_iter().filter_map(|(it, is_used)| is_used.then_some(it));
         [self.default].into_iter().chain(in_use).collect()
     }
 }
@@ -78,22 +76,14 @@ fn rules<A: Address>(
 ) -> Rules {
     let has = |line: &str| listed.lines().any(|it| it == line);
     // Docker evaluates DOCKER-USER first, and preserves that chain when it restarts.
-    let forward = if has("-A FORWARD -j DOCKER-USER") {
-        "DOCKER-USER"
-    } else {
-        "FORWARD"
-    };
+    let forward = if has("-A FORWARD -j DOCKER-USER") { "DOCKER-USER" } else { "FORWARD" };
     let bridge = &openings.bridge;
     let tag = format!("-m comment --comment {bridge}");
     let translated = "-m conntrack --ctstate DNAT";
     let (from, to) = match pods {
-        Some(Pods {
-            cluster_cidr,
-            gateway: None,
-        }) => (
-            format!("-s {cluster_cidr} {tag}"),
-            format!("-d {cluster_cidr} {tag}"),
-        ),
+        Some(Pods { cluster_cidr, gateway: None }) => {
+            (format!("-s {cluster_cidr} {tag}"), format!("-d {cluster_cidr} {tag}"))
+        }
         _ => (format!("-i {bridge}"), format!("-o {bridge}")),
     };
     let mut rules = Rules::default();
@@ -107,11 +97,7 @@ fn rules<A: Address>(
         let open = |port| format!("INPUT -p udp -m udp --dport {port} {tag} -j ACCEPT");
         rules.others.extend(openings.udp_ports.iter().map(open));
     }
-    if let Some(Pods {
-        cluster_cidr,
-        gateway: Some(gateway),
-    }) = pods
-    {
+    if let Some(Pods { cluster_cidr, gateway: Some(gateway) }) = pods {
         let (gateway, ping) = (Cidr::new(gateway, A::BITS), family.ping);
         rules.others.extend([
             // A connection to a NodePort whose pod is on another node never passes the bridge.
@@ -186,17 +172,11 @@ impl Table {
     /// `None` if the program is not installed.
     async fn list(program: &'static str, name: &'static str) -> Result<Option<Self>> {
         let outcome = run(program, &["-w", "-t", name, "-S"]).await?;
-        Ok(outcome.map(|it| Self {
-            program,
-            name,
-            listed: it.stdout,
-        }))
+        Ok(outcome.map(|it| Self { program, name, listed: it.stdout }))
     }
 
     fn rules(&self) -> impl Iterator<Item = &str> {
-        self.listed
-            .lines()
-            .filter_map(|line| line.strip_prefix("-A "))
+        self.listed.lines().filter_map(|line| line.strip_prefix("-A "))
     }
 
     async fn command(&self, verb: &str, rule: &str) -> Result<()> {
@@ -233,9 +213,7 @@ impl Table {
 
 /// Whether a rule has one of the forms that [`rules`] makes. An administrator's rules may name the bridge too.
 fn is_ours(rule: &str, bridge: &str) -> bool {
-    let Some((chain, matches)) = rule
-        .strip_suffix(" -j ACCEPT")
-        .and_then(|it| it.split_once(' '))
+    let Some((chain, matches)) = rule.strip_suffix(" -j ACCEPT").and_then(|it| it.split_once(' '))
     else {
         return false;
     };
@@ -254,15 +232,9 @@ mod tests {
     use super::*;
 
     fn rules_with(listed: &str, gateway: Option<Ipv4Addr>) -> Rules {
-        let openings = Openings {
-            bridge: "ktk1".into(),
-            udp_ports: vec![8472],
-            ..Openings::default()
-        };
-        let pods = Pods {
-            cluster_cidr: "10.244.0.0/16".parse().unwrap(),
-            gateway,
-        };
+        let openings =
+            Openings { bridge: "ktk1".into(), udp_ports: vec![8472], ..Openings::default() };
+        let pods = Pods { cluster_cidr: "10.244.0.0/16".parse().unwrap(), gateway };
         rules(&IPV4, &openings, Some(pods), listed)
     }
 

@@ -37,10 +37,7 @@ pub struct AddressDetector {
 
 impl AddressDetector {
     pub fn new(interface: Option<String>) -> Self {
-        Self {
-            interface,
-            ..Self::default()
-        }
+        Self { interface, ..Self::default() }
     }
 
     /// Reads the machine's addresses. Returns whether they, or the state of their interfaces, differ from the last poll.
@@ -199,12 +196,7 @@ fn next_hops(route: &RouteMessage, is_ipv4: bool) -> impl Iterator<Item = Defaul
             _ => {}
         }
     }
-    indexes.into_iter().map(move |index| DefaultRoute {
-        is_ipv4,
-        index,
-        metric,
-        source,
-    })
+    indexes.into_iter().map(move |index| DefaultRoute { is_ipv4, index, metric, source })
 }
 
 #[cfg(test)]

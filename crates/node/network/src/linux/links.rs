@@ -26,18 +26,12 @@ pub async fn ensure_bridge(
     pod_cidr: Cidr,
 ) -> Result<u32> {
     // Fix the hardware address. By default it changes with the ports, which would leave stale ARP entries in pods.
-    let bridge = LinkBridge::new(name)
-        .address(hardware_address(gateway))
-        .build();
+    let bridge = LinkBridge::new(name).address(hardware_address(gateway)).build();
     let added = handle.link().add(bridge).execute().await;
     check(added, &[Errno::EEXIST], format!("create bridge {name}"))?;
     let index = index_of(handle, name).await?.unwrap_or(0);
     add_address(handle, index, gateway.into(), pod_cidr.prefix_len()).await?;
-    let up = handle
-        .link()
-        .set(LinkUnspec::new_with_index(index).up().build())
-        .execute()
-        .await;
+    let up = handle.link().set(LinkUnspec::new_with_index(index).up().build()).execute().await;
     check(up, &[], format!("set {name} up"))?;
     Ok(index)
 }
@@ -57,11 +51,8 @@ pub async fn add_address(handle: &Handle, index: u32, address: IpAddr, length: u
 pub async fn join_bridge(handle: &Handle, link: &str, bridge: &str, group: u32) -> Result<()> {
     let bridge_index = index_of(handle, bridge).await?.unwrap_or(0);
     let what = format!("put {link} on {bridge}");
-    let message = LinkUnspec::new_with_name(link)
-        .controller(bridge_index)
-        .link_group(group)
-        .up()
-        .build();
+    let message =
+        LinkUnspec::new_with_name(link).controller(bridge_index).link_group(group).up().build();
     check(handle.link().set(message).execute().await, &[], &what)?;
     // With bridge netfilter, a pod's packets to itself through a Service leave by the port that they came from.
     let index = index_of(handle, link).await?.unwrap_or(0);
@@ -130,11 +121,7 @@ pub async fn ports(handle: &Handle, bridge: &str) -> Result<Vec<Link>> {
 pub async fn set_mtu(handle: &Handle, name: &str, mtu: u32) -> Result<()> {
     let change = LinkUnspec::new_with_name(name).mtu(mtu).build();
     let changed = handle.link().set(change).execute().await;
-    check(
-        changed,
-        &[Errno::ENODEV],
-        format!("set the MTU of {name} to {mtu}"),
-    )
+    check(changed, &[Errno::ENODEV], format!("set the MTU of {name} to {mtu}"))
 }
 
 /// Gives a tunnel its MTU and the first address of the pod CIDR, and brings it up. Returns its index.
@@ -147,11 +134,7 @@ pub async fn raise_tunnel(handle: &Handle, name: &str, pod_cidr: Cidr, mtu: u32)
         let mut ips = address.attributes.iter().filter_map(routes::local);
         if address.header.index == index && ips.any(|ip| ip.is_ipv4() && ip != own) {
             let gone = handle.address().del(address).execute().await;
-            check(
-                gone,
-                &[Errno::EADDRNOTAVAIL],
-                format!("remove an old address of {name}"),
-            )?;
+            check(gone, &[Errno::EADDRNOTAVAIL], format!("remove an old address of {name}"))?;
         }
     }
     // A peer may change to the tunnel before this node does, so its packets need not come the way that replies go.
@@ -164,11 +147,7 @@ pub async fn raise_tunnel(handle: &Handle, name: &str, pod_cidr: Cidr, mtu: u32)
 
 /// Enables IPv6 on a link of the node, and gives it an address.
 pub async fn enable_ipv6(handle: &Handle, name: &str, address: Ipv6Addr, length: u8) -> Result<()> {
-    for (setting, value) in [
-        ("disable_ipv6", "0"),
-        ("accept_dad", "0"),
-        ("accept_ra", "0"),
-    ] {
+    for (setting, value) in [("disable_ipv6", "0"), ("accept_dad", "0"), ("accept_ra", "0")] {
         programs::set_sysctl(&format!("net/ipv6/conf/{name}/{setting}"), value)?;
     }
     let index = get(handle, name).await?.header.index;
@@ -181,13 +160,7 @@ pub async fn addresses(handle: &Handle) -> Result<Vec<AddressMessage>> {
 }
 
 pub async fn by_index(handle: &Handle, index: u32) -> Option<Link> {
-    let found = handle
-        .link()
-        .get()
-        .match_index(index)
-        .execute()
-        .try_next()
-        .await;
+    let found = handle.link().get().match_index(index).execute().try_next().await;
     Some(Link::from(&found.ok()??))
 }
 

@@ -50,11 +50,7 @@ impl Listeners {
             .filter_map(|interface| ip_of(&interface.address?))
             .filter(|ip| !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local()))
             .collect();
-        Self {
-            wanted,
-            sockets,
-            own_ips,
-        }
+        Self { wanted, sockets, own_ips }
     }
 }
 

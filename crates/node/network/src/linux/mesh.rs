@@ -123,12 +123,7 @@ impl Mesh {
             vxlan: vxlan.as_ref().map(|it| it.end),
             wireguard: wireguard.as_ref().map(WireGuard::end),
         };
-        Tunnels {
-            vxlan,
-            wireguard,
-            announcement,
-            problem,
-        }
+        Tunnels { vxlan, wireguard, announcement, problem }
     }
 
     /// Finds out what the node can announce. Peers send by VXLAN as soon as they see that, so a node whose pods were
@@ -164,9 +159,7 @@ impl Mesh {
     async fn bridge_cidr(&self, handle: &Handle) -> Result<Option<Cidr>> {
         let bridge = links::index_of(handle, &self.names.bridge).await?;
         let addresses = links::addresses(handle).await?;
-        let mut of_bridge = addresses
-            .iter()
-            .filter(|it| Some(it.header.index) == bridge);
+        let mut of_bridge = addresses.iter().filter(|it| Some(it.header.index) == bridge);
         Ok(of_bridge.find_map(|address| {
             match address.attributes.iter().find_map(routes::local)? {
                 IpAddr::V4(ip) => Some(Cidr::new(ip, address.header.prefix_len)),
@@ -177,39 +170,26 @@ impl Mesh {
 
     /// Fails if the node's own pods have no network. Whatever only affects other nodes' pods goes to `problems`.
     pub async fn connect(&self, node: Node<'_>, problems: &mut Vec<String>) -> Result<()> {
-        let Node {
-            handle, network, ..
-        } = node;
+        let Node { handle, network, .. } = node;
         let mut applied = self.applied.lock().await;
         // Another pod CIDR changes the hardware address of the VXLAN interface, which clears its neighbours.
         let last = applied.take().filter(|(own, _)| *own == network.pod_cidr);
         let unchanged = last.map(|(_, peers)| peers).unwrap_or_default();
         let tunnels = self.tunnels(handle).await;
         let (mut ipv4, ipv6) = self.families(&node, &tunnels.announcement).await?;
-        let in_use: Vec<Tunnel> = ipv4
-            .tunnels()
-            .chain(ipv6.iter().flat_map(Family::tunnels))
-            .collect();
+        let in_use: Vec<Tunnel> =
+            ipv4.tunnels().chain(ipv6.iter().flat_map(Family::tunnels)).collect();
 
-        let limits = Limits {
-            fixed: self.mtu,
-            has_ipv6: ipv6.is_some(),
-        };
+        let limits = Limits { fixed: self.mtu, has_ipv6: ipv6.is_some() };
         problems.extend(limits.problem());
         let overhead = in_use.iter().map(|it| overhead(*it)).max().unwrap_or(0);
-        node.pod_links
-            .set_mtu(handle, node.uplinks.pod_mtu(overhead, limits))
-            .await?;
+        node.pod_links.set_mtu(handle, node.uplinks.pod_mtu(overhead, limits)).await?;
 
         let guard = self.guard(network, &tunnels.announcement, &ipv4);
         if let Err(error) = guard.ensure(&self.names, network).await {
-            problems.push(format!(
-                "the tunnels are not protected against other senders: {error}"
-            ));
+            problems.push(format!("the tunnels are not protected against other senders: {error}"));
         }
-        let devices = self
-            .raise_tunnels(&node, tunnels, &in_use, limits, problems)
-            .await;
+        let devices = self.raise_tunnels(&node, tunnels, &in_use, limits, problems).await;
         let has_routes = ipv4.has_routes() || ipv6.as_ref().is_some_and(Family::has_routes);
         let openings = self.openings(&node, &devices, has_routes);
         let opened = node.firewall.open(&openings, problems).await;
@@ -222,11 +202,7 @@ impl Mesh {
             blocked.extend(ipv6.blocked());
             ipv6.finish().await?;
         }
-        for peer in network
-            .peers
-            .iter()
-            .filter(|it| it.node_ip == network.node_ip)
-        {
+        for peer in network.peers.iter().filter(|it| it.node_ip == network.node_ip) {
             paths.insert(peer.pod_cidr, Path::Local);
         }
         *self.paths.lock() = paths;
@@ -254,8 +230,7 @@ impl Mesh {
         let routes = Routes::load(node.handle, hash, own_source).await?;
         let mut ipv4 =
             Family::new(routes.with_precedence([network.cluster_cidr, network.service_cidr]));
-        ipv4.add_services(network.service_cidr, node.bridge_index, network.pod_cidr)
-            .await?;
+        ipv4.add_services(network.service_cidr, node.bridge_index, network.pod_cidr).await?;
         if is_encrypted {
             ipv4.block_unknown(network.cluster_cidr).await?;
         }
@@ -279,8 +254,7 @@ impl Mesh {
         let own_source = shares_machine.then_some(own.pod_cidr);
         let routes = Routes::load(node.handle, hash, own_source).await?;
         let mut ipv6 = Family::new(routes.with_precedence([own.cluster_cidr, own.service_cidr]));
-        ipv6.add_services(own.service_cidr, node.bridge_index, own.pod_cidr)
-            .await?;
+        ipv6.add_services(own.service_cidr, node.bridge_index, own.pod_cidr).await?;
         if is_encrypted {
             ipv6.block_unknown(own.cluster_cidr).await?;
         }
@@ -293,16 +267,7 @@ impl Mesh {
                 choice.tunnel = choice.tunnel.and(Err(Obstacle::NoIpv6Tunnel));
             }
             let gateway = tunnel::ipv6_gateway(peer.pod_cidr);
-            ipv6.add(
-                Target {
-                    peer,
-                    pods,
-                    node,
-                    gateway,
-                },
-                choice,
-            )
-            .await?;
+            ipv6.add(Target { peer, pods, node, gateway }, choice).await?;
         }
         Ok((ipv4, Some(ipv6)))
     }
@@ -314,29 +279,19 @@ impl Mesh {
         ipv4: &Family<'_, Ipv4Addr>,
     ) -> Guard {
         // Agents without announcements may send from any of their machine's addresses.
-        let is_source_known = !ipv4
-            .tunnelled_peers()
-            .any(|peer| peer.announcement.is_none());
+        let is_source_known = !ipv4.tunnelled_peers().any(|peer| peer.announcement.is_none());
         let nodes = network.elsewhere().map(|peer| peer.node_ip).collect();
         let mut guard = Guard {
-            vxlan_senders: own
-                .vxlan
-                .filter(|_| is_source_known)
-                .map(|end| (end, nodes)),
+            vxlan_senders: own.vxlan.filter(|_| is_source_known).map(|end| (end, nodes)),
             ..Guard::default()
         };
         if self.backend == Backend::WireGuard {
             guard.encrypted.push(network.cluster_cidr);
-            guard
-                .encrypted_ipv6
-                .extend(network.ipv6.as_ref().map(|it| it.cluster_cidr));
+            guard.encrypted_ipv6.extend(network.ipv6.as_ref().map(|it| it.cluster_cidr));
             return guard;
         }
         for peer in network.elsewhere() {
-            if peer
-                .announcement
-                .is_some_and(|it| it.backend == Backend::WireGuard)
-            {
+            if peer.announcement.is_some_and(|it| it.backend == Backend::WireGuard) {
                 guard.encrypted.push(peer.pod_cidr);
                 guard.encrypted_ipv6.extend(peer.ipv6.map(|(pods, _)| pods));
             }
@@ -353,12 +308,7 @@ impl Mesh {
         limits: Limits,
         problems: &mut Vec<String>,
     ) -> Devices<'a> {
-        let Node {
-            handle,
-            network,
-            uplinks,
-            ..
-        } = *node;
+        let Node { handle, network, uplinks, .. } = *node;
         let mut devices = Devices::default();
         let mut outcomes = Vec::new();
         if let Some(vxlan) = &tunnels.vxlan {
@@ -413,12 +363,7 @@ impl Mesh {
             bridge: self.names.bridge.clone(),
             tunnels: self.names_of(devices),
             udp_ports: vxlan.into_iter().chain(wireguard).collect(),
-            uplinks: node
-                .uplinks
-                .to_nodes
-                .iter()
-                .map(|link| link.name.clone())
-                .collect(),
+            uplinks: node.uplinks.to_nodes.iter().map(|link| link.name.clone()).collect(),
             // With this backend, a peer can change to a route at any time.
             has_other_links: has_routes
                 || self.backend == Backend::Routes && network.elsewhere().next().is_some(),

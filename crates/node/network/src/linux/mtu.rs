@@ -44,10 +44,7 @@ impl Uplinks {
         for peer in network.elsewhere().take(MAX_SAMPLED_PEERS) {
             indexes.extend(routes::link_towards(handle, peer.node_ip).await);
         }
-        let mut uplinks = Self {
-            has_node_ip: own.is_some(),
-            ..Self::default()
-        };
+        let mut uplinks = Self { has_node_ip: own.is_some(), ..Self::default() };
         for index in indexes {
             uplinks.to_nodes.extend(uplink(handle, index).await);
         }
@@ -76,9 +73,7 @@ impl Uplinks {
 /// `None` for the loopback interface and the links of nodes, whose MTU says nothing about the outside.
 async fn uplink(handle: &Handle, index: u32) -> Option<Link> {
     let link = links::by_index(handle, index).await?;
-    let is_of_a_node = ["ktk", "ktv", "ktw"]
-        .iter()
-        .any(|it| link.name.starts_with(it));
+    let is_of_a_node = ["ktk", "ktv", "ktw"].iter().any(|it| link.name.starts_with(it));
     (link.name != "lo" && !is_of_a_node).then_some(link)
 }
 
@@ -91,20 +86,14 @@ pub struct Limits {
 
 impl Limits {
     fn at_least_minimum(self, mtu: u32) -> u32 {
-        let least = if self.has_ipv6 {
-            IPV6_MIN
-        } else {
-            *crate::MTU_RANGE.start()
-        };
+        let least = if self.has_ipv6 { IPV6_MIN } else { *crate::MTU_RANGE.start() };
         mtu.max(least)
     }
 
     /// Says if the configured MTU cannot be used.
     pub fn problem(self) -> Option<String> {
         let fixed = self.fixed.filter(|it| self.has_ipv6 && *it < IPV6_MIN)?;
-        Some(format!(
-            "mtu = {fixed} is too small for IPv6, so pods get {IPV6_MIN}"
-        ))
+        Some(format!("mtu = {fixed} is too small for IPv6, so pods get {IPV6_MIN}"))
     }
 }
 
@@ -212,11 +201,7 @@ mod tests {
 
     #[test]
     fn the_mtu_follows_the_smallest_link_unless_it_is_fixed() {
-        let link = |mtu| Link {
-            index: mtu,
-            name: String::new(),
-            mtu,
-        };
+        let link = |mtu| Link { index: mtu, name: String::new(), mtu };
         // The links to nodes and to the Internet, the overhead, the key `mtu`, IPv6; then the MTUs of tunnel and pods.
         for (nodes, internet, overhead, fixed, has_ipv6, expected) in [
             (&[][..], None, 0, None, false, (1500, 1500)),
@@ -236,10 +221,7 @@ mod tests {
                 to_internet: internet.map(link),
             };
             let limits = Limits { fixed, has_ipv6 };
-            let found = (
-                uplinks.tunnel_mtu(overhead, limits),
-                uplinks.pod_mtu(overhead, limits),
-            );
+            let found = (uplinks.tunnel_mtu(overhead, limits), uplinks.pod_mtu(overhead, limits));
             assert_eq!(found, expected, "{uplinks:?} {limits:?}");
             assert_eq!(limits.problem().is_some(), fixed == Some(1000));
         }

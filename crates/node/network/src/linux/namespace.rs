@@ -56,9 +56,7 @@ pub async fn has(pid: u32, plan: &Plan) -> Result<PodLinkState> {
         let addresses = addresses.map_err(|error| kernel("list addresses", &error))?;
         let has = |expected: IpAddr| {
             let attributes = addresses.iter().flat_map(|found| &found.attributes);
-            attributes
-                .filter_map(routes::local)
-                .any(|it| it == expected)
+            attributes.filter_map(routes::local).any(|it| it == expected)
         };
         Ok(match ipv6 {
             _ if !has(first.into()) => PodLinkState::Missing,
@@ -156,12 +154,9 @@ pub async fn connect_ipv6(pid: u32, address: Ipv6Addr, gateway: Ipv6Addr) -> Res
 async fn add_ipv6(handle: &Handle, index: u32, address: Ipv6Addr, gateway: Ipv6Addr) -> Result<()> {
     // The engine disables IPv6 in networks that it does not manage. Duplicate address detection is unnecessary, and a pod must
     // ignore router advertisements.
-    for (setting, value) in [
-        ("disable_ipv6", "0"),
-        ("accept_dad", "0"),
-        ("accept_ra", "0"),
-        ("accept_redirects", "0"),
-    ] {
+    for (setting, value) in
+        [("disable_ipv6", "0"), ("accept_dad", "0"), ("accept_ra", "0"), ("accept_redirects", "0")]
+    {
         programs::set_sysctl(&format!("net/ipv6/conf/{POD_LINK}/{setting}"), value)?;
     }
     links::add_address(handle, index, address.into(), 128).await?;
@@ -171,10 +166,8 @@ async fn add_ipv6(handle: &Handle, index: u32, address: Ipv6Addr, gateway: Ipv6A
         .build();
     let added = handle.route().add(to_gateway).execute().await;
     check(added, &[Errno::EEXIST], "a pod's route to its IPv6 gateway")?;
-    let default = RouteMessageBuilder::<Ipv6Addr>::new()
-        .gateway(gateway)
-        .output_interface(index)
-        .build();
+    let default =
+        RouteMessageBuilder::<Ipv6Addr>::new().gateway(gateway).output_interface(index).build();
     let added = handle.route().add(default).execute().await;
     check(added, &[Errno::EEXIST], "a pod's default IPv6 route")
 }
@@ -224,10 +217,8 @@ where
     on_thread(move || {
         let failed = |error: std::io::Error| kernel(format!("network of process {pid}"), &error);
         let host = enter(pid)?;
-        let executor = tokio::runtime::Builder::new_current_thread()
-            .enable_io()
-            .build()
-            .map_err(failed)?;
+        let executor =
+            tokio::runtime::Builder::new_current_thread().enable_io().build().map_err(failed)?;
         executor.block_on(async move { work(super::connect()?, host).await })
     })
     .await
@@ -244,7 +235,5 @@ async fn on_thread<T: Send + 'static>(
             let _ = sender.send(body());
         })
         .map_err(|error| kernel("start a thread", &error))?;
-    receiver
-        .await
-        .map_err(|error| kernel("work in a pod's network", &error))?
+    receiver.await.map_err(|error| kernel("work in a pod's network", &error))?
 }

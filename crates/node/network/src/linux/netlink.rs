@@ -63,11 +63,7 @@ pub fn request(
     attributes: &Attributes,
 ) -> io::Result<Vec<Message>> {
     let mut socket = Socket::new(protocol)?;
-    setsockopt(
-        &socket,
-        sockopt::ReceiveTimeout,
-        &TimeVal::new(TIMEOUT_S, 0),
-    )?;
+    setsockopt(&socket, sockopt::ReceiveTimeout, &TimeVal::new(TIMEOUT_S, 0))?;
     socket.bind_auto()?;
     socket.connect(&SocketAddr::new(0, 0))?;
     let length = (MESSAGE_HEADER_BYTES + FAMILY_HEADER_BYTES + attributes.0.len()) as u32;
@@ -94,10 +90,7 @@ pub fn request(
                     code => Err(io::Error::from_raw_os_error(code.saturating_neg())),
                 };
             }
-            answer.push(Message {
-                header: *header,
-                attributes: attributes.to_vec(),
-            });
+            answer.push(Message { header: *header, attributes: attributes.to_vec() });
         }
     }
 }

@@ -165,10 +165,7 @@ impl Prober {
         let sizes = FALLBACK_BYTES.into_iter().filter(|size| *size < lost_bytes);
         let passes = |size| async move { self.echoes.reaches(to, size).await.then_some(size) };
         let passing = join_all(sizes.map(passes)).await;
-        Fault::Mtu {
-            lost_bytes,
-            passing_bytes: passing.into_iter().flatten().max(),
-        }
+        Fault::Mtu { lost_bytes, passing_bytes: passing.into_iter().flatten().max() }
     }
 
     /// Finds the part of the path to a peer's pods on which small packets are lost.

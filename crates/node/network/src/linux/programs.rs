@@ -26,10 +26,7 @@ pub async fn check_nft(text: &str) -> Result<()> {
 }
 
 async fn run_nft(arguments: &[&str], text: &str) -> Result<()> {
-    let failed = |reason: String| Error::Program {
-        program: "nft",
-        reason,
-    };
+    let failed = |reason: String| Error::Program { program: "nft", reason };
     let child = crate::container::nft()
         .args(arguments)
         .stdin(Stdio::piped())
@@ -45,9 +42,7 @@ async fn run_nft(arguments: &[&str], text: &str) -> Result<()> {
     }
     let stderr = String::from_utf8_lossy(&output.stderr);
     let complaint = stderr.lines().take(2).collect::<Vec<_>>().join(" ");
-    Err(failed(
-        complaint.chars().take(MAX_COMPLAINT_CHARS).collect(),
-    ))
+    Err(failed(complaint.chars().take(MAX_COMPLAINT_CHARS).collect()))
 }
 
 /// Writes a child's input while it collects its output, so that neither pipe can block the other. A child that was spawned with
@@ -85,10 +80,7 @@ pub struct Outcome {
 pub async fn run(program: &'static str, arguments: &[&str]) -> Result<Option<Outcome>> {
     let failed = |reason: String| Error::Program { program, reason };
     let mut command = Command::new(program);
-    command
-        .args(arguments)
-        .stdin(Stdio::null())
-        .kill_on_drop(true);
+    command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
     match tokio::time::timeout(TIMEOUT, command.output()).await {
         Ok(Ok(output)) => {
             let stderr = String::from_utf8_lossy(&output.stderr);

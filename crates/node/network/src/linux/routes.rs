@@ -194,14 +194,11 @@ async fn ours<A: Address>(
     let list = |error| kernel("list routes", &error);
     while let Some(route) = routes.try_next().await.map_err(list)? {
         let same_metric = route.attributes.contains(&RouteAttribute::Priority(metric));
-        let destination = route
-            .attributes
-            .iter()
-            .find_map(|attribute| match attribute {
-                RouteAttribute::Destination(RouteAddress::Inet(it)) => A::from_ip((*it).into()),
-                RouteAttribute::Destination(RouteAddress::Inet6(it)) => A::from_ip((*it).into()),
-                _ => None,
-            });
+        let destination = route.attributes.iter().find_map(|attribute| match attribute {
+            RouteAttribute::Destination(RouteAddress::Inet(it)) => A::from_ip((*it).into()),
+            RouteAttribute::Destination(RouteAddress::Inet6(it)) => A::from_ip((*it).into()),
+            _ => None,
+        });
         if let Some(address) = destination
             && same_metric
             && route.header.protocol == PROTOCOL

@@ -39,10 +39,12 @@ impl Linux {
     }
 
     async fn update_ipv4(&self, network: &NodeNetwork, machine: &Machine) -> Result<()> {
-        let dns = self.dns.lock().await.as_ref().map(|dns| SocketAddress {
-            ip: *dns.address.ip(),
-            port: dns.address.port(),
-        });
+        let dns = self
+            .dns
+            .lock()
+            .await
+            .as_ref()
+            .map(|dns| SocketAddress { ip: *dns.address.ip(), port: dns.address.port() });
         let ip = self.own_address(network);
         let frame = Frame {
             table: self.names.table.clone(),
@@ -51,10 +53,7 @@ impl Linux {
             n_pods: self.n_pods(network),
             cluster_cidr: network.cluster_cidr,
             service_cidr: network.service_cidr,
-            dns: Some((
-                network.dns_ip,
-                dns.unwrap_or(SocketAddress { ip, port: 53 }),
-            )),
+            dns: Some((network.dns_ip, dns.unwrap_or(SocketAddress { ip, port: 53 }))),
         };
         let isolation = || {
             let ipam = self.ipam.lock();
@@ -95,9 +94,8 @@ impl Linux {
             let ipam = self.ipam.lock();
             let pod = |uid: &str| ipam.ipv6_address(ipam.address(uid)?);
             // A node's tunnels have its bridge's address, which policies name by its IPv4 counterpart.
-            let tunnels = network
-                .elsewhere()
-                .filter_map(|it| Some((it.ipv6?.1, Ipam::gateway(it.pod_cidr))));
+            let tunnels =
+                network.elsewhere().filter_map(|it| Some((it.ipv6?.1, Ipam::gateway(it.pod_cidr))));
             let addresses = Addresses {
                 pod: &pod,
                 peer: &|ip| network.counterpart(ip),
@@ -132,9 +130,8 @@ impl Linux {
         let own: Vec<IpAddr> = ipv6.into_iter().chain([network.node_ip.into()]).collect();
         let specific = |ip: IpAddr| (!ip.is_unspecified() && !own.contains(&ip)).then_some(ip);
         let sockets = listeners.sockets.iter();
-        let mut ports: BTreeSet<(Option<IpAddr>, Protocol, u16)> = sockets
-            .map(|&(ip, protocol, port)| (specific(ip), protocol, port))
-            .collect();
+        let mut ports: BTreeSet<(Option<IpAddr>, Protocol, u16)> =
+            sockets.map(|&(ip, protocol, port)| (specific(ip), protocol, port)).collect();
         for port in self.host_ports.lock().values().flatten() {
             ports.insert((port.ip.and_then(specific), port.protocol, port.port));
         }

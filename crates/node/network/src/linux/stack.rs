@@ -163,11 +163,7 @@ impl<A: Address> Stack<A> {
     ) -> Option<Table<A>> {
         // Adding an existing chain changes nothing, but fails if the table has been removed, which happens when a firewall is
         // reloaded.
-        let mut text = format!(
-            "add chain {} {} refuse\n",
-            A::NFT_FAMILY,
-            table.frame().table
-        );
+        let mut text = format!("add chain {} {} refuse\n", A::NFT_FAMILY, table.frame().table);
         text += &table.update(&self.catalog.read(), machine, touched);
         text +=
             &table.isolate(policies.merge(|name| self.is_accepted(&Object::Policy(name.into()))));

@@ -58,10 +58,7 @@ impl<A> Default for Sweeper<A> {
             owed: Scope::Changes,
             inherited: BTreeSet::new(),
         };
-        Self {
-            state: Mutex::new(state),
-            turn: tokio::sync::Mutex::default(),
-        }
+        Self { state: Mutex::new(state), turn: tokio::sync::Mutex::default() }
     }
 }
 
@@ -80,11 +77,7 @@ impl<A: Address> Sweeper<A> {
             scope = scope.max(Scope::Services);
             state.ports_due = Some(Instant::now() + ADOPTION);
         }
-        if state
-            .ports_due
-            .take_if(|due| *due <= Instant::now())
-            .is_some()
-        {
+        if state.ports_due.take_if(|due| *due <= Instant::now()).is_some() {
             scope = Scope::Ports;
         }
         Sweep {
@@ -161,10 +154,7 @@ pub struct BridgePrefixes {
 
 impl BridgePrefixes {
     pub fn of(bridge: &str) -> Self {
-        Self {
-            ipv4: prefixes(bridge),
-            ipv6: prefixes(bridge),
-        }
+        Self { ipv4: prefixes(bridge), ipv6: prefixes(bridge) }
     }
 
     /// Deletes all flows from and to the pods. They would outlive the rules, and keep host ports from their next user.

@@ -69,10 +69,7 @@ impl Vxlan {
         create(handle, name, self.end).await?;
         let link = links::get(handle, name).await?;
         let hardware = hardware_address(pod_cidr.network());
-        if !link
-            .attributes
-            .contains(&LinkAttribute::Address(hardware.clone()))
-        {
+        if !link.attributes.contains(&LinkAttribute::Address(hardware.clone())) {
             let change = LinkUnspec::new_with_name(name).address(hardware).build();
             let changed = handle.link().set(change).execute().await;
             check(changed, &[], format!("hardware address of {name}"))?;

@@ -74,9 +74,7 @@ impl VirtualIp {
                 contains.then_some((link, own, mask, has_carrier(entry)))
             })
             .collect();
-        let best = subnets
-            .iter()
-            .max_by_key(|(_, _, mask, has_carrier)| (*mask, *has_carrier));
+        let best = subnets.iter().max_by_key(|(_, _, mask, has_carrier)| (*mask, *has_carrier));
         let Some(&(link, _, mask, has_carrier)) = best else {
             return Err(unusable("it is in no subnet of this machine"));
         };

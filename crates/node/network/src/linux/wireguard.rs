@@ -56,12 +56,7 @@ impl WireGuard {
         let Some(family) = family.map_err(|error| kernel("look for WireGuard", &error))? else {
             return Ok(None);
         };
-        let mut wireguard = Self {
-            name: name.to_owned(),
-            family,
-            private_key: [0; 32],
-            port,
-        };
+        let mut wireguard = Self { name: name.to_owned(), family, private_key: [0; 32], port };
         wireguard.private_key = match private_key(&wireguard.get()?) {
             Some(key) => key,
             None => new_key().map_err(|error| kernel("generate a WireGuard key", &error))?,
@@ -213,36 +208,21 @@ mod tests {
         let peer = Peer {
             pod_cidr: "10.244.2.0/24".parse().unwrap(),
             node_ip: Ipv4Addr::new(192, 0, 2, 2),
-            ipv6: Some((
-                "fd00:2::/64".parse().unwrap(),
-                "2001:db8::2".parse().unwrap(),
-            )),
+            ipv6: Some(("fd00:2::/64".parse().unwrap(), "2001:db8::2".parse().unwrap())),
             announcement: None,
         };
-        let end = WireGuardEnd {
-            public_key: PublicKey([9; 32]),
-            port: PORT,
-        };
+        let end = WireGuardEnd { public_key: PublicKey([9; 32]), port: PORT };
         let settings = peer_settings(&peer, end);
         let endpoint = netlink::find(settings.bytes(), PEER_ENDPOINT).unwrap();
-        assert_eq!(
-            (endpoint.len(), &endpoint[2..8]),
-            (16, &[0x21, 0x19, 192, 0, 2, 2][..])
-        );
+        assert_eq!((endpoint.len(), &endpoint[2..8]), (16, &[0x21, 0x19, 192, 0, 2, 2][..]));
         let allowed = netlink::find(settings.bytes(), PEER_ALLOWED_IPS).unwrap();
         let prefixes: Vec<String> = netlink::attributes(allowed)
             .map(|(_, it)| {
                 let address = hex::encode(netlink::find(it, ALLOWED_ADDRESS).unwrap());
-                format!(
-                    "{address}/{}",
-                    netlink::find(it, ALLOWED_PREFIX_LEN).unwrap()[0]
-                )
+                format!("{address}/{}", netlink::find(it, ALLOWED_PREFIX_LEN).unwrap()[0])
             })
             .collect();
-        assert_eq!(
-            prefixes,
-            ["0af40200/24", "fd000002000000000000000000000000/64"]
-        );
+        assert_eq!(prefixes, ["0af40200/24", "fd000002000000000000000000000000/64"]);
 
         let description = [Message {
             header: GET_DEVICE,

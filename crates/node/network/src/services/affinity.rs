@@ -22,11 +22,7 @@ impl Chains {
     pub fn new<A: Address>(service: &Service<A>, port: &Port<A>, timeout: Duration) -> Self {
         let protocol = port.protocol.as_str();
         let id = format!("{}:{}/{protocol}", service.name, port.name);
-        Self {
-            hash: short_hash(&id, 12),
-            protocol,
-            timeout,
-        }
+        Self { hash: short_hash(&id, 12), protocol, timeout }
     }
 
     pub fn add<A: Address>(&self, frame: &Frame<A>, rules: &mut Rules, frontend: &Frontend<'_, A>) {

@@ -18,10 +18,7 @@ pub struct Catalog<A = Ipv4Addr> {
 
 impl<A> Default for Catalog<A> {
     fn default() -> Self {
-        Self {
-            by_name: BTreeMap::new(),
-            by_ip: BTreeSet::new(),
-        }
+        Self { by_name: BTreeMap::new(), by_ip: BTreeSet::new() }
     }
 }
 
@@ -42,10 +39,7 @@ impl<A: Address> Catalog<A> {
     }
 
     pub fn get(&self, namespace: &str, name: &str) -> Option<&Arc<Service<A>>> {
-        self.by_name.get(&ServiceName {
-            namespace: namespace.to_owned(),
-            name: name.to_owned(),
-        })
+        self.by_name.get(&ServiceName { namespace: namespace.to_owned(), name: name.to_owned() })
     }
 
     pub fn has_namespace(&self, namespace: &str) -> bool {
@@ -53,20 +47,14 @@ impl<A: Address> Catalog<A> {
     }
 
     pub fn in_namespace(&self, namespace: &str) -> impl Iterator<Item = &Arc<Service<A>>> {
-        let first = ServiceName {
-            namespace: namespace.to_owned(),
-            name: String::new(),
-        };
+        let first = ServiceName { namespace: namespace.to_owned(), name: String::new() };
         let following = self.by_name.range(first..).map(|(_, service)| service);
         following.take_while(move |service| service.name.namespace == namespace)
     }
 
     /// The Services that have an address as cluster IP or endpoint, ordered by name.
     pub fn at(&self, ip: A) -> impl Iterator<Item = &Arc<Service<A>>> {
-        let first = ServiceName {
-            namespace: String::new(),
-            name: String::new(),
-        };
+        let first = ServiceName { namespace: String::new(), name: String::new() };
         self.by_ip
             .range((ip, first)..)
             .take_while(move |(found, _)| *found == ip)
@@ -83,6 +71,5 @@ fn addresses<A: Address>(service: &Service<A>) -> impl Iterator<Item = A> {
         Target::Virtual(ip) => Some(ip),
         _ => None,
     };
-    own.into_iter()
-        .chain(service.hosts.iter().map(|host| host.ip))
+    own.into_iter().chain(service.hosts.iter().map(|host| host.ip))
 }

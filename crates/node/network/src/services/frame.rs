@@ -27,19 +27,9 @@ pub(super) fn to_itself<A: Address>(ip: A) -> String {
 impl<A: Address> Frame<A> {
     /// The definition of the table without any Services.
     pub fn text(&self) -> String {
-        let parts = [
-            self.maps(),
-            self.lookups(),
-            self.translation(),
-            self.refusals(),
-            self.isolation(),
-        ];
-        format!(
-            "table {} {} {{\n{}}}\n",
-            A::NFT_FAMILY,
-            self.table,
-            parts.concat()
-        )
+        let parts =
+            [self.maps(), self.lookups(), self.translation(), self.refusals(), self.isolation()];
+        format!("table {} {} {{\n{}}}\n", A::NFT_FAMILY, self.table, parts.concat())
     }
 
     /// The sets and maps. All are empty, except for `hairpin`.

@@ -45,10 +45,7 @@ pub struct Ownership<A> {
 }
 
 pub fn assign<A: Address>(catalog: &Catalog<A>, machine: &Machine) -> Ownership<A> {
-    let mut ownership = Ownership {
-        owned: BTreeMap::new(),
-        warnings: Vec::new(),
-    };
+    let mut ownership = Ownership { owned: BTreeMap::new(), warnings: Vec::new() };
     let is_external = |service: &&Service<A>| service.external_addresses().next().is_some();
     let external: Vec<_> = catalog.all().map(|it| &**it).filter(is_external).collect();
     if external.is_empty() {
@@ -75,11 +72,7 @@ pub fn assign<A: Address>(catalog: &Catalog<A>, machine: &Machine) -> Ownership<
 
 /// The granted ports at the addresses of a Service's load balancer, or all its ports at its `externalIPs`.
 fn claims<A: Address>(service: &Service<A>, is_balancer: bool) -> impl Iterator<Item = Socket<A>> {
-    let ips = if is_balancer {
-        &service.ingress_ips
-    } else {
-        &service.external_ips
-    };
+    let ips = if is_balancer { &service.ingress_ips } else { &service.external_ips };
     service
         .ports
         .iter()
@@ -123,13 +116,7 @@ impl<'a, A: Address> Users<'a, A> {
             .flat_map(|service| &service.ports)
             .flat_map(|port| &port.endpoints)
             .map(|end| (end.ip, Protocol::Tcp, end.port));
-        Self {
-            machine,
-            cluster_ips,
-            api: api.collect(),
-            node_ports,
-            claimed: HashMap::new(),
-        }
+        Self { machine, cluster_ips, api: api.collect(), node_ports, claimed: HashMap::new() }
     }
 
     /// Gives a port to a Service, or names its user.

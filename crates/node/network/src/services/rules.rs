@@ -67,18 +67,13 @@ impl Rules {
         all: &BTreeMap<String, Vec<HostPort>>,
         address: impl Fn(&str) -> Option<A>,
     ) {
-        let pods = all
-            .iter()
-            .filter_map(|(uid, ports)| Some((address(uid)?, ports)));
+        let pods = all.iter().filter_map(|(uid, ports)| Some((address(uid)?, ports)));
         for (pod, port) in pods.flat_map(|(pod, ports)| ports.iter().map(move |port| (pod, port))) {
             if port.ip.is_some_and(|ip| A::from_ip(ip).is_none()) {
                 continue;
             }
-            let front = Front {
-                protocol: port.protocol,
-                place: Place::HostPort(port.ip),
-                port: port.port,
-            };
+            let front =
+                Front { protocol: port.protocol, place: Place::HostPort(port.ip), port: port.port };
             let value = format!("{pod} . {}", port.pod_port);
             self.elements.insert(host_port_key(front), value);
             let target = SocketAddr::new(pod.into(), port.pod_port);
@@ -124,9 +119,8 @@ impl<A: Address> Frame<A> {
         let source_filter = rules.add_source_filter(service);
         let balancers: BTreeSet<A> = service.ingress_ips.iter().copied().collect();
         for (port, slots) in service.ports.iter().zip(slots) {
-            let sticky = service
-                .affinity
-                .map(|timeout| affinity::Chains::new(service, port, timeout));
+            let sticky =
+                service.affinity.map(|timeout| affinity::Chains::new(service, port, timeout));
             let mut add = |kind: FrontendKind<A>, local: bool, external: bool| {
                 let frontend = Frontend {
                     kind,
@@ -143,11 +137,7 @@ impl<A: Address> Frame<A> {
                     None => frontend.spread(&mut rules),
                 }
             };
-            add(
-                FrontendKind::Address(cluster_ip),
-                service.internal_local,
-                false,
-            );
+            add(FrontendKind::Address(cluster_ip), service.internal_local, false);
             if port.node_port.is_some() {
                 add(FrontendKind::Node, service.external_local, true);
             }
@@ -200,11 +190,7 @@ impl<A: Address> Frontend<'_, A> {
     /// another node.
     pub fn refuse(&self, rules: &mut Rules) {
         let has_no_endpoints = self.slots.all.is_empty();
-        let verdict = if has_no_endpoints {
-            "goto refuse"
-        } else {
-            "drop"
-        };
+        let verdict = if has_no_endpoints { "goto refuse" } else { "drop" };
         let key = (self.kind.refusals().into(), self.key());
         rules.elements.insert(key, verdict.to_owned());
     }

@@ -73,10 +73,7 @@ impl<A: Address> Table<A> {
         touched: impl IntoIterator<Item = ServiceName>,
     ) -> String {
         let mut touched: BTreeSet<ServiceName> = touched.into_iter().collect();
-        let Ownership {
-            mut owned,
-            warnings,
-        } = ownership::assign(catalog, machine);
+        let Ownership { mut owned, warnings } = ownership::assign(catalog, machine);
         self.warnings = warnings;
         // Other Services may gain or lose a port at an external address.
         for (name, now) in &owned {
@@ -178,11 +175,7 @@ impl<A: Address> ServiceRules<A> {
                 .map(|ip| (Place::Service(ip.into()), port.port));
             let node = port.node_port.map(|port| (Place::NodePort, port));
             for (place, number) in addresses.chain(node) {
-                let front = Front {
-                    protocol: port.protocol,
-                    place,
-                    port: number,
-                };
+                let front = Front { protocol: port.protocol, place, port: number };
                 fronts.insert(front, Arc::clone(&endpoints));
             }
         }
@@ -204,11 +197,7 @@ fn difference(text: &mut String, table: &str, old: &Rules, new: &Rules) {
         }
     }
     let changed = |name: &String| old.chains.get(name) != new.chains.get(name);
-    for name in new
-        .chains
-        .keys()
-        .filter(|name| !old.chains.contains_key(*name))
-    {
+    for name in new.chains.keys().filter(|name| !old.chains.contains_key(*name)) {
         line(format_args!("add chain {table} {name}"));
     }
     for (name, rules) in new.chains.iter().filter(|(name, _)| changed(name)) {

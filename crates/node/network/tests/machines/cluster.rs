@@ -21,9 +21,7 @@ impl Machine {
     /// Runs a command that has to succeed, and returns its output.
     pub fn output(&self, command: &str) -> String {
         let mut process = Command::new("ip");
-        process
-            .args(["netns", "exec", &self.0])
-            .args(command.split(' '));
+        process.args(["netns", "exec", &self.0]).args(command.split(' '));
         let output = process.output().unwrap();
         assert!(output.status.success(), "{command}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
@@ -55,9 +53,7 @@ impl Switch {
     pub fn machine(&self, n: u8) -> Machine {
         let switch = &self.0.0;
         let machine = Machine::new(&format!("{}{n}", switch.rsplit('-').next().unwrap()));
-        machine.output(&format!(
-            "ip link add eth0 up type veth peer name port{n} netns {switch}"
-        ));
+        machine.output(&format!("ip link add eth0 up type veth peer name port{n} netns {switch}"));
         ip(&format!("-n {switch} link set port{n} master br0 up"));
         machine.output(&format!("ip address add 192.0.2.{n}/24 dev eth0"));
         machine.output(&format!("ip address add 2001:db8::{n}/64 dev eth0 nodad"));
@@ -80,12 +76,8 @@ pub struct Node {
 impl Node {
     /// A node that is prepared, but not configured.
     pub fn new(machine: &Machine, host: u8, n: u8, backend: Backend) -> Self {
-        let start = || {
-            tokio::runtime::Builder::new_multi_thread()
-                .worker_threads(1)
-                .enable_all()
-                .build()
-        };
+        let start =
+            || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let pod = Machine::new(&format!("{}pod{n}", machine.0.rsplit('-').next().unwrap()));
         let node = Self {
             n,
@@ -161,8 +153,7 @@ impl Node {
             ..PodAttachment::default()
         };
         self.linux.adopt(&pod.pod_uid, address);
-        self.call(|linux| async move { linux.attach(&pod).await })
-            .unwrap();
+        self.call(|linux| async move { linux.attach(&pod).await }).unwrap();
     }
 
     pub fn path_to(&self, other: &Self) -> Path {
@@ -223,11 +214,7 @@ impl Connection {
 
 /// Checks that one node's pod reaches another's in both families, under its own address.
 pub fn assert_reaches(client: &Node, server: &Node) {
-    for (from, to) in client
-        .pod_addresses()
-        .into_iter()
-        .zip(server.pod_addresses())
-    {
+    for (from, to) in client.pod_addresses().into_iter().zip(server.pod_addresses()) {
         let connection = Connection::open(&client.pod, &server.pod, to);
         assert_eq!(connection.source(), from);
         connection.transfer();

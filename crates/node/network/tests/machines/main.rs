@@ -38,9 +38,7 @@ impl Machine {
     fn connect(&self, router: &Self, subnet: &str) {
         let (own, other) = (&self.0, &router.0);
         let far = format!("to-{}", own.rsplit('-').next().unwrap());
-        ip(&format!(
-            "-n {own} link add eth0 type veth peer name {far} netns {other}"
-        ));
+        ip(&format!("-n {own} link add eth0 type veth peer name {far} netns {other}"));
         ip(&format!("-n {own} addr add {subnet}.2/24 dev eth0"));
         ip(&format!("-n {other} addr add {subnet}.1/24 dev {far}"));
         ip(&format!("-n {own} link set eth0 up"));
@@ -62,9 +60,7 @@ type Work<T> = std::thread::JoinHandle<T>;
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        let _ = Command::new("ip")
-            .args(["netns", "delete", &self.0])
-            .status();
+        let _ = Command::new("ip").args(["netns", "delete", &self.0]).status();
     }
 }
 
@@ -73,10 +69,7 @@ fn ip(arguments: &str) {
 }
 
 fn must(program: &str, arguments: &str) {
-    let output = Command::new(program)
-        .args(arguments.split(' '))
-        .output()
-        .unwrap();
+    let output = Command::new(program).args(arguments.split(' ')).output().unwrap();
     assert!(output.status.success(), "{program} {arguments}: {output:?}");
 }
 
@@ -147,10 +140,7 @@ fn pods_are_reachable_across_a_router() {
 
 /// The network of a node without peers.
 fn alone() -> NodeNetwork {
-    NodeNetwork {
-        peers: Vec::new(),
-        ..network(1, [192, 0, 2, 2], 2, [192, 0, 2, 3])
-    }
+    NodeNetwork { peers: Vec::new(), ..network(1, [192, 0, 2, 2], 2, [192, 0, 2, 3]) }
 }
 
 fn table() -> String {
@@ -215,9 +205,7 @@ fn pods_cannot_bypass_the_node_on_the_bridge() {
     let pod = &first.0;
     // A pod that knows its neighbour's hardware address can try to bypass the gateway.
     let past_the_node = |words| {
-        ip(&format!(
-            "-n {pod} neigh replace 10.244.1.3 lladdr 0a:58:0a:f4:01:03 dev eth0"
-        ));
+        ip(&format!("-n {pod} neigh replace 10.244.1.3 lladdr 0a:58:0a:f4:01:03 dev eth0"));
         ip(&format!("-n {pod} route add 10.244.1.3 dev eth0"));
         send(words);
         ip(&format!("-n {pod} route delete 10.244.1.3 dev eth0"));

@@ -22,26 +22,15 @@ fn the_default_works_where_foreign_sources_are_dropped_and_follows_a_new_address
     switch.drop_foreign_sources();
     let (machines, [mut first, second]) = pair(&switch, [Backend::default(), Backend::Routes]);
     configure_all(&[&first, &second]);
-    assert_eq!(
-        (first.path_to(&second), second.path_to(&first)),
-        (Path::Vxlan, Path::Vxlan)
-    );
+    assert_eq!((first.path_to(&second), second.path_to(&first)), (Path::Vxlan, Path::Vxlan));
     assert_eq!(first.linux.problems(), [""; 0]);
     assert_reaches(&first, &second);
     for address in second.pod_addresses() {
         Connection::open(&machines[0], &second.pod, address).transfer();
     }
     let listener = listen(&second.pod, "10.244.2.2");
-    send(
-        &machines[0],
-        "192.0.2.1",
-        "10.244.2.2",
-        "bound to the node's address",
-    );
-    assert_eq!(
-        listener.recv_from(&mut [0; 64]).unwrap().1.ip().to_string(),
-        "10.244.1.0"
-    );
+    send(&machines[0], "192.0.2.1", "10.244.2.2", "bound to the node's address");
+    assert_eq!(listener.recv_from(&mut [0; 64]).unwrap().1.ip().to_string(), "10.244.1.0");
 
     let connection = Connection::open(&first.pod, &second.pod, second.pod_addresses()[0]);
     machines[0].output("ip address delete 192.0.2.1/24 dev eth0");
@@ -55,10 +44,7 @@ fn the_default_works_where_foreign_sources_are_dropped_and_follows_a_new_address
 fn connections_survive_each_step_of_an_upgrade_from_routes() {
     let switch = Switch::new("upgrade");
     let (machines, [mut first, mut second]) = pair(&switch, [Backend::Vxlan; 2]);
-    let silent = |node: &Node| Peer {
-        announcement: None,
-        ..node.peer()
-    };
+    let silent = |node: &Node| Peer { announcement: None, ..node.peer() };
     first.configure(&[silent(&second)]);
     second.configure(&[silent(&first)]);
     for (machine, node) in machines.iter().zip([&first, &second]) {
@@ -75,25 +61,15 @@ fn connections_survive_each_step_of_an_upgrade_from_routes() {
 
     first.restart(Backend::Vxlan);
     first.configure(&[silent(&second)]);
-    assert_eq!(
-        (first.path_to(&second), first.pod.mtu("eth0")),
-        (Path::Route, 1500)
-    );
+    assert_eq!((first.path_to(&second), first.pod.mtu("eth0")), (Path::Route, 1500));
     check();
     // The first node sees the second one's announcement before that has been configured.
     second.restart(Backend::Vxlan);
     first.configure(&[second.peer()]);
-    assert_eq!(
-        (first.path_to(&second), first.pod.mtu("eth0")),
-        (Path::Vxlan, 1450)
-    );
+    assert_eq!((first.path_to(&second), first.pod.mtu("eth0")), (Path::Vxlan, 1450));
     check();
     second.try_configure(&[first.peer()]).unwrap();
-    assert_eq!(
-        second.pod.mtu("eth0"),
-        1500,
-        "the pod has not been adopted yet"
-    );
+    assert_eq!(second.pod.mtu("eth0"), 1500, "the pod has not been adopted yet");
     check();
     second.configure(&[first.peer()]);
     assert_eq!(second.pod.mtu("eth0"), 1450);
@@ -151,26 +127,16 @@ fn nodes_that_share_a_machine_each_have_a_tunnel() {
     let (machines, [first, second]) = pair(&switch, [Backend::Vxlan; 2]);
     let third = Node::new(&machines[0], 1, 3, Backend::Vxlan);
     configure_all(&[&first, &second, &third]);
-    assert_eq!(
-        (first.path_to(&third), third.path_to(&second)),
-        (Path::Local, Path::Vxlan)
-    );
+    assert_eq!((first.path_to(&third), third.path_to(&second)), (Path::Local, Path::Vxlan));
     for (client, server) in [(&first, &second), (&second, &third), (&third, &first)] {
         assert_reaches(client, server);
     }
-    first
-        .call(|linux| async move { linux.cleanup().await })
-        .unwrap();
+    first.call(|linux| async move { linux.cleanup().await }).unwrap();
     assert_reaches(&third, &second);
-    third
-        .call(|linux| async move { linux.cleanup().await })
-        .unwrap();
+    third.call(|linux| async move { linux.cleanup().await }).unwrap();
     for family in ["-4", "-6"] {
         let rules = machines[0].output(&format!("ip {family} rule"));
-        assert!(
-            !rules.contains("3999:") && !rules.contains(" to "),
-            "{rules}"
-        );
+        assert!(!rules.contains("3999:") && !rules.contains(" to "), "{rules}");
         let routes = machines[0].output(&format!("ip {family} route show table all"));
         assert!(!routes.contains("proto 107"), "{routes}");
     }
@@ -188,22 +154,13 @@ fn wireguard_connects_or_blocks_but_never_sends_clear_text() {
         assert_eq!(second.path_to(&first), Path::WireGuard { port: 8473 });
         assert_reaches(&first, &second);
     } else {
-        assert!(
-            matches!(configured, Err(Error::NoWireGuard)),
-            "{configured:?}"
-        );
-        assert_eq!(
-            second.path_to(&first),
-            Path::Blocked(Obstacle::NoWireGuardHere)
-        );
+        assert!(matches!(configured, Err(Error::NoWireGuard)), "{configured:?}");
+        assert_eq!(second.path_to(&first), Path::Blocked(Obstacle::NoWireGuardHere));
     }
 
     // The peer has no key, and believes that routes will do.
     let own = first.peer();
-    let routes = Announcement {
-        backend: Backend::Routes,
-        ..own.announcement.unwrap()
-    };
+    let routes = Announcement { backend: Backend::Routes, ..own.announcement.unwrap() };
     let (mut keyless, mut willing) = (second.peer(), own);
     (keyless.announcement, willing.announcement) = (None, Some(routes));
     drop(first.try_configure(&[keyless]));
@@ -212,10 +169,7 @@ fn wireguard_connects_or_blocks_but_never_sends_clear_text() {
     assert!(first.linux.problems()[0].contains("192.0.2.2 are unreachable: WireGuard is required"));
     for address in ["10.244.2.2", "10.244.77.2", "fd00:0:0:2::2"] {
         let dial = move || TcpStream::connect((address, PORT)).unwrap_err().kind();
-        assert_eq!(
-            machines[0].run(dial).join().unwrap(),
-            ErrorKind::HostUnreachable
-        );
+        assert_eq!(machines[0].run(dial).join().unwrap(), ErrorKind::HostUnreachable);
     }
     let listener = listen(&machines[0], "0.0.0.0");
     send(&second.pod, "10.244.2.2", "10.244.1.1", "in clear text");
@@ -232,12 +186,7 @@ fn only_nodes_can_send_into_the_vxlan_tunnel() {
     let removed = Node::new(&other_machine, 3, 3, Backend::Vxlan);
     removed.configure(&[first.peer()]);
     let listener = listen(&machines[0], "0.0.0.0");
-    send(
-        &removed.pod,
-        "10.244.3.2",
-        "10.244.1.1",
-        "through the tunnel",
-    );
+    send(&removed.pod, "10.244.3.2", "10.244.1.1", "through the tunnel");
     send(&removed.pod, "10.244.3.2", "192.0.2.1", "to the machine");
     assert_eq!(receive(&listener), "to the machine");
     first.configure(&[second.peer(), removed.peer()]);
@@ -292,13 +241,8 @@ fn firewalls_that_drop_by_default_are_opened_and_restored() {
     Connection::open_at(&outside, "192.0.2.1:30000".parse().unwrap(), &listener).transfer();
 
     first.configure(&[]);
-    assert!(
-        !rules().concat().contains("8472"),
-        "a single machine has no open port"
-    );
-    first
-        .call(|linux| async move { linux.cleanup().await })
-        .unwrap();
+    assert!(!rules().concat().contains("8472"), "a single machine has no open port");
+    first.call(|linux| async move { linux.cleanup().await }).unwrap();
     assert_eq!(rules(), before);
     assert!(!machines[0].output("nft list tables").contains("kontiki"));
     assert!(!machines[0].output("ip link").contains(&first.hash()));

@@ -60,9 +60,7 @@ fn probe_finds_another_user_of_the_address_but_not_this_machine() {
 
     // The switch returns the first machine's own frames to it, before the second one's probe.
     let switch = first.0.strip_suffix('1').unwrap();
-    ip(&format!(
-        "-n {switch} link set port1 type bridge_slave hairpin on"
-    ));
+    ip(&format!("-n {switch} link set port1 type bridge_slave hairpin on"));
     first_arp.receive(&at_first).unwrap();
     first_arp.announce(&at_first).unwrap();
     let heard = until(|| {

@@ -105,9 +105,8 @@ pub fn mounts_images(api_version: &str) -> bool {
 
 /// Whether the major and minor numbers of a version are at least `least`.
 fn is_at_least(version: &str, least: (u32, u32)) -> bool {
-    let mut numbers = version
-        .split(|c: char| !c.is_ascii_digit())
-        .map(|part| part.parse::<u32>().unwrap_or(0));
+    let mut numbers =
+        version.split(|c: char| !c.is_ascii_digit()).map(|part| part.parse::<u32>().unwrap_or(0));
     let mut number = || numbers.next().unwrap_or(0);
     (number(), number()) >= least
 }
@@ -163,10 +162,7 @@ const CONTAINERD: (&str, &str) = ("/run/containerd/containerd.sock", "/var/lib/c
 fn root_dir(found: &SystemInfo) -> String {
     let mut status = found.driver_status.iter().flatten().flatten();
     let is_by_containerd = status.any(|word| word == "io.containerd.snapshotter.v1");
-    let address = found
-        .containerd
-        .as_ref()
-        .and_then(|it| it.address.as_deref());
+    let address = found.containerd.as_ref().and_then(|it| it.address.as_deref());
     let (socket, dir) = CONTAINERD;
     if is_by_containerd && address == Some(socket) {
         dir.to_owned()
@@ -194,9 +190,7 @@ fn recursive_read_only(found: &SystemInfo) -> BTreeSet<String> {
     let can = |runtime: &Runtime| {
         let features = runtime.status.as_ref().and_then(|it| it.get(FEATURES));
         let features: Option<Value> = features.and_then(|it| serde_json::from_str(it).ok());
-        let options = features
-            .as_ref()
-            .and_then(|it| it["mountOptions"].as_array());
+        let options = features.as_ref().and_then(|it| it["mountOptions"].as_array());
         options.is_some_and(|options| options.iter().any(|option| option == "rro"))
     };
     let runtimes = found.runtimes.iter().flatten();
@@ -215,10 +209,7 @@ pub fn info(found: SystemInfo) -> Info {
         runtimes: runtimes(&found),
         recursive_read_only: recursive_read_only(&found),
         version: format!("docker://{}", found.server_version.unwrap_or_default()),
-        cgroup_driver: found
-            .cgroup_driver
-            .map(|driver| driver.to_string())
-            .unwrap_or_default(),
+        cgroup_driver: found.cgroup_driver.map(|driver| driver.to_string()).unwrap_or_default(),
         os_image: found.operating_system.unwrap_or_default(),
         kernel_version: found.kernel_version.unwrap_or_default(),
     }
@@ -234,11 +225,7 @@ pub fn event(message: EventMessage) -> Option<Event> {
     };
     let actor = message.actor?;
     let pod_uid = actor.attributes?.remove(labels::POD_UID)?;
-    Some(Event {
-        id: actor.id?,
-        pod_uid,
-        kind,
-    })
+    Some(Event { id: actor.id?, pod_uid, kind })
 }
 
 /// Docker's zero time (year 1) and garbage are 0.
@@ -280,10 +267,7 @@ mod tests {
 
     #[test]
     fn dockers_times_become_unix_milliseconds() {
-        assert_eq!(
-            unix_ms(Some("2026-11-22T17:12:47.847664457Z")),
-            1_795_367_567_847
-        );
+        assert_eq!(unix_ms(Some("2026-11-22T17:12:47.847664457Z")), 1_795_367_567_847);
         assert_eq!(unix_ms(Some("0001-01-01T00:00:00Z")), 0);
     }
 
@@ -301,11 +285,7 @@ mod tests {
             "total_inactive_file": 10, "total_rss": 60, "total_cache": 30, "rss": 1, "cache": 1}));
         let second = used(serde_json::json!({"inactive_file": 10, "anon": 60, "file": 30}));
         assert_eq!(first, second);
-        let throttling = Throttling {
-            periods: 9,
-            throttled_periods: 3,
-            throttled_ns: 700,
-        };
+        let throttling = Throttling { periods: 9, throttled_periods: 3, throttled_ns: 700 };
         assert_eq!(first.working_set_bytes, 90);
         assert_eq!(first.throttling, throttling);
         assert_eq!((first.rss_bytes, first.cache_bytes), (60, 30));
@@ -321,10 +301,7 @@ mod tests {
         };
         let (driver, (socket, dir)) = ("io.containerd.snapshotter.v1", CONTAINERD);
         assert_eq!(root(driver, socket), dir);
-        assert_eq!(
-            root(driver, "/run/docker/containerd/containerd.sock"),
-            "/data"
-        );
+        assert_eq!(root(driver, "/run/docker/containerd/containerd.sock"), "/data");
         assert_eq!(root("none", socket), "/data");
     }
 
@@ -368,10 +345,7 @@ mod tests {
             "Status": "created", "Error": "no such file or directory", "ExitCode": 127,
             "StartedAt": "0001-01-01T00:00:00Z", "FinishedAt": "0001-01-01T00:00:00Z"}});
         let found = container(serde_json::from_value(found).unwrap());
-        let ContainerState::Exited {
-            code, finished_ms, ..
-        } = found.state
-        else {
+        let ContainerState::Exited { code, finished_ms, .. } = found.state else {
             panic!("{:?}", found.state)
         };
         assert_eq!((code, finished_ms), (127, found.created_ms));

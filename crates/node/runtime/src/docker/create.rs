@@ -23,11 +23,7 @@ pub fn body(spec: &ContainerSpec, defaults: &Defaults) -> ContainerCreateBody {
     for (name, (soft, hard)) in super::ulimits::granted(spec, defaults.open_files) {
         let limits = host_config.ulimits.get_or_insert_default();
         limits.retain(|limit| limit.name.as_ref() != Some(&name));
-        limits.push(ResourcesUlimits {
-            name: Some(name),
-            soft: Some(soft),
-            hard: Some(hard),
-        });
+        limits.push(ResourcesUlimits { name: Some(name), soft: Some(soft), hard: Some(hard) });
     }
     if defaults.has_selinux {
         relabel(spec, &mut host_config);
@@ -230,35 +226,19 @@ mod tests {
                 propagation: "",
             });
             let options = made.bind_options.unwrap();
-            (
-                options.read_only_non_recursive,
-                options.read_only_force_recursive,
-            )
+            (options.read_only_non_recursive, options.read_only_force_recursive)
         };
         assert_eq!(options(false, RecursiveReadOnly::Disabled), (None, None));
-        assert_eq!(
-            options(true, RecursiveReadOnly::Disabled),
-            (Some(true), None)
-        );
+        assert_eq!(options(true, RecursiveReadOnly::Disabled), (Some(true), None));
         assert_eq!(options(true, RecursiveReadOnly::IfPossible), (None, None));
-        assert_eq!(
-            options(true, RecursiveReadOnly::Enabled),
-            (None, Some(true))
-        );
+        assert_eq!(options(true, RecursiveReadOnly::Enabled), (None, Some(true)));
     }
 
     #[test]
     fn engine_configuration_does_not_decide() {
-        let defaults = Defaults {
-            open_files: 4096,
-            has_cgroup_v2: true,
-            ..Defaults::default()
-        };
+        let defaults = Defaults { open_files: 4096, has_cgroup_v2: true, ..Defaults::default() };
         let config = |privileged| {
-            let spec = ContainerSpec {
-                privileged,
-                ..ContainerSpec::default()
-            };
+            let spec = ContainerSpec { privileged, ..ContainerSpec::default() };
             json!(body(&spec, &defaults).host_config)
         };
         for (field, expected) in [
@@ -266,10 +246,7 @@ mod tests {
             ("UsernsMode", json!("host")),
             ("CgroupnsMode", json!("private")),
             ("SecurityOpt", json!(["no-new-privileges=false"])),
-            (
-                "Ulimits",
-                json!([{"Name": "nofile", "Soft": 4096, "Hard": 4096}]),
-            ),
+            ("Ulimits", json!([{"Name": "nofile", "Soft": 4096, "Hard": 4096}])),
         ] {
             assert_eq!(config(false)[field], expected, "{field}");
         }
@@ -297,18 +274,12 @@ mod tests {
             ..ContainerSpec::default()
         };
         let config = |has_selinux| {
-            let defaults = Defaults {
-                has_selinux,
-                ..Defaults::default()
-            };
+            let defaults = Defaults { has_selinux, ..Defaults::default() };
             body(&spec, &defaults).host_config.unwrap()
         };
         let with = config(true);
         assert_eq!(with.security_opt.unwrap()[1], "label=level:s0:c1,c2");
-        assert_eq!(
-            with.binds.unwrap(),
-            ["/data:/a:ro,Z", "/data:/b:rw,Z,rslave"]
-        );
+        assert_eq!(with.binds.unwrap(), ["/data:/a:ro,Z", "/data:/b:rw,Z,rslave"]);
         let others = with.mounts.into_iter().flatten().flat_map(|it| it.target);
         assert_eq!(others.collect::<Vec<_>>(), ["/c:d", "/host"]);
         assert_eq!(config(false).mounts.unwrap().len(), 4);
@@ -324,18 +295,13 @@ mod tests {
 
     #[test]
     fn update_omits_an_absent_memory_limit() {
-        let resources = ContainerResources {
-            cpu_shares: Some(512),
-            ..ContainerResources::default()
-        };
+        let resources =
+            ContainerResources { cpu_shares: Some(512), ..ContainerResources::default() };
         let changed = update(resources);
         assert_eq!(changed.cpu_shares, Some(512));
         assert_eq!(changed.cpu_quota, Some(-1));
         assert_eq!((changed.memory, changed.memory_swap), (None, None));
-        let limited = update(ContainerResources {
-            memory_bytes: Some(64 << 20),
-            ..resources
-        });
+        let limited = update(ContainerResources { memory_bytes: Some(64 << 20), ..resources });
         assert_eq!(limited.memory, limited.memory_swap);
         assert_eq!(limited.memory, Some(64 << 20));
     }

@@ -128,10 +128,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("engine.sock");
         let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
-        let defaults = Defaults {
-            open_files: u64::MAX,
-            ..Defaults::default()
-        };
+        let defaults = Defaults { open_files: u64::MAX, ..Defaults::default() };
         let limited = defaults.within_engine_limits(socket.to_str().unwrap());
         let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
         assert_eq!(limited.await.open_files, hard);

@@ -32,28 +32,17 @@ const STDERR: u8 = 2;
 /// Opens the streams at an API path. `is_raw` is for a terminal, whose output is not framed.
 pub(super) async fn open(socket: &str, path: &str, body: String, is_raw: bool) -> Result<Streams> {
     let switched = tokio::time::timeout(UPGRADE_TIMEOUT, upgrade(socket, path, body)).await;
-    let (stream, early) = switched.unwrap_or_else(|_| {
-        Err(Error::Unreachable(
-            "the engine did not respond in time".into(),
-        ))
-    })?;
+    let (stream, early) = switched
+        .unwrap_or_else(|_| Err(Error::Unreachable("the engine did not respond in time".into())))?;
     let (read, write) = stream.into_split();
-    let reader = Reader {
-        read,
-        buffer: BytesMut::from(&*early),
-        demux: (!is_raw).then(Demux::default),
-    };
-    Ok(Streams {
-        input: Box::new(write),
-        output: reader.into_stream(),
-    })
+    let reader =
+        Reader { read, buffer: BytesMut::from(&*early), demux: (!is_raw).then(Demux::default) };
+    Ok(Streams { input: Box::new(write), output: reader.into_stream() })
 }
 
 async fn upgrade(socket: &str, path: &str, body: String) -> Result<(UnixStream, Bytes)> {
     let unreachable = |error: &dyn std::fmt::Display| Error::Unreachable(error.to_string());
-    let stream = UnixStream::connect(socket)
-        .await
-        .map_err(|e| unreachable(&e))?;
+    let stream = UnixStream::connect(socket).await.map_err(|e| unreachable(&e))?;
     let handshake = http1::handshake(TokioIo::new(stream)).await;
     let (mut sender, connection) = handshake.map_err(|e| unreachable(&e))?;
     // The task ends after the upgrade, or after the response that refuses it.
@@ -65,16 +54,11 @@ async fn upgrade(socket: &str, path: &str, body: String) -> Result<(UnixStream, 
         .header(UPGRADE, "tcp")
         .body(Full::new(Bytes::from(body)))
         .map_err(|error| Error::Refused(error.to_string()))?;
-    let response = sender
-        .send_request(request)
-        .await
-        .map_err(|e| unreachable(&e))?;
+    let response = sender.send_request(request).await.map_err(|e| unreachable(&e))?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Err(refusal(response).await);
     }
-    let upgraded = hyper::upgrade::on(response)
-        .await
-        .map_err(|e| unreachable(&e))?;
+    let upgraded = hyper::upgrade::on(response).await.map_err(|e| unreachable(&e))?;
     let parts = upgraded
         .downcast::<TokioIo<UnixStream>>()
         .map_err(|_| Error::Unreachable("unexpected type of the upgraded connection".into()))?;
@@ -205,13 +189,7 @@ mod tests {
 
     #[test]
     fn frames_are_demultiplexed_across_reads() {
-        let all = [
-            frame(1, "out"),
-            frame(1, ""),
-            frame(2, "error"),
-            frame(1, "!"),
-        ]
-        .concat();
+        let all = [frame(1, "out"), frame(1, ""), frame(2, "error"), frame(1, "!")].concat();
         for step in 1..all.len() {
             let (mut demux, mut buffer) = (Demux::default(), BytesMut::new());
             let (mut out, mut err) = (Vec::new(), Vec::new());
@@ -224,23 +202,13 @@ mod tests {
                     }
                 }
             }
-            assert_eq!(
-                (&out[..], &err[..]),
-                (&b"out!"[..], &b"error"[..]),
-                "{step}"
-            );
+            assert_eq!((&out[..], &err[..]), (&b"out!"[..], &b"error"[..]), "{step}");
         }
     }
 
     #[tokio::test]
     async fn consecutive_frames_are_merged_in_order() {
-        let all = [
-            frame(1, "o"),
-            frame(1, ""),
-            frame(1, "ut"),
-            frame(2, "error"),
-            frame(1, "!"),
-        ];
+        let all = [frame(1, "o"), frame(1, ""), frame(1, "ut"), frame(2, "error"), frame(1, "!")];
         let output = reader(all.concat(), false).into_stream();
         let pieces: Vec<Output> = output.map(Result::unwrap).collect().await;
         let expected = [

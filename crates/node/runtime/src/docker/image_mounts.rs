@@ -35,9 +35,8 @@ pub fn mounts(images: &[ImageMount]) -> Vec<Mount> {
             typ: Some(MountType::IMAGE),
             source: Some(source.to_owned()),
             target: Some(image.target.clone()),
-            image_options: (!image.sub_path.is_empty()).then(|| MountImageOptions {
-                subpath: Some(image.sub_path.clone()),
-            }),
+            image_options: (!image.sub_path.is_empty())
+                .then(|| MountImageOptions { subpath: Some(image.sub_path.clone()) }),
             ..Mount::default()
         });
     }
@@ -124,10 +123,7 @@ mod tests {
 
     #[test]
     fn sub_path_is_an_option() {
-        let part = ImageMount {
-            sub_path: "etc".into(),
-            ..mount("/part")
-        };
+        let part = ImageMount { sub_path: "etc".into(), ..mount("/part") };
         let options = mounts(&[part, mount("/a")]).into_iter();
         let sub_paths: Vec<_> = options.map(|it| it.image_options?.subpath).collect();
         assert_eq!(sub_paths, [Some("etc".to_owned()), None]);

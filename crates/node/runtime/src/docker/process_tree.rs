@@ -147,10 +147,7 @@ mod tests {
     }
 
     fn tree(child: &Child, cgroup: &str) -> ProcessTree {
-        ProcessTree {
-            leader: child.id() as i32,
-            cgroup: cgroup.into(),
-        }
+        ProcessTree { leader: child.id() as i32, cgroup: cgroup.into() }
     }
 
     #[test]

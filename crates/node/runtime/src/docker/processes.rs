@@ -147,10 +147,7 @@ impl Docker {
     }
 
     pub(super) async fn exec_resize_inner(&self, exec: &str, size: Size) -> Result<()> {
-        let options = ResizeExecOptions {
-            w: size.width.into(),
-            h: size.height.into(),
-        };
+        let options = ResizeExecOptions { w: size.width.into(), h: size.height.into() };
         let client = self.client(CALL_TIMEOUT).await?;
         Ok(client.resize_exec(exec, options).await?)
     }
@@ -173,10 +170,7 @@ impl Docker {
     }
 
     pub(super) async fn resize_inner(&self, id: &str, size: Size) -> Result<()> {
-        let options = ResizeContainerTTYOptions {
-            w: size.width.into(),
-            h: size.height.into(),
-        };
+        let options = ResizeContainerTTYOptions { w: size.width.into(), h: size.height.into() };
         let client = self.client(CALL_TIMEOUT).await?;
         let resized = client.resize_container_tty(id, options).await;
         Ok(resized?)

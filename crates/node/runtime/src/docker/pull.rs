@@ -96,11 +96,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn silent_or_repetitive_pull_is_given_up() {
         let silent = vec![(61, "", "Pulling from app", 0)];
-        let halfway = vec![
-            (0, "b", "Waiting", 0),
-            (0, "a", "Downloading", 10),
-            (61, "a", "Downloading", 11),
-        ];
+        let halfway =
+            vec![(0, "b", "Waiting", 0), (0, "a", "Downloading", 10), (61, "a", "Downloading", 11)];
         let repetitive = [(1, "a", "Downloading", 10), (1, "b", "Downloading", 20)].repeat(40);
         for script in [silent, halfway, repetitive] {
             assert_eq!(pull(script).await, Err(Error::Stalled(TIMEOUT)));

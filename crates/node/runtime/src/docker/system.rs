@@ -51,11 +51,7 @@ pub struct SystemMount {
 impl SystemContainer {
     fn body(&self) -> ContainerCreateBody {
         let mount = |it: &SystemMount| Mount {
-            typ: Some(if it.source.starts_with('/') {
-                MountType::BIND
-            } else {
-                MountType::VOLUME
-            }),
+            typ: Some(if it.source.starts_with('/') { MountType::BIND } else { MountType::VOLUME }),
             source: Some(it.source.clone()),
             target: Some(it.target.clone()),
             ..Mount::default()
@@ -106,9 +102,7 @@ impl Docker {
             ..CreateContainerOptions::default()
         };
         let client = self.client(CALL_TIMEOUT).await?;
-        client
-            .create_container(Some(options), container.body())
-            .await?;
+        client.create_container(Some(options), container.body()).await?;
         Ok(())
     }
 
@@ -118,13 +112,8 @@ impl Docker {
             path: dir.to_owned(),
             ..UploadToContainerOptions::default()
         };
-        let (client, body) = (
-            self.client(CALL_TIMEOUT).await?,
-            bollard::body_full(archive),
-        );
-        Ok(client
-            .upload_to_container(container, Some(options), body)
-            .await?)
+        let (client, body) = (self.client(CALL_TIMEOUT).await?, bollard::body_full(archive));
+        Ok(client.upload_to_container(container, Some(options), body).await?)
     }
 
     /// Waits until a container has ended, and returns its exit code.
@@ -166,14 +155,9 @@ impl Docker {
             tag: Some(tag.to_owned()),
             ..CreateImageOptions::default()
         };
-        let (client, body) = (
-            self.client(PULL_TIMEOUT).await?,
-            bollard::body_try_stream(files),
-        );
+        let (client, body) = (self.client(PULL_TIMEOUT).await?, bollard::body_try_stream(files));
         let progress = client.create_image(Some(options), Some(body), None);
-        Ok(progress
-            .try_for_each(|_| std::future::ready(Ok(())))
-            .await?)
+        Ok(progress.try_for_each(|_| std::future::ready(Ok(()))).await?)
     }
 
     /// Creates a bridge network unless it exists.
@@ -221,12 +205,7 @@ impl Docker {
     pub async fn remove_volume(&self, name: &str) -> Result<()> {
         // Deleting many files takes long.
         let client = self.client(PULL_TIMEOUT).await?;
-        if_found(
-            client
-                .remove_volume(name, None::<RemoveVolumeOptions>)
-                .await,
-        )
-        .map(drop)
+        if_found(client.remove_volume(name, None::<RemoveVolumeOptions>).await).map(drop)
     }
 }
 
@@ -244,10 +223,8 @@ mod tests {
 
     #[test]
     fn published_port_is_only_open_at_localhost_and_only_agents_get_rights() {
-        let mut container = SystemContainer {
-            published_port: Some(80),
-            ..SystemContainer::default()
-        };
+        let mut container =
+            SystemContainer { published_port: Some(80), ..SystemContainer::default() };
         let config = container.body().host_config.unwrap();
         let bindings = config.port_bindings.unwrap().remove("80/tcp").flatten();
         assert_eq!(bindings.unwrap()[0].host_ip.as_deref(), Some("127.0.0.1"));

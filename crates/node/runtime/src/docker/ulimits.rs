@@ -9,9 +9,7 @@ use crate::ContainerSpec;
 /// The soft and hard limits to set; -1 for none. `open_files` is the limit that containers get by default, or 0.
 pub(super) fn granted(spec: &ContainerSpec, open_files: u64) -> BTreeMap<String, (i64, i64)> {
     let limits = spec.ulimits.iter();
-    limits
-        .map(|(name, wanted)| (name.clone(), allowed(spec, name, *wanted, open_files)))
-        .collect()
+    limits.map(|(name, wanted)| (name.clone(), allowed(spec, name, *wanted, open_files))).collect()
 }
 
 fn allowed(spec: &ContainerSpec, name: &str, wanted: (i64, i64), open_files: u64) -> (i64, i64) {
@@ -34,10 +32,7 @@ fn allowed(spec: &ContainerSpec, name: &str, wanted: (i64, i64), open_files: u64
 }
 
 fn has(spec: &ContainerSpec, capability: &str) -> bool {
-    let is_added = spec
-        .cap_add
-        .iter()
-        .any(|it| it == capability || it == "ALL");
+    let is_added = spec.cap_add.iter().any(|it| it == capability || it == "ALL");
     spec.privileged || is_added && spec.cap_drop.iter().all(|it| it != capability)
 }
 
@@ -48,10 +43,8 @@ mod tests {
     #[test]
     fn only_a_capability_raises_a_limit_above_the_nodes() {
         let limit = |capability: &str, name: &str, wanted: (i64, i64)| {
-            let spec = ContainerSpec {
-                cap_add: vec![capability.to_owned()],
-                ..ContainerSpec::default()
-            };
+            let spec =
+                ContainerSpec { cap_add: vec![capability.to_owned()], ..ContainerSpec::default() };
             allowed(&spec, name, wanted, 1000)
         };
         assert_eq!(limit("CHOWN", "nofile", (10, 20)), (10, 20));

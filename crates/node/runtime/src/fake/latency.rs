@@ -22,10 +22,7 @@ impl Default for Latency {
 impl Latency {
     /// Starting or stopping a container takes between 40% and 160% of `mean`.
     pub fn new(mean: Duration, seed: u64) -> Self {
-        Self {
-            mean,
-            random: SeededRandom::new(seed),
-        }
+        Self { mean, random: SeededRandom::new(seed) }
     }
 
     pub(super) fn is_instant(&self) -> bool {
@@ -63,11 +60,8 @@ mod tests {
         let step = Duration::from_millis(100);
         let mut times = Vec::new();
         for seed in [1, 1, 2] {
-            let engine = Fake::with_pace(
-                SystemClock::shared(),
-                exit_if_once,
-                Latency::new(step, seed),
-            );
+            let engine =
+                Fake::with_pace(SystemClock::shared(), exit_if_once, Latency::new(step, seed));
             let begun = Instant::now();
             assert!(engine.image("web").await.unwrap().is_none());
             engine.pull("web", None).await.unwrap();

@@ -36,10 +36,8 @@ pub(crate) struct Files {
 
 /// Opens or creates the data directory of a replica.
 pub(crate) fn open(config: &Config) -> Result<(Disk, DataDir), StartError> {
-    let identity = Identity {
-        cluster_id: config.cluster_id.clone(),
-        replica_id: config.replica_id,
-    };
+    let identity =
+        Identity { cluster_id: config.cluster_id.clone(), replica_id: config.replica_id };
     let open_dir = || {
         let encryptor = Encryptor::open(&config.encryption)?;
         let dir = DataDir::open(&config.data_dir, &identity)?.with_encryptor(encryptor);
@@ -182,9 +180,7 @@ impl StateStorage for Files {
     }
 
     fn install_snapshot(&self, snapshot: &Snapshot) -> io::Result<(Meta, Vec<Object>)> {
-        self.state
-            .install(directory(snapshot)?)
-            .map_err(io::Error::other)
+        self.state.install(directory(snapshot)?).map_err(io::Error::other)
     }
 
     fn close(&self) {

@@ -97,10 +97,8 @@ async fn release_lease(replica: &Replica, term: Term) {
     }
     // A request to transfer leadership to the leader itself has just one effect: it ends the lease.
     let release = TransferLeaderRequest::<TypeConfig>::new(vote, replica.config.replica_id, None);
-    let request = Request {
-        kind: RequestKind::TransferLeader,
-        payload: types::encode(&release).into(),
-    };
+    let request =
+        Request { kind: RequestKind::TransferLeader, payload: types::encode(&release).into() };
     broadcast(replica, &request).count().await;
 }
 

@@ -43,11 +43,7 @@ struct State {
 
 impl PreVotes {
     pub(crate) fn new(id: ReplicaId, election_min: Duration) -> Self {
-        Self {
-            id,
-            election_min,
-            state: Mutex::default(),
-        }
+        Self { id, election_min, state: Mutex::default() }
     }
 
     /// Measures a write of this replica's vote.

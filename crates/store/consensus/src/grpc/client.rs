@@ -145,10 +145,7 @@ impl Transport for Client {
             RequestKind::Propose | RequestKind::ChangeMembership => Traffic::Bulk,
             _ => Traffic::Raft,
         };
-        let Connection {
-            mut client,
-            exchange,
-        } = self.connection(to, traffic);
+        let Connection { mut client, exchange } = self.connection(to, traffic);
         let sum = crc32fast::hash(&request.payload);
         let message = proto::PeerRequest {
             kind: kind_to_proto(request.kind).into(),
@@ -180,9 +177,7 @@ impl Transport for Client {
         let request = self.with_format(AppendStream(requests));
         async move {
             let responses = client.stream_append(request).await;
-            let responses = responses
-                .map_err(|status| transport_error(&status))?
-                .into_inner();
+            let responses = responses.map_err(|status| transport_error(&status))?.into_inner();
             let payloads = responses.map(|response| match response {
                 Ok(response) => Ok(response.payload),
                 Err(status) => Err(transport_error(&status)),
@@ -203,21 +198,12 @@ impl Transport for Client {
         let mut client = self.client(to, Traffic::Bulk);
         let (error_sender, mut local_error) = tokio::sync::mpsc::channel::<String>(1);
         let manifest = snapshot.manifest().encode().into();
-        let header = Part::Header(proto::SnapshotHeader {
-            vote,
-            manifest,
-            keyring,
-        });
+        let header = Part::Header(proto::SnapshotHeader { vote, manifest, keyring });
         let chunks = snapshot.chunks().map_while(move |chunk| match chunk {
             Ok((file, offset, data)) => {
                 let sum = crc32fast::hash(&data);
                 let data = Bytes::from(data);
-                Some(Part::Chunk(proto::SnapshotChunk {
-                    file,
-                    offset,
-                    data,
-                    sum,
-                }))
+                Some(Part::Chunk(proto::SnapshotChunk { file, offset, data, sum }))
             }
             Err(error) => {
                 let _ = error_sender.try_send(error.to_string());
@@ -230,9 +216,7 @@ impl Transport for Client {
         async move {
             let response = timeout(limit, client.install_snapshot(request)).await;
             if let Ok(error) = local_error.try_recv() {
-                return Err(TransportError::Refused(format!(
-                    "cannot read the snapshot: {error}"
-                )));
+                return Err(TransportError::Refused(format!("cannot read the snapshot: {error}")));
             }
             match response {
                 Ok(Ok(response)) => Ok(response.into_inner().payload),
@@ -255,15 +239,10 @@ impl Transport for Client {
         payload: Bytes,
     ) -> BoxFuture<'static, Result<CallStream, CallError>> {
         let mut client = self.client(to, Traffic::Bulk);
-        let request = self.with_metadata(proto::CallRequest {
-            method: method.to_owned(),
-            payload,
-        });
+        let request = self.with_metadata(proto::CallRequest { method: method.to_owned(), payload });
         async move {
             let responses = client.call(request).await;
-            let responses = responses
-                .map_err(|status| call_error(method, &status))?
-                .into_inner();
+            let responses = responses.map_err(|status| call_error(method, &status))?.into_inner();
             let payloads = responses.map(move |response| match response {
                 Ok(response) => Ok(response.payload),
                 Err(status) => Err(call_error(method, &status)),
@@ -296,9 +275,7 @@ fn channel(to: &Peer, keys: Arc<Keys>) -> Channel {
         async move {
             let connecting = connect(&endpoint, id, tls);
             let timed_out = |_| NotConnected(format!("{endpoint}: timed out connecting"));
-            timeout(CONNECT_TIMEOUT, connecting)
-                .await
-                .map_err(timed_out)?
+            timeout(CONNECT_TIMEOUT, connecting).await.map_err(timed_out)?
         }
     });
     Endpoint::from_static("http://kontiki-peer")
@@ -317,20 +294,13 @@ async fn connect(
     tls: TlsConnector,
 ) -> Result<TokioIo<tokio_rustls::client::TlsStream<TcpStream>>, NotConnected> {
     let failed = |error: &dyn std::fmt::Display| NotConnected(format!("{endpoint}: {error}"));
-    let tcp = TcpStream::connect(endpoint)
-        .await
-        .map_err(|error| failed(&error))?;
+    let tcp = TcpStream::connect(endpoint).await.map_err(|error| failed(&error))?;
     tcp.set_nodelay(true).map_err(|error| failed(&error))?;
-    let stream = tls
-        .connect(tls::server_name(), tcp)
-        .await
-        .map_err(|error| failed(&error))?;
+    let stream = tls.connect(tls::server_name(), tcp).await.map_err(|error| failed(&error))?;
     let found = tls::identity(stream.get_ref().1.peer_certificates());
     let found = found.map_err(|error| failed(&error))?;
     if found != id {
-        return Err(failed(&format!(
-            "expected replica {id}, but found replica {found}"
-        )));
+        return Err(failed(&format!("expected replica {id}, but found replica {found}")));
     }
     Ok(TokioIo::new(stream))
 }

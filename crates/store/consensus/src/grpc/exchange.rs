@@ -38,11 +38,7 @@ impl Exchange {
     /// The stream is opened lazily, by the first request.
     pub(super) fn new(peer: PeerClient, cluster_id: MetadataValue<Ascii>) -> Self {
         let (questions, waiting) = mpsc::channel(MAX_IN_FLIGHT);
-        let multiplexer = Multiplexer {
-            peer,
-            cluster_id,
-            waiting,
-        };
+        let multiplexer = Multiplexer { peer, cluster_id, waiting };
         spawn(TaskKind::Peer, multiplexer.run());
         Self(questions)
     }
@@ -80,8 +76,7 @@ impl Multiplexer {
             let opening = super::request(ReceiverStream::new(body), &self.cluster_id);
             match self.peer.exchange(opening).await {
                 Ok(responses) => {
-                    self.run_stream(pending, &messages, responses.into_inner())
-                        .await;
+                    self.run_stream(pending, &messages, responses.into_inner()).await;
                 }
                 Err(status) if status.code() == Code::Unimplemented => {
                     for pending in self.drain_queue(pending) {
@@ -238,11 +233,7 @@ mod tests {
         let proto::ExchangeRequest { number, request } = message?;
         let payload = request.unwrap_or_default().payload;
         let refusal = payload.is_empty().then(|| "empty payload".to_owned());
-        Ok(proto::ExchangeResponse {
-            number,
-            payload,
-            refusal,
-        })
+        Ok(proto::ExchangeResponse { number, payload, refusal })
     }
 
     async fn exchange_with(peer: Peer) -> Exchange {
@@ -284,10 +275,7 @@ mod tests {
 
     #[tokio::test]
     async fn rejection_affects_one_request_and_unsent_requests_are_reported() {
-        let exchange = exchange_with(Peer {
-            supports_streams: true,
-        })
-        .await;
+        let exchange = exchange_with(Peer { supports_streams: true }).await;
         let (refused, accepted) = tokio::join!(
             exchange.clone().send(propose(""), TIMEOUT),
             exchange.clone().send(propose("a"), TIMEOUT),
@@ -302,9 +290,6 @@ mod tests {
         let client = PeerServiceClient::new(endpoint.connect_lazy());
         let exchange = Exchange::new(client, MetadataValue::from_static("test"));
         let response = exchange.send(propose("a"), TIMEOUT).await;
-        assert!(
-            matches!(response, Err(TransportError::NotSent(_))),
-            "{response:?}"
-        );
+        assert!(matches!(response, Err(TransportError::NotSent(_))), "{response:?}");
     }
 }

@@ -72,10 +72,8 @@ impl Server {
     ) {
         let (accepted, connections) = mpsc::channel(16);
         let inbound = Arc::clone(&self.inbound);
-        let accepting = spawn(
-            TaskKind::Listener,
-            accept(listener, keys, accepted, inbound, stopping.clone()),
-        );
+        let accepting =
+            spawn(TaskKind::Listener, accept(listener, keys, accepted, inbound, stopping.clone()));
         let service = PeerServiceServer::new(self)
             .max_decoding_message_size(limits::RPC_MESSAGE_BYTES)
             .max_encoding_message_size(limits::RPC_MESSAGE_BYTES);
@@ -103,10 +101,7 @@ impl Server {
 
     /// Checks the caller, and prepares the data directory for the format that the caller may send.
     fn caller<T>(&self, request: &Request<T>) -> Result<ReplicaId, Status> {
-        let cluster = request
-            .metadata()
-            .get(CLUSTER)
-            .and_then(|id| id.to_str().ok());
+        let cluster = request.metadata().get(CLUSTER).and_then(|id| id.to_str().ok());
         let foreign = || Status::permission_denied("the caller belongs to another cluster");
         let suffix = cluster.and_then(|id| id.strip_prefix(self.cluster_id.as_str()));
         let suffix = suffix.ok_or_else(foreign)?;
@@ -118,8 +113,7 @@ impl Server {
             raised.map_err(|error| Status::failed_precondition(error.to_string()))?;
         }
         let peer = request.extensions().get::<PeerId>();
-        peer.map(|peer| peer.0)
-            .ok_or_else(|| Status::permission_denied("no peer certificate"))
+        peer.map(|peer| peer.0).ok_or_else(|| Status::permission_denied("no peer certificate"))
     }
 }
 
@@ -155,9 +149,7 @@ impl PeerService for Server {
         let messages = request.into_inner();
         let responses =
             messages.map(move |message| handle_exchange(Arc::clone(&inbound), from, message));
-        Ok(Response::new(
-            responses.buffer_unordered(MAX_IN_FLIGHT).boxed(),
-        ))
+        Ok(Response::new(responses.buffer_unordered(MAX_IN_FLIGHT).boxed()))
     }
 
     async fn stream_append(
@@ -171,13 +163,10 @@ impl PeerService for Server {
             verify_checksum(&payload, sum).map_err(lost)?;
             Ok(payload)
         });
-        let responses = self
-            .inbound
-            .append_stream(from, requests.boxed())
-            .map(|response| {
-                let payload = response.map_err(status)?;
-                Ok(proto::StreamAppendResponse { payload })
-            });
+        let responses = self.inbound.append_stream(from, requests.boxed()).map(|response| {
+            let payload = response.map_err(status)?;
+            Ok(proto::StreamAppendResponse { payload })
+        });
         Ok(Response::new(responses.boxed()))
     }
 
@@ -189,31 +178,17 @@ impl PeerService for Server {
         let mut parts = request.into_inner();
         let first = parts.message().await?.and_then(|message| message.part);
         let Some(Part::Header(header)) = first else {
-            return Err(Status::invalid_argument(
-                "a snapshot must begin with its header",
-            ));
+            return Err(Status::invalid_argument("a snapshot must begin with its header"));
         };
         let path = std::path::Path::new("snapshot");
         let manifest = Manifest::decode(path, &header.manifest)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let chunks = parts.map(|message| match message.map(|message| message.part) {
             Ok(Some(Part::Chunk(chunk))) => {
-                let proto::SnapshotChunk {
-                    file,
-                    offset,
-                    data,
-                    sum,
-                } = chunk;
-                Ok(Chunk {
-                    file,
-                    offset,
-                    data,
-                    sum,
-                })
+                let proto::SnapshotChunk { file, offset, data, sum } = chunk;
+                Ok(Chunk { file, offset, data, sum })
             }
-            Ok(_) => Err(TransportError::Refused(
-                "expected a snapshot chunk".to_owned(),
-            )),
+            Ok(_) => Err(TransportError::Refused("expected a snapshot chunk".to_owned())),
             Err(status) => Err(TransportError::Lost(status.message().to_owned())),
         });
         let installed = self
@@ -230,11 +205,7 @@ impl PeerService for Server {
     ) -> Result<Response<Self::CallStream>, Status> {
         let from = self.caller(&request)?;
         let proto::CallRequest { method, payload } = request.into_inner();
-        let responses = self
-            .inbound
-            .call(from, method, payload)
-            .await
-            .map_err(call_status)?;
+        let responses = self.inbound.call(from, method, payload).await.map_err(call_status)?;
         let responses = responses.map(|response| {
             let payload = response.map_err(call_status)?;
             Ok(proto::CallResponse { payload })
@@ -256,11 +227,7 @@ async fn handle_exchange(
         Err(TransportError::Refused(reason)) => (Bytes::new(), Some(reason)),
         Err(error) => return Err(status(error)),
     };
-    Ok(proto::ExchangeResponse {
-        number,
-        payload,
-        refusal,
-    })
+    Ok(proto::ExchangeResponse { number, payload, refusal })
 }
 
 /// Accepts connections. Each handshake runs in its own task, so that a slow or hostile one does not delay others.
@@ -296,13 +263,7 @@ async fn accept(
                     };
                     let stopped = Some(stopped.boxed());
                     let _ = accepted
-                        .send(Ok(PeerStream {
-                            id,
-                            stream,
-                            stopped,
-                            inbound,
-                            _slot: slot,
-                        }))
+                        .send(Ok(PeerStream { id, stream, stopped, inbound, _slot: slot }))
                         .await;
                 }
                 Ok(Err(error)) => foreign_peers.refused(address, &error),
@@ -355,10 +316,7 @@ impl AsyncRead for PeerStream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<std::io::Result<()>> {
-        let stopped = self
-            .stopped
-            .as_mut()
-            .is_none_or(|stop| stop.poll_unpin(context).is_ready());
+        let stopped = self.stopped.as_mut().is_none_or(|stop| stop.poll_unpin(context).is_ready());
         if stopped {
             self.stopped = None;
             return Poll::Ready(Err(std::io::ErrorKind::ConnectionAborted.into()));

@@ -30,10 +30,7 @@ pub(crate) struct Keys {
 impl Keys {
     pub(crate) fn new(tls: &PeerTls) -> Result<Self, StartError> {
         let (server, client) = configs(tls)?;
-        Ok(Self {
-            server: ArcSwap::from_pointee(server),
-            client: ArcSwap::from_pointee(client),
-        })
+        Ok(Self { server: ArcSwap::from_pointee(server), client: ArcSwap::from_pointee(client) })
     }
 
     /// New connections use the new credentials; open ones are not affected.
@@ -59,25 +56,19 @@ pub(crate) fn server_name() -> ServerName<'static> {
 
 /// Extracts the replica id from a verified certificate chain.
 pub(crate) fn identity(chain: Option<&[CertificateDer<'_>]>) -> io::Result<ReplicaId> {
-    let leaf = chain
-        .and_then(<[_]>::first)
-        .ok_or_else(|| io::Error::other("no peer certificate"))?;
+    let leaf =
+        chain.and_then(<[_]>::first).ok_or_else(|| io::Error::other("no peer certificate"))?;
     let (_, certificate) = X509Certificate::from_der(leaf).map_err(io::Error::other)?;
     let subject = certificate.subject();
     let peer = subject
         .iter_organization()
         .chain(subject.iter_organizational_unit())
         .any(|part| part.as_str() == Ok(ORGANIZATION));
-    let name = subject
-        .iter_common_name()
-        .next()
-        .and_then(|name| name.as_str().ok());
+    let name = subject.iter_common_name().next().and_then(|name| name.as_str().ok());
     let id = name.and_then(|name| name.strip_prefix("replica-")?.parse().ok());
     match id {
         Some(id) if peer => Ok(id),
-        _ => Err(io::Error::other(format!(
-            "{subject} is not a peer certificate"
-        ))),
+        _ => Err(io::Error::other(format!("{subject} is not a peer certificate"))),
     }
 }
 
@@ -85,9 +76,7 @@ fn configs(tls: &PeerTls) -> Result<(ServerConfig, ClientConfig), StartError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = RootCertStore::empty();
     for certificate in certificates(&tls.ca_pem)? {
-        roots
-            .add(certificate)
-            .map_err(|error| unusable("the peers' CA", &error))?;
+        roots.add(certificate).map_err(|error| unusable("the peers' CA", &error))?;
     }
     let roots = Arc::new(roots);
     let chain = certificates(&tls.cert_pem)?;

@@ -20,10 +20,7 @@ struct EmptyDirectories;
 impl StoreBuilder<TypeConfig, RaftLog, Machine, TempDir> for EmptyDirectories {
     async fn build(&self) -> Result<(TempDir, RaftLog, Machine), StorageError<TypeConfig>> {
         let temp = tempfile::tempdir().unwrap();
-        let identity = Identity {
-            cluster_id: "test".to_owned(),
-            replica_id: 0,
-        };
+        let identity = Identity { cluster_id: "test".to_owned(), replica_id: 0 };
         let mut disk = files::load(DataDir::open(temp.path(), &identity).unwrap()).unwrap();
         let pre_votes = Arc::new(PreVotes::new(0, Timing::default().election_min));
         let log = RaftLog::new(Arc::clone(&disk.log), Arc::clone(&disk.state), pre_votes);

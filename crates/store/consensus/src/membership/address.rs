@@ -56,10 +56,7 @@ impl Addresses {
         // Proposal ids begin at a random number.
         let instance = replica.next_id.load(Ordering::Relaxed);
         probe::serve(replica, Arc::clone(&redirects.direct), instance);
-        let addresses = Self {
-            redirects,
-            instance,
-        };
+        let addresses = Self { redirects, instance };
         let serving = addresses.clone();
         probe::handle(replica, ANNOUNCE, move |replica, announcement| {
             let addresses = serving.clone();
@@ -71,19 +68,12 @@ impl Addresses {
     /// Whether any replica reaches this process at `endpoint`. The others are asked too, because a machine behind NAT may be
     /// unable to reach its own public address.
     pub(crate) async fn is_reachable_at(&self, replica: &Replica, endpoint: &str) -> bool {
-        let me = Peer {
-            id: replica.config.replica_id,
-            endpoint: endpoint.to_owned(),
-        };
+        let me = Peer { id: replica.config.replica_id, endpoint: endpoint.to_owned() };
         let others = others(replica);
-        let relayed = others
-            .iter()
-            .map(|other| probe::relayed(&*self.redirects, other, &me));
+        let relayed = others.iter().map(|other| probe::relayed(&*self.redirects, other, &me));
         let (own, relayed) = join(self.probe(&me), join_all(relayed)).await;
         let relayed = relayed.into_iter().flatten().flatten();
-        relayed
-            .chain([own])
-            .any(|probe_result| is_instance(&probe_result, self.instance))
+        relayed.chain([own]).any(|probe_result| is_instance(&probe_result, self.instance))
     }
 
     /// Announces this replica's endpoints. If it turns out to be a copy, it stops voting and campaigning: two replicas under one
@@ -95,16 +85,9 @@ impl Addresses {
         api: &str,
     ) -> Result<(), MoveError> {
         let id = replica.config.replica_id;
-        let node = PeerNode {
-            peer: peer.to_owned(),
-            api: api.to_owned(),
-            ..recorded(replica, id)?
-        };
-        let announcement = Announcement {
-            id,
-            node,
-            instance: self.instance,
-        };
+        let node =
+            PeerNode { peer: peer.to_owned(), api: api.to_owned(), ..recorded(replica, id)? };
+        let announcement = Announcement { id, node, instance: self.instance };
         let result = self.announce_to_all(replica, announcement).await;
         if matches!(result, Err(MoveError::Copy(_))) {
             replica.admitted.store(false, Ordering::Release);
@@ -119,17 +102,12 @@ impl Addresses {
         announcement: Announcement,
     ) -> Result<(), MoveError> {
         let others = others(replica);
-        let announcements = others
-            .iter()
-            .map(|other| self.announce_to(other, &announcement));
+        let announcements = others.iter().map(|other| self.announce_to(other, &announcement));
         let mut responses = join_all(announcements).await;
         // The leader may have joined or moved while this replica was down.
         let unknown_leader = responses.iter().find_map(|response| match response {
             Some(Ok(Accepted::Verified(Some((id, endpoint))))) => {
-                let leader = Peer {
-                    id: *id,
-                    endpoint: endpoint.clone(),
-                };
+                let leader = Peer { id: *id, endpoint: endpoint.clone() };
                 (*id != announcement.id && !others.contains(&leader)).then_some(leader)
             }
             _ => None,
@@ -260,10 +238,7 @@ fn others(replica: &Replica) -> Vec<Peer> {
     members(replica)
         .into_iter()
         .filter(|member| member.id != replica.config.replica_id)
-        .map(|member| Peer {
-            id: member.id,
-            endpoint: member.peer_endpoint,
-        })
+        .map(|member| Peer { id: member.id, endpoint: member.peer_endpoint })
         .collect()
 }
 

@@ -29,10 +29,8 @@ pub(super) async fn check(replica: &Replica, change: &Change) -> Result<(), Memb
             };
             check_reachable_with_free_space(replica, id).await?;
             let unavailable = unavailable(replica, &voters).await;
-            let running: Vec<Peer> = voters
-                .difference(&unavailable)
-                .filter_map(|id| replica.peer(*id))
-                .collect();
+            let running: Vec<Peer> =
+                voters.difference(&unavailable).filter_map(|id| replica.peer(*id)).collect();
             connections(replica, &learner, &running).await?;
             if !keeps_up(replica, id).await {
                 return Err(MembershipError::Refused(format!(
@@ -40,22 +38,12 @@ pub(super) async fn check(replica: &Replica, change: &Change) -> Result<(), Memb
                 )));
             }
             voters.insert(id);
-            check_quorum(
-                replica,
-                voters,
-                &unavailable,
-                &format!("promoting replica {id}"),
-            )
+            check_quorum(replica, voters, &unavailable, &format!("promoting replica {id}"))
         }
         Change::Remove(id) if is_voter(replica, id) && voters.len() > 1 => {
             let unavailable = unavailable(replica, &voters).await;
             voters.remove(&id);
-            check_quorum(
-                replica,
-                voters,
-                &unavailable,
-                &format!("removing replica {id}"),
-            )
+            check_quorum(replica, voters, &unavailable, &format!("removing replica {id}"))
         }
         _ => Ok(()),
     }
@@ -71,10 +59,7 @@ async fn unavailable(replica: &Replica, voters: &BTreeSet<ReplicaId>) -> BTreeSe
 }
 
 async fn keeps_up(replica: &Replica, id: ReplicaId) -> bool {
-    !is_leader(replica)
-        || timeout(LAG_TIMEOUT, wait_caught_up(replica, id))
-            .await
-            .is_ok()
+    !is_leader(replica) || timeout(LAG_TIMEOUT, wait_caught_up(replica, id)).await.is_ok()
 }
 
 /// A change needs a running majority of both the current and the new voters.
@@ -128,15 +113,9 @@ pub(crate) async fn connections(
 ) -> Result<(), MembershipError> {
     let others = others.iter().filter(|other| other.id != candidate.id);
     let pairs = others.map(|other| {
-        join(
-            connection(replica, other, candidate),
-            connection(replica, candidate, other),
-        )
+        join(connection(replica, other, candidate), connection(replica, candidate, other))
     });
-    join_all(pairs)
-        .await
-        .into_iter()
-        .try_for_each(|(inbound, outbound)| inbound.and(outbound))
+    join_all(pairs).await.into_iter().try_for_each(|(inbound, outbound)| inbound.and(outbound))
 }
 
 async fn connection(replica: &Replica, from: &Peer, to: &Peer) -> Result<(), MembershipError> {
@@ -149,9 +128,7 @@ async fn connection(replica: &Replica, from: &Peer, to: &Peer) -> Result<(), Mem
             .map_err(|error| unreachable(me, from, &error.to_string()))?
             .unwrap_or(Ok(None))
     };
-    probe_result
-        .map(|_| ())
-        .map_err(|reason| unreachable(from.id, to, &reason))
+    probe_result.map(|_| ()).map_err(|reason| unreachable(from.id, to, &reason))
 }
 
 pub(super) fn unreachable(from: ReplicaId, to: &Peer, reason: &str) -> MembershipError {

@@ -37,9 +37,7 @@ pub fn check_host(host: &str) -> Result<(), &'static str> {
         (1..=LABEL_CHARS).contains(&label.len())
             && !label.starts_with('-')
             && !label.ends_with('-')
-            && label
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     };
     // A name that ends in a number is a mistyped IPv4 address.
     let last_label = name.rsplit('.').next().unwrap_or_default();

@@ -41,9 +41,7 @@ pub(crate) type ProbeResult = Result<Option<Health>, String>;
 
 /// Registers the probe handlers. `direct` is the transport without redirects.
 pub(super) fn serve(replica: &Arc<Replica>, direct: Arc<dyn Transport>, instance: u64) {
-    handle(replica, PROBE, move |replica, (): ()| async move {
-        health(&replica, instance)
-    });
+    handle(replica, PROBE, move |replica, (): ()| async move { health(&replica, instance) });
     handle(replica, RELAY, move |_, (id, endpoint)| {
         let direct = Arc::clone(&direct);
         async move { peer(&*direct, &Peer { id, endpoint }).await }
@@ -124,9 +122,7 @@ pub(crate) fn handle<Q, A, F>(
         let stopped = || CallError::Unreachable("the replica has stopped".to_owned());
         let replica = weak.upgrade().ok_or_else(stopped)?;
         let responding = response(replica, types::decode(payload).map_err(malformed)?);
-        Ok(responding
-            .map(|value| Bytes::from(types::encode(&value)))
-            .boxed())
+        Ok(responding.map(|value| Bytes::from(types::encode(&value))).boxed())
     }));
     let mut calls = replica.calls.write();
     calls.insert(method.to_owned(), Arc::new(handler));

@@ -26,10 +26,7 @@ pub(crate) struct Redirects {
 
 impl Redirects {
     pub(crate) fn new(direct: Arc<dyn Transport>) -> Self {
-        Self {
-            direct,
-            moved: Arc::default(),
-        }
+        Self { direct, moved: Arc::default() }
     }
 
     /// Redirects messages for `recorded` to `endpoint`.
@@ -42,10 +39,7 @@ impl Redirects {
     pub(super) fn resolve(&self, peer: &Peer) -> Option<Peer> {
         let moved = self.moved.read();
         let (recorded, endpoint) = moved.get(&peer.id)?;
-        (*recorded == peer.endpoint).then(|| Peer {
-            id: peer.id,
-            endpoint: endpoint.clone(),
-        })
+        (*recorded == peer.endpoint).then(|| Peer { id: peer.id, endpoint: endpoint.clone() })
     }
 }
 
@@ -76,8 +70,7 @@ impl Transport for Redirects {
         requests: BoxStream<'static, Bytes>,
     ) -> BoxFuture<'static, Result<Messages, TransportError>> {
         let moved = self.resolve(to);
-        self.direct
-            .append_stream(moved.as_ref().unwrap_or(to), requests)
+        self.direct.append_stream(moved.as_ref().unwrap_or(to), requests)
     }
 
     fn install_snapshot(
@@ -90,8 +83,7 @@ impl Transport for Redirects {
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let moved = self.resolve(to);
         let to = moved.as_ref().unwrap_or(to);
-        self.direct
-            .install_snapshot(to, vote, keyring, snapshot, timeout)
+        self.direct.install_snapshot(to, vote, keyring, snapshot, timeout)
     }
 
     fn has_exited(&self, to: &Peer) -> BoxFuture<'static, bool> {
@@ -106,7 +98,6 @@ impl Transport for Redirects {
         payload: Bytes,
     ) -> BoxFuture<'static, Result<CallStream, CallError>> {
         let moved = self.resolve(to);
-        self.direct
-            .call(moved.as_ref().unwrap_or(to), method, payload)
+        self.direct.call(moved.as_ref().unwrap_or(to), method, payload)
     }
 }

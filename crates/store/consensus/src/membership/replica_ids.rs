@@ -61,10 +61,7 @@ impl CallHandler for RegistrationHandler {
 
 /// Registers the handler that other founders call.
 pub(crate) fn serve(consensus: &Consensus) {
-    consensus.handle_calls(
-        REGISTRATION_METHOD,
-        Arc::new(RegistrationHandler(consensus.clone())),
-    );
+    consensus.handle_calls(REGISTRATION_METHOD, Arc::new(RegistrationHandler(consensus.clone())));
 }
 
 async fn registration(consensus: &Consensus, id: ReplicaId) -> Result<Registration, CallError> {
@@ -77,11 +74,7 @@ async fn registration(consensus: &Consensus, id: ReplicaId) -> Result<Registrati
     }
     let barrier = consensus.read_barrier().await;
     barrier.map_err(|error| CallError::Refused(error.to_string()))?;
-    Ok(if is_registered() {
-        Registration::Registered
-    } else {
-        Registration::Unregistered
-    })
+    Ok(if is_registered() { Registration::Registered } else { Registration::Unregistered })
 }
 
 /// Waits until this replica may vote, or fails if its id has been used before.
@@ -96,9 +89,7 @@ pub(crate) async fn admission(replica: &Replica) -> Result<(), StartError> {
             return Err(StartError::DataLost(id));
         }
         if responses.contains(&Ok(Registration::Unregistered))
-            || responses
-                .iter()
-                .all(|response| *response == Ok(Registration::New))
+            || responses.iter().all(|response| *response == Ok(Registration::New))
         {
             replica.admitted.store(true, Ordering::Release);
             return Ok(());
@@ -106,10 +97,7 @@ pub(crate) async fn admission(replica: &Replica) -> Result<(), StartError> {
         if last_logged.elapsed() >= LOG_PERIOD {
             last_logged = Instant::now();
             let reason: Vec<String> = responses.into_iter().filter_map(Result::err).collect();
-            tracing::warn!(
-                reason = reason.join("; "),
-                "waiting for all initial members"
-            );
+            tracing::warn!(reason = reason.join("; "), "waiting for all initial members");
         }
         sleep(RETRY_DELAY).await;
     }
@@ -117,15 +105,9 @@ pub(crate) async fn admission(replica: &Replica) -> Result<(), StartError> {
 }
 
 async fn ask(replica: &Replica, other: &Member) -> Result<Registration, String> {
-    let peer = Peer {
-        id: other.id,
-        endpoint: other.peer_endpoint.clone(),
-    };
+    let peer = Peer { id: other.id, endpoint: other.peer_endpoint.clone() };
     let call = async {
-        let mut response = replica
-            .transport
-            .call(&peer, REGISTRATION_METHOD, Bytes::new())
-            .await?;
+        let mut response = replica.transport.call(&peer, REGISTRATION_METHOD, Bytes::new()).await?;
         let none = || CallError::Unreachable("the response is empty".to_owned());
         response.next().await.ok_or_else(none)?
     };
@@ -166,10 +148,7 @@ async fn register(replica: &Replica, id: ReplicaId) -> Result<bool, ProposeError
     }
     // Distinguishes this from simultaneous attempts to register the same id.
     let uid = format!("{:016x}", SystemRandom.bits()).into();
-    let header = Header {
-        uid,
-        ..Header::default()
-    };
+    let header = Header { uid, ..Header::default() };
     let bytes = Bytes::new();
     let proposal = Proposal::batch(vec![Op::Create { key, header, bytes }]);
     let results = replica.propose(proposal, Lane::System).await?;

@@ -78,10 +78,7 @@ async fn exchange(
     patience: Duration,
 ) -> Result<Response, RpcError> {
     let send = |request| network.transport.request(peer, request, RESPONSE_TIMEOUT);
-    let request = Request {
-        kind: RequestKind::Append,
-        payload: types::encode(heartbeat).into(),
-    };
+    let request = Request { kind: RequestKind::Append, payload: types::encode(heartbeat).into() };
     let own_term = heartbeat.vote.leader_id.term;
     let follows = async {
         sleep(patience).await;

@@ -42,17 +42,12 @@ pub(super) fn open(
 ) -> Result<(LogStore, Salvaged), Error> {
     let damage = match error {
         // The error's own message advises replacing the replica, which is wrong here.
-        Error::LogLost {
-            found,
-            acknowledged,
-            ..
-        } => format!("it ends at {found}, but had reached {acknowledged}"),
+        Error::LogLost { found, acknowledged, .. } => {
+            format!("it ends at {found}, but had reached {acknowledged}")
+        }
         other => other.to_string(),
     };
-    let salvaged = Salvaged {
-        scratch: dir.root().with_extension("salvage"),
-        damage,
-    };
+    let salvaged = Salvaged { scratch: dir.root().with_extension("salvage"), damage };
     // An interrupted attempt may have left one.
     remove(&salvaged.scratch)?;
     let scratch =
@@ -91,8 +86,5 @@ fn remove(path: &Path) -> Result<(), Error> {
 }
 
 fn io_error(path: &Path) -> impl FnOnce(std::io::Error) -> Error + '_ {
-    move |error| Error::Io {
-        path: path.to_owned(),
-        error,
-    }
+    move |error| Error::Io { path: path.to_owned(), error }
 }

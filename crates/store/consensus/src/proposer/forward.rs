@@ -142,10 +142,7 @@ async fn send(replica: &Replica, batch: Vec<Item>) {
         };
         payload = types::encode_onto(&forward, payload);
     }
-    let request = Request {
-        kind: RequestKind::Propose,
-        payload: payload.into(),
-    };
+    let request = Request { kind: RequestKind::Propose, payload: payload.into() };
     let peer = batch.first().and_then(|first| replica.peer(first.leader));
     let response = match peer {
         Some(peer) => {
@@ -154,9 +151,7 @@ async fn send(replica: &Replica, batch: Vec<Item>) {
             let sending = async { replica.transport.request(&peer, request, longest).await };
             trace::remote_child_span(context, "forward", describe, sending).await
         }
-        None => Err(TransportError::NotSent(
-            "the leader is not a member".to_owned(),
-        )),
+        None => Err(TransportError::NotSent("the leader is not a member".to_owned())),
     };
     let (response, default_outcome) = match response {
         Ok(response) => (response, Outcome::NotProposed),
@@ -220,10 +215,7 @@ mod tests {
         let message = Bytes::from(written.to_vec());
         let forward: Forward = types::take(&mut &message[..]).unwrap().unwrap();
         assert!(message.is_unique());
-        assert_eq!(
-            (forward.term, forward.lane, forward.timeout_ms),
-            (3, 1, 300)
-        );
+        assert_eq!((forward.term, forward.lane, forward.timeout_ms), (3, 1, 300));
         assert_eq!(types::encode(&forward), written);
     }
 }

@@ -117,10 +117,7 @@ mod tests {
     use super::*;
 
     fn writes(writes: usize) -> Backlog {
-        Backlog {
-            writes,
-            ..Backlog::default()
-        }
+        Backlog { writes, ..Backlog::default() }
     }
 
     /// A pacer that has just answered this many writers.
@@ -153,21 +150,14 @@ mod tests {
         let later = now + WRITE_DELAY / 2;
         assert_eq!(pacer.pace(writes(31), later), waiting);
         assert_eq!(pacer.pace(writes(32), later), Pace::Send);
-        let full = Backlog {
-            bytes: limits::ENTRY_SOFT_BYTES,
-            ..writes(1)
-        };
+        let full = Backlog { bytes: limits::ENTRY_SOFT_BYTES, ..writes(1) };
         assert_eq!(pacer.pace(full, later), Pace::Send);
     }
 
     #[test]
     fn events_alone_leave_after_their_delay_and_hold_up_no_write() {
         let now = Instant::now();
-        let events = |writes| Backlog {
-            writes,
-            events: 100,
-            bytes: 0,
-        };
+        let events = |writes| Backlog { writes, events: 100, bytes: 0 };
         let (mut pacer, deadline) = (after(1, now), now + EVENT_DELAY);
         assert_eq!(pacer.pace(events(0), now), Pace::WaitUntil(deadline));
         assert_eq!(pacer.pace(events(0), deadline), Pace::Send);

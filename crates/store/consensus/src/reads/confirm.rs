@@ -42,23 +42,17 @@ impl Unconfirmed {
     /// `None` unless this replica leads in that term and has committed an entry of it.
     async fn read(replica: &Replica, term: Term) -> Option<Self> {
         // Raft's metrics may lag behind its state.
-        let reading = replica
-            .raft
-            .with_raft_state(move |state: &RaftState<TypeConfig>| {
-                let committed = state.local_committed().copied()?;
-                let is_established = state.server_state == ServerState::Leader
-                    && state.vote_ref().leader_id.term == term
-                    && committed.leader_id.term == term;
-                is_established.then(|| Self {
-                    next: committed.index + 1,
-                    vote: *state.vote_ref(),
-                    voters: state
-                        .membership_state
-                        .effective()
-                        .get_joint_config()
-                        .clone(),
-                })
-            });
+        let reading = replica.raft.with_raft_state(move |state: &RaftState<TypeConfig>| {
+            let committed = state.local_committed().copied()?;
+            let is_established = state.server_state == ServerState::Leader
+                && state.vote_ref().leader_id.term == term
+                && committed.leader_id.term == term;
+            is_established.then(|| Self {
+                next: committed.index + 1,
+                vote: *state.vote_ref(),
+                voters: state.membership_state.effective().get_joint_config().clone(),
+            })
+        });
         timeout(ROUND_TIMEOUT, reading).await.ok()?.ok()?
     }
 
@@ -144,13 +138,8 @@ async fn accepts_heartbeat(replica: &Replica, id: ReplicaId, vote: Vote) -> Opti
         entries: Vec::new(),
         leader_commit: None,
     };
-    let request = Request {
-        kind: RequestKind::Append,
-        payload: types::encode(&heartbeat).into(),
-    };
-    let response = replica
-        .transport
-        .request(&replica.peer(id)?, request, ROUND_TIMEOUT);
+    let request = Request { kind: RequestKind::Append, payload: types::encode(&heartbeat).into() };
+    let response = replica.transport.request(&replica.peer(id)?, request, ROUND_TIMEOUT);
     let response: AppendEntriesResponse<TypeConfig> = types::decode(&response.await.ok()?).ok()?;
     Some(matches!(response, AppendEntriesResponse::Success))
 }

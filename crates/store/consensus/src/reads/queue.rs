@@ -43,19 +43,9 @@ pub(crate) struct Receiver {
 
 pub(crate) fn channel() -> (Sender, Receiver) {
     let (sender, receiver) = mpsc::channel(CAPACITY);
-    let demand = Arc::new(Demand {
-        length: AtomicUsize::new(NEVER),
-        reached: Notify::new(),
-    });
-    let sender = Sender {
-        readers: sender,
-        demand: Arc::clone(&demand),
-    };
-    let receiver = Receiver {
-        readers: receiver,
-        demand,
-        pacer: Pacer::default(),
-    };
+    let demand = Arc::new(Demand { length: AtomicUsize::new(NEVER), reached: Notify::new() });
+    let sender = Sender { readers: sender, demand: Arc::clone(&demand) };
+    let receiver = Receiver { readers: receiver, demand, pacer: Pacer::default() };
     (sender, receiver)
 }
 
@@ -107,10 +97,7 @@ impl Receiver {
 }
 
 fn backlog(readers: usize) -> Backlog {
-    Backlog {
-        writes: readers,
-        ..Backlog::default()
-    }
+    Backlog { writes: readers, ..Backlog::default() }
 }
 
 #[cfg(test)]

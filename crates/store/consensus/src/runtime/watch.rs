@@ -33,10 +33,7 @@ pub(crate) struct Receiver<T> {
 
 impl<T> Sender<T> {
     pub(crate) fn new(value: T) -> Self {
-        Self {
-            value: watch::Sender::new(value),
-            waiting: WakeOnDrop::default(),
-        }
+        Self { value: watch::Sender::new(value), waiting: WakeOnDrop::default() }
     }
 
     pub(crate) fn borrow(&self) -> watch::Ref<'_, T> {
@@ -44,10 +41,7 @@ impl<T> Sender<T> {
     }
 
     pub(crate) fn subscribe(&self) -> Receiver<T> {
-        Receiver {
-            value: self.value.subscribe(),
-            waiting: Arc::clone(&self.waiting.0),
-        }
+        Receiver { value: self.value.subscribe(), waiting: Arc::clone(&self.waiting.0) }
     }
 
     /// A plain tokio receiver, for other crates. Several of these are woken in random order.
@@ -123,19 +117,13 @@ impl<T> Receiver<T> {
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        Self {
-            value: self.value.clone(),
-            waiting: self.waiting.clone(),
-        }
+        Self { value: self.value.clone(), waiting: self.waiting.clone() }
     }
 }
 
 impl<T> Clone for Receiver<T> {
     fn clone(&self) -> Self {
-        Self {
-            value: self.value.clone(),
-            waiting: Arc::clone(&self.waiting),
-        }
+        Self { value: self.value.clone(), waiting: Arc::clone(&self.waiting) }
     }
 }
 

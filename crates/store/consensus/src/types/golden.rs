@@ -22,26 +22,16 @@ const LOG_ID: &[u8] = &[3, 0xac, 2];
 const MEMBERSHIP: &[u8] = b"\x02\x01\x01\x02\x01\x02\x02\x01\x01a\x01p\x01q\x02\x01b\x01p\x01q";
 
 fn sample_vote() -> Vote {
-    vote(storage::Vote {
-        term: 3,
-        voted_for: 2,
-        committed: true,
-    })
+    vote(storage::Vote { term: 3, voted_for: 2, committed: true })
 }
 
 fn sample_id() -> LogId {
-    log_id(storage::LogId {
-        term: 3,
-        index: 300,
-    })
+    log_id(storage::LogId { term: 3, index: 300 })
 }
 
 fn sample_membership() -> openraft::Membership<ReplicaId, PeerNode> {
-    let node = |name: &str| PeerNode {
-        name: name.to_owned(),
-        peer: "p".to_owned(),
-        api: "q".to_owned(),
-    };
+    let node =
+        |name: &str| PeerNode { name: name.to_owned(), peer: "p".to_owned(), api: "q".to_owned() };
     let voters = vec![BTreeSet::from([1]), BTreeSet::from([1, 2])];
     let nodes = BTreeMap::from([(1, node("a")), (2, node("b"))]);
     openraft::Membership::new(voters, nodes).unwrap()
@@ -117,14 +107,9 @@ fn election_messages_keep_their_bytes() {
 
     type Response = TransferLeaderResponse<TypeConfig>;
     check(Response::Ok(()), &[&[0]]);
-    let changed = TransferLeaderError::VoteChanged {
-        expected: sample_vote(),
-        actual: sample_vote(),
-    };
+    let changed =
+        TransferLeaderError::VoteChanged { expected: sample_vote(), actual: sample_vote() };
     check(Response::Err(changed), &[&[1, 0], VOTE, VOTE]);
-    let behind = TransferLeaderError::LogNotFlushed {
-        expected: Some(sample_id()),
-        actual: None,
-    };
+    let behind = TransferLeaderError::LogNotFlushed { expected: Some(sample_id()), actual: None };
     check(Response::Err(behind), &[&[1, 1, 1], LOG_ID, &[0]]);
 }

@@ -30,10 +30,7 @@ impl Pki {
         params.distinguished_name.push(DnType::CommonName, "peers");
         let key = KeyPair::generate().unwrap();
         let ca_pem = params.self_signed(&key).unwrap().pem();
-        Self {
-            issuer: Issuer::new(params, key),
-            ca_pem,
-        }
+        Self { issuer: Issuer::new(params, key), ca_pem }
     }
 
     pub fn replica(&self, id: ReplicaId) -> PeerTls {
@@ -43,9 +40,7 @@ impl Pki {
     pub fn certificate(&self, name: &str, organization: &str) -> PeerTls {
         let mut params = CertificateParams::new(vec!["kontiki-peer".to_owned()]).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
-        params
-            .distinguished_name
-            .push(DnType::OrganizationName, organization);
+        params.distinguished_name.push(DnType::OrganizationName, organization);
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         PeerTls {
@@ -151,10 +146,8 @@ impl Cluster {
     /// Adds a replica that the test has started itself.
     pub fn join(&mut self, id: ReplicaId, replica: Consensus) {
         let idx = id as usize - 1;
-        self.replicas
-            .resize_with(self.replicas.len().max(idx + 1), || None);
-        self.addresses
-            .resize(self.addresses.len().max(idx + 1), None);
+        self.replicas.resize_with(self.replicas.len().max(idx + 1), || None);
+        self.addresses.resize(self.addresses.len().max(idx + 1), None);
         self.addresses[idx] = replica.peer_address();
         self.replicas[idx] = Some(replica);
     }
@@ -195,18 +188,12 @@ impl Cluster {
             })
         });
         let found = futures::future::select_all(watches);
-        tokio::time::timeout(TIMEOUT, found)
-            .await
-            .expect("no leader was elected")
-            .0
+        tokio::time::timeout(TIMEOUT, found).await.expect("no leader was elected").0
     }
 
     pub async fn follower(&self) -> ReplicaId {
         let leader = self.leader().await;
-        self.running()
-            .map(Consensus::id)
-            .find(|id| *id != leader)
-            .unwrap()
+        self.running().map(Consensus::id).find(|id| *id != leader).unwrap()
     }
 
     /// Waits until a replica can read linearizably.
@@ -234,10 +221,7 @@ impl Cluster {
             replica.store().validate().unwrap();
             hashes.push((replica.store().revision(), replica.store().hash()));
         }
-        assert!(
-            hashes.windows(2).all(|pair| pair[0] == pair[1]),
-            "{hashes:?}"
-        );
+        assert!(hashes.windows(2).all(|pair| pair[0] == pair[1]), "{hashes:?}");
     }
 }
 
@@ -250,15 +234,8 @@ pub fn create(name: &str) -> Proposal {
 }
 
 pub fn create_with_size(name: &str, size_bytes: usize) -> Proposal {
-    let header = Header {
-        uid: name.into(),
-        ..Header::default()
-    };
+    let header = Header { uid: name.into(), ..Header::default() };
     let data = "x".repeat(size_bytes);
     let bytes = format!("{{\"metadata\":{{\"name\":\"{name}\"}},\"data\":\"{data}\"}}").into();
-    Proposal::batch(vec![Op::Create {
-        key: key(name),
-        header,
-        bytes,
-    }])
+    Proposal::batch(vec![Op::Create { key: key(name), header, bytes }])
 }

@@ -70,10 +70,7 @@ pub(super) fn expand<'a>(body: &[u8], buffer: &'a mut Vec<u8>) -> Result<&'a [u8
         .map_err(|error| DecodeError::Malformed(error.to_string()))?;
     let size_bytes = head.expanded_bytes;
     if size_bytes > EXPANDED_BYTES {
-        return Err(DecodeError::TooLarge {
-            size_bytes,
-            limit_bytes: EXPANDED_BYTES,
-        });
+        return Err(DecodeError::TooLarge { size_bytes, limit_bytes: EXPANDED_BYTES });
     }
     if buffer.len() < size_bytes {
         *buffer = vec![0; size_bytes];
@@ -196,10 +193,7 @@ mod tests {
         }
         let (head, compressed) = postcard::take_from_bytes::<Head<'_>>(&good[1..]).unwrap();
         let claiming = |expanded_bytes| {
-            let head = Head {
-                resources: Vec::new(),
-                expanded_bytes,
-            };
+            let head = Head { resources: Vec::new(), expanded_bytes };
             let head = postcard::to_stdvec(&head).unwrap();
             Command::decode(&[&[VERSION][..], &head[..], compressed].concat())
         };

@@ -43,10 +43,7 @@ struct Sizes<K> {
 
 impl<K> Default for Sizes<K> {
     fn default() -> Self {
-        Self {
-            by_key: BTreeMap::new(),
-            by_size: BTreeSet::new(),
-        }
+        Self { by_key: BTreeMap::new(), by_size: BTreeSet::new() }
     }
 }
 
@@ -79,10 +76,7 @@ impl Ledger {
         } else {
             (ChangeKind::Updated, Some(&*event.object))
         };
-        self.add(
-            snapshot,
-            Change::new(by, event.revision, kind, before, after),
-        );
+        self.add(snapshot, Change::new(by, event.revision, kind, before, after));
         while self.size_bytes > BUDGET_BYTES {
             let id = self.next_to_evict().expect("all bytes belong to changes");
             self.remove(snapshot, &id);

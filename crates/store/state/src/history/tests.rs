@@ -54,20 +54,11 @@ impl Replica {
 }
 
 fn by(user: &str, key: &Key) -> Attribution {
-    Attribution {
-        key: key.clone(),
-        user: user.into(),
-        unix_ms: 1000,
-        contents: Vec::new(),
-    }
+    Attribution { key: key.clone(), user: user.into(), unix_ms: 1000, contents: Vec::new() }
 }
 
 fn create(key: &Key, content: &str) -> Op {
-    Op::Create {
-        key: key.clone(),
-        header: Header::default(),
-        bytes: content.to_owned().into(),
-    }
+    Op::Create { key: key.clone(), header: Header::default(), bytes: content.to_owned().into() }
 }
 
 fn update(key: &Key, content: &str) -> Op {
@@ -80,16 +71,8 @@ fn update(key: &Key, content: &str) -> Op {
 }
 
 fn mark_deleted(key: &Key) -> Op {
-    let header = Header {
-        deleting: true,
-        ..Header::default()
-    };
-    Op::Update {
-        key: key.clone(),
-        pre: Precondition::NONE,
-        header,
-        bytes: "marked".into(),
-    }
+    let header = Header { deleting: true, ..Header::default() };
+    Op::Update { key: key.clone(), pre: Precondition::NONE, header, bytes: "marked".into() }
 }
 
 fn delete(key: &Key) -> Op {
@@ -110,9 +93,7 @@ fn creation_keeps_its_user_without_a_record() {
 fn change_shares_the_memory_of_its_object() {
     let (mut replica, key) = (Replica::default(), Key::new(CONFIG_MAPS, "shared", "web"));
     let random = SeededRandom::new(1);
-    let words: Vec<_> = (0..300)
-        .map(|_| format!("{:016x}", random.bits()))
-        .collect();
+    let words: Vec<_> = (0..300).map(|_| format!("{:016x}", random.bits())).collect();
     let [before, after] = ["one", "two"].map(|version| words.concat() + version);
     replica.write("ann", create(&key, &before));
     replica.write("ann", update(&key, &after));
@@ -151,10 +132,7 @@ fn attributed_changes_survive_a_restart_and_take_no_revision() {
     let (before, after) = deleted.objects();
     assert_eq!((deleted.revision, &*deleted.user), (4, "cem"));
     assert_eq!((before.bytes(), after), ("three".into(), None));
-    assert!(
-        replica.disk.keys().all(|it| it.resource == SECRETS),
-        "storage encrypts by resource"
-    );
+    assert!(replica.disk.keys().all(|it| it.resource == SECRETS), "storage encrypts by resource");
 }
 
 #[test]
@@ -174,10 +152,7 @@ fn deleted_container_is_recorded_with_its_contents() {
         namespace: Some("shop".into()),
         includes_owned: false,
     }];
-    let attribution = Attribution {
-        contents,
-        ..by("ann", &namespace)
-    };
+    let attribution = Attribution { contents, ..by("ann", &namespace) };
     replica.apply(vec![mark_deleted(&namespace), Op::Attribute(attribution)]);
 
     let snapshot = replica.restarted().state.snapshot();
@@ -240,10 +215,7 @@ fn golden_bytes_of_format_2_decode() {
         namespace: Some("shop".into()),
         includes_owned: true,
     }];
-    let attribution = Attribution {
-        contents,
-        ..by("ann", &key)
-    };
+    let attribution = Attribution { contents, ..by("ann", &key) };
     let ops = vec![Op::Attribute(attribution), Op::Expire { before_unix_ms: 7 }];
     let proposals = vec![Proposal::transaction(ops)];
     let command = Command::Batch { proposals };

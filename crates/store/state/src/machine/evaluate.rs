@@ -48,12 +48,7 @@ impl State {
             (Op::Create { key, header, bytes }, None) => {
                 Effect::Create(Draft { key, header, bytes })
             }
-            (
-                Op::Update {
-                    mut header, bytes, ..
-                },
-                Some(current),
-            ) => {
+            (Op::Update { mut header, bytes, .. }, Some(current)) => {
                 if header == current.header && current.has_bytes(&bytes) {
                     return Effect::Keep(done(&current));
                 }
@@ -73,10 +68,7 @@ impl State {
 
     /// The result of an operation on the history.
     pub(super) fn done_without_object(&self) -> OpResult {
-        OpResult::Done {
-            revision: self.current.revision,
-            object: None,
-        }
+        OpResult::Done { revision: self.current.revision, object: None }
     }
 }
 
@@ -89,9 +81,7 @@ impl Snapshot {
             if op.writes() && !written.insert(op.key()) {
                 return Some((idx, duplicate_write(current.as_deref())));
             }
-            check_preconditions(op, current)
-                .err()
-                .map(|refusal| (idx, refusal))
+            check_preconditions(op, current).err().map(|refusal| (idx, refusal))
         })
     }
 }
@@ -120,42 +110,26 @@ fn check_preconditions(
         return Err(conflict);
     }
     match op {
-        Op::Update { header, .. } if header.uid != current.header.uid => Err(OpResult::Conflict {
-            current: current.revision,
-            uid_mismatch: true,
-        }),
-        Op::Check {
-            not_deleting: true, ..
-        } if current.header.deleting => Err(OpResult::Deleting),
+        Op::Update { header, .. } if header.uid != current.header.uid => {
+            Err(OpResult::Conflict { current: current.revision, uid_mismatch: true })
+        }
+        Op::Check { not_deleting: true, .. } if current.header.deleting => Err(OpResult::Deleting),
         _ => Ok(Some(current)),
     }
 }
 
 /// The result for a second write to the same key within one transaction.
 pub(super) fn duplicate_write(current: Option<&Object>) -> OpResult {
-    OpResult::Conflict {
-        current: current.map_or(0, |object| object.revision),
-        uid_mismatch: false,
-    }
+    OpResult::Conflict { current: current.map_or(0, |object| object.revision), uid_mismatch: false }
 }
 
 fn done(object: &Arc<Object>) -> OpResult {
-    OpResult::Done {
-        revision: object.revision,
-        object: Some(Arc::clone(object)),
-    }
+    OpResult::Done { revision: object.revision, object: Some(Arc::clone(object)) }
 }
 
 fn conflict(pre: &Precondition, current: &Object) -> Option<OpResult> {
-    let uid_mismatch = pre
-        .uid
-        .as_ref()
-        .is_some_and(|uid| *uid != current.header.uid);
-    let other_revision = pre
-        .revision
-        .is_some_and(|revision| revision != current.revision);
-    (uid_mismatch || other_revision).then_some(OpResult::Conflict {
-        current: current.revision,
-        uid_mismatch,
-    })
+    let uid_mismatch = pre.uid.as_ref().is_some_and(|uid| *uid != current.header.uid);
+    let other_revision = pre.revision.is_some_and(|revision| revision != current.revision);
+    (uid_mismatch || other_revision)
+        .then_some(OpResult::Conflict { current: current.revision, uid_mismatch })
 }

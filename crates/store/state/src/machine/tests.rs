@@ -11,33 +11,17 @@ fn key(name: &str) -> Key {
 
 fn header(uid: &str, node: &str) -> Header {
     let fields = crate::Fields::new(&[("spec.nodeName", node)]);
-    Header {
-        uid: Arc::from(uid),
-        fields,
-        owners: vec![Arc::from("rs-1")],
-        ..Header::default()
-    }
+    Header { uid: Arc::from(uid), fields, owners: vec![Arc::from("rs-1")], ..Header::default() }
 }
 
 fn create(name: &str, uid: &str) -> Op {
     let bytes = Bytes::from(format!(r#"{{"metadata":{{"name":"{name}"}}}}"#));
-    Op::Create {
-        key: key(name),
-        header: header(uid, ""),
-        bytes,
-    }
+    Op::Create { key: key(name), header: header(uid, ""), bytes }
 }
 
 fn update(name: &str, uid: &str, node: &str, pre: Precondition) -> Op {
-    let bytes = Bytes::from(format!(
-        r#"{{"metadata":{{"name":"{name}"}},"n":"{node}"}}"#
-    ));
-    Op::Update {
-        key: key(name),
-        pre,
-        header: header(uid, node),
-        bytes,
-    }
+    let bytes = Bytes::from(format!(r#"{{"metadata":{{"name":"{name}"}},"n":"{node}"}}"#));
+    Op::Update { key: key(name), pre, header: header(uid, node), bytes }
 }
 
 struct Machine(State);
@@ -54,9 +38,7 @@ impl Machine {
     }
 
     fn propose(&mut self, proposal: Proposal) -> Vec<OpResult> {
-        let applied = self.command(&Command::Batch {
-            proposals: vec![proposal],
-        });
+        let applied = self.command(&Command::Batch { proposals: vec![proposal] });
         applied.results.into_iter().next().unwrap()
     }
 
@@ -67,10 +49,7 @@ impl Machine {
 
 fn revision(result: &OpResult) -> Revision {
     match result {
-        OpResult::Done {
-            revision,
-            object: Some(object),
-        } => {
+        OpResult::Done { revision, object: Some(object) } => {
             assert_eq!(object.revision, *revision);
             *revision
         }
@@ -85,17 +64,10 @@ fn each_write_takes_the_next_revision_and_a_no_op_takes_none() {
     let bind = update("a", "u1", "n1", Precondition::revision(1));
     assert_eq!(revision(&machine.one(bind)), 2);
     let again = update("a", "u1", "n1", Precondition::uid("u1"));
-    assert_eq!(
-        revision(&machine.one(again)),
-        2,
-        "equal content keeps the revision"
-    );
+    assert_eq!(revision(&machine.one(again)), 2, "equal content keeps the revision");
     let object = machine.0.current.get(&key("a")).unwrap();
     assert_eq!((object.created, object.revision), (1, 2));
-    let delete = Op::Delete {
-        key: key("a"),
-        pre: Precondition::NONE,
-    };
+    let delete = Op::Delete { key: key("a"), pre: Precondition::NONE };
     assert_eq!(revision(&machine.one(delete.clone())), 3);
     assert_eq!(machine.one(delete), OpResult::NotFound);
     let events = machine.0.events_since(PODS, 1, 9).unwrap();
@@ -112,38 +84,19 @@ fn create_with_the_same_uid_is_idempotent() {
     machine.one(create("a", "u1"));
     machine.one(update("a", "u1", "n1", Precondition::NONE));
     assert_eq!(revision(&machine.one(create("a", "u1"))), 2);
-    assert_eq!(
-        machine.one(create("a", "u2")),
-        OpResult::AlreadyExists { current: 2 }
-    );
+    assert_eq!(machine.one(create("a", "u2")), OpResult::AlreadyExists { current: 2 });
 }
 
 #[test]
 fn conflicts_distinguish_revision_and_uid_mismatches() {
     let mut machine = Machine::new();
     machine.one(create("a", "u1"));
-    let conflict = |uid_mismatch| OpResult::Conflict {
-        current: 1,
-        uid_mismatch,
-    };
-    assert_eq!(
-        machine.one(update("a", "u1", "n", Precondition::revision(9))),
-        conflict(false)
-    );
-    assert_eq!(
-        machine.one(update("a", "u1", "n", Precondition::uid("u2"))),
-        conflict(true)
-    );
+    let conflict = |uid_mismatch| OpResult::Conflict { current: 1, uid_mismatch };
+    assert_eq!(machine.one(update("a", "u1", "n", Precondition::revision(9))), conflict(false));
+    assert_eq!(machine.one(update("a", "u1", "n", Precondition::uid("u2"))), conflict(true));
     let forged = update("a", "u2", "n", Precondition::NONE);
-    assert_eq!(
-        machine.one(forged),
-        conflict(true),
-        "an update never changes a uid"
-    );
-    let delete = Op::Delete {
-        key: key("a"),
-        pre: Precondition::uid("u2"),
-    };
+    assert_eq!(machine.one(forged), conflict(true), "an update never changes a uid");
+    let delete = Op::Delete { key: key("a"), pre: Precondition::uid("u2") };
     assert_eq!(machine.one(delete), conflict(true));
     assert_eq!(machine.0.current.revision, 1);
 }
@@ -152,28 +105,14 @@ fn conflicts_distinguish_revision_and_uid_mismatches() {
 fn transactions_are_atomic() {
     let mut machine = Machine::new();
     machine.one(create("a", "u1"));
-    let missing = Op::Check {
-        key: key("ns"),
-        pre: Precondition::NONE,
-        not_deleting: true,
-    };
+    let missing = Op::Check { key: key("ns"), pre: Precondition::NONE, not_deleting: true };
     let results = machine.propose(Proposal::transaction(vec![create("b", "u2"), missing]));
     assert_eq!(results, [OpResult::Aborted, OpResult::NotFound]);
     let twice = vec![create("b", "u2"), create("b", "u2")];
     let results = machine.propose(Proposal::transaction(twice));
-    assert_eq!(
-        results[1],
-        OpResult::Conflict {
-            current: 0,
-            uid_mismatch: false
-        }
-    );
+    assert_eq!(results[1], OpResult::Conflict { current: 0, uid_mismatch: false });
     assert_eq!(machine.0.current.len(), 1);
-    let existing = Op::Check {
-        key: key("a"),
-        pre: Precondition::uid("u1"),
-        not_deleting: true,
-    };
+    let existing = Op::Check { key: key("a"), pre: Precondition::uid("u1"), not_deleting: true };
     let results = machine.propose(Proposal::transaction(vec![existing, create("b", "u2")]));
     assert!(results.iter().all(OpResult::is_done), "{results:?}");
 }
@@ -181,20 +120,9 @@ fn transactions_are_atomic() {
 #[test]
 fn check_can_reject_objects_that_are_being_deleted() {
     let mut machine = Machine::new();
-    let deleting = Header {
-        deleting: true,
-        ..header("u1", "")
-    };
-    machine.one(Op::Create {
-        key: key("a"),
-        header: deleting,
-        bytes: Bytes::from("{}"),
-    });
-    let check = |not_deleting| Op::Check {
-        key: key("a"),
-        pre: Precondition::NONE,
-        not_deleting,
-    };
+    let deleting = Header { deleting: true, ..header("u1", "") };
+    machine.one(Op::Create { key: key("a"), header: deleting, bytes: Bytes::from("{}") });
+    let check = |not_deleting| Op::Check { key: key("a"), pre: Precondition::NONE, not_deleting };
     assert_eq!(machine.one(check(true)), OpResult::Deleting);
     assert!(machine.one(check(false)).is_done());
 }
@@ -211,26 +139,12 @@ fn fenced_proposal_is_rejected_in_another_term() {
 fn changes_are_the_net_effect_of_an_entry() {
     let mut machine = Machine::new();
     machine.one(create("c", "u0"));
-    let delete = |name: &str| Op::Delete {
-        key: key(name),
-        pre: Precondition::NONE,
-    };
-    let ops = vec![
-        create("a", "u1"),
-        delete("a"),
-        create("a", "u2"),
-        create("b", "u3"),
-    ];
-    let proposals = vec![
-        Proposal::batch(ops),
-        Proposal::batch(vec![delete("b"), delete("c")]),
-    ];
+    let delete = |name: &str| Op::Delete { key: key(name), pre: Precondition::NONE };
+    let ops = vec![create("a", "u1"), delete("a"), create("a", "u2"), create("b", "u3")];
+    let proposals = vec![Proposal::batch(ops), Proposal::batch(vec![delete("b"), delete("c")])];
     let applied = machine.command(&Command::Batch { proposals });
     assert_eq!(applied.puts.len(), 1);
-    assert_eq!(
-        (&applied.puts[0].key, &*applied.puts[0].header.uid),
-        (&key("a"), "u2")
-    );
+    assert_eq!((&applied.puts[0].key, &*applied.puts[0].header.uid), (&key("a"), "u2"));
     assert_eq!(applied.deletes, [key("c"), key("b")]);
     assert_eq!(applied.position.revision, 7);
 }
@@ -241,10 +155,7 @@ fn settings_are_stored_as_objects_and_compaction_stops_at_the_current_revision()
     let name: Arc<str> = Arc::from("level");
     for value in ["1", "2", "2"] {
         let value = Bytes::from(value);
-        let command = Command::Configure {
-            name: Arc::clone(&name),
-            value,
-        };
+        let command = Command::Configure { name: Arc::clone(&name), value };
         assert!(machine.command(&command).results[0][0].is_done());
     }
     let setting = machine.0.current.find(CONFIGURATION, "", "level").unwrap();
@@ -252,10 +163,7 @@ fn settings_are_stored_as_objects_and_compaction_stops_at_the_current_revision()
     machine.command(&Command::Compact { below: 2 });
     assert_eq!(machine.0.current.compacted, 1);
     assert!(machine.0.events_since(CONFIGURATION, 0, 9).is_err());
-    assert_eq!(
-        machine.0.events_since(CONFIGURATION, 1, 9).unwrap().len(),
-        1
-    );
+    assert_eq!(machine.0.events_since(CONFIGURATION, 1, 9).unwrap().len(), 1);
     machine.command(&Command::Compact { below: 99 });
     assert_eq!(machine.0.current.compacted, 2);
 }
@@ -273,15 +181,8 @@ fn random_op(random: &SeededRandom) -> Op {
     match random.below(5) {
         0 | 1 => create(&name, &uid),
         2 => update(&name, &uid, &node, pre),
-        3 => Op::Delete {
-            key: key(&name),
-            pre,
-        },
-        _ => Op::Check {
-            key: key(&name),
-            pre,
-            not_deleting: true,
-        },
+        3 => Op::Delete { key: key(&name), pre },
+        _ => Op::Check { key: key(&name), pre, not_deleting: true },
     }
 }
 
@@ -295,15 +196,8 @@ fn replicas_agree_and_storage_rebuilds_the_same_state() {
             let ops: Vec<Op> = (0..=random.below(4)).map(|_| random_op(&random)).collect();
             let atomic = random.below(2) == 0;
             let refusal = one.0.snapshot().first_failure(&ops);
-            let proposal = Proposal {
-                ops,
-                atomic,
-                fence: None,
-                id: 0,
-            };
-            let command = Command::Batch {
-                proposals: vec![proposal],
-            };
+            let proposal = Proposal { ops, atomic, fence: None, id: 0 };
+            let command = Command::Batch { proposals: vec![proposal] };
             let before = one.0.snapshot();
             let applied = one.command(&command);
             let decoded = Command::decode(&command.encode()).unwrap();
@@ -318,16 +212,9 @@ fn replicas_agree_and_storage_rebuilds_the_same_state() {
                 assert_eq!(refusal, first, "the dry run must predict the result");
             }
             if atomic && failed {
-                assert_eq!(
-                    before.hash(),
-                    one.0.hash(),
-                    "a failed transaction changes nothing"
-                );
+                assert_eq!(before.hash(), one.0.hash(), "a failed transaction changes nothing");
             }
-            applied
-                .deletes
-                .iter()
-                .for_each(|key| drop(disk.remove(key)));
+            applied.deletes.iter().for_each(|key| drop(disk.remove(key)));
             for object in &applied.puts {
                 disk.insert(object.key.clone(), object.encode());
             }
@@ -344,27 +231,10 @@ fn replicas_agree_and_storage_rebuilds_the_same_state() {
 
 #[test]
 fn inconsistent_stored_objects_are_rejected() {
-    let object = |revision| {
-        Object::new(
-            key("a"),
-            revision,
-            1,
-            header("u", ""),
-            Bytes::from_static(b"{}"),
-        )
-    };
-    let position = StatePosition {
-        revision: 5,
-        compacted: 0,
-        index: 9,
-        term: 1,
-    };
-    assert!(
-        State::load(position, [object(6)])
-            .unwrap_err()
-            .to_string()
-            .contains("after 5")
-    );
+    let object =
+        |revision| Object::new(key("a"), revision, 1, header("u", ""), Bytes::from_static(b"{}"));
+    let position = StatePosition { revision: 5, compacted: 0, index: 9, term: 1 };
+    assert!(State::load(position, [object(6)]).unwrap_err().to_string().contains("after 5"));
     let twice = State::load(position, [object(4), object(4)]);
     assert!(twice.unwrap_err().to_string().contains("stored twice"));
 }

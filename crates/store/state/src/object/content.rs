@@ -91,12 +91,7 @@ pub(super) struct Content {
 impl Content {
     /// Keeps bytes as they are, for objects that are not stored.
     pub(super) fn whole(bytes: Bytes) -> Self {
-        Self {
-            base: Arc::new(bytes),
-            delta: None,
-            expanded_bytes: 0,
-            header_bytes: 0,
-        }
+        Self { base: Arc::new(bytes), delta: None, expanded_bytes: 0, header_bytes: 0 }
     }
 
     /// Keeps the bytes of a stored object as a delta, if that takes at most half their size. Otherwise they become the

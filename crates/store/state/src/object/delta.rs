@@ -45,13 +45,8 @@ pub(super) fn encode(input: &[u8], base: &[u8], limit_bytes: usize) -> Option<Ve
     for (idx, word) in base.as_chunks().0.iter().enumerate() {
         sources[slot(word)] = (idx * WORD_BYTES) as u16;
     }
-    let mut encoder = Encoder {
-        input,
-        base,
-        done: 0,
-        aligned: 0,
-        out: Vec::with_capacity(limit_bytes),
-    };
+    let mut encoder =
+        Encoder { input, base, done: 0, aligned: 0, out: Vec::with_capacity(limit_bytes) };
     let mut pos = 0;
     while let Some(word) = input[pos..].first_chunk() {
         let known = &mut sources[slot(word)];

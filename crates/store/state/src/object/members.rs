@@ -282,9 +282,7 @@ mod tests {
         assert_eq!(members.value("status").unwrap(), Value::Null);
 
         members.edit("spec", |spec| spec.set("a", "b")).unwrap();
-        members
-            .edit("status", |status| status.set("n", &1))
-            .unwrap();
+        members.edit("status", |status| status.set("n", &1)).unwrap();
         let changed = r#"{"kind":"Pod","metadata":{"name":"a"},"spec":{"a":"b","x":[1.50,"\u0041"]},"status":{"n":1}}"#;
         assert_eq!(members.bytes().unwrap(), changed);
         assert!(JsonMembers::parse(b"[]").is_err());

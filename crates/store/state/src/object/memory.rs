@@ -33,11 +33,7 @@ impl Object {
 
     /// An allowance for typed values. Those of namespaced objects are dropped instead (`drop_decoded`).
     pub(crate) fn decoded_bytes(&self) -> usize {
-        if self.key.namespace.is_empty() {
-            DECODED_FACTOR * self.size_bytes()
-        } else {
-            0
-        }
+        if self.key.namespace.is_empty() { DECODED_FACTOR * self.size_bytes() } else { 0 }
     }
 
     /// Drops the typed values for which there is no allowance. They are decoded again if needed.
@@ -59,12 +55,6 @@ impl Object {
         drop(pool);
         // The received bytes are a slice of a whole message, which they would keep in memory.
         let bytes = Bytes::copy_from_slice(&self.bytes());
-        Arc::new(Self::stored(
-            key,
-            self.revision,
-            self.created,
-            header,
-            bytes,
-        ))
+        Arc::new(Self::stored(key, self.revision, self.created, header, bytes))
     }
 }

@@ -25,10 +25,7 @@ pub(crate) fn managed_fields(json: &[u8], from: usize) -> Option<Range<usize>> {
         }
         pos += 1;
     }
-    match (
-        json.get(pos),
-        start.checked_sub(1).map(|before| json[before]),
-    ) {
+    match (json.get(pos), start.checked_sub(1).map(|before| json[before])) {
         (Some(b','), _) => Some(start..pos + 1),
         (_, Some(b',')) => Some(start - 1..pos),
         _ => Some(start..pos),
@@ -75,9 +72,6 @@ mod tests {
         let json = br#"{"data":{"kind":"Pod","x":"\"kind\":\"Pod\","},"kind":"Pod","metadata":{}}"#;
         assert_eq!(find_member(json, 1, b"\"kind\":\"Pod\","), Some(47));
         assert_eq!(find_member(json, 9, b"\"kind\":\"Pod\","), Some(9));
-        assert_eq!(
-            find_member(br#"{"kind":"Po"#, 1, b"\"kind\":\"Pod\","),
-            None
-        );
+        assert_eq!(find_member(br#"{"kind":"Po"#, 1, b"\"kind\":\"Pod\","), None);
     }
 }

@@ -10,10 +10,7 @@ const LIMIT_BYTES: usize = 100_000;
 
 fn set_limit(store: &Store, size_bytes: usize) {
     let replica = "small".into();
-    store.quota().set_limit(Limit {
-        size_bytes,
-        replica,
-    });
+    store.quota().set_limit(Limit { size_bytes, replica });
 }
 
 fn limited() -> Store {
@@ -35,10 +32,7 @@ fn update(name: &str, size_bytes: usize, deleting: bool) -> Op {
     Op::Update {
         key: Key::new(CONFIG_MAPS, "shop", name),
         pre: Precondition::NONE,
-        header: Header {
-            deleting,
-            ..Header::default()
-        },
+        header: Header { deleting, ..Header::default() },
         bytes: vec![b'y'; size_bytes - OBJECT_OVERHEAD_BYTES].into(),
     }
 }
@@ -50,11 +44,7 @@ fn delete(name: &str) -> Op {
 
 fn apply(store: &Store, op: Op) {
     let proposals = vec![Proposal::transaction(vec![op])];
-    let applied = store.apply(
-        store.snapshot().index() + 1,
-        1,
-        Command::Batch { proposals },
-    );
+    let applied = store.apply(store.snapshot().index() + 1, 1, Command::Batch { proposals });
     assert!(applied.results[0][0].is_done());
     store.validate().unwrap();
 }
@@ -104,10 +94,7 @@ fn full_store_accepts_deletions_shrinking_updates_and_nodes() {
 
     apply(&store, update("old", 5100, true));
     assert!(fits(&store, User, update("old", 5050, true)));
-    assert!(
-        !fits(&store, User, update("old", 5200, true)),
-        "a finalizer must not lift the quota"
-    );
+    assert!(!fits(&store, User, update("old", 5200, true)), "a finalizer must not lift the quota");
     apply(&store, delete("rest"));
     assert!(fits(&store, User, create(CONFIG_MAPS, "new", 90_000)));
 }
@@ -139,15 +126,8 @@ fn store_that_is_loaded_beyond_its_quota_keeps_a_reserve_for_the_system() {
     let old = Store::default();
     apply(&old, create(CONFIG_MAPS, "rest", 3 * LIMIT_BYTES));
     let snapshot = old.snapshot();
-    let objects = snapshot
-        .stored()
-        .map(|it| Object::decode(&it.encode()).unwrap());
-    let position = crate::StatePosition {
-        revision: 1,
-        compacted: 0,
-        index: 1,
-        term: 1,
-    };
+    let objects = snapshot.stored().map(|it| Object::decode(&it.encode()).unwrap());
+    let position = crate::StatePosition { revision: 1, compacted: 0, index: 1, term: 1 };
     let store = Store::new(State::load(position, objects).unwrap());
     set_limit(&store, LIMIT_BYTES);
     assert_eq!(store.snapshot().usage(), snapshot.usage());
@@ -163,15 +143,10 @@ fn store_that_is_loaded_beyond_its_quota_keeps_a_reserve_for_the_system() {
 
 #[test]
 fn labels_count_with_their_index_entries() {
-    let labels = (0..1000)
-        .map(|n| (n.to_string().into(), "".into()))
-        .collect();
+    let labels = (0..1000).map(|n| (n.to_string().into(), "".into())).collect();
     let op = Op::Create {
         key: Key::new(CONFIG_MAPS, "shop", "labelled"),
-        header: Header {
-            labels,
-            ..Header::default()
-        },
+        header: Header { labels, ..Header::default() },
         bytes: vec![b'x'; 10_000].into(),
     };
     assert!(!fits(&limited(), User, op));

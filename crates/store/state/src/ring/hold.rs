@@ -45,11 +45,7 @@ impl Holds {
         let mut all = self.0.lock();
         let held = all.entry(resource.clone()).or_default();
         *held.active.entry(revision).or_default() += 1;
-        Hold {
-            holds: Arc::clone(self),
-            resource: resource.clone(),
-            revision,
-        }
+        Hold { holds: Arc::clone(self), resource: resource.clone(), revision }
     }
 
     /// Forgets the holds that have run out, and returns the lowest revision of the others for each resource.
@@ -68,8 +64,7 @@ impl Held {
     fn lowest(&mut self, now: Duration) -> Option<Revision> {
         let dropped = self.dropped.take().map(|revision| (now, revision));
         self.lingering.extend(dropped);
-        self.lingering
-            .retain(|(time, _)| now.saturating_sub(*time) < LINGER);
+        self.lingering.retain(|(time, _)| now.saturating_sub(*time) < LINGER);
         let lingering = self.lingering.iter().map(|(_, revision)| *revision);
         lingering.chain(self.active.keys().next().copied()).min()
     }

@@ -35,12 +35,7 @@ impl Default for Rings {
 impl Rings {
     /// Empty rings whose history begins after `floor`.
     pub(crate) fn starting_at(floor: Revision) -> Self {
-        Self {
-            rings: BTreeMap::new(),
-            floor,
-            size_bytes: 0,
-            budget_bytes: WATCH_HISTORY_BYTES,
-        }
+        Self { rings: BTreeMap::new(), floor, size_bytes: 0, budget_bytes: WATCH_HISTORY_BYTES }
     }
 
     pub(crate) fn size_bytes(&self) -> usize {
@@ -65,10 +60,7 @@ impl Rings {
             let ring = Ring::starting_at(self.floor);
             self.rings.insert(resource.clone(), ring);
         }
-        let ring = self
-            .rings
-            .get_mut(resource)
-            .expect("the ring was inserted above");
+        let ring = self.rings.get_mut(resource).expect("the ring was inserted above");
         let size_bytes = retained_bytes(&event);
         self.size_bytes -= ring.size_bytes();
         ring.push(event, size_bytes);
@@ -97,9 +89,7 @@ impl Rings {
 
     pub(crate) fn compact(&mut self, compacted: Revision) {
         self.floor = self.floor.max(compacted);
-        self.rings
-            .values_mut()
-            .for_each(|ring| ring.compact(compacted));
+        self.rings.values_mut().for_each(|ring| ring.compact(compacted));
         self.size_bytes = self.count_bytes();
     }
 
@@ -164,8 +154,7 @@ impl Rings {
             ));
         }
         self.rings.iter().try_for_each(|(resource, ring)| {
-            ring.validate(revision)
-                .map_err(|reason| format!("ring of {resource}: {reason}"))
+            ring.validate(revision).map_err(|reason| format!("ring of {resource}: {reason}"))
         })
     }
 }

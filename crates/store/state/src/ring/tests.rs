@@ -13,12 +13,7 @@ const SECOND: Duration = Duration::from_secs(1);
 fn event(resource: &str, revision: Revision) -> Event {
     let key = Key::new(ResourceId::new(resource), "default", "web");
     let object = Object::new(key, revision, 1, Header::default(), Bytes::new());
-    Event {
-        revision,
-        kind: EventKind::Added,
-        object: Arc::new(object),
-        previous: None,
-    }
+    Event { revision, kind: EventKind::Added, object: Arc::new(object), previous: None }
 }
 
 /// Creates or updates the only object of a resource, with content that differs from that of any other write.
@@ -30,12 +25,7 @@ fn write(store: &Store, resource: &ResourceId, size_bytes: usize) {
     let (pre, bytes) = (Precondition::NONE, Bytes::from(bytes));
     let op = match snapshot.get(&key) {
         None => Op::Create { key, header, bytes },
-        Some(_) => Op::Update {
-            key,
-            pre,
-            header,
-            bytes,
-        },
+        Some(_) => Op::Update { key, pre, header, bytes },
     };
     let proposals = vec![Proposal::batch(vec![op])];
     store.apply(snapshot.index() + 1, 1, &Command::Batch { proposals });

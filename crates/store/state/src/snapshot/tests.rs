@@ -7,16 +7,8 @@ use super::*;
 use crate::Header;
 
 fn sample() -> Snapshot {
-    let mut snapshot = Snapshot {
-        revision: 9,
-        ..Snapshot::default()
-    };
-    let objects = [
-        ("a", "x", "n1"),
-        ("a", "y", "n2"),
-        ("b", "x", "n1"),
-        ("c", "z", ""),
-    ];
+    let mut snapshot = Snapshot { revision: 9, ..Snapshot::default() };
+    let objects = [("a", "x", "n1"), ("a", "y", "n2"), ("b", "x", "n1"), ("c", "z", "")];
     for (namespace, name, node) in objects {
         let header = Header {
             uid: Arc::from(format!("{namespace}-{name}")),
@@ -25,10 +17,7 @@ fn sample() -> Snapshot {
             ..Header::default()
         };
         let key = Key::new(PODS, namespace, name);
-        snapshot.put(
-            &Arc::new(Object::new(key, 9, 1, header, Bytes::from("{}"))),
-            None,
-        );
+        snapshot.put(&Arc::new(Object::new(key, 9, 1, header, Bytes::from("{}"))), None);
     }
     snapshot.validate().unwrap();
     snapshot
@@ -43,19 +32,10 @@ fn names(objects: impl IntoIterator<Item = Arc<Object>>) -> String {
 fn lists_are_ordered_and_resume_after_a_key() {
     let snapshot = sample();
     assert_eq!(names(snapshot.list(PODS, None, None)), "a/x a/y b/x c/z");
-    assert_eq!(
-        names(snapshot.list(PODS, None, Some(("a", "x")))),
-        "a/y b/x c/z"
-    );
+    assert_eq!(names(snapshot.list(PODS, None, Some(("a", "x")))), "a/y b/x c/z");
     assert_eq!(names(snapshot.list(PODS, Some("a"), None)), "a/x a/y");
-    assert_eq!(
-        names(snapshot.list(PODS, Some("a"), Some(("a", "x")))),
-        "a/y"
-    );
-    assert_eq!(
-        names(snapshot.list(PODS, Some("b"), Some(("a", "x")))),
-        "b/x"
-    );
+    assert_eq!(names(snapshot.list(PODS, Some("a"), Some(("a", "x")))), "a/y");
+    assert_eq!(names(snapshot.list(PODS, Some("b"), Some(("a", "x")))), "b/x");
     assert_eq!(names(snapshot.list(PODS, Some("a"), Some(("b", "x")))), "");
     assert_eq!(names(snapshot.list(NODES, None, None)), "");
 }
@@ -63,10 +43,7 @@ fn lists_are_ordered_and_resume_after_a_key() {
 #[test]
 fn indexes_find_objects_by_node_and_owner() {
     let snapshot = sample();
-    assert_eq!(
-        names(snapshot.by_field(PODS, "spec.nodeName", "n1")),
-        "a/x b/x"
-    );
+    assert_eq!(names(snapshot.by_field(PODS, "spec.nodeName", "n1")), "a/x b/x");
     assert_eq!(names(snapshot.by_field(PODS, "spec.nodeName", "")), "c/z");
     assert_eq!(names(snapshot.by_field(PODS, "spec.nodeName", "n")), "");
     assert_eq!(names(snapshot.by_owner("owner-of-x")), "a/x b/x");
@@ -89,15 +66,7 @@ fn a_snapshot_does_not_see_later_writes() {
 fn validation_detects_a_dangling_index_entry() {
     let mut snapshot = sample();
     let value = Arc::from("n9");
-    let target = Path {
-        namespace: Arc::from("a"),
-        name: Arc::from("x"),
-    };
+    let target = Path { namespace: Arc::from("a"), name: Arc::from("x") };
     snapshot.trees.get_mut(PODS).unwrap().fields[0].insert(Indexed { value, target });
-    assert!(
-        snapshot
-            .validate()
-            .unwrap_err()
-            .contains("has a dangling entry")
-    );
+    assert!(snapshot.validate().unwrap_err().contains("has a dangling entry"));
 }

@@ -13,10 +13,7 @@ impl Snapshot {
     /// Checks that trees, indexes, revisions, the usage and the digest agree.
     pub(crate) fn validate(&self) -> Result<(), String> {
         if self.compacted > self.revision {
-            return Err(format!(
-                "compacted {} beyond {}",
-                self.compacted, self.revision
-            ));
+            return Err(format!("compacted {} beyond {}", self.compacted, self.revision));
         }
         let (mut digest, mut n_owned, mut usage) = (0u64, 0, Usage::default());
         for (resource, tree) in &self.trees {
@@ -46,10 +43,7 @@ impl Snapshot {
             digest = digest.wrapping_add(change.record().digest());
         }
         if self.usage != usage {
-            return Err(format!(
-                "the objects have {usage:?}, counted {:?}",
-                self.usage
-            ));
+            return Err(format!("the objects have {usage:?}, counted {:?}", self.usage));
         }
         if self.owners.len() != n_owned {
             return Err("the owner index has a dangling entry".into());
@@ -68,19 +62,15 @@ impl Snapshot {
         for (idx, field) in INDEXED_FIELDS.iter().enumerate() {
             if let Some(value) = value(&object.header, field) {
                 n_indexed[idx] += 1;
-                if !tree.fields[idx].contains(&Indexed {
-                    value,
-                    target: Path::from_key(&object.key),
-                }) {
+                if !tree.fields[idx]
+                    .contains(&Indexed { value, target: Path::from_key(&object.key) })
+                {
                     return Err(format!("{object:?} is missing from the index by {field}"));
                 }
             }
         }
         for uid in &object.header.owners {
-            let entry = Indexed {
-                value: Arc::clone(uid),
-                target: object.key.clone(),
-            };
+            let entry = Indexed { value: Arc::clone(uid), target: object.key.clone() };
             if !self.owners.contains(&entry) {
                 return Err(format!("{object:?} is missing from the index by owner"));
             }

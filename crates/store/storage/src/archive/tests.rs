@@ -15,17 +15,11 @@ fn sample(root: &Path) -> (PathBuf, u64) {
 fn sample_from(root: &Path, dir: DataDir, keys: Keys) -> (PathBuf, u64) {
     let (mut state, store) = (State::new(), StateStore::open(&dir).unwrap());
     for index in 1..=5 {
-        apply(
-            &mut state,
-            &store,
-            index,
-            &create(&format!("c{index}"), 200),
-        );
+        apply(&mut state, &store, index, &create(&format!("c{index}"), 200));
     }
     let snapshot = SnapshotDir::build(&dir, &store, "archive", None).unwrap();
-    let bytes: Vec<u8> = encode(&snapshot, "old", 77, keys)
-        .flat_map(|piece| piece.unwrap())
-        .collect();
+    let bytes: Vec<u8> =
+        encode(&snapshot, "old", 77, keys).flat_map(|piece| piece.unwrap()).collect();
     let path = root.join("archive");
     std::fs::write(&path, bytes).unwrap();
     (path, state.snapshot().revision())
@@ -36,14 +30,8 @@ fn keys() -> Keys {
 }
 
 fn target() -> RestoreOptions {
-    let identity = Identity {
-        cluster_id: "new".into(),
-        replica_id: 9,
-    };
-    RestoreOptions {
-        identity,
-        revision_step: 1_000_000,
-    }
+    let identity = Identity { cluster_id: "new".into(), replica_id: 9 };
+    RestoreOptions { identity, revision_step: 1_000_000 }
 }
 
 #[test]
@@ -51,16 +39,12 @@ fn restores_into_an_empty_directory_with_a_later_revision() {
     let temp = tempfile::tempdir().unwrap();
     let (path, revision) = sample(temp.path());
     let summary = status(&path).unwrap();
-    assert_eq!(
-        (summary.cluster_id.as_str(), summary.revision),
-        ("old", revision)
-    );
+    assert_eq!((summary.cluster_id.as_str(), summary.revision), ("old", revision));
     assert_eq!(summary.keys, ["api-ca.key"]);
     let root = temp.path().join("restored");
-    let (_, restored) = restore(&path, &root, &target(), |id| {
-        Bytes::from(format!("alone since {}", id.index))
-    })
-    .unwrap();
+    let (_, restored) =
+        restore(&path, &root, &target(), |id| Bytes::from(format!("alone since {}", id.index)))
+            .unwrap();
     assert_eq!(restored, keys());
     let (dir, identity) = DataDir::open_existing(&root).unwrap();
     assert_eq!(identity, target().identity);

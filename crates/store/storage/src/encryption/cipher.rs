@@ -72,11 +72,7 @@ impl fmt::Debug for DataKey {
 impl DataKey {
     pub(super) fn new(secret: [u8; SECRET_BYTES], created_unix_ms: u64) -> Self {
         let id = KeyId::from_secret(&secret);
-        Self {
-            id,
-            created_unix_ms,
-            secret,
-        }
+        Self { id, created_unix_ms, secret }
     }
 
     pub(super) fn generate(random: &dyn Random, clock: &dyn Clock) -> Self {
@@ -109,20 +105,16 @@ impl DataKey {
         let (salt, rest) = rest.split_first_chunk::<SALT_BYTES>()?;
         let mut bytes = rest.to_vec();
         let nonce = Nonce::assume_unique_for_key(NONCE);
-        let n_bytes = self
-            .derive(salt)
-            .open_in_place(nonce, Aad::from(aad), &mut bytes)
-            .ok()?
-            .len();
+        let n_bytes =
+            self.derive(salt).open_in_place(nonce, Aad::from(aad), &mut bytes).ok()?.len();
         bytes.truncate(n_bytes);
         Some(bytes)
     }
 
     fn derive(&self, salt: &[u8; SALT_BYTES]) -> LessSafeKey {
         let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(&self.secret);
-        let derived = extracted
-            .expand(&[PURPOSE], &AES_256_GCM)
-            .expect("HKDF can expand to 32 bytes");
+        let derived =
+            extracted.expand(&[PURPOSE], &AES_256_GCM).expect("HKDF can expand to 32 bytes");
         LessSafeKey::new(UnboundKey::from(derived))
     }
 }
@@ -163,11 +155,7 @@ mod tests {
             assert_eq!(one.decrypt(b"here", &bad), None, "bit {bit}");
         }
         for cut in 0..encrypted.len() {
-            assert_eq!(
-                one.decrypt(b"here", &encrypted[..cut]),
-                None,
-                "cut at {cut}"
-            );
+            assert_eq!(one.decrypt(b"here", &encrypted[..cut]), None, "cut at {cut}");
         }
         let mut again = Vec::new();
         one.encrypt(&random, b"here", b"a secret", &mut again);

@@ -33,11 +33,7 @@ pub(super) struct Keyring {
 
 impl Keyring {
     pub(super) fn new(key: DataKey) -> Self {
-        Self {
-            keys: vec![key],
-            rotation: 0,
-            settled: None,
-        }
+        Self { keys: vec![key], rotation: 0, settled: None }
     }
 
     pub(super) fn current_key(&self) -> &DataKey {
@@ -67,11 +63,7 @@ impl Keyring {
             }
         }
         self.settled = None;
-        if self.keys.len() <= MAX_KEYS {
-            Ok(())
-        } else {
-            Err(CryptoError::TooManyKeys)
-        }
+        if self.keys.len() <= MAX_KEYS { Ok(()) } else { Err(CryptoError::TooManyKeys) }
     }
 
     /// Drops all keys but the current one.
@@ -116,11 +108,7 @@ impl Keyring {
             let reason = format!("expected 1 to {MAX_KEYS} keys, found {}", keys.len());
             return Err(Error::damaged(path, reason));
         }
-        Ok(Self {
-            keys,
-            rotation,
-            settled,
-        })
+        Ok(Self { keys, rotation, settled })
     }
 }
 
@@ -164,11 +152,7 @@ mod tests {
             ("kontiki-keyring 1", "kontiki-keyring 2", "first line"),
             ("rotation 4", "rotation x", "line 2: not a number"),
             ("settled", "sattled", "line 3: written by a newer build"),
-            (
-                "0202",
-                "0203",
-                &format!("line 4: the secret is not that of key {id}"),
-            ),
+            ("0202", "0203", &format!("line 4: the secret is not that of key {id}")),
             ("0202", "02zz", "64 hex digits"),
             (" 6\n", " 6 7\n", "expected `key ID"),
         ] {

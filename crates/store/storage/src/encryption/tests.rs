@@ -22,10 +22,7 @@ fn keyring_is_private_and_survives_a_restart_at_each_step_of_a_rotation() {
     let temp = tempfile::tempdir().unwrap();
     let config = config(temp.path());
     let encryptor = Encryptor::open(&config).unwrap();
-    assert!(
-        !config.keyring.exists(),
-        "the keyring must not be written before `save`"
-    );
+    assert!(!config.keyring.exists(), "the keyring must not be written before `save`");
     encryptor.save().unwrap();
     let mode = std::fs::metadata(&config.keyring).unwrap().permissions();
     assert_eq!(mode.mode() & 0o777, 0o600);
@@ -63,14 +60,8 @@ fn changing_the_resources_requires_a_migration() {
     let config = config(temp.path());
     let encryptor = Encryptor::open(&config).unwrap();
     assert!(encryptor.finish_migration(encryptor.epoch()).unwrap());
-    for resources in [
-        ResourceSet::NONE,
-        ResourceSet::from_names(["secrets", "configmaps"]),
-    ] {
-        let other = EncryptionConfig {
-            resources,
-            ..config.clone()
-        };
+    for resources in [ResourceSet::NONE, ResourceSet::from_names(["secrets", "configmaps"])] {
+        let other = EncryptionConfig { resources, ..config.clone() };
         assert!(!Encryptor::open(&other).unwrap().is_migrated());
     }
 }
@@ -83,23 +74,12 @@ fn keys_of_a_received_snapshot_are_kept_until_it_is_migrated() {
     let target = Encryptor::open(&config(&two)).unwrap();
     let record = encrypt(&source);
     let epoch = target.epoch();
-    let incoming = target
-        .add_incoming_keys(source.export().as_bytes())
-        .unwrap();
-    assert!(
-        !target.finish_migration(target.epoch()).unwrap(),
-        "a snapshot is being received"
-    );
+    let incoming = target.add_incoming_keys(source.export().as_bytes()).unwrap();
+    assert!(!target.finish_migration(target.epoch()).unwrap(), "a snapshot is being received");
     assert_eq!(target.decrypt(b"place", &record).unwrap(), b"plain");
-    assert!(
-        target.uses_current_key(&encrypt(&target)),
-        "the current key must not change"
-    );
+    assert!(target.uses_current_key(&encrypt(&target)), "the current key must not change");
     drop(incoming);
-    assert!(
-        !target.finish_migration(epoch).unwrap(),
-        "the epoch is outdated"
-    );
+    assert!(!target.finish_migration(epoch).unwrap(), "the epoch is outdated");
     let reopened = Encryptor::open(&config(&two)).unwrap();
     assert_eq!(reopened.decrypt(b"place", &record).unwrap(), b"plain");
     assert!(target.finish_migration(target.epoch()).unwrap());
@@ -107,9 +87,5 @@ fn keys_of_a_received_snapshot_are_kept_until_it_is_migrated() {
     drop(target.add_incoming_keys(b"").unwrap());
     assert!(!target.is_migrated(), "plain files must be migrated too");
     assert!(target.add_incoming_keys(b"kontiki-keyring 9").is_err());
-    assert!(
-        target
-            .add_incoming_keys(&vec![b'x'; KEYRING_BYTES + 1])
-            .is_err()
-    );
+    assert!(target.add_incoming_keys(&vec![b'x'; KEYRING_BYTES + 1]).is_err());
 }

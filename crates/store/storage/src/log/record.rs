@@ -63,10 +63,7 @@ pub(crate) fn decode(
         bytes.copy_from_slice(&value[idx..idx + 8]);
         u64::from_be_bytes(bytes)
     };
-    let id = LogId {
-        index: number(CHECKSUM_END),
-        term: number(CHECKSUM_END + 8),
-    };
+    let id = LogId { index: number(CHECKSUM_END), term: number(CHECKSUM_END + 8) };
     if key_bytes != key(id.index) {
         return Err(damaged("the index does not match the key"));
     }
@@ -98,10 +95,7 @@ pub(super) fn encryption_key_id(value: &[u8]) -> Option<KeyId> {
 
 /// Whether an entry is stored as it would be written now: encrypted with the current key, or plain.
 pub(super) fn is_up_to_date(encryptor: &Encryptor, entry: &Entry, value: &[u8]) -> bool {
-    match (
-        encryptor.resources().may_appear_in(&entry.payload),
-        value[0],
-    ) {
+    match (encryptor.resources().may_appear_in(&entry.payload), value[0]) {
         (true, ENCRYPTED) => encryptor.uses_current_key(&value[HEADER_BYTES..]),
         (is_sensitive, version) => !is_sensitive && version == PLAIN,
     }
@@ -114,9 +108,8 @@ pub(super) fn encode_meta<T: Serialize>(value: &T) -> Vec<u8> {
 }
 
 pub(super) fn decode_meta<T: DeserializeOwned>(path: &Path, bytes: &[u8]) -> Result<T, Error> {
-    let (sum, body) = bytes
-        .split_at_checked(4)
-        .ok_or_else(|| Error::damaged(path, "record too short"))?;
+    let (sum, body) =
+        bytes.split_at_checked(4).ok_or_else(|| Error::damaged(path, "record too short"))?;
     if crc32fast::hash(body).to_be_bytes() != sum {
         return Err(Error::damaged(path, "record checksum mismatch"));
     }
@@ -146,17 +139,10 @@ mod tests {
             for bit in 0..good.len() * 8 {
                 let mut bad = good.clone();
                 bad[bit / 8] ^= 1 << (bit % 8);
-                assert!(
-                    decode(&encryptor, path, &key(42), &bad).is_err(),
-                    "bit {bit}"
-                );
+                assert!(decode(&encryptor, path, &key(42), &bad).is_err(), "bit {bit}");
             }
             assert!(is_up_to_date(&encryptor, &entry, &good));
-            assert!(!is_up_to_date(
-                &Encryptor::in_memory(ResourceSet::default()),
-                &entry,
-                &good
-            ));
+            assert!(!is_up_to_date(&Encryptor::in_memory(ResourceSet::default()), &entry, &good));
         }
     }
 

@@ -21,8 +21,7 @@ impl LogStore {
     pub fn reencrypt(&self, from: u64) -> Result<Option<u64>, Error> {
         let (reply, step) = channel();
         self.writer.send(Request::Reencrypt(from, reply));
-        step.recv()
-            .unwrap_or_else(|_| Err(Error::Closed(self.shared.path.clone())))
+        step.recv().unwrap_or_else(|_| Err(Error::Closed(self.shared.path.clone())))
     }
 
     /// Rewrites the files, so that they contain no overwritten data.

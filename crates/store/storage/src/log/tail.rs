@@ -71,9 +71,7 @@ impl Tail {
 
     fn trim(&mut self) {
         while self.bytes > KEEP_BYTES
-            && let Some(entry) = self
-                .entries
-                .pop_front_if(|entry| entry.id.index < self.flushed)
+            && let Some(entry) = self.entries.pop_front_if(|entry| entry.id.index < self.flushed)
         {
             self.bytes -= cost(&entry);
         }

@@ -31,11 +31,7 @@ fn id(term: u64, index: u64) -> Option<LogId> {
 fn entries_are_readable_at_once_and_after_a_restart() {
     let temp = tempfile::tempdir().unwrap();
     let dir = dir(temp.path());
-    let vote = Vote {
-        term: 3,
-        voted_for: 1,
-        committed: true,
-    };
+    let vote = Vote { term: 3, voted_for: 1, committed: true };
     {
         let log = LogStore::open(&dir).unwrap();
         assert_eq!((log.last(), log.purged(), log.vote()), (None, None, None));
@@ -57,10 +53,7 @@ fn entries_are_readable_at_once_and_after_a_restart() {
         log.close();
     }
     let log = LogStore::open(&dir).unwrap();
-    assert_eq!(
-        (log.last(), log.vote(), log.committed()),
-        (id(3, 7), Some(vote), id(3, 6))
-    );
+    assert_eq!((log.last(), log.vote(), log.committed()), (id(3, 7), Some(vote), id(3, 6)));
     let mut all = entries(1, 0..5);
     all.extend(entries(3, 5..8));
     assert_eq!(log.entries(0..100, usize::MAX).unwrap(), all);
@@ -81,10 +74,7 @@ fn reader_misses_nothing_while_entries_move_to_disk() {
     let temp = tempfile::tempdir().unwrap();
     let log = LogStore::open(&dir(temp.path())).unwrap();
     let large = Bytes::from(vec![7; 512 << 10]);
-    let appended = |index: u64| Entry {
-        id: LogId { term: 1, index },
-        payload: large.clone(),
-    };
+    let appended = |index: u64| Entry { id: LogId { term: 1, index }, payload: large.clone() };
     std::thread::scope(|scope| {
         scope.spawn(|| {
             (0..ENTRIES).for_each(|index| wait(|done| log.append(vec![appended(index)], done)));
@@ -94,10 +84,7 @@ fn reader_misses_nothing_while_entries_move_to_disk() {
             let from = next.saturating_sub(6);
             let found = log.entries(from..next + 2, usize::MAX).unwrap();
             let ids = found.iter().map(|entry| entry.id.index);
-            assert!(
-                ids.eq(from..from + found.len() as u64),
-                "entries must be consecutive"
-            );
+            assert!(ids.eq(from..from + found.len() as u64), "entries must be consecutive");
             next = from + found.len() as u64;
         }
     });
@@ -111,10 +98,7 @@ fn reader_never_mixes_entries_from_before_and_after_a_truncation() {
     let log = LogStore::open(&dir(temp.path())).unwrap();
     let large = Bytes::from(vec![7; 512 << 10]);
     let append = |term: u64, index: u64| {
-        let entry = Entry {
-            id: LogId { term, index },
-            payload: large.clone(),
-        };
+        let entry = Entry { id: LogId { term, index }, payload: large.clone() };
         wait(|done| log.append(vec![entry], done));
     };
     append(1, 0);
@@ -151,12 +135,8 @@ fn truncation_and_purge_leave_no_hole_and_survive_a_restart() {
     {
         let log = LogStore::open(&dir).unwrap();
         assert_eq!((log.purged(), log.last()), (id(1, 3), id(2, 8)));
-        let ids: Vec<u64> = log
-            .entries(0..99, usize::MAX)
-            .unwrap()
-            .iter()
-            .map(|e| e.id.index)
-            .collect();
+        let ids: Vec<u64> =
+            log.entries(0..99, usize::MAX).unwrap().iter().map(|e| e.id.index).collect();
         assert_eq!(ids, [4, 5, 6, 7, 8]);
         wait(|done| log.purge(LogId { term: 5, index: 40 }, done));
         assert_eq!(
@@ -196,10 +176,7 @@ fn log_with_a_lost_tail_is_rejected() {
     );
     std::fs::remove_dir_all(dir.log()).unwrap();
     let error = LogStore::open(&dir).err().unwrap();
-    assert!(
-        matches!(error, Error::LogLost { .. }),
-        "a wiped log must be rejected too: {error}"
-    );
+    assert!(matches!(error, Error::LogLost { .. }), "a wiped log must be rejected too: {error}");
 }
 
 #[test]
@@ -219,11 +196,7 @@ fn committed_index_is_saved_only_if_its_entry_is_on_disk() {
     drop(log);
     assert_eq!(reopened(id(1, 2)), None);
     assert_eq!(reopened(id(1, 9)), id(1, 2));
-    assert_eq!(
-        reopened(id(1, 2)),
-        id(1, 2),
-        "a committed index beyond the log must not be saved"
-    );
+    assert_eq!(reopened(id(1, 2)), id(1, 2), "a committed index beyond the log must not be saved");
     {
         let db = DB::open(&options::log(), dir.log()).unwrap();
         let ahead = LogId { term: 1, index: 9 };
@@ -287,9 +260,8 @@ fn compaction_keeps_the_vote_in_a_separate_file() {
     }
     db.compact_range(None::<&[u8]>, None::<&[u8]>);
     let files = db.live_files().unwrap().into_iter();
-    let mut ranges: Vec<_> = files
-        .map(|file| (file.start_key.unwrap(), file.end_key.unwrap()))
-        .collect();
+    let mut ranges: Vec<_> =
+        files.map(|file| (file.start_key.unwrap(), file.end_key.unwrap())).collect();
     ranges.sort();
     let entry_range = (record::key(0).to_vec(), record::key(1).to_vec());
     assert_eq!(ranges, [entry_range, (VOTE.to_vec(), VOTE.to_vec())]);
@@ -299,11 +271,7 @@ fn compaction_keeps_the_vote_in_a_separate_file() {
 fn lost_vote_gap_and_corruption_are_rejected() {
     let temp = tempfile::tempdir().unwrap();
     let dir = dir(temp.path());
-    let vote = Vote {
-        term: 9,
-        voted_for: 2,
-        committed: false,
-    };
+    let vote = Vote { term: 9, voted_for: 2, committed: false };
     let log = LogStore::open(&dir).unwrap();
     wait(|done| log.append(entries(1, 0..10), done));
     wait(|done| log.save_vote(vote, done));
@@ -376,10 +344,7 @@ fn entries_are_encrypted_and_reencrypted_after_a_key_rotation() {
     let log = LogStore::open(&plain).unwrap();
     wait(|done| log.append(mixed(0..10), done));
     log.close();
-    assert!(
-        dir_contains(&plain.log(), b"canary 4"),
-        "expected plaintext without encryption"
-    );
+    assert!(dir_contains(&plain.log(), b"canary 4"), "expected plaintext without encryption");
     drop(log);
 
     let dir = encrypted_dir(&temp.path().join("1"), ResourceSet::default());
@@ -389,26 +354,14 @@ fn entries_are_encrypted_and_reencrypted_after_a_key_rotation() {
     assert_eq!(usage.encrypted, [(encryptor.keys()[0].id, 5)].into());
     reencrypt_all(&log);
     log.compact_entries().unwrap();
-    assert_eq!(
-        log.key_usage().unwrap().encrypted,
-        [(encryptor.keys()[0].id, 10)].into()
-    );
-    assert!(
-        !dir_contains(&dir.log(), b"canary"),
-        "found plaintext on disk"
-    );
-    assert!(
-        dir_contains(&dir.log(), b"open 1"),
-        "other entries must stay plain"
-    );
+    assert_eq!(log.key_usage().unwrap().encrypted, [(encryptor.keys()[0].id, 10)].into());
+    assert!(!dir_contains(&dir.log(), b"canary"), "found plaintext on disk");
+    assert!(dir_contains(&dir.log(), b"open 1"), "other entries must stay plain");
 
     encryptor.rotate(1).unwrap();
     wait(|done| log.append(mixed(20..22), done));
     reencrypt_all(&log);
-    assert_eq!(
-        log.key_usage().unwrap().encrypted,
-        [(encryptor.keys()[0].id, 11)].into()
-    );
+    assert_eq!(log.key_usage().unwrap().encrypted, [(encryptor.keys()[0].id, 11)].into());
     assert!(encryptor.finish_migration(encryptor.epoch()).unwrap());
     assert_eq!(log.entries(0..99, usize::MAX).unwrap(), mixed(0..22));
     log.close();
@@ -439,14 +392,8 @@ fn missing_key_is_named_in_the_error() {
     let keyring = temp.path().join("keys").join("ring");
     std::fs::remove_file(&keyring).unwrap();
     let resources = ResourceSet::default();
-    let fresh = Encryptor::open(&EncryptionConfig {
-        keyring: keyring.clone(),
-        resources,
-    })
-    .unwrap();
-    let error = LogStore::open(&dir.clone().with_encryptor(fresh))
-        .err()
-        .unwrap();
+    let fresh = Encryptor::open(&EncryptionConfig { keyring: keyring.clone(), resources }).unwrap();
+    let error = LogStore::open(&dir.clone().with_encryptor(fresh)).err().unwrap();
     let missing = dir.encryptor().keys()[0].id.to_string();
     assert!(error.to_string().contains(&missing), "{error}");
     assert!(!keyring.exists(), "a missing keyring must not be replaced");

@@ -57,12 +57,8 @@ impl Watermark {
             .truncate(false)
             .open(path);
         let file = open.map_err(Error::io(path))?;
-        let mut watermark = Self {
-            path: path.to_owned(),
-            file,
-            sequence: 0,
-            mark: Mark::default(),
-        };
+        let mut watermark =
+            Self { path: path.to_owned(), file, sequence: 0, mark: Mark::default() };
         if fresh {
             watermark.write(Mark::default())?;
             files::sync_dir(path.parent().unwrap_or(Path::new("/")))?;
@@ -106,10 +102,7 @@ impl Watermark {
     pub(super) fn write(&mut self, mark: Mark) -> Result<(), Error> {
         let sequence = self.sequence + 1;
         let mut slot = record::encode_meta(&Slot { sequence, mark });
-        slot.insert(
-            0,
-            u8::try_from(slot.len()).expect("a slot takes a few dozen bytes"),
-        );
+        slot.insert(0, u8::try_from(slot.len()).expect("a slot takes a few dozen bytes"));
         let offset = (sequence % 2) * SLOT_BYTES;
         self.file
             .write_all_at(&slot, offset)
@@ -121,27 +114,17 @@ impl Watermark {
 
     fn read_slot(&self, slot: u64) -> Option<Slot> {
         let mut length = [0];
-        self.file
-            .read_exact_at(&mut length, slot * SLOT_BYTES)
-            .ok()?;
+        self.file.read_exact_at(&mut length, slot * SLOT_BYTES).ok()?;
         let mut bytes = vec![0; usize::from(length[0])];
-        self.file
-            .read_exact_at(&mut bytes, slot * SLOT_BYTES + 1)
-            .ok()?;
-        record::decode_meta(&self.path, &bytes)
-            .or_else(|_| self.read_legacy_slot(&bytes))
-            .ok()
+        self.file.read_exact_at(&mut bytes, slot * SLOT_BYTES + 1).ok()?;
+        record::decode_meta(&self.path, &bytes).or_else(|_| self.read_legacy_slot(&bytes)).ok()
     }
 
     /// Decodes a slot of older versions, which has no committed entry.
     fn read_legacy_slot(&self, bytes: &[u8]) -> Result<Slot, Error> {
         let (sequence, last, vote_term) = record::decode_meta(&self.path, bytes)?;
         let committed = None;
-        let mark = Mark {
-            last,
-            vote_term,
-            committed,
-        };
+        let mark = Mark { last, vote_term, committed };
         Ok(Slot { sequence, mark })
     }
 }

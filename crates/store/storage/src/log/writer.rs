@@ -67,12 +67,7 @@ impl Writer {
             .name(name)
             .spawn(move || worker.run(&inbox))
             .map_err(Error::io(&path))?;
-        Ok(Self {
-            requests,
-            thread: Mutex::new(Some(thread)),
-            clock,
-            sync_start,
-        })
+        Ok(Self { requests, thread: Mutex::new(Some(thread)), clock, sync_start })
     }
 
     /// Queues a request. After `stop` requests are dropped without calling back, as after a crash.
@@ -82,11 +77,7 @@ impl Writer {
 
     pub(super) fn sync_running_for(&self) -> Option<Duration> {
         let start_ms = self.sync_start.load(Ordering::Relaxed).checked_sub(1)?;
-        Some(
-            self.clock
-                .monotonic()
-                .saturating_sub(Duration::from_millis(start_ms)),
-        )
+        Some(self.clock.monotonic().saturating_sub(Duration::from_millis(start_ms)))
     }
 
     pub(super) fn stop(&self) {
@@ -244,11 +235,7 @@ impl Worker {
         Mark {
             last: self.last,
             vote_term: self.vote_term,
-            committed: if is_on_disk {
-                committed
-            } else {
-                self.watermark.mark().committed
-            },
+            committed: if is_on_disk { committed } else { self.watermark.mark().committed },
         }
     }
 
@@ -297,8 +284,7 @@ impl Group {
             }
             Request::Purge(upto, done) => {
                 self.batch.put(PURGED, record::encode_meta(&upto));
-                self.batch
-                    .delete_range(record::key(0), record::key(upto.index + 1));
+                self.batch.delete_range(record::key(0), record::key(upto.index + 1));
                 self.last = self.last.max(Some(upto));
                 // Synced, because the watermark may record this position next.
                 self.sync = true;
@@ -319,10 +305,7 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let dir = crate::state::tests::dir(temp.path());
         let log = LogStore::open(&dir).unwrap();
-        let entry = |index| Entry {
-            id: LogId { term: 1, index },
-            payload: "entry".into(),
-        };
+        let entry = |index| Entry { id: LogId { term: 1, index }, payload: "entry".into() };
         log.append(vec![entry(0), entry(1)], Box::new(|| {}));
         log.close();
         let mut worker = Worker {

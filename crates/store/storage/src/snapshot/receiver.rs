@@ -25,14 +25,7 @@ impl IncomingSnapshot {
         files::remove(&path)?;
         files::make_dir(&path)?;
         let dir = dir.clone();
-        Ok(Self {
-            dir,
-            path,
-            manifest,
-            open: None,
-            next: 0,
-            finished: false,
-        })
+        Ok(Self { dir, path, manifest, open: None, next: 0, finished: false })
     }
 
     /// Writes the next chunk. Chunks must arrive in the manifest's order, without gaps.
@@ -48,11 +41,7 @@ impl IncomingSnapshot {
         if crc32fast::hash(data) != sum {
             return Err(damaged("chunk checksum mismatch"));
         }
-        if self
-            .open
-            .as_ref()
-            .is_none_or(|(idx, ..)| self.manifest.files[*idx].name != name)
-        {
+        if self.open.as_ref().is_none_or(|(idx, ..)| self.manifest.files[*idx].name != name) {
             self.close_file()?;
             self.skip_empty_files()?;
             let expected = self.manifest.files.get(self.next);
@@ -101,12 +90,7 @@ impl IncomingSnapshot {
     }
 
     fn skip_empty_files(&mut self) -> Result<(), Error> {
-        while let Some(file) = self
-            .manifest
-            .files
-            .get(self.next)
-            .filter(|f| f.size_bytes == 0)
-        {
+        while let Some(file) = self.manifest.files.get(self.next).filter(|f| f.size_bytes == 0) {
             files::create(&self.path.join(&file.name))?;
             self.next += 1;
         }

@@ -9,12 +9,7 @@ fn sample(root: &Path) -> (DataDir, SnapshotDir) {
     let dir = dir(&root.join("source"));
     let (mut state, store) = (State::new(), StateStore::open(&dir).unwrap());
     for index in 1..=30 {
-        apply(
-            &mut state,
-            &store,
-            index,
-            &create(&format!("c{index}"), 100_000),
-        );
+        apply(&mut state, &store, index, &create(&format!("c{index}"), 100_000));
     }
     let snapshot = SnapshotDir::build(&dir, &store, "build", None).unwrap();
     (dir, snapshot)
@@ -46,10 +41,7 @@ fn snapshot_is_transferred_in_chunks() {
     let again = send(&snapshot, &target, None).unwrap();
     drop(arrived);
     drop(found);
-    assert!(
-        again.path().exists(),
-        "dropping an old handle must not delete the new directory"
-    );
+    assert!(again.path().exists(), "dropping an old handle must not delete the new directory");
     assert!(
         SnapshotDir::is_only_snapshot(&target).unwrap(),
         "a snapshot that is not kept must be deleted with its last handle"
@@ -70,32 +62,12 @@ fn corrupt_or_incomplete_transfer_is_rejected_and_cleaned_up() {
     }
     let mut receiver = IncomingSnapshot::begin(&target, snapshot.manifest().clone(), 1).unwrap();
     let (name, offset, bytes) = snapshot.chunks().next().unwrap().unwrap();
-    assert!(
-        receiver
-            .write_chunk("../evil", 0, b"", crc32fast::hash(b""))
-            .is_err()
-    );
-    assert!(
-        receiver
-            .write_chunk(&name, offset + 1, &bytes, crc32fast::hash(&bytes))
-            .is_err()
-    );
+    assert!(receiver.write_chunk("../evil", 0, b"", crc32fast::hash(b"")).is_err());
+    assert!(receiver.write_chunk(&name, offset + 1, &bytes, crc32fast::hash(&bytes)).is_err());
     let mut receiver = IncomingSnapshot::begin(&target, snapshot.manifest().clone(), 1).unwrap();
-    receiver
-        .write_chunk(&name, offset, &bytes, crc32fast::hash(&bytes))
-        .unwrap();
-    assert!(
-        receiver
-            .finish()
-            .err()
-            .unwrap()
-            .to_string()
-            .contains("missing")
-    );
-    assert_eq!(
-        files::names(&target.snapshots()).unwrap(),
-        Vec::<String>::new()
-    );
+    receiver.write_chunk(&name, offset, &bytes, crc32fast::hash(&bytes)).unwrap();
+    assert!(receiver.finish().err().unwrap().to_string().contains("missing"));
+    assert_eq!(files::names(&target.snapshots()).unwrap(), Vec::<String>::new());
 }
 
 #[test]
@@ -103,13 +75,7 @@ fn corrupt_snapshot_is_not_installed() {
     let temp = tempfile::tempdir().unwrap();
     let (source, snapshot) = sample(temp.path());
     let store = StateStore::open(&source).unwrap();
-    let file = &snapshot
-        .manifest()
-        .files
-        .iter()
-        .find(|f| f.name.ends_with(".sst"))
-        .unwrap()
-        .name;
+    let file = &snapshot.manifest().files.iter().find(|f| f.name.ends_with(".sst")).unwrap().name;
     let path = snapshot.path().join(file);
     let mut bytes = fs::read(&path).unwrap();
     bytes[100] ^= 4;
@@ -121,28 +87,14 @@ fn corrupt_snapshot_is_not_installed() {
         let error = target.install(&snapshot).err().unwrap().to_string();
         assert!(error.contains("differs from the manifest"), "{error}");
     }
-    assert!(
-        target.meta().applied.is_none(),
-        "the old state must be kept"
-    );
+    assert!(target.meta().applied.is_none(), "the old state must be kept");
 }
 
 #[test]
 fn manifest_with_path_traversal_is_rejected() {
-    let sum = FileChecksum {
-        name: "../../etc/passwd".into(),
-        size_bytes: 1,
-        sum: 0,
-    };
-    let manifest = Manifest {
-        applied: None,
-        membership: Vec::new(),
-        revision: 1,
-        files: vec![sum],
-    };
-    let error = Manifest::decode(Path::new("m"), &manifest.encode())
-        .err()
-        .unwrap()
-        .to_string();
+    let sum = FileChecksum { name: "../../etc/passwd".into(), size_bytes: 1, sum: 0 };
+    let manifest =
+        Manifest { applied: None, membership: Vec::new(), revision: 1, files: vec![sum] };
+    let error = Manifest::decode(Path::new("m"), &manifest.encode()).err().unwrap().to_string();
     assert!(error.contains("file name"), "{error}");
 }

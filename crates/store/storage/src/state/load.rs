@@ -24,11 +24,7 @@ pub(super) fn read_objects(
     path: &Path,
     encryptor: &Encryptor,
 ) -> Result<Vec<Object>, Error> {
-    let records = Mutex::new(
-        range::read(db, record::START, record::END)
-            .enumerate()
-            .fuse(),
-    );
+    let records = Mutex::new(range::read(db, record::START, record::END).enumerate().fuse());
     let work = || {
         let mut chunks = Vec::new();
         loop {

@@ -55,9 +55,7 @@ pub(super) fn plain<'a>(
     match record.split_first() {
         Some((&ENCRYPTED, encrypted)) => {
             let plain = encryptor.decrypt(key, encrypted);
-            plain
-                .map(Cow::Owned)
-                .map_err(|error| encryptor.to_error(error, path, &name(key)))
+            plain.map(Cow::Owned).map_err(|error| encryptor.to_error(error, path, &name(key)))
         }
         _ => Ok(Cow::Borrowed(record)),
     }

@@ -106,13 +106,7 @@ impl StateStore {
 
     /// The key ranges of the configured resources if `encrypted_only` is set and there are no wildcards; otherwise all keys.
     fn ranges(&self, encrypted_only: bool) -> Vec<record::Range> {
-        match self
-            .0
-            .encryptor
-            .resources()
-            .names()
-            .filter(|_| encrypted_only)
-        {
+        match self.0.encryptor.resources().names().filter(|_| encrypted_only) {
             Some(names) => names.into_iter().map(record::range).collect(),
             None => vec![(record::START.to_vec(), record::END.to_vec())],
         }

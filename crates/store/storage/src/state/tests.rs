@@ -7,30 +7,14 @@ use super::*;
 use crate::Identity;
 
 pub(crate) fn dir(root: &Path) -> DataDir {
-    DataDir::open(
-        root,
-        &Identity {
-            cluster_id: "test".into(),
-            replica_id: 1,
-        },
-    )
-    .unwrap()
+    DataDir::open(root, &Identity { cluster_id: "test".into(), replica_id: 1 }).unwrap()
 }
 
 pub(crate) fn create(name: &str, size_bytes: usize) -> Command {
     let key = Key::new(CONFIG_MAPS, "default", name);
-    let header = Header {
-        uid: name.into(),
-        ..Header::default()
-    };
-    let bytes = format!(
-        "{{\"metadata\":{{}},\"data\":\"{}\"}}",
-        "x".repeat(size_bytes)
-    )
-    .into();
-    Command::Batch {
-        proposals: vec![Proposal::batch(vec![Op::Create { key, header, bytes }])],
-    }
+    let header = Header { uid: name.into(), ..Header::default() };
+    let bytes = format!("{{\"metadata\":{{}},\"data\":\"{}\"}}", "x".repeat(size_bytes)).into();
+    Command::Batch { proposals: vec![Proposal::batch(vec![Op::Create { key, header, bytes }])] }
 }
 
 pub(crate) fn apply(state: &mut State, store: &StateStore, index: u64, command: &Command) {
@@ -46,9 +30,7 @@ pub(crate) fn apply(state: &mut State, store: &StateStore, index: u64, command: 
 fn delete(name: &str) -> Command {
     let key = Key::new(CONFIG_MAPS, "default", name);
     let pre = Precondition::NONE;
-    Command::Batch {
-        proposals: vec![Proposal::batch(vec![Op::Delete { key, pre }])],
-    }
+    Command::Batch { proposals: vec![Proposal::batch(vec![Op::Delete { key, pre }])] }
 }
 
 fn reload(store: &StateStore) -> State {
@@ -134,28 +116,16 @@ fn installing_a_snapshot_replaces_the_state_atomically() {
     let mut state = State::new();
     let source = StateStore::open(&one).unwrap();
     for index in 1..=50 {
-        apply(
-            &mut state,
-            &source,
-            index,
-            &create(&format!("c{index}"), 5000),
-        );
+        apply(&mut state, &source, index, &create(&format!("c{index}"), 5000));
     }
     let snapshot = SnapshotDir::build(&one, &source, "build", None).unwrap();
     let (mut other, target) = (State::new(), StateStore::open(&two).unwrap());
     apply(&mut other, &target, 1, &create("gone", 1));
     let (meta, objects) = target.install(&snapshot).unwrap();
-    assert_eq!(
-        State::load(meta.position, objects).unwrap().hash(),
-        state.hash()
-    );
+    assert_eq!(State::load(meta.position, objects).unwrap().hash(), state.hash());
     assert_eq!(target.needed_from(), 51);
     apply(&mut state, &target, 51, &create("later", 1));
-    assert_eq!(
-        reload(&target).hash(),
-        state.hash(),
-        "entries must apply on top of the snapshot"
-    );
+    assert_eq!(reload(&target).hash(), state.hash(), "entries must apply on top of the snapshot");
     drop(target);
     // As if the process was killed while it replaced the pointer.
     std::fs::write(two.state().join("current.tmp"), b"g3").unwrap();
@@ -163,11 +133,7 @@ fn installing_a_snapshot_replaces_the_state_atomically() {
     assert_eq!(reload(&target).validate(), Ok(()));
     assert_eq!(files::names(&two.state()).unwrap(), ["current", "g2"]);
     let again = SnapshotDir::newest(&one).unwrap().unwrap();
-    assert_eq!(
-        again.manifest(),
-        snapshot.manifest(),
-        "the source is untouched"
-    );
+    assert_eq!(again.manifest(), snapshot.manifest(), "the source is untouched");
     again.copy_to(&temp.path().join("copy")).unwrap();
 }
 

@@ -44,15 +44,10 @@ pub(super) fn annotate(manifest: &Value, current: &Value, schema: Option<&Schema
     for value in annotations.values_mut().filter(|it| it.is_null()) {
         *value = "".into();
     }
-    let others = current["metadata"]["annotations"]
-        .as_object()
-        .into_iter()
-        .flatten();
+    let others = current["metadata"]["annotations"].as_object().into_iter().flatten();
     let others = others.filter(|(name, _)| *name != ANNOTATION && !annotations.contains_key(*name));
     let all = annotations.iter().chain(others);
-    let n_bytes: usize = all
-        .map(|(name, value)| name.len() + text(value).len())
-        .sum();
+    let n_bytes: usize = all.map(|(name, value)| name.len() + text(value).len()).sum();
     let fits = |record: &String| n_bytes + record.len() + RESERVED_BYTES <= ANNOTATION_BYTES;
     let record = Some(encode(&manifest)).filter(fits).or_else(|| {
         let mut outline = outline(&manifest, schema);
@@ -88,8 +83,7 @@ fn outline(value: &Value, schema: Option<&Schema>) -> Value {
             let item = |item: &Value| match item_key(list, item) {
                 Some(key) if item.is_object() => {
                     let mut outline = outline(item, Some(&list.item));
-                    key.into_iter()
-                        .for_each(|(name, value)| outline[name] = value.clone());
+                    key.into_iter().for_each(|(name, value)| outline[name] = value.clone());
                     outline
                 }
                 _ => item.clone(),
@@ -173,16 +167,13 @@ fn is_single_value(parent: Option<&Schema>, name: &str) -> bool {
     let Some(Schema::Object(parent)) = parent.map(Schema::resolved) else {
         return true;
     };
-    parent
-        .fields
-        .get(name)
-        .is_none_or(|field| match field.schema.resolved() {
-            _ if field.atomic => true,
-            Schema::Object(object) => object.atomic,
-            Schema::List(list) => list.kind == ListKind::Atomic,
-            Schema::Map(_) => false,
-            _ => true,
-        })
+    parent.fields.get(name).is_none_or(|field| match field.schema.resolved() {
+        _ if field.atomic => true,
+        Schema::Object(object) => object.atomic,
+        Schema::List(list) => list.kind == ListKind::Atomic,
+        Schema::Map(_) => false,
+        _ => true,
+    })
 }
 
 #[cfg(test)]
@@ -222,11 +213,7 @@ mod tests {
         let managed_fields = [
             entry(MANAGER, "Apply", own),
             entry(MANAGER, "Update", json!({"f:spec": {"f:type": {}}})),
-            entry(
-                "helm",
-                "Apply",
-                json!({"f:metadata": {"f:labels": {"f:foreign": {}}}}),
-            ),
+            entry("helm", "Apply", json!({"f:metadata": {"f:labels": {"f:foreign": {}}}})),
         ];
         let current = json!({
             "metadata": {"annotations": {ANNOTATION: "{\"old\":1}"}, "labels": {"foreign": "1"}, "managedFields": managed_fields},

@@ -22,15 +22,9 @@ pub(crate) struct Rejection {
 impl Rejection {
     pub(super) fn new(code: u16, message: &str, manifest: &Value) -> Self {
         let message = without_quoted_patch(message);
-        let cause = message
-            .strip_suffix(&format!(" ({code})"))
-            .unwrap_or(&message);
+        let cause = message.strip_suffix(&format!(" ({code})")).unwrap_or(&message);
         let plain = unknown_fields(cause, schema_of(manifest)).or_else(|| undecodable(cause));
-        Self {
-            code,
-            is_malformed: plain.is_some(),
-            message: plain.unwrap_or(message),
-        }
+        Self { code, is_malformed: plain.is_some(), message: plain.unwrap_or(message) }
     }
 }
 
@@ -51,9 +45,7 @@ fn without_quoted_patch(message: &str) -> String {
 fn unknown_fields(message: &str, schema: Option<&Schema>) -> Option<String> {
     let (_, causes) = message.split_once("strict decoding error: ")?;
     let causes = causes.split(", ").map(|cause| {
-        let path = cause
-            .strip_prefix("unknown field \"")
-            .and_then(|it| it.strip_suffix('"'));
+        let path = cause.strip_prefix("unknown field \"").and_then(|it| it.strip_suffix('"'));
         match path.and_then(|path| similar_field(schema?, path)) {
             Some(name) => format!("{cause} (did you mean {name:?}?)"),
             None => cause.to_owned(),
@@ -79,18 +71,12 @@ fn similar_field<'a>(mut schema: &'a Schema, path: &str) -> Option<&'a str> {
 }
 
 fn closest<'a>(word: &str, names: Vec<&'a str>) -> Option<&'a str> {
-    let same = names
-        .iter()
-        .find(|it| it.eq_ignore_ascii_case(word))
-        .copied();
+    let same = names.iter().find(|it| it.eq_ignore_ascii_case(word)).copied();
     same.or_else(|| similar::get_close_matches(word, &names, 1, MIN_SIMILARITY).pop())
 }
 
 fn undecodable(message: &str) -> Option<String> {
-    let (_, cause) = message
-        .split_once("cannot be handled as a ")?
-        .1
-        .split_once(": ")?;
+    let (_, cause) = message.split_once("cannot be handled as a ")?.1.split_once(": ")?;
     Some(wrong_type(cause).unwrap_or_else(|| format!("a value is invalid: {cause}")))
 }
 
@@ -161,16 +147,10 @@ mod tests {
         ] {
             for start in [created, patched] {
                 let rejection = Rejection::new(400, &format!("{start}: {cause} (400)"), &pod);
-                assert_eq!(
-                    (&*rejection.message, rejection.is_malformed),
-                    (expected, true)
-                );
+                assert_eq!((&*rejection.message, rejection.is_malformed), (expected, true));
             }
         }
         let other = Rejection::new(403, "pods is forbidden (403)", &pod);
-        assert_eq!(
-            (&*other.message, other.is_malformed),
-            ("pods is forbidden (403)", false)
-        );
+        assert_eq!((&*other.message, other.is_malformed), ("pods is forbidden (403)", false));
     }
 }

@@ -56,20 +56,12 @@ impl<'a> Request<'a> {
                 metadata.remove("resourceVersion");
             }
         }
-        Self {
-            manifest,
-            current,
-            body,
-            warnings,
-        }
+        Self { manifest, current, body, warnings }
     }
 
     /// Makes the request fail with a conflict if the object changes before it arrives.
     pub fn require_current_version(&mut self) {
-        if let Some(current) = self
-            .current
-            .filter(|_| !self.is_empty() && !self.is_outdated())
-        {
+        if let Some(current) = self.current.filter(|_| !self.is_empty() && !self.is_outdated()) {
             self.body["metadata"]["resourceVersion"] =
                 current["metadata"]["resourceVersion"].clone();
         }
@@ -81,8 +73,7 @@ impl<'a> Request<'a> {
             let named = text(&self.manifest["metadata"][field]);
             !named.is_empty() && current["metadata"][field] != named
         };
-        self.current
-            .is_some_and(|it| differs(it, "resourceVersion") || differs(it, "uid"))
+        self.current.is_some_and(|it| differs(it, "resourceVersion") || differs(it, "uid"))
     }
 
     fn is_empty(&self) -> bool {
@@ -91,10 +82,8 @@ impl<'a> Request<'a> {
 
     /// The result where the server cannot tell it yet: a new object with its defaults, or a patched custom resource.
     pub fn estimate(self) -> Value {
-        let kind = kontiki_kinds::by_gvk(
-            text(&self.manifest["apiVersion"]),
-            text(&self.manifest["kind"]),
-        );
+        let kind =
+            kontiki_kinds::by_gvk(text(&self.manifest["apiVersion"]), text(&self.manifest["kind"]));
         let Some(mut object) = self.current.cloned() else {
             let mut object = self.body;
             if let Some(kind) = kind.filter(|kind| kind.prune(&mut object).is_ok()) {
@@ -115,15 +104,10 @@ impl<'a> Request<'a> {
     ) -> Result<Answer> {
         let mut warnings = self.warnings.clone();
         let dry_run = if is_dry_run { "&dryRun=All" } else { "" };
-        let query = format!(
-            "?fieldManager={}&fieldValidation=Strict{dry_run}",
-            objects.manager
-        );
+        let query = format!("?fieldManager={}&fieldValidation=Strict{dry_run}", objects.manager);
         let response = match self.current {
             None => {
-                objects
-                    .send("POST", &(to.collection.clone() + &query), Some(&self.body))
-                    .await?
+                objects.send("POST", &(to.collection.clone() + &query), Some(&self.body)).await?
             }
             Some(current) if self.is_empty() => {
                 let result = Ok(current.clone());
@@ -131,9 +115,7 @@ impl<'a> Request<'a> {
             }
             Some(_) => {
                 let type_ = schema_of(self.manifest).map_or(MERGE_PATCH, |_| STRATEGIC_MERGE_PATCH);
-                objects
-                    .patch(&(to.object.clone() + &query), type_, &self.body)
-                    .await?
+                objects.patch(&(to.object.clone() + &query), type_, &self.body).await?
             }
         };
         warnings.extend(response.warnings.iter().map(|it| self.mask(it.clone())));
@@ -152,9 +134,7 @@ impl<'a> Request<'a> {
     /// Hides the new and the stored values of a Secret, which validation and webhooks may quote.
     fn mask(&self, message: String) -> String {
         let sources = self.current.into_iter().chain([self.manifest]);
-        sources
-            .filter(|it| secrets::is_secret(it))
-            .fold(message, secrets::mask_text)
+        sources.filter(|it| secrets::is_secret(it)).fold(message, secrets::mask_text)
     }
 }
 
@@ -169,14 +149,9 @@ fn surprises(original: &Value, manifest: &Value, current: &Value) -> Vec<String>
     if !current["metadata"]["deletionTimestamp"].is_null() {
         warnings.push("it is being deleted".into());
     }
-    let earlier = original["stringData"]
-        .as_object()
-        .filter(|_| secrets::is_secret(manifest));
+    let earlier = original["stringData"].as_object().filter(|_| secrets::is_secret(manifest));
     for key in earlier.into_iter().flat_map(Map::keys) {
-        let is_named = manifest["stringData"]
-            .get(key)
-            .or(manifest["data"].get(key))
-            .is_some();
+        let is_named = manifest["stringData"].get(key).or(manifest["data"].get(key)).is_some();
         if !is_named && current["data"].get(key).is_some() {
             warnings.push(format!(
                 "the key {key:?} has left stringData, but stays in the Secret; to remove it, set it to null under data"

@@ -53,16 +53,9 @@ pub(crate) fn resolve(objects: &ObjectClient, manifests: &[Value], namespace: &s
         let mut manifest = manifest.clone();
         let endpoint = names(objects, &manifest, manifests.split_at(position))
             .and_then(|names| locate(&mut manifest, &names, namespace));
-        let mut target = Target {
-            manifest,
-            endpoint,
-            warnings: Vec::new(),
-        };
-        let identity = target
-            .endpoint
-            .as_ref()
-            .ok()
-            .map(|it| (it.resource.clone(), target.title()));
+        let mut target = Target { manifest, endpoint, warnings: Vec::new() };
+        let identity =
+            target.endpoint.as_ref().ok().map(|it| (it.resource.clone(), target.title()));
         let first = identity.map(|it| *positions.entry(it).or_insert(targets.len()));
         match first.and_then(|first| targets.get_mut(first)) {
             Some(earlier) if earlier.manifest == target.manifest => {}
@@ -107,9 +100,7 @@ fn names(
 /// Whether `definition` is a CustomResourceDefinition that serves the kind and version of `object`.
 pub(crate) fn defines(definition: &Value, object: &Value) -> bool {
     let spec = &definition["spec"];
-    let (group, version) = text(&object["apiVersion"])
-        .split_once('/')
-        .unwrap_or_default();
+    let (group, version) = text(&object["apiVersion"]).split_once('/').unwrap_or_default();
     let serves = |it: &Value| it["name"] == version && it["served"] == true;
     definition["kind"] == "CustomResourceDefinition"
         && spec["group"] == group
@@ -128,10 +119,7 @@ fn locate(manifest: &mut Value, names: &Names, namespace: &str) -> Result<Endpoi
     let name = segment("metadata.name", &metadata["name"])?;
     let version = text(&manifest["apiVersion"]).to_owned();
     let (group, mut collection) = match version.split_once('/') {
-        Some((group, version)) => (
-            group,
-            format!("/apis/{}/{}", escape(group), escape(version)),
-        ),
+        Some((group, version)) => (group, format!("/apis/{}/{}", escape(group), escape(version))),
         None => ("", format!("/api/{version}")),
     };
     let metadata = &mut manifest["metadata"];
@@ -173,11 +161,7 @@ fn escape(name: &str) -> String {
 impl Endpoint {
     /// Where the pods of a namespace are created.
     pub fn for_pod(pod: &mut Value) -> Result<Self, Malformed> {
-        let names = Names {
-            plural: "pods".into(),
-            is_namespaced: true,
-            is_served: true,
-        };
+        let names = Names { plural: "pods".into(), is_namespaced: true, is_served: true };
         locate(pod, &names, "")
     }
 
@@ -245,11 +229,7 @@ mod tests {
 
     fn located(metadata: Value, is_namespaced: bool) -> Result<(String, Value), Malformed> {
         let mut manifest = json!({"apiVersion": "a.io/v1", "metadata": metadata});
-        let names = Names {
-            plural: "roles".into(),
-            is_namespaced,
-            is_served: true,
-        };
+        let names = Names { plural: "roles".into(), is_namespaced, is_served: true };
         let endpoint = locate(&mut manifest, &names, "shop")?;
         Ok((endpoint.object, manifest["metadata"].take()))
     }
@@ -260,18 +240,12 @@ mod tests {
         assert_eq!(path, "/apis/a.io/v1/namespaces/shop/roles/a%20b%3F");
         assert_eq!(metadata["namespace"], "shop");
         let (path, metadata) = located(json!({"name": "a", "namespace": "b"}), false).unwrap();
-        assert_eq!(
-            (&*path, metadata),
-            ("/apis/a.io/v1/roles/a", json!({"name": "a"}))
-        );
+        assert_eq!((&*path, metadata), ("/apis/a.io/v1/roles/a", json!({"name": "a"})));
         for (metadata, expected) in [
             (json!("text"), "name is missing"),
             (json!({"generateName": "a-"}), "kubectl create"),
             (json!({"name": "a/status"}), "must not contain"),
-            (
-                json!({"name": "a", "namespace": 2024}),
-                "namespace must be a string",
-            ),
+            (json!({"name": "a", "namespace": 2024}), "namespace must be a string"),
         ] {
             let error = located(metadata, true).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");

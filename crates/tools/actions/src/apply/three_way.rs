@@ -19,11 +19,7 @@ pub(super) fn patch(
     current: &Value,
     schema: Option<&Schema>,
 ) -> Fields {
-    let versions = Versions {
-        originals: vec![original],
-        modified,
-        current,
-    };
+    let versions = Versions { originals: vec![original], modified, current };
     versions.patch_object(schema, false)
 }
 
@@ -39,11 +35,7 @@ impl<'a> Versions<'a> {
     fn field(&self, name: &str) -> Self {
         let (modified, current) = (self.modified, self.current);
         Self {
-            originals: self
-                .originals
-                .iter()
-                .filter_map(|it| it.get(name))
-                .collect(),
+            originals: self.originals.iter().filter_map(|it| it.get(name)).collect(),
             modified: &modified[name],
             current: &current[name],
         }
@@ -115,11 +107,7 @@ impl<'a> Versions<'a> {
         let added = modified.iter().filter(|it| !present.contains(it));
         let removed = self.original_items().filter(|it| !wanted.contains(it));
         add_list(patch, name.to_owned(), added.cloned().collect());
-        add_list(
-            patch,
-            format!("$deleteFromPrimitiveList/{name}"),
-            removed.cloned().collect(),
-        );
+        add_list(patch, format!("$deleteFromPrimitiveList/{name}"), removed.cloned().collect());
         add_list(patch, format!("$setElementOrder/{name}"), modified.to_vec());
     }
 
@@ -162,10 +150,7 @@ impl<'a> Versions<'a> {
                 changes.push(json!({key: id, "$patch": "delete"}));
             }
         }
-        let is_in_order = modified
-            .iter()
-            .map(|it| &it[key])
-            .eq(current.iter().map(|it| &it[key]));
+        let is_in_order = modified.iter().map(|it| &it[key]).eq(current.iter().map(|it| &it[key]));
         if !changes.is_empty() || !is_in_order {
             let order = modified.iter().map(|item| json!({key: item[key]}));
             add_list(patch, format!("$setElementOrder/{name}"), order.collect());
@@ -179,10 +164,7 @@ impl<'a> Versions<'a> {
         let (modified, current) = (items(self.modified), items(self.current));
         let mut originals: HashMap<_, Vec<&Value>> = HashMap::new();
         for item in self.original_items() {
-            originals
-                .entry(item_key(list, item))
-                .or_default()
-                .push(item);
+            originals.entry(item_key(list, item)).or_default().push(item);
         }
         let wanted: HashSet<_> = modified.iter().map(|it| item_key(list, it)).collect();
         let (own, foreign): (Vec<&Value>, Vec<&Value>) = current.iter().partition(|item| {
@@ -232,10 +214,9 @@ pub(super) fn merged_list(schema: Option<&Schema>) -> Option<&List> {
 /// All fields that identify an item, with their values; `None` if it lacks one.
 pub(super) fn item_key<'a>(list: &'a List, item: &'a Value) -> Option<Vec<(&'a str, &'a Value)>> {
     match (&list.kind, list.merge?) {
-        (ListKind::Map(keys), _) => keys
-            .iter()
-            .map(|key| Some((&*key.name, key.value_in(item)?)))
-            .collect(),
+        (ListKind::Map(keys), _) => {
+            keys.iter().map(|key| Some((&*key.name, key.value_in(item)?))).collect()
+        }
         (_, Merge::Key(key)) => Some(vec![(key, item.get(key)?)]),
         (_, Merge::Set) => None,
     }
@@ -267,10 +248,7 @@ mod tests {
         let pod = |finalizers: Value, containers: Value| json!({"metadata": {"finalizers": finalizers}, "spec": {"containers": containers}});
         let modified = pod(json!(["b"]), json!([{"name": "c"}, {"name": "a"}]));
         let versions = [
-            pod(
-                json!(["a"]),
-                json!([{"name": "a", "tty": true}, {"name": "b"}]),
-            ),
+            pod(json!(["a"]), json!([{"name": "a", "tty": true}, {"name": "b"}])),
             modified.clone(),
             pod(
                 json!(["a", "z"]),
@@ -314,18 +292,11 @@ mod tests {
             patch_of(
                 "v1",
                 "Service",
-                [
-                    ports(json!([tcp])),
-                    both.clone(),
-                    ports(json!([stored, foreign]))
-                ]
+                [ports(json!([tcp])), both.clone(), ports(json!([stored, foreign]))]
             ),
             ports(json!([tcp, udp, foreign, {"$patch": "replace"}]))
         );
         let applied = ports(json!([stored, udp, foreign]));
-        assert_eq!(
-            patch_of("v1", "Service", [both.clone(), both, applied]),
-            json!({})
-        );
+        assert_eq!(patch_of("v1", "Service", [both.clone(), both, applied]), json!({}));
     }
 }

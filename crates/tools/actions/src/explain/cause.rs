@@ -16,10 +16,7 @@ pub struct Cause {
 
 impl Cause {
     pub(super) fn new(summary: impl Into<String>) -> Self {
-        Self {
-            summary: summary.into(),
-            ..Self::default()
-        }
+        Self { summary: summary.into(), ..Self::default() }
     }
 
     /// Adds a detail, unless it is empty.

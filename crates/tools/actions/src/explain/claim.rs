@@ -46,10 +46,7 @@ pub async fn cause(reader: &Reader<'_>, claim: &Value) -> Option<Cause> {
 
     let class_name = text(&claim["spec"]["storageClassName"]);
     let classes = reader.list(STORAGE_CLASSES, "").await;
-    let class = classes
-        .iter()
-        .flatten()
-        .find(|it| name_of(it) == class_name);
+    let class = classes.iter().flatten().find(|it| name_of(it) == class_name);
     if let (None, Some(classes), "") = (class, &classes, volume) {
         return Some(without_class(name, class_name, classes));
     }

@@ -55,9 +55,7 @@ pub async fn causes(reader: &Reader<'_>, pod: &Value, events: &[Value]) -> Vec<C
 
 /// Whether a pod may be in a crash loop, in which it looks ready for a moment after each restart.
 pub fn is_restarting(pod: &Value, now_ms: u64) -> bool {
-    let mut statuses = LISTS
-        .iter()
-        .flat_map(|(_, list, _)| items(&pod["status"][list]));
+    let mut statuses = LISTS.iter().flat_map(|(_, list, _)| items(&pod["status"][list]));
     statuses.any(|status| has_just_restarted(status, now_ms))
 }
 
@@ -65,10 +63,9 @@ pub fn is_restarting(pod: &Value, now_ms: u64) -> bool {
 fn has_just_restarted(status: &Value, now_ms: u64) -> bool {
     let ms = |time: &Value| time::parse(text(time));
     let last = &status["lastState"]["terminated"];
-    let (Some(finished_ms), Some(restarted_ms)) = (
-        ms(&last["finishedAt"]),
-        ms(&status["state"]["running"]["startedAt"]),
-    ) else {
+    let (Some(finished_ms), Some(restarted_ms)) =
+        (ms(&last["finishedAt"]), ms(&status["state"]["running"]["startedAt"]))
+    else {
         return false;
     };
     let last_run_ms = finished_ms.saturating_sub(ms(&last["startedAt"]).unwrap_or(finished_ms));
@@ -168,9 +165,7 @@ impl Container<'_> {
             let (name, previous) = (self.name(), if is_previous { " --previous" } else { "" });
             Cause::new(format!("{title} exited with code {code}{meaning}."))
                 .detail(message)
-                .remedy(format!(
-                    "See `kubectl logs -n {namespace} {pod} -c {name}{previous}`."
-                ))
+                .remedy(format!("See `kubectl logs -n {namespace} {pod} -c {name}{previous}`."))
         };
         match self.status["restartCount"].as_u64() {
             None | Some(0) => {}
@@ -187,11 +182,8 @@ impl Container<'_> {
 
     fn out_of_memory(&self) -> Cause {
         let title = &self.title;
-        let limit = |owner: &Value| {
-            owner["resources"]["limits"]["memory"]
-                .as_str()
-                .map(str::to_owned)
-        };
+        let limit =
+            |owner: &Value| owner["resources"]["limits"]["memory"].as_str().map(str::to_owned);
         let summary = match (limit(self.spec), limit(&self.pod["spec"])) {
             (Some(limit), _) => format!("{title} exceeded its memory limit of {limit}"),
             (None, Some(limit)) => format!("{title} exceeded the pod's memory limit of {limit}"),
@@ -219,10 +211,7 @@ impl Container<'_> {
         let title = &self.title;
         let is_starting = self.status["started"] == false && self.spec["startupProbe"].is_object();
         let kind = if is_starting { "startup" } else { "readiness" };
-        let age = time::age(
-            self.status["state"]["running"].get("startedAt"),
-            reader.now_ms,
-        );
+        let age = time::age(self.status["state"]["running"].get("startedAt"), reader.now_ms);
         let mut cause = if self.is_init() && !self.is_always_restarted() {
             Cause::new(format!("{title} has not finished after {age}."))
         } else if self.probe_event(kind).is_some() {

@@ -86,18 +86,13 @@ struct References {
 impl References {
     async fn read(reader: &Reader<'_>, namespace: &str, ingress: &Ingress) -> Self {
         let classes = reader.list(CLASSES, "").await;
-        let mut references = Self {
-            is_complete: classes.is_some(),
-            ..Self::default()
-        };
+        let mut references = Self { is_complete: classes.is_some(), ..Self::default() };
         for class in classes.unwrap_or_default() {
             references.classes.insert(name_of(&class).to_owned(), class);
         }
         let certificates = ingress::certificates(ingress).into_iter().map(|it| it.0);
         let secrets = BTreeSet::from_iter(
-            certificates
-                .chain(ingress::auth_secret(ingress))
-                .map(str::to_owned),
+            certificates.chain(ingress::auth_secret(ingress)).map(str::to_owned),
         );
         let services =
             BTreeSet::from_iter(ingress::services(ingress).filter(|name| !name.is_empty()));

@@ -25,11 +25,7 @@ const BAD_CONDITIONS: [(&str, &str, &str); 5] = [
         "is short of process IDs, and evicts pods",
         "Find the pod or program that starts so many processes on its machine.",
     ),
-    (
-        "NetworkUnavailable",
-        "has no pod network",
-        "See the log of its agent, or of its CNI plugin.",
-    ),
+    ("NetworkUnavailable", "has no pod network", "See the log of its agent, or of its CNI plugin."),
     (
         "kontiki.io/AssignmentsStalled",
         "is not told about its pods, and starts no new ones",
@@ -65,12 +61,9 @@ pub fn explain(node: &Value, now_ms: u64) -> Explanation {
     });
     causes.extend(taints.map(|taint| {
         let taint = format!("{}:{}", text(&taint["key"]), text(&taint["effect"]));
-        Cause::new(format!(
-            "Node {name} only takes pods that tolerate the taint {taint}."
-        ))
-        .remedy(format!(
-            "Give the pods a toleration, or run `kubectl taint node {name} {taint}-`."
-        ))
+        Cause::new(format!("Node {name} only takes pods that tolerate the taint {taint}.")).remedy(
+            format!("Give the pods a toleration, or run `kubectl taint node {name} {taint}-`."),
+        )
     }));
     Explanation::of_state(format!("nodes/{name} is ready"), causes)
 }

@@ -62,10 +62,8 @@ fn terminating(pod: &Value) -> Cause {
         return Cause::new("The pod is being deleted, and waits for its containers to stop.");
     }
     let finalizers = finalizers.join(", ");
-    Cause::new(format!(
-        "The pod's deletion is blocked by finalizers: {finalizers}"
-    ))
-    .remedy("Check the controllers that own these finalizers.")
+    Cause::new(format!("The pod's deletion is blocked by finalizers: {finalizers}"))
+        .remedy("Check the controllers that own these finalizers.")
 }
 
 async fn unscheduled(reader: &Reader<'_>, pod: &Value) -> Vec<Cause> {
@@ -97,10 +95,10 @@ async fn unscheduled(reader: &Reader<'_>, pod: &Value) -> Vec<Cause> {
     let verdict = condition(pod, "PodScheduled").map_or("", |it| text(&it["message"]));
     vec![match (verdict, text(&spec["schedulerName"])) {
         ("", "" | "default-scheduler") => Cause::new("The scheduler has not seen the pod yet."),
-        ("", scheduler) => Cause::new(format!(
-            "The pod waits for the scheduler or profile {scheduler:?}."
-        ))
-        .remedy("Start that scheduler, or remove `schedulerName`."),
+        ("", scheduler) => {
+            Cause::new(format!("The pod waits for the scheduler or profile {scheduler:?}."))
+                .remedy("Start that scheduler, or remove `schedulerName`.")
+        }
         // What follows "preemption:" repeats the count of nodes, and is rarely the point.
         (verdict, _) => {
             let (filters, _) = verdict.split_once(" preemption:").unwrap_or((verdict, ""));

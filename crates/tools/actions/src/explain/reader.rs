@@ -33,11 +33,7 @@ pub struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     pub fn new(objects: &'a ObjectClient, now_ms: u64) -> Self {
-        Self {
-            objects,
-            now_ms,
-            notes: Mutex::default(),
-        }
+        Self { objects, now_ms, notes: Mutex::default() }
     }
 
     pub fn into_notes(self) -> Vec<String> {
@@ -52,19 +48,15 @@ impl<'a> Reader<'a> {
 
     /// Reads an object of a collection, such as `/api/v1/nodes`.
     pub async fn get(&self, collection: &str, name: &str) -> Lookup {
-        self.try_get(collection, name)
-            .await
-            .unwrap_or_else(|error| {
-                self.note(plural_of(collection), &error);
-                Lookup::Unknown
-            })
+        self.try_get(collection, name).await.unwrap_or_else(|error| {
+            self.note(plural_of(collection), &error);
+            Lookup::Unknown
+        })
     }
 
     /// Like [`get`](Self::get), but a failure leaves no note.
     pub async fn get_quietly(&self, collection: &str, name: &str) -> Lookup {
-        self.try_get(collection, name)
-            .await
-            .unwrap_or(Lookup::Unknown)
+        self.try_get(collection, name).await.unwrap_or(Lookup::Unknown)
     }
 
     async fn try_get(&self, collection: &str, name: &str) -> Result<Lookup> {
@@ -76,8 +68,7 @@ impl<'a> Reader<'a> {
     /// `None` if the collection cannot be read. `query` is empty or starts with `?`.
     pub async fn list(&self, collection: &str, query: &str) -> Option<Vec<Value>> {
         let list = self.items(&format!("{collection}{query}")).await;
-        list.inspect_err(|error| self.note(plural_of(collection), error))
-            .ok()
+        list.inspect_err(|error| self.note(plural_of(collection), error)).ok()
     }
 
     async fn items(&self, path: &str) -> Result<Vec<Value>> {
@@ -87,8 +78,7 @@ impl<'a> Reader<'a> {
 
     pub async fn pods(&self, namespace: &str, selector: &LabelSelector) -> Result<Vec<Value>> {
         let (pods, selector) = (core(namespace, "pods"), encode(&selector.to_string()));
-        self.items(&format!("{pods}?labelSelector={selector}"))
-            .await
+        self.items(&format!("{pods}?labelSelector={selector}")).await
     }
 
     /// The events of an object. Many users may not read events, and every cause has a plainer form without them, so a failure
@@ -148,11 +138,8 @@ pub fn newest(events: &[Value], is_wanted: impl Fn(&Value) -> bool) -> Option<&V
 }
 
 pub fn last_seen_ms(event: &Value) -> Option<u64> {
-    let times = [
-        &event["series"]["lastObservedTime"],
-        &event["lastTimestamp"],
-        &event["eventTime"],
-    ];
+    let times =
+        [&event["series"]["lastObservedTime"], &event["lastTimestamp"], &event["eventTime"]];
     let time = times.into_iter().find_map(Value::as_str)?;
     kontiki_apimachinery::time::parse(time)
 }

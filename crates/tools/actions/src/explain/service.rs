@@ -59,14 +59,10 @@ async fn without_selector(reader: &Reader<'_>, service: &Value) -> Explanation {
         return Explanation::of_state(format!("services/{name} has no selector"), Vec::new());
     };
     let endpoints = slices.iter().flat_map(|slice| items(&slice["endpoints"]));
-    let n_ready = endpoints
-        .filter(|it| it["conditions"]["ready"] != false)
-        .count();
+    let n_ready = endpoints.filter(|it| it["conditions"]["ready"] != false).count();
     let cause = (n_ready == 0).then(|| {
-        Cause::new(format!(
-            "Service {name} has neither a selector nor ready endpoints."
-        ))
-        .remedy("Add `spec.selector`, or create an EndpointSlice for it.")
+        Cause::new(format!("Service {name} has neither a selector nor ready endpoints."))
+            .remedy("Add `spec.selector`, or create an EndpointSlice for it.")
     });
     let state = format!("services/{name} has no selector; ready endpoints: {n_ready}");
     Explanation::of_state(state, Vec::from_iter(cause))
@@ -83,9 +79,7 @@ async fn no_pods(reader: &Reader<'_>, service: &Value, selector: &LabelSelector)
         .detail(
             near_miss(&service["spec"]["selector"], &pods.unwrap_or_default()).unwrap_or_default(),
         )
-        .remedy(format!(
-            "Compare it with `kubectl get pods -n {namespace} --show-labels`."
-        ))
+        .remedy(format!("Compare it with `kubectl get pods -n {namespace} --show-labels`."))
 }
 
 /// Describes the pod that has most of a selector's labels, if any pod has one of them.
@@ -93,9 +87,7 @@ fn near_miss(selector: &Value, pods: &[Value]) -> Option<String> {
     let selector = selector.as_object()?;
     let differences = |pod: &Value| -> Vec<String> {
         let labels = &pod["metadata"]["labels"];
-        let different = selector
-            .iter()
-            .filter(|(key, value)| labels[key] != **value);
+        let different = selector.iter().filter(|(key, value)| labels[key] != **value);
         let described = different.map(|(key, _)| match labels[key].as_str() {
             Some(value) => format!("{key}={value}"),
             None => format!("no label {key}"),
@@ -105,28 +97,18 @@ fn near_miss(selector: &Value, pods: &[Value]) -> Option<String> {
     let candidates = pods.iter().map(|pod| (name_of(pod), differences(pod)));
     let (pod, differences) = candidates.min_by_key(|(_, differences)| differences.len())?;
     let is_near = (1..selector.len()).contains(&differences.len());
-    is_near.then(|| {
-        format!(
-            "Pod {pod} comes closest, but has {}.",
-            differences.join(" and ")
-        )
-    })
+    is_near.then(|| format!("Pod {pod} comes closest, but has {}.", differences.join(" and ")))
 }
 
 /// A port that is given by number need not be declared, so it is only suspect if the pods declare others and no probe uses it.
 fn missing_target_port(service: &str, port: &Value, pods: &[Value]) -> Option<Cause> {
     let containers = pods.iter().flat_map(|pod| {
         let spec = &pod["spec"];
-        items(&spec["containers"])
-            .iter()
-            .chain(items(&spec["initContainers"]))
+        items(&spec["containers"]).iter().chain(items(&spec["initContainers"]))
     });
     let declared = Vec::from_iter(containers.clone().flat_map(|it| items(&it["ports"])));
     let (number, target) = (&port["port"], &port["targetPort"]);
-    if declared
-        .iter()
-        .any(|it| it["name"] == *target || it["containerPort"] == *target)
-    {
+    if declared.iter().any(|it| it["name"] == *target || it["containerPort"] == *target) {
         return None;
     }
     let remedy = "Set `targetPort` to the port on which the program listens.";
@@ -139,11 +121,7 @@ fn missing_target_port(service: &str, port: &Value, pods: &[Value]) -> Option<Ca
     let is_probed = containers
         .map(|it| &it["readinessProbe"])
         .any(|probe| probe["httpGet"]["port"] == *target || probe["tcpSocket"]["port"] == *target);
-    let mut numbers = Vec::from_iter(
-        declared
-            .iter()
-            .filter_map(|it| it["containerPort"].as_u64()),
-    );
+    let mut numbers = Vec::from_iter(declared.iter().filter_map(|it| it["containerPort"].as_u64()));
     numbers.sort_unstable();
     numbers.dedup();
     let numbers = Vec::from_iter(numbers.iter().map(u64::to_string)).join(", ");

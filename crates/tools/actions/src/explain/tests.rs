@@ -41,13 +41,7 @@ impl Transport for Server {
             Some(object) => (200, object.to_string()),
         };
         let body = body.into();
-        Box::pin(async move {
-            Ok(Response {
-                code,
-                body,
-                warnings: Vec::new(),
-            })
-        })
+        Box::pin(async move { Ok(Response { code, body, warnings: Vec::new() }) })
     }
 }
 
@@ -79,9 +73,7 @@ async fn explain(responses: &[(&'static str, Value)]) -> Explanation {
     let objects = ObjectClient::discover(Box::new(server), "shop".to_owned());
     let objects = objects.await.unwrap();
     let object_ref = ObjectRef::parse(&objects, responses[0].0, None).unwrap();
-    Explanation::new(&objects, &object_ref, NOW_MS)
-        .await
-        .unwrap()
+    Explanation::new(&objects, &object_ref, NOW_MS).await.unwrap()
 }
 
 async fn summaries(responses: &[(&'static str, Value)]) -> Vec<String> {
@@ -137,14 +129,7 @@ fn event(type_: &str, reason: &str, message: &str, age_s: u64) -> Value {
 #[tokio::test]
 async fn container_states_have_their_causes() {
     let pulling = event("Normal", "Pulling", "", 300);
-    let killed = |age_s| {
-        event(
-            "Normal",
-            "Killing",
-            "Container app failed liveness probe",
-            age_s,
-        )
-    };
+    let killed = |age_s| event("Normal", "Killing", "Container app failed liveness probe", age_s);
     let unhealthy = event("Warning", "Unhealthy", "Readiness probe failed: refused", 1);
     let running_again = |age_s| {
         let mut status = crash_loop("Error", 1);
@@ -173,16 +158,8 @@ async fn container_states_have_their_causes() {
             json!([killed(500)]),
             "Container app exited with code 127 (a command was not found).",
         ),
-        (
-            running_again(1),
-            json!([unhealthy]),
-            "Container app exited with code 1.",
-        ),
-        (
-            running_again(90),
-            json!([unhealthy]),
-            "Container app fails its readiness probe.",
-        ),
+        (running_again(1), json!([unhealthy]), "Container app exited with code 1."),
+        (running_again(90), json!([unhealthy]), "Container app fails its readiness probe."),
         (
             waiting("ContainerCreating"),
             json!([pulling]),
@@ -224,10 +201,7 @@ async fn back_off_and_retry_show_why_the_pull_failed() {
         event("Normal", "Pulling", "", 2),
     ]);
     for reason in ["ImagePullBackOff", "ContainerCreating"] {
-        let responses = [
-            ("pods/web", pod(waiting(reason))),
-            ("/events", events.clone()),
-        ];
+        let responses = [("pods/web", pod(waiting(reason))), ("/events", events.clone())];
         assert_eq!(explain(&responses).await.causes[0].details, [failure]);
     }
 }
@@ -241,10 +215,7 @@ async fn crash_has_its_log_or_a_note() {
     assert_eq!(explanation.causes[0].log, [&shortened, "no database"]);
 
     let explanation = explain(&[crashed, ("/log", FORBIDDEN), ("/events", FORBIDDEN)]).await;
-    assert_eq!(
-        explanation.causes[0].summary,
-        "Container app exited with code 3."
-    );
+    assert_eq!(explanation.causes[0].summary, "Container app exited with code 3.");
     assert!(explanation.notes[0].starts_with("failed to read the log"));
 }
 
@@ -280,11 +251,7 @@ async fn pending_pod_is_explained_by_its_claim() {
     assert_eq!(found, ["The PersistentVolumeClaim data does not exist."]);
     let wrong = explain(&[pending.clone(), claim("fast"), classes.clone()]).await;
     let cause = &wrong.causes[0];
-    assert!(
-        cause
-            .summary
-            .ends_with("StorageClass fast, which does not exist.")
-    );
+    assert!(cause.summary.ends_with("StorageClass fast, which does not exist."));
     assert!(cause.remedy.as_ref().unwrap().ends_with("classes: local."));
     // A claim that waits for its first pod is not what keeps that pod from being scheduled.
     let found = summaries(&[pending, claim("local"), classes.clone()]).await;
@@ -303,19 +270,13 @@ async fn service_is_compared_with_its_pods() {
     let pods = ("/pods", json!([ready_pod()]));
     let unmatched = explain(&[service("unmatched", &json!(8080)), pods.clone()]).await;
     let cause = &unmatched.causes[0];
-    assert!(
-        cause.summary.contains("matches no running pod"),
-        "{cause:?}"
-    );
+    assert!(cause.summary.contains("matches no running pod"), "{cause:?}");
     assert_eq!(cause.details, ["Pod web comes closest, but has app=web."]);
     for (target_port, expected) in [
         (json!(8080), None),
         (json!("http"), None),
         (json!(8081), None),
-        (
-            json!(80),
-            Some("it targets port 80, but the pods declare 8080."),
-        ),
+        (json!(80), Some("it targets port 80, but the pods declare 8080.")),
         (json!("web"), Some("no pod has a port named \"web\".")),
     ] {
         let found = summaries(&[service("web", &target_port), pods.clone()]).await;
@@ -338,19 +299,11 @@ async fn ingress_is_followed_to_the_container() {
     let pods = ("/pods", json!([pod(crash_loop("Error", 3))]));
 
     let found = summaries(&[ingress("haproxy", json!([])), classes.clone()]).await;
-    assert!(
-        found[0].contains("IngressClass \"haproxy\" does not exist"),
-        "{found:?}"
-    );
+    assert!(found[0].contains("IngressClass \"haproxy\" does not exist"), "{found:?}");
     let found = summaries(&[served.clone(), classes.clone()]).await;
     assert_eq!(found, ["Service shop/web does not exist"]);
-    let found = summaries(&[
-        served.clone(),
-        classes.clone(),
-        service("web", &json!(8080)),
-        pods,
-    ])
-    .await;
+    let found =
+        summaries(&[served.clone(), classes.clone(), service("web", &json!(8080)), pods]).await;
     assert_eq!(found, ["Container app exited with code 3."]);
     // A Service that cannot be read is not reported as missing.
     let hidden = explain(&[served, classes, ("services/web", FORBIDDEN)]).await;
@@ -363,10 +316,7 @@ async fn old_creation_failure_only_counts_while_pods_are_missing() {
         let spec = json!({"replicas": replicas, "selector": {"matchLabels": {"app": "web"}}});
         ("statefulsets/web", named("web", json!({"spec": spec})))
     };
-    let events = (
-        "/events",
-        json!([event("Warning", "FailedCreate", "exceeded quota", 60)]),
-    );
+    let events = ("/events", json!([event("Warning", "FailedCreate", "exceeded quota", 60)]));
     let pods = ("/pods", json!([ready_pod()]));
     let found = summaries(&[set(2), events.clone(), pods.clone()]).await;
     assert_eq!(found, ["Its pods cannot be created: exceeded quota"]);
@@ -385,8 +335,5 @@ async fn node_lists_pressure_cordon_and_own_taints() {
         "Node one is cordoned, and takes no new pods.",
         "Node one only takes pods that tolerate the taint gpu:NoSchedule.",
     ];
-    assert_eq!(
-        summaries(&[("nodes/one", named("one", node))]).await,
-        expected
-    );
+    assert_eq!(summaries(&[("nodes/one", named("one", node))]).await, expected);
 }

@@ -15,11 +15,8 @@ use super::reader::{Reader, name_of, namespace_of, newest};
 use super::{Cause, Explanation, pod};
 
 /// Conditions that indicate a problem, by type and status.
-const FAILURE_CONDITIONS: [(&str, &str); 3] = [
-    ("ReplicaFailure", "True"),
-    ("Progressing", "False"),
-    ("Failed", "True"),
-];
+const FAILURE_CONDITIONS: [(&str, &str); 3] =
+    [("ReplicaFailure", "True"), ("Progressing", "False"), ("Failed", "True")];
 
 pub async fn explain(
     reader: &Reader<'_>,
@@ -34,16 +31,11 @@ pub async fn explain(
     })?;
     let pods = active_pods(reader, namespace_of(workload), &selector).await?;
     let n_ready = pods.iter().filter(|pod| is_ready(pod)).count();
-    let n_desired = [
-        &workload["spec"]["replicas"],
-        &workload["status"]["desiredNumberScheduled"],
-    ];
+    let n_desired = [&workload["spec"]["replicas"], &workload["status"]["desiredNumberScheduled"]];
     let n_desired = n_desired.into_iter().find_map(Value::as_u64);
     let n_desired = n_desired.unwrap_or(pods.len() as u64);
     let name = name_of(workload);
-    let mut lines = vec![format!(
-        "{plural}/{name}: {n_ready} of {n_desired} pods ready"
-    )];
+    let mut lines = vec![format!("{plural}/{name}: {n_ready} of {n_desired} pods ready")];
     lines.extend(failure_conditions(workload).map(|line| format!("  {line}")));
     // The failed attempts of a Job that has succeeded since are of no interest.
     if true_condition(workload, "Complete").is_some() {
@@ -61,12 +53,7 @@ pub async fn explain(
     if causes.is_empty() {
         causes.extend(failure_conditions(workload).map(Cause::new));
     }
-    Ok(Explanation {
-        causes,
-        workload: lines,
-        pod,
-        ..Explanation::default()
-    })
+    Ok(Explanation { causes, workload: lines, pod, ..Explanation::default() })
 }
 
 /// The pods that a selector matches, without those that have completed or are terminating.
@@ -106,17 +93,15 @@ async fn creation_failure(reader: &Reader<'_>, workload: &Value, is_short: bool)
     let cause = Cause::new(format!("Its pods cannot be created: {message}"));
     let namespace = namespace_of(workload);
     let account = text(&workload["spec"]["template"]["spec"]["serviceAccountName"]);
-    Some(
-        if message.contains("serviceaccount") && !account.is_empty() {
-            cause.remedy(format!(
+    Some(if message.contains("serviceaccount") && !account.is_empty() {
+        cause.remedy(format!(
             "Run `kubectl create serviceaccount -n {namespace} {account}`, or correct `serviceAccountName`."
         ))
-        } else if message.contains("quota") {
-            cause.remedy(format!("See `kubectl describe quota -n {namespace}`."))
-        } else {
-            cause
-        },
-    )
+    } else if message.contains("quota") {
+        cause.remedy(format!("See `kubectl describe quota -n {namespace}`."))
+    } else {
+        cause
+    })
 }
 
 fn stopped_on_request(workload: &Value) -> Option<Cause> {

@@ -94,11 +94,7 @@ impl Change {
     }
 
     fn rejected(self, reason: String, is_malformed: bool) -> Self {
-        Self {
-            action: Action::Rejected(reason),
-            is_malformed,
-            ..self
-        }
+        Self { action: Action::Rejected(reason), is_malformed, ..self }
     }
 
     /// Whether the object was written between reading it and the dry run, so that the differences may include that write.
@@ -187,12 +183,7 @@ fn hide_allocations(spec: &mut Value, known: [&Value; 2]) {
         }
     }
     let known_ports = || known.iter().flat_map(|it| items(&it["ports"]));
-    for port in spec
-        .get_mut("ports")
-        .and_then(Value::as_array_mut)
-        .into_iter()
-        .flatten()
-    {
+    for port in spec.get_mut("ports").and_then(Value::as_array_mut).into_iter().flatten() {
         if let Some(number) = port.get_mut("nodePort")
             && known_ports().all(|it| it["nodePort"] != *number)
         {

@@ -18,16 +18,8 @@ const POD_REFERENCES: [(&[&str], &str, &str); 3] = [
         "ServiceAccount",
         "error looking up service account",
     ),
-    (
-        &["priorityClassName"],
-        "PriorityClass",
-        "no PriorityClass with name",
-    ),
-    (
-        &["runtimeClassName"],
-        "RuntimeClass",
-        "pod rejected: RuntimeClass",
-    ),
+    (&["priorityClassName"], "PriorityClass", "no PriorityClass with name"),
+    (&["runtimeClassName"], "RuntimeClass", "pod rejected: RuntimeClass"),
 ];
 /// The namespace in which the objects of a new one are validated.
 const STAND_IN_NAMESPACE: &str = "default";
@@ -58,9 +50,7 @@ impl Earlier<'_> {
 
     /// Whether the plan creates or changes the definition of an object's kind.
     pub fn defines(&self, object: &Value) -> bool {
-        self.0
-            .iter()
-            .any(|it| it.is_write() && target::defines(&it.new, object))
+        self.0.iter().any(|it| it.is_write() && target::defines(&it.new, object))
     }
 
     /// Sends the request of an apply as a dry run, and returns the verdict with the warnings.
@@ -74,9 +64,8 @@ impl Earlier<'_> {
         if !endpoint.is_served {
             return Ok((Verdict::Unchecked, Vec::new()));
         }
-        let Answer { result, warnings } = Request::new(manifest, current)
-            .send(objects, endpoint, true)
-            .await?;
+        let Answer { result, warnings } =
+            Request::new(manifest, current).send(objects, endpoint, true).await?;
         let verdict = match result {
             Ok(new) if !self.defines(manifest) => Verdict::Accepted(new),
             // The new definition may have other fields, defaults and rules.
@@ -91,10 +80,7 @@ impl Earlier<'_> {
 
     /// Unless a user may bind any role, the server compares the role's rules with the user's rights.
     fn creates_role(&self, binding: &Value, rejection: &Rejection) -> bool {
-        let (kind, name) = (
-            text(&binding["roleRef"]["kind"]),
-            &binding["roleRef"]["name"],
-        );
+        let (kind, name) = (text(&binding["roleRef"]["kind"]), &binding["roleRef"]["name"]);
         rejection.message.contains(&format!("{name} not found"))
             && self.created(kind, name, binding).is_some()
     }
@@ -122,14 +108,11 @@ impl Earlier<'_> {
         let is_moved = stand_in["metadata"]["namespace"] != *namespace;
         // Each round removes one of the references.
         loop {
-            rejection = match Request::new(&stand_in, None)
-                .send(objects, &endpoint, true)
-                .await?
-                .result
-            {
-                Ok(_) => return Ok(Verdict::Unchecked),
-                Err(rejection) => rejection,
-            };
+            rejection =
+                match Request::new(&stand_in, None).send(objects, &endpoint, true).await?.result {
+                    Ok(_) => return Ok(Verdict::Unchecked),
+                    Err(rejection) => rejection,
+                };
             if !self.remove_reference(&mut stand_in, &rejection) {
                 break;
             }
@@ -137,21 +120,13 @@ impl Earlier<'_> {
         // The quotas, policies, rights and objects of another namespace say nothing about the new one.
         let is_anywhere = rejection.is_malformed
             || rejection.message.contains("\" is invalid: ")
-            || POD_REFERENCES
-                .iter()
-                .any(|(.., words)| rejection.message.contains(words));
-        Ok(if is_anywhere || !is_moved {
-            Verdict::Rejected(rejection)
-        } else {
-            Verdict::Unchecked
-        })
+            || POD_REFERENCES.iter().any(|(.., words)| rejection.message.contains(words));
+        Ok(if is_anywhere || !is_moved { Verdict::Rejected(rejection) } else { Verdict::Unchecked })
     }
 
     /// A new namespace has only the account `default`, and those that the plan creates.
     fn missing_account(&self, pod: &Value) -> Option<Rejection> {
-        let name = pod["spec"]
-            .get("serviceAccountName")
-            .filter(|_| is_pod(pod))?;
+        let name = pod["spec"].get("serviceAccountName").filter(|_| is_pod(pod))?;
         let exists = matches!(text(name), "" | "default")
             || self.created("ServiceAccount", name, pod).is_some();
         (!exists).then(|| Rejection {

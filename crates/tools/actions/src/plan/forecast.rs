@@ -44,10 +44,7 @@ pub struct Placement {
 impl fmt::Display for Placement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let nodes = self.nodes.iter().map(|(node, n)| format!("{n} on {node}"));
-        let waiting = self
-            .waiting
-            .iter()
-            .map(|(reason, n)| format!("{n} unschedulable: {reason}"));
+        let waiting = self.waiting.iter().map(|(reason, n)| format!("{n} unschedulable: {reason}"));
         let parts: Vec<_> = nodes.chain(waiting).collect();
         write!(f, "{}: {}", self.title, parts.join(", "))
     }
@@ -98,10 +95,9 @@ impl Forecast {
             if let Some(selector) = &batch.replaces {
                 remove_replaced_pods(objects, &mut scheduler, &batch.pod, selector).await?;
             }
-            forecast.placements.push(Placement {
-                title: batch.title.clone(),
-                ..Placement::default()
-            });
+            forecast
+                .placements
+                .push(Placement { title: batch.title.clone(), ..Placement::default() });
             let nodes = match batch.count {
                 Some(_) => Vec::new(),
                 None => nodes_for(&mut scheduler, &batch.pod)?,
@@ -117,9 +113,7 @@ impl Forecast {
             }
         }
         forecast.schedule(&mut scheduler, pods).await;
-        forecast
-            .placements
-            .retain(|it| !(it.nodes.is_empty() && it.waiting.is_empty()));
+        forecast.placements.retain(|it| !(it.nodes.is_empty() && it.waiting.is_empty()));
         Ok(forecast)
     }
 
@@ -157,8 +151,7 @@ impl Forecast {
                 && let Err(reason) = charge_quotas(quotas, PODS, &batch.pod, None)
             {
                 let n_rejected = count - idx;
-                self.rejected
-                    .push(format!("{n_rejected} of {count} pods of {title}: {reason}"));
+                self.rejected.push(format!("{n_rejected} of {count} pods of {title}: {reason}"));
                 break;
             }
             let mut pod = batch.pod.clone();
@@ -169,10 +162,9 @@ impl Forecast {
                 // Profiles are configured on the servers, so the forecast uses the default one.
                 spec.remove("schedulerName");
                 // Claims from templates are only created once the pod exists, and must not block it here.
-                for (list, template) in [
-                    ("volumes", "ephemeral"),
-                    ("resourceClaims", "resourceClaimTemplateName"),
-                ] {
+                for (list, template) in
+                    [("volumes", "ephemeral"), ("resourceClaims", "resourceClaimTemplateName")]
+                {
                     if let Some(list) = spec.get_mut(list).and_then(Value::as_array_mut) {
                         list.retain(|it| it[template].is_null());
                     }
@@ -225,12 +217,7 @@ impl Forecast {
                     *self.placements[idx].nodes.entry(node).or_default() += 1;
                 }
             }
-            Decision::Unschedulable {
-                pod,
-                message,
-                victims,
-                nominated,
-            } => {
+            Decision::Unschedulable { pod, message, victims, nominated } => {
                 let Some(idx) = pods.get(&*pod.uid).copied() else {
                     return; // An existing pending pod, which is not part of the plan.
                 };
@@ -309,10 +296,7 @@ fn charge_quotas(
     };
     let new = OwnedSubject::decode(resource, new);
     let old = old.map(|old| OwnedSubject::decode(resource, old));
-    let change = QuotaChange {
-        new: new.subject(),
-        old: old.as_ref().map(OwnedSubject::subject),
-    };
+    let change = QuotaChange { new: new.subject(), old: old.as_ref().map(OwnedSubject::subject) };
     let charges = charge(&quotas.iter().collect::<Vec<_>>(), &change, 0)?;
     for charge in charges {
         let used = charge.used.iter();

@@ -22,9 +22,7 @@ pub fn line_diff(difference: &Difference) -> Option<Vec<String>> {
     let [old, new] = values.map(|value| value.as_ref().map(to_text).unwrap_or_default());
     let shows_last_line_feed =
         values.iter().all(|it| it.is_some()) && old.ends_with('\n') != new.ends_with('\n');
-    let diff = TextDiff::configure()
-        .timeout(TIMEOUT)
-        .diff_lines(old.as_str(), new.as_str());
+    let diff = TextDiff::configure().timeout(TIMEOUT).diff_lines(old.as_str(), new.as_str());
     let mut lines = Vec::new();
     for hunk in diff.grouped_ops(CONTEXT_LINES) {
         let n_before = hunk.first().map_or(0, |op| op.new_range().start);
@@ -40,11 +38,7 @@ pub fn line_diff(difference: &Difference) -> Option<Vec<String>> {
             let line: &str = change.value();
             let text = line.strip_suffix('\n').unwrap_or(line).replace('\r', "\\r");
             let is_unended = shows_last_line_feed && !line.ends_with('\n');
-            let note = if is_unended {
-                "  (no line feed at the end)"
-            } else {
-                ""
-            };
+            let note = if is_unended { "  (no line feed at the end)" } else { "" };
             lines.push(format!("{mark} {text}{note}"));
         }
     }

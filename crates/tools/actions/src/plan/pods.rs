@@ -39,9 +39,7 @@ fn new_pods(change: &Change) -> Option<(Option<u64>, bool)> {
     let (old, new) = (change.old.as_ref(), &change.new);
     let template = |object: &Value| object["spec"]["template"].clone();
     let is_rollout = old.is_some_and(|old| template(old) != template(new));
-    let n_added = old.map_or(replicas(new), |old| {
-        replicas(new).saturating_sub(replicas(old))
-    });
+    let n_added = old.map_or(replicas(new), |old| replicas(new).saturating_sub(replicas(old)));
     match new["kind"].as_str()? {
         "Deployment" | "StatefulSet" if is_rollout => Some((Some(replicas(new)), true)),
         "Deployment" | "StatefulSet" | "ReplicaSet" | "ReplicationController" => {
@@ -123,11 +121,8 @@ impl Batch {
         batch.pod["spec"] = admitted["spec"].clone();
         // The claims of a StatefulSet are only created with its pods, and must not block them here.
         if let Some(Value::Array(volumes)) = batch.pod["spec"].get_mut("volumes") {
-            volumes.retain(|volume| {
-                claims
-                    .iter()
-                    .all(|it| it["metadata"]["name"] != volume["name"])
-            });
+            volumes
+                .retain(|volume| claims.iter().all(|it| it["metadata"]["name"] != volume["name"]));
         }
         batch.pod["metadata"]["labels"] = admitted["metadata"]["labels"].clone();
         set_new_priority(&mut batch.pod, plan);

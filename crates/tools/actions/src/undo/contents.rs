@@ -112,23 +112,15 @@ pub(super) async fn restore(
         by_resource.entry(order).or_default().push(change);
     }
     for changes in by_resource.into_values() {
-        let namespace = if is_namespace {
-            &*changes[0].namespace
-        } else {
-            ""
-        };
+        let namespace = if is_namespace { &*changes[0].namespace } else { "" };
         match changes[0].collection(namespace) {
             Some(collection) => run.restore_all(&collection, &changes).await?,
             None if is_dry_run && !is_namespace => {
-                changes
-                    .iter()
-                    .for_each(|it| run.report(it, Fate::Restored, Vec::new()));
+                changes.iter().for_each(|it| run.report(it, Fate::Restored, Vec::new()));
             }
             None => {
                 let note = "its kind is not served; restore its CustomResourceDefinition first";
-                changes
-                    .iter()
-                    .for_each(|it| run.report(it, Fate::Failed, vec![note.to_owned()]));
+                changes.iter().for_each(|it| run.report(it, Fate::Failed, vec![note.to_owned()]));
             }
         }
     }
@@ -153,9 +145,7 @@ async fn wait_until_established(objects: &ObjectClient, path: &str) -> Result<()
 
 fn has_condition(object: &Value, type_: &str) -> bool {
     let conditions = items(&object["status"]["conditions"]);
-    conditions
-        .iter()
-        .any(|it| it["type"] == type_ && it["status"] == "True")
+    conditions.iter().any(|it| it["type"] == type_ && it["status"] == "True")
 }
 
 struct Run<'a> {
@@ -170,16 +160,13 @@ impl Run<'_> {
     /// Restores the objects of one resource.
     async fn restore_all(&mut self, collection: &str, changes: &[&Change]) -> Result<()> {
         let kept = kept::items_at(self.objects, collection, changes[0].revision).await?;
-        let by_key = kept
-            .iter()
-            .map(|it| ((&it.change.namespace, &it.change.name), it));
+        let by_key = kept.iter().map(|it| ((&it.change.namespace, &it.change.name), it));
         let by_key: BTreeMap<_, _> = by_key.collect();
         for change in changes {
             let item = by_key.get(&(&change.namespace, &change.name));
             match item.zip(change.collection(&change.namespace)) {
                 Some((item, collection)) => {
-                    self.restore_one(&collection, change, &item.before.object)
-                        .await;
+                    self.restore_one(&collection, change, &item.before.object).await;
                 }
                 None => self.contents.n_missing += 1,
             }
@@ -209,10 +196,7 @@ impl Run<'_> {
             Err(error) if reason_of(&error) != Reason::Conflict => {
                 (Fate::Failed, vec![format!("{error:#}")])
             }
-            Err(_) => match self
-                .replace_default_account(collection, change, deleted)
-                .await
-            {
+            Err(_) => match self.replace_default_account(collection, change, deleted).await {
                 Ok(true) => (Fate::Restored, Vec::new()),
                 Ok(false) => (Fate::Skipped, vec!["it exists already".to_owned()]),
                 Err(error) => (Fate::Failed, vec![format!("{error:#}")]),

@@ -33,18 +33,13 @@ impl Trend {
             let sizes = points.iter().map(|(_, bytes)| *bytes);
             let last_third = &points[points.len() * 2 / 3..];
             vec![
-                (
-                    "residentBytes",
-                    sizes.clone().next_back().unwrap_or_default(),
-                ),
+                ("residentBytes", sizes.clone().next_back().unwrap_or_default()),
                 ("peakBytes", sizes.fold(0.0, f64::max)),
                 ("lateGrowthBytesPerMinute", 60.0 * slope(last_third)),
             ]
         };
         let processes = self.0.iter();
-        processes
-            .map(|(name, points)| (name.clone(), row(points)))
-            .collect()
+        processes.map(|(name, points)| (name.clone(), row(points))).collect()
     }
 }
 
@@ -53,11 +48,7 @@ fn slope(points: &[(f64, f64)]) -> f64 {
     let mean_x = points.iter().map(|(x, _)| x).sum::<f64>() / points.len() as f64;
     let variance: f64 = points.iter().map(|(x, _)| (x - mean_x).powi(2)).sum();
     let covariance: f64 = points.iter().map(|(x, y)| (x - mean_x) * y).sum();
-    if variance > 0.0 {
-        covariance / variance
-    } else {
-        0.0
-    }
+    if variance > 0.0 { covariance / variance } else { 0.0 }
 }
 
 #[cfg(test)]

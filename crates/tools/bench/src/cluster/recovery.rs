@@ -47,9 +47,7 @@ impl Cluster<'_> {
         sleep(WARM_UP.min(self.duration)).await;
         let lost_sessions = &self.fleet.counters().n_lost_sessions;
         let (n_lost, n_relists) = (read(lost_sessions), read(&self.informers.n_relists));
-        let pid = process
-            .pid()
-            .with_context(|| format!("{} is not running", process.name))?;
+        let pid = process.pid().with_context(|| format!("{} is not running", process.name))?;
         let killed_at = Instant::now();
         kill(pid, Signal::SIGKILL)?;
         self.fleet.wait_until_moved_from(leader.endpoint()).await?;
@@ -59,10 +57,7 @@ impl Cluster<'_> {
         Ok(vec![
             ("allNodesSyncedSeconds", elapsed.as_secs_f64()),
             ("lostSessions", (read(lost_sessions) - n_lost) as f64),
-            (
-                "relists",
-                (read(&self.informers.n_relists) - n_relists) as f64,
-            ),
+            ("relists", (read(&self.informers.n_relists) - n_relists) as f64),
         ])
     }
 }

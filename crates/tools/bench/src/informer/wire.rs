@@ -94,10 +94,7 @@ mod tests {
             "apiVersion": "v1", "kind": "PodList",
             "metadata": { "resourceVersion": "42", "continue": "next" }, "items": pods,
         });
-        let expected = ListMeta {
-            revision: "42".into(),
-            continue_token: "next".into(),
-        };
+        let expected = ListMeta { revision: "42".into(), continue_token: "next".into() };
         let list = protobuf::encode(&list).unwrap();
         assert_eq!(list_meta(&list[..100]), Some(expected));
         assert_eq!(list_meta(br#"{"kind":"PodList"}"#), None);

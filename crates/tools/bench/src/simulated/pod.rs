@@ -117,9 +117,7 @@ impl Reporter<'_> {
     /// Reports that all containers run and are ready.
     pub fn start(&self, pod: &Pod<'_>, pod_ip: Ipv4Addr, batch: &mut StatusBatch) {
         let pod_ip = pod_ip.to_string();
-        batch
-            .pods
-            .push(self.status(pod, Action::Start, Some(&pod_ip)));
+        batch.pods.push(self.status(pod, Action::Start, Some(&pod_ip)));
         if !self.with_events {
             return;
         }
@@ -138,17 +136,13 @@ impl Reporter<'_> {
 
     /// Reports that all containers have ended, so that the pod can be removed.
     pub fn stop(&self, pod: &Pod<'_>, batch: &mut StatusBatch) {
-        batch
-            .pods
-            .push(self.status(pod, Action::Stop, pod.status.pod_ip));
+        batch.pods.push(self.status(pod, Action::Stop, pod.status.pod_ip));
         if !self.with_events {
             return;
         }
         for Container { name, .. } in &pod.spec.containers {
             let message = format!("Stopping container {name}");
-            batch
-                .events_json
-                .push(self.event(pod, name, "Killing", &message));
+            batch.events_json.push(self.event(pod, name, "Killing", &message));
         }
     }
 
@@ -257,20 +251,13 @@ mod tests {
             "metadata": { "namespace": "shop", "name": "web", "uid": "u" },
             "spec": { "containers": [] }, "status": {}
         }"#;
-        let reporter = Reporter {
-            node: "node",
-            address: Ipv4Addr::LOCALHOST,
-            now: "now",
-            with_events: true,
-        };
+        let reporter =
+            Reporter { node: "node", address: Ipv4Addr::LOCALHOST, now: "now", with_events: true };
         let pod: Pod<'_> = serde_json::from_str(pod).unwrap();
         let json = reporter.event(&pod, "main", "Pulled", "\"a\"");
         let event: Value = serde_json::from_slice(&json).unwrap();
         assert_eq!(json, json_bytes(&event));
         assert_eq!(event["message"], "\"a\"");
-        assert_eq!(
-            event["involvedObject"]["fieldPath"],
-            "spec.containers{main}"
-        );
+        assert_eq!(event["involvedObject"]["fieldPath"], "spec.containers{main}");
     }
 }

@@ -69,11 +69,8 @@ impl Propagation {
         state.next_sample = Some(now + SAMPLE_PERIOD);
         state.next_id = state.next_id.wrapping_add(1);
         let (id, n_nodes) = (state.next_id, state.n_nodes);
-        let sample = Sample {
-            reported_at: now,
-            has_arrived: vec![false; n_nodes],
-            n_missing: n_nodes,
-        };
+        let sample =
+            Sample { reported_at: now, has_arrived: vec![false; n_nodes], n_missing: n_nodes };
         state.pending.insert(id, sample);
         let ([a, b], [c, d]) = (SAMPLED_NETWORK, id.to_be_bytes());
         Ipv4Addr::new(a, b, c, d)
@@ -158,14 +155,8 @@ mod tests {
             serving: true,
             ..FeedEndpoint::default()
         };
-        let slice = FeedSlice {
-            endpoints: vec![endpoint],
-            ..FeedSlice::default()
-        };
-        let update = FeedUpdate {
-            slices: vec![slice],
-            ..FeedUpdate::default()
-        };
+        let slice = FeedSlice { endpoints: vec![endpoint], ..FeedSlice::default() };
+        let update = FeedUpdate { slices: vec![slice], ..FeedUpdate::default() };
         update.encode_to_vec()
     }
 
@@ -176,13 +167,9 @@ mod tests {
         propagation.enable(2);
         assert_eq!(propagation.next_address(false), Ipv4Addr::new(240, 0, 0, 2));
         let sampled = propagation.next_address(true);
-        for (node, ready, n_complete) in [
-            (0, true, 0),
-            (0, true, 0),
-            (1, false, 0),
-            (1, true, 1),
-            (1, true, 1),
-        ] {
+        for (node, ready, n_complete) in
+            [(0, true, 0), (0, true, 0), (1, false, 0), (1, true, 1), (1, true, 1)]
+        {
             propagation.observe(node, &update(sampled, ready));
             assert_eq!(propagation.0.lock().latencies.len(), n_complete);
         }

@@ -95,10 +95,7 @@ impl Node {
         loop {
             let Err(error) = self.connect(&picker).await;
             if self.synced.take().is_some() {
-                self.shared
-                    .counters
-                    .n_lost_sessions
-                    .fetch_add(1, Ordering::Relaxed);
+                self.shared.counters.n_lost_sessions.fetch_add(1, Ordering::Relaxed);
             }
             *self.shared.last_error.lock() = Some(format!("{error:#}"));
             sleep(self.backoff.next_delay(&SystemRandom)).await;
@@ -152,10 +149,7 @@ impl Node {
         };
         session.send(Request::Hello(self.hello())).await?;
         let opening = async {
-            let response = session
-                .client
-                .session(ReceiverStream::new(receiver))
-                .await?;
+            let response = session.client.session(ReceiverStream::new(receiver)).await?;
             let mut incoming = response.into_inner();
             match incoming.message().await?.and_then(|it| it.message) {
                 Some(Response::Welcome(welcome)) => Ok((incoming, welcome.heartbeat_period_ms)),
@@ -191,10 +185,7 @@ impl Node {
                 }
                 Some(Response::StatusAck(ack)) => {
                     let n_started = session.acknowledge(ack.n_batches);
-                    self.shared
-                        .counters
-                        .n_started
-                        .fetch_add(n_started, Ordering::Relaxed);
+                    self.shared.counters.n_started.fetch_add(n_started, Ordering::Relaxed);
                 }
                 Some(Response::HeartbeatPeriod(new)) => period_ms = new.period_ms,
                 Some(Response::Redirect(redirect)) => bail!("redirected: {}", redirect.reason),
@@ -205,9 +196,7 @@ impl Node {
 
     fn mark_synced(&mut self, server: &str) {
         let (shared, server) = (Arc::clone(&self.shared), server.to_owned());
-        shared
-            .synced
-            .send_modify(|counts| *counts.entry(server.clone()).or_default() += 1);
+        shared.synced.send_modify(|counts| *counts.entry(server.clone()).or_default() += 1);
         self.synced = Some(SyncedSession { shared, server });
         if let Some(first_sync) = self.first_sync.take() {
             // The receiver is gone if it has given up.
@@ -220,9 +209,7 @@ impl Node {
         let mut batch = StatusBatch::default();
         for change in &assignment.changes {
             if change.resource == UPDATE_RESOURCE {
-                self.shared
-                    .propagation
-                    .observe(self.idx, &change.object_json);
+                self.shared.propagation.observe(self.idx, &change.object_json);
             } else if change.resource == PODS.as_str() {
                 self.answer(session, change, &mut batch)?;
             }
@@ -231,10 +218,7 @@ impl Node {
             return Ok(());
         }
         let n_events = batch.events_json.len() as u64;
-        self.shared
-            .counters
-            .n_events
-            .fetch_add(n_events, Ordering::Relaxed);
+        self.shared.counters.n_events.fetch_add(n_events, Ordering::Relaxed);
         let n_starts = batch.pods.iter().filter(|it| !it.terminated).count();
         session.unacknowledged.push_back(n_starts as u64);
         session.send(Request::Statuses(batch)).await
@@ -274,10 +258,7 @@ impl Node {
             reporter.stop(&pod, batch);
             return Ok(());
         }
-        let pod_ip = self
-            .shared
-            .propagation
-            .next_address(pod.is_behind_service());
+        let pod_ip = self.shared.propagation.next_address(pod.is_behind_service());
         reporter.start(&pod, pod_ip, batch);
         if self.link == Link::Real {
             self.request_token(session.client.clone(), pod.token_request());
@@ -306,9 +287,7 @@ impl Session {
     fn acknowledge(&mut self, n_batches: u64) -> u64 {
         let n_new = n_batches.saturating_sub(self.n_acknowledged) as usize;
         self.n_acknowledged = n_batches;
-        self.unacknowledged
-            .drain(..n_new.min(self.unacknowledged.len()))
-            .sum()
+        self.unacknowledged.drain(..n_new.min(self.unacknowledged.len())).sum()
     }
 }
 

@@ -25,10 +25,7 @@ pub async fn connect(uri: Uri) -> io::Result<TokioIo<ReadAhead<TcpStream>>> {
     let server = uri.authority().map_or("", |it| it.as_str());
     let stream = TcpStream::connect(server).await?;
     stream.set_nodelay(true)?;
-    Ok(TokioIo::new(ReadAhead {
-        stream,
-        unread: BytesMut::new(),
-    }))
+    Ok(TokioIo::new(ReadAhead { stream, unread: BytesMut::new() }))
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for ReadAhead<S> {
@@ -88,10 +85,7 @@ mod tests {
 
     #[tokio::test]
     async fn small_reads_share_a_buffer_that_is_freed_when_it_is_empty() {
-        let mut reader = ReadAhead {
-            stream: &b"abcde"[..],
-            unread: BytesMut::new(),
-        };
+        let mut reader = ReadAhead { stream: &b"abcde"[..], unread: BytesMut::new() };
         let mut out = [0; 3];
         assert_eq!(reader.read(&mut out).await.unwrap(), 3);
         assert_eq!((&out, reader.stream.len()), (b"abc", 0));

@@ -26,9 +26,7 @@ pub async fn check(cluster: &Cluster, project: &Project) -> Result<bool> {
     }
     let list = response.json()?;
     let nodes = items(&list["items"]);
-    let older = nodes
-        .iter()
-        .filter(|it| it["spec"]["unschedulable"] != true && !is_current(it));
+    let older = nodes.iter().filter(|it| it["spec"]["unschedulable"] != true && !is_current(it));
     let older = older.map(name_of).collect::<Vec<_>>().join(", ");
     if older.is_empty() {
         return Ok(!nodes.is_empty());
@@ -80,21 +78,15 @@ mod tests {
 
     #[test]
     fn older_nodes_and_their_harm_are_recognized() {
-        for (version, expected) in [
-            ("v1.37.0-kontiki.0.3.0", true),
-            ("v1.35.0-kontiki.0.2.0", false),
-            ("v1.38.1", false),
-        ] {
+        for (version, expected) in
+            [("v1.37.0-kontiki.0.3.0", true), ("v1.35.0-kontiki.0.2.0", false), ("v1.38.1", false)]
+        {
             let node = json!({"status": {"nodeInfo": {"kubeletVersion": version}}});
             assert_eq!(is_current(&node), expected, "{version}");
         }
         let (project, _) =
             converted("services: {a: {image: a, user: '7'}, b: {image: a, user: www}}");
-        let harmed: Vec<bool> = project
-            .services
-            .iter()
-            .map(|it| harm(it).is_some())
-            .collect();
+        let harmed: Vec<bool> = project.services.iter().map(|it| harm(it).is_some()).collect();
         assert_eq!(harmed, [false, true]);
     }
 }

@@ -30,12 +30,7 @@ pub async fn down(cluster: &Cluster, with_volumes: bool, file: Option<&Loaded>) 
             && !is_anonymous(it)
             && (!with_volumes || external.contains(name_of(it)))
     };
-    let objects: Vec<&Value> = cluster
-        .existing
-        .own
-        .iter()
-        .filter(|it| !is_kept(it))
-        .collect();
+    let objects: Vec<&Value> = cluster.existing.own.iter().filter(|it| !is_kept(it)).collect();
     delete_all(cluster, &objects).await?;
     Ok(objects.len())
 }
@@ -74,28 +69,20 @@ pub async fn outdated(cluster: &Cluster, project: &Project, keep_orphans: bool) 
 
 fn find_outdated<'a>(own: &'a [Value], project: &Project, keep_orphans: bool) -> Vec<&'a Value> {
     let is_wanted = |object: &Value| {
-        project
-            .objects()
-            .any(|it| it["kind"] == object["kind"] && name_of(it) == name_of(object))
+        project.objects().any(|it| it["kind"] == object["kind"] && name_of(it) == name_of(object))
     };
     let is_left_alone = |object: &Value| {
         let label = label_of(object, NAME);
-        let is_applied = project
-            .services
-            .iter()
-            .any(|it| it.record.services.contains_key(label));
+        let is_applied = project.services.iter().any(|it| it.record.services.contains_key(label));
         !label.is_empty() && !is_applied && (keep_orphans || project.untouched.contains(label))
     };
     let remaining = own.iter().filter(|it| is_workload(it) && is_left_alone(it));
-    let workloads: Vec<&Value> = remaining
-        .chain(project.services.iter().map(|it| &it.workload))
-        .collect();
+    let workloads: Vec<&Value> =
+        remaining.chain(project.services.iter().map(|it| &it.workload)).collect();
     let is_mounted = |object: &Value| {
         let kind = text(&object["kind"]);
         label_of(object, NAME).is_empty()
-            && workloads
-                .iter()
-                .any(|it| mounted(it, kind).contains(name_of(object)))
+            && workloads.iter().any(|it| mounted(it, kind).contains(name_of(object)))
     };
     let is_outdated = |it: &&Value| !is_wanted(it) && !is_left_alone(it) && !is_mounted(it);
     own.iter().filter(is_outdated).collect()
@@ -131,18 +118,10 @@ async fn delete_all(cluster: &Cluster, objects: &[&Value]) -> Result<()> {
 
 /// Starts the deletion of an object. A workload stays until its pods are gone.
 pub async fn delete(cluster: &Cluster, object: &Value) -> Result<()> {
-    let policy = if is_workload(object) {
-        "Foreground"
-    } else {
-        "Background"
-    };
+    let policy = if is_workload(object) { "Foreground" } else { "Background" };
     let path = format!("{}?propagationPolicy={policy}", cluster.path(object)?);
     let response = cluster.objects.send("DELETE", &path, None).await?;
-    if response.code == 404 {
-        Ok(())
-    } else {
-        response.check()
-    }
+    if response.code == 404 { Ok(()) } else { response.check() }
 }
 
 pub async fn is_gone_within(cluster: &Cluster, object: &Value, timeout: Duration) -> Result<bool> {
@@ -153,9 +132,7 @@ pub async fn is_gone_within(cluster: &Cluster, object: &Value, timeout: Duration
         }
         Ok(true)
     };
-    tokio::time::timeout(timeout, gone)
-        .await
-        .unwrap_or(Ok(false))
+    tokio::time::timeout(timeout, gone).await.unwrap_or(Ok(false))
 }
 
 #[cfg(test)]
@@ -194,9 +171,8 @@ volumes: {data: {}}",
         );
         let outdated = |keep_orphans| {
             let found = find_outdated(&own, &after, keep_orphans).into_iter();
-            let mut found: Vec<_> = found
-                .map(|it| format!("{}/{}", text(&it["kind"]), name_of(it)))
-                .collect();
+            let mut found: Vec<_> =
+                found.map(|it| format!("{}/{}", text(&it["kind"]), name_of(it))).collect();
             found.sort();
             found.join(" ")
         };

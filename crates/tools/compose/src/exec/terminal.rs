@@ -35,10 +35,7 @@ pub fn size() -> Option<String> {
 }
 
 fn stty(args: &[&str]) -> Result<String> {
-    let output = Command::new("stty")
-        .args(args)
-        .stdin(Stdio::inherit())
-        .output();
+    let output = Command::new("stty").args(args).stdin(Stdio::inherit()).output();
     let output = output.context("cannot run stty")?;
     if !output.status.success() {
         bail!("{}", String::from_utf8_lossy(&output.stderr).trim());

@@ -96,19 +96,12 @@ fn frame(message: &Message, mask: [u8; 4]) -> Vec<u8> {
     match u16::try_from(payload.len()) {
         Ok(length @ ..126) => frame.push(MASKED | length as u8),
         Ok(length) => frame.extend([MASKED | 126].into_iter().chain(length.to_be_bytes())),
-        Err(_) => frame.extend(
-            [MASKED | 127]
-                .into_iter()
-                .chain((payload.len() as u64).to_be_bytes()),
-        ),
+        Err(_) => {
+            frame.extend([MASKED | 127].into_iter().chain((payload.len() as u64).to_be_bytes()))
+        }
     }
     frame.extend(mask);
-    frame.extend(
-        payload
-            .iter()
-            .zip(mask.iter().cycle())
-            .map(|(byte, mask)| byte ^ mask),
-    );
+    frame.extend(payload.iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask));
     frame
 }
 
@@ -121,20 +114,8 @@ mod tests {
         let sent = frame(&Message::Data(vec![0; 200]), [1, 2, 3, 4]);
         assert_eq!(sent[..10], [0x82, 0xFE, 0, 200, 1, 2, 3, 4, 1, 2]);
         let mut received: &[u8] = b"\x02\x02ab\x89\x00\x80\x01c\x89\x01p\x82\x7f\xff\0\0\0\0\0\0\0";
-        assert_eq!(
-            read(&mut received).await.unwrap(),
-            Message::Data(b"abc".into())
-        );
-        assert_eq!(
-            read(&mut received).await.unwrap(),
-            Message::Ping(b"p".into())
-        );
-        assert!(
-            read(&mut received)
-                .await
-                .unwrap_err()
-                .to_string()
-                .contains("too large")
-        );
+        assert_eq!(read(&mut received).await.unwrap(), Message::Data(b"abc".into()));
+        assert_eq!(read(&mut received).await.unwrap(), Message::Ping(b"p".into()));
+        assert!(read(&mut received).await.unwrap_err().to_string().contains("too large"));
     }
 }

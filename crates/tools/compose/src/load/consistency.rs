@@ -31,15 +31,9 @@ pub fn check_entries(document: &mut Value) -> Result<()> {
     tree::visit(document, "configs.*", |config| {
         check_source(config, &["file", "environment", "content"])
     })?;
-    tree::visit(document, "secrets.*", |secret| {
-        check_source(secret, &["file", "environment"])
-    })?;
+    tree::visit(document, "secrets.*", |secret| check_source(secret, &["file", "environment"]))?;
     tree::visit(document, "services.*.ports.*.host_ip", |address| {
-        text(address)
-            .parse::<IpAddr>()
-            .ok()
-            .map(drop)
-            .context("expected an IP address")
+        text(address).parse::<IpAddr>().ok().map(drop).context("expected an IP address")
     })?;
     tree::visit(document, "services.*.volumes.*", |mount| {
         if mount["type"] == "bind" && mount.get("source").is_none() {
@@ -47,13 +41,8 @@ pub fn check_entries(document: &mut Value) -> Result<()> {
         }
         Ok(())
     })?;
-    for pattern in [
-        "services.*.gpus.*",
-        "services.*.deploy.resources.reservations.devices.*",
-    ] {
-        tree::visit(document, pattern, |request| {
-            exclusive(request, "count", "device_ids")
-        })?;
+    for pattern in ["services.*.gpus.*", "services.*.deploy.resources.reservations.devices.*"] {
+        tree::visit(document, pattern, |request| exclusive(request, "count", "device_ids"))?;
     }
     Ok(())
 }
@@ -80,21 +69,14 @@ pub fn check_project(document: &Value, disabled: &Map<String, Value>) -> Result<
         let path = || tree::join("services", name);
         check_service(service).with_context(path)?;
         check_references(service, document, disabled).with_context(path)?;
-        if let Some(other) = service["container_name"]
-            .as_str()
-            .and_then(|it| containers.insert(it, name))
+        if let Some(other) =
+            service["container_name"].as_str().and_then(|it| containers.insert(it, name))
         {
-            bail!(
-                "{}: the service {other} has the same container_name",
-                path()
-            );
+            bail!("{}: the service {other} has the same container_name", path());
         }
     }
     for (name, secret) in fields(&document["secrets"]) {
-        if ["external", "file", "environment"]
-            .iter()
-            .all(|key| secret.get(key).is_none())
-        {
+        if ["external", "file", "environment"].iter().all(|key| secret.get(key).is_none()) {
             bail!("secrets.{name}: expected file, environment or external");
         }
     }
@@ -102,18 +84,14 @@ pub fn check_project(document: &Value, disabled: &Map<String, Value>) -> Result<
 }
 
 fn check_service(service: &Value) -> Result<()> {
-    if ["image", "build", "provider"]
-        .iter()
-        .all(|key| service.get(key).is_none())
-    {
+    if ["image", "build", "provider"].iter().all(|key| service.get(key).is_none()) {
         bail!("expected image or build");
     }
     exclusive(&service["build"], "dockerfile", "dockerfile_inline")?;
     exclusive(service, "network_mode", "networks")?;
-    if let (Some(platform), Some(platforms)) = (
-        service.get("platform"),
-        service["build"]["platforms"].as_array(),
-    ) && !platforms.contains(platform)
+    if let (Some(platform), Some(platforms)) =
+        (service.get("platform"), service["build"]["platforms"].as_array())
+        && !platforms.contains(platform)
     {
         bail!("build.platforms must include the platform {platform}");
     }
@@ -123,14 +101,8 @@ fn check_service(service: &Value) -> Result<()> {
     ) {
         bail!("healthcheck.test must start with CMD, CMD-SHELL or NONE");
     }
-    let (scale, replicas) = (
-        service["scale"].as_i64(),
-        service["deploy"]["replicas"].as_i64(),
-    );
-    if scale
-        .zip(replicas)
-        .is_some_and(|(scale, replicas)| scale != replicas)
-    {
+    let (scale, replicas) = (service["scale"].as_i64(), service["deploy"]["replicas"].as_i64());
+    if scale.zip(replicas).is_some_and(|(scale, replicas)| scale != replicas) {
         bail!("scale and deploy.replicas differ");
     }
     if scale.or(replicas) > Some(1) && service.get("container_name").is_some() {
@@ -167,23 +139,13 @@ fn references(service: &Value) -> [(&'static str, Vec<&str>); 5] {
     fn source(mount: &Value) -> &str {
         text(&mount["source"])
     }
-    let keys = |section: &str| {
-        fields(&service[section])
-            .map(|(key, _)| key.as_str())
-            .collect()
-    };
+    let keys = |section: &str| fields(&service[section]).map(|(key, _)| key.as_str()).collect();
     let volumes = items(&service["volumes"]).filter(|mount| mount["type"] == "volume");
     let secrets = items(&service["secrets"]).chain(items(&service["build"]["secrets"]));
     [
         ("networks", keys("networks")),
         ("models", keys("models")),
-        (
-            "volumes",
-            volumes
-                .map(source)
-                .filter(|name| !name.is_empty())
-                .collect(),
-        ),
+        ("volumes", volumes.map(source).filter(|name| !name.is_empty()).collect()),
         ("secrets", secrets.map(source).collect()),
         ("configs", items(&service["configs"]).map(source).collect()),
     ]
@@ -195,10 +157,7 @@ fn check_references(
     disabled: &Map<String, Value>,
 ) -> Result<()> {
     for (section, names) in references(service) {
-        if let Some(name) = names
-            .iter()
-            .find(|name| document[section].get(name).is_none())
-        {
+        if let Some(name) = names.iter().find(|name| document[section].get(name).is_none()) {
             bail!("{name:?} is not defined in the top-level {section}");
         }
     }
@@ -255,15 +214,12 @@ fn check_cycles(services: &Value) -> Result<()> {
 
 /// Drops the networks, volumes, secrets, configs and models that no enabled service uses, which Compose does not create.
 pub fn drop_unused(document: &mut Value) {
-    let mut used: BTreeMap<&str, BTreeSet<String>> = references(&Value::Null)
-        .map(|(section, _)| (section, BTreeSet::new()))
-        .into();
+    let mut used: BTreeMap<&str, BTreeSet<String>> =
+        references(&Value::Null).map(|(section, _)| (section, BTreeSet::new())).into();
     for (section, names) in
         fields(&document["services"]).flat_map(|(_, service)| references(service))
     {
-        used.entry(section)
-            .or_default()
-            .extend(names.into_iter().map(str::to_owned));
+        used.entry(section).or_default().extend(names.into_iter().map(str::to_owned));
     }
     for (section, names) in used {
         let mut entries = tree::into_fields(tree::take(document, section).unwrap_or_default());

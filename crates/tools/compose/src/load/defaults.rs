@@ -6,9 +6,7 @@ use super::{paths, tree, values};
 
 /// The defaults that an included project gets too, before its paths are resolved.
 pub fn fill(document: &mut Value) {
-    tree::update(document, "services.*.build", |build| {
-        tree::set_default(build, "context", ".")
-    });
+    tree::update(document, "services.*.build", |build| tree::set_default(build, "context", "."));
     tree::update(document, "services.*.ports.*", |port| {
         tree::set_default(port, "protocol", "tcp");
         tree::set_default(port, "mode", "ingress");
@@ -17,10 +15,7 @@ pub fn fill(document: &mut Value) {
         let target = format!("/run/secrets/{}", tree::text(&mount["source"]));
         tree::set_default(mount, "target", target);
     });
-    for pattern in [
-        "services.*.gpus.*",
-        "services.*.deploy.resources.reservations.devices.*",
-    ] {
+    for pattern in ["services.*.gpus.*", "services.*.deploy.resources.reservations.devices.*"] {
         tree::update(document, pattern, |request| {
             if request.get("device_ids").is_none() {
                 tree::set_default(request, "count", "all");
@@ -37,20 +32,13 @@ pub fn complete(document: &mut Value, project: &str) {
     tree::set_default(document, "networks", json!({}));
     tree::set_default(&mut document["networks"], "default", Value::Null);
     for section in ["networks", "volumes", "secrets", "configs"] {
-        for (key, resource) in document
-            .get_mut(section)
-            .and_then(Value::as_object_mut)
-            .into_iter()
-            .flatten()
+        for (key, resource) in
+            document.get_mut(section).and_then(Value::as_object_mut).into_iter().flatten()
         {
             if resource["name"].is_null() {
                 let is_external = values::flag(&resource["external"]) == Some(true);
-                resource["name"] = if is_external {
-                    key.clone()
-                } else {
-                    format!("{project}_{key}")
-                }
-                .into();
+                resource["name"] =
+                    if is_external { key.clone() } else { format!("{project}_{key}") }.into();
             }
         }
     }
@@ -97,17 +85,9 @@ fn implied_dependencies(service: &Value) -> Vec<(String, bool)> {
     let links = tree::texts(&service["links"]).map(|link| (name(link), true));
     let namespaces = ["network_mode", "ipc", "pid", "uts"].into_iter();
     let namespaces = namespaces.filter_map(|key| {
-        Some((
-            tree::text(&service[key])
-                .strip_prefix("service:")?
-                .to_owned(),
-            true,
-        ))
+        Some((tree::text(&service[key]).strip_prefix("service:")?.to_owned(), true))
     });
     let volumes =
         tree::texts(&service["volumes_from"]).filter(|entry| !entry.starts_with("container:"));
-    links
-        .chain(namespaces)
-        .chain(volumes.map(|entry| (name(entry), false)))
-        .collect()
+    links.chain(namespaces).chain(volumes.map(|entry| (name(entry), false))).collect()
 }

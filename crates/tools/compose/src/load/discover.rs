@@ -10,12 +10,8 @@ use super::reader::{Reader, STDIN, show};
 use super::{NoFile, Options, Variables, interpolate, paths};
 
 /// The default file names, in order of preference.
-const DEFAULT_FILES: [&str; 4] = [
-    "compose.yaml",
-    "compose.yml",
-    "docker-compose.yml",
-    "docker-compose.yaml",
-];
+const DEFAULT_FILES: [&str; 4] =
+    ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 /// The files that are merged into a default file, whichever name that has, in order of preference.
 const OVERRIDE_FILES: [&str; 4] = [
     "compose.override.yml",
@@ -34,9 +30,7 @@ pub fn files(
         Some(current) => current.clone(),
         None => current_dir(variables)?,
     };
-    variables
-        .entry("PWD".to_owned())
-        .or_insert_with(|| current.to_string_lossy().into_owned());
+    variables.entry("PWD".to_owned()).or_insert_with(|| current.to_string_lossy().into_owned());
     let locate = |path: &Path| {
         if path == Path::new(STDIN) {
             Ok(path.to_owned())
@@ -48,34 +42,21 @@ pub fn files(
         Some(folder) => paths::clean(&current.join(folder)),
         None => {
             let first = files.iter().find(|path| path.is_absolute());
-            first
-                .and_then(|path| path.parent())
-                .unwrap_or(&current)
-                .to_owned()
+            first.and_then(|path| path.parent()).unwrap_or(&current).to_owned()
         }
     };
-    let mut files = options
-        .files
-        .iter()
-        .map(|path| locate(path))
-        .collect::<Result<Vec<_>>>()?;
+    let mut files = options.files.iter().map(|path| locate(path)).collect::<Result<Vec<_>>>()?;
 
     let mut env_files = options.env_files.clone();
     if let ([], Some(list)) = (&env_files[..], variables.get("COMPOSE_ENV_FILES")) {
-        env_files = list
-            .split(',')
-            .filter(|it| !it.is_empty())
-            .map(PathBuf::from)
-            .collect();
+        env_files = list.split(',').filter(|it| !it.is_empty()).map(PathBuf::from).collect();
     }
     let uses_default = env_files.is_empty() && !is_default_env_disabled(variables)?;
     let start = folder_of(&files);
     if uses_default {
         env_files.extend(default_env_file(&start));
     }
-    let env_files = env_files
-        .iter()
-        .map(|path| current.join(paths::expand_home(path, reader)));
+    let env_files = env_files.iter().map(|path| current.join(paths::expand_home(path, reader)));
     add_variables(env_files, variables, reader)?;
 
     if files.is_empty() {
@@ -84,12 +65,9 @@ pub fn files(
                 bail!("COMPOSE_FILE is empty; name a file in it, or unset it")
             }
             Some(list) => {
-                let separator = variables
-                    .get("COMPOSE_PATH_SEPARATOR")
-                    .filter(|it| !it.is_empty());
+                let separator = variables.get("COMPOSE_PATH_SEPARATOR").filter(|it| !it.is_empty());
                 let list = list.split(separator.map_or(":", String::as_str));
-                list.map(|path| locate(Path::new(path)))
-                    .collect::<Result<_>>()?
+                list.map(|path| locate(Path::new(path))).collect::<Result<_>>()?
             }
             None => default_files(&start, reader)?,
         };
@@ -112,10 +90,7 @@ fn current_dir(variables: &Variables) -> Result<PathBuf> {
 }
 
 fn is_default_env_disabled(variables: &Variables) -> Result<bool> {
-    match variables
-        .get("COMPOSE_DISABLE_ENV_FILE")
-        .map(String::as_str)
-    {
+    match variables.get("COMPOSE_DISABLE_ENV_FILE").map(String::as_str) {
         Some("1" | "t" | "T" | "true" | "True" | "TRUE") => Ok(true),
         None | Some("0" | "f" | "F" | "false" | "False" | "FALSE") => Ok(false),
         Some(_) => bail!("COMPOSE_DISABLE_ENV_FILE: expected true or false"),
@@ -149,19 +124,13 @@ fn default_files(start: &Path, reader: &Reader<'_>) -> Result<Vec<PathBuf>> {
         let mut found = names.into_iter().filter(|name| folder.join(name).exists());
         let first = folder.join(found.next()?);
         for other in found {
-            reader.warn(format!(
-                "{other} is ignored, because there is {}",
-                show(&first)
-            ));
+            reader.warn(format!("{other} is ignored, because there is {}", show(&first)));
         }
         Some(first)
     };
     for folder in start.ancestors() {
         if let Some(first) = preferred(folder, DEFAULT_FILES) {
-            return Ok([first]
-                .into_iter()
-                .chain(preferred(folder, OVERRIDE_FILES))
-                .collect());
+            return Ok([first].into_iter().chain(preferred(folder, OVERRIDE_FILES)).collect());
         }
     }
     Err(NoFile.into())
@@ -176,21 +145,13 @@ pub fn names(
     reader: &Reader<'_>,
 ) -> Result<(String, String)> {
     let flag = options.project_name.as_ref().filter(|it| !it.is_empty());
-    let explicit = flag.or(variables
-        .get("COMPOSE_PROJECT_NAME")
-        .filter(|it| !it.is_empty()));
+    let explicit = flag.or(variables.get("COMPOSE_PROJECT_NAME").filter(|it| !it.is_empty()));
     let documents = files.iter().flat_map(|file| &file.documents);
-    let in_file = documents
-        .filter_map(|it| it.value["name"].as_str())
-        .rfind(|it| !it.is_empty());
+    let in_file = documents.filter_map(|it| it.value["name"].as_str()).rfind(|it| !it.is_empty());
     let written = match (flag, in_file) {
         (Some(flag), _) => flag.clone(),
         (None, Some(name)) => interpolate::text(name, &[variables], reader).context("name")?,
-        (None, None) => folder
-            .file_name()
-            .unwrap_or_default()
-            .to_string_lossy()
-            .into_owned(),
+        (None, None) => folder.file_name().unwrap_or_default().to_string_lossy().into_owned(),
     };
     let name = normalize(explicit.unwrap_or(&written));
     if let Some(explicit) = explicit.filter(|it| **it != name) {

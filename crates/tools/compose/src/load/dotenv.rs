@@ -35,13 +35,7 @@ pub fn read(
             continue;
         }
         let start = text.len() - rest.len();
-        let place = || {
-            format!(
-                "{}: line {}",
-                show(path),
-                text[..start].matches('\n').count() + 1
-            )
-        };
+        let place = || format!("{}: line {}", show(path), text[..start].matches('\n').count() + 1);
         let (name, value) = match format {
             Format::Raw => raw_statement(&mut rest),
             Format::Compose => statement(&mut rest, &[outer, &[&*into]].concat(), reader),
@@ -75,19 +69,15 @@ fn split_line(text: &str) -> (&str, &str) {
 }
 
 fn is_blank(c: char) -> bool {
-    matches!(
-        c,
-        ' ' | '\t' | '\r' | '\u{b}' | '\u{c}' | '\u{85}' | '\u{a0}'
-    )
+    matches!(c, ' ' | '\t' | '\r' | '\u{b}' | '\u{c}' | '\u{85}' | '\u{a0}')
 }
 
 fn raw_statement<'a>(rest: &mut &'a str) -> Result<(&'a str, Option<String>)> {
     let line;
     (line, *rest) = split_line(rest);
     let line = line.strip_suffix('\r').unwrap_or(line);
-    let (name, value) = line
-        .split_once('=')
-        .map_or((line, None), |(name, value)| (name, Some(value)));
+    let (name, value) =
+        line.split_once('=').map_or((line, None), |(name, value)| (name, Some(value)));
     if name.is_empty() || name.contains([' ', '\t']) {
         bail!("expected NAME=value, without spaces in the name");
     }
@@ -100,9 +90,7 @@ fn statement<'a>(
     sources: &[&Variables],
     reader: &Reader<'_>,
 ) -> Result<(&'a str, Option<String>)> {
-    let exported = rest
-        .strip_prefix("export")
-        .filter(|it| it.starts_with([' ', '\t']));
+    let exported = rest.strip_prefix("export").filter(|it| it.starts_with([' ', '\t']));
     let text = exported.unwrap_or(rest).trim_start_matches(is_blank);
     let (name, text) = text.split_at(text.find(['=', ':', '\n']).unwrap_or(text.len()));
     let name = name.trim_end();

@@ -25,9 +25,7 @@ pub fn pass_on(document: &mut Value, variables: &Variables, reader: &Reader<'_>)
     })?;
     for pattern in ["secrets.*", "configs.*"] {
         tree::visit(document, pattern, |source| {
-            if let Some(value) = source["environment"]
-                .as_str()
-                .and_then(|name| variables.get(name))
+            if let Some(value) = source["environment"].as_str().and_then(|name| variables.get(name))
             {
                 reader.spend(0, value.len())?;
                 source[PENDING_CONTENT] = value.as_str().into();
@@ -62,14 +60,8 @@ pub fn resolve(document: &mut Value, variables: &Variables, reader: &Reader<'_>)
         let mut found = Variables::new();
         for path in tree::texts(&tree::take(service, "label_file").unwrap_or_default()) {
             let earlier = reader.copy(&found)?;
-            dotenv::read(
-                Path::new(path),
-                Format::Compose,
-                &[&earlier],
-                &mut found,
-                reader,
-            )
-            .context("label_file")?;
+            dotenv::read(Path::new(path), Format::Compose, &[&earlier], &mut found, reader)
+                .context("label_file")?;
         }
         let own = tree::into_fields(tree::take(service, "labels").unwrap_or_default());
         put(service, "labels", found, own);
@@ -96,11 +88,8 @@ fn take_resolved(
 
 /// Sets a key to what files gave, overridden by what the Compose file says, unless both are empty.
 fn put(parent: &mut Value, key: &str, from_files: Variables, own: Map<String, Value>) {
-    let all: Map<String, Value> = from_files
-        .into_iter()
-        .map(|(name, value)| (name, value.into()))
-        .chain(own)
-        .collect();
+    let all: Map<String, Value> =
+        from_files.into_iter().map(|(name, value)| (name, value.into())).chain(own).collect();
     if !all.is_empty() {
         parent[key] = Value::Object(all);
     }

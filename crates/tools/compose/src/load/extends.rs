@@ -22,19 +22,10 @@ pub fn resolve(document: &mut Value, resets: &Resets, scope: Scope<'_>) -> Resul
     let Some(Value::Object(services)) = document.get_mut("services") else {
         return Ok(());
     };
-    let extending = services
-        .iter()
-        .filter(|(_, service)| service.get("extends").is_some());
+    let extending = services.iter().filter(|(_, service)| service.get("extends").is_some());
     let extending: Vec<String> = extending.map(|(name, _)| name.clone()).collect();
-    let own = Source {
-        services: std::mem::take(services),
-        resets: resets.clone(),
-    };
-    let mut resolver = Resolver {
-        scope,
-        sources: HashMap::from([(None, own)]),
-        chain: Vec::new(),
-    };
+    let own = Source { services: std::mem::take(services), resets: resets.clone() };
+    let mut resolver = Resolver { scope, sources: HashMap::from([(None, own)]), chain: Vec::new() };
     for name in extending {
         resolver.service(&None, &name)?;
     }
@@ -86,11 +77,7 @@ impl Resolver<'_> {
 
     /// A copy of the service that `extends` names.
     fn base(&mut self, origin: &Origin, extends: Value) -> Result<Value> {
-        let extends = if extends.is_string() {
-            json!({"service": extends})
-        } else {
-            extends
-        };
+        let extends = if extends.is_string() { json!({"service": extends}) } else { extends };
         schema::EXTENDS.check(&extends, "")?;
         let origin = match extends["file"].as_str() {
             Some(file) => Some(paths::local_file(self.scope.folder, Path::new(file))?),
@@ -103,15 +90,10 @@ impl Resolver<'_> {
     }
 
     fn source(&mut self, origin: &Origin) -> Result<&mut Source> {
-        if let Some(path) = origin
-            .as_ref()
-            .filter(|_| !self.sources.contains_key(origin))
-        {
+        if let Some(path) = origin.as_ref().filter(|_| !self.sources.contains_key(origin)) {
             self.sources.insert(origin.clone(), read(path, self.scope)?);
         }
-        self.sources
-            .get_mut(origin)
-            .context("the file is not loaded")
+        self.sources.get_mut(origin).context("the file is not loaded")
     }
 }
 
@@ -126,8 +108,5 @@ fn read(path: &Path, scope: Scope<'_>) -> Result<Source> {
         last_resets = resets;
     }
     paths::resolve(&mut model, path.parent().unwrap_or(path), scope.reader);
-    Ok(Source {
-        services: tree::into_fields(model["services"].take()),
-        resets: last_resets,
-    })
+    Ok(Source { services: tree::into_fields(model["services"].take()), resets: last_resets })
 }

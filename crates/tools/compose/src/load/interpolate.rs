@@ -39,11 +39,7 @@ pub fn document(
 
 /// Replaces the variables in a text, each from the first of the `sources` that has it.
 pub fn text(template: &str, sources: &[&Variables], reader: &Reader<'_>) -> Result<String> {
-    let mut expansion = Expansion {
-        sources,
-        reader,
-        out: String::new(),
-    };
+    let mut expansion = Expansion { sources, reader, out: String::new() };
     expansion.template(template, 0)?;
     Ok(expansion.out)
 }
@@ -88,9 +84,9 @@ impl Expansion<'_> {
                 self.reader.spend(0, value.len())?;
                 self.out.push_str(value);
             }
-            None => self.reader.warn(format!(
-                "the variable {name} is not set; using an empty string"
-            )),
+            None => {
+                self.reader.warn(format!("the variable {name} is not set; using an empty string"))
+            }
         }
         Ok(())
     }
@@ -144,11 +140,7 @@ fn split_name(text: &str) -> (&str, &str) {
 /// count a brace that directly follows an opening one.
 fn closing_brace(text: &str) -> Option<usize> {
     let (mut open, mut last, mut is_counted) = (1, None, true);
-    for (idx, byte) in text
-        .bytes()
-        .enumerate()
-        .take_while(|(_, byte)| *byte != b'\n')
-    {
+    for (idx, byte) in text.bytes().enumerate().take_while(|(_, byte)| *byte != b'\n') {
         if byte == b'}' {
             last = Some(idx);
             open -= usize::from(is_counted);

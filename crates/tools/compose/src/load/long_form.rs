@@ -41,11 +41,7 @@ pub fn expand(document: &mut Value, reader: &Reader<'_>) -> Result<()> {
     tree::update(document, "services.*.env_file.*", |file| wrap(file, "path"));
     tree::update(document, "services.*.networks", names);
     tree::update(document, "services.*.models", names);
-    for pattern in [
-        "services.*.configs.*",
-        "services.*.secrets.*",
-        "services.*.build.secrets.*",
-    ] {
+    for pattern in ["services.*.configs.*", "services.*.secrets.*", "services.*.build.secrets.*"] {
         tree::update(document, pattern, |mount| wrap(mount, "source"));
     }
     tree::update(document, "services.*.gpus", |gpus| {
@@ -53,18 +49,10 @@ pub fn expand(document: &mut Value, reader: &Reader<'_>) -> Result<()> {
             *gpus = json!([{"count": "all"}]);
         }
     });
-    tree::visit(
-        document,
-        "services.*.build.additional_contexts",
-        assignments,
-    )?;
+    tree::visit(document, "services.*.build.additional_contexts", assignments)?;
     tree::visit(document, "services.*.build.ssh", assignments)?;
-    tree::visit(document, "services.*.volumes.*", |mount| {
-        parse(mount, short_syntax::mount)
-    })?;
-    tree::visit(document, "services.*.devices.*", |device| {
-        parse(device, short_syntax::device)
-    })?;
+    tree::visit(document, "services.*.volumes.*", |mount| parse(mount, short_syntax::mount))?;
+    tree::visit(document, "services.*.devices.*", |device| parse(device, short_syntax::device))?;
     tree::visit(document, "services.*.ports", |list| ports(list, reader))?;
     for pattern in ["networks.*", "volumes.*", "secrets.*", "configs.*"] {
         tree::visit(document, pattern, external)?;
@@ -79,10 +67,7 @@ pub fn build(value: &mut Value) {
 
 /// `depends_on: [NAME]`.
 pub fn dependencies(value: &mut Value) {
-    to_mapping(
-        value,
-        &json!({"condition": "service_started", "required": true}),
-    );
+    to_mapping(value, &json!({"condition": "service_started", "required": true}));
 }
 
 /// `networks: [NAME]` and `models: [NAME]`.
@@ -91,13 +76,8 @@ pub fn names(value: &mut Value) {
 }
 
 fn to_mapping(value: &mut Value, entry: &Value) {
-    if value
-        .as_array()
-        .is_some_and(|names| names.iter().all(Value::is_string))
-    {
-        *value = tree::texts(value)
-            .map(|name| (name, entry.clone()))
-            .collect();
+    if value.as_array().is_some_and(|names| names.iter().all(Value::is_string)) {
+        *value = tree::texts(value).map(|name| (name, entry.clone())).collect();
     }
 }
 

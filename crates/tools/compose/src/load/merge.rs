@@ -69,10 +69,7 @@ fn rule(path: &[&str]) -> Rule {
 
 /// Merges `overlay` into the value that stands at `path` in a document.
 pub fn merge(base: &mut Value, mut overlay: Value, path: &[&str]) -> Result<()> {
-    let place = || {
-        path.iter()
-            .fold(String::new(), |place, key| tree::join(&place, key))
-    };
+    let place = || path.iter().fold(String::new(), |place, key| tree::join(&place, key));
     match rule(path) {
         Rule::ByType => {}
         Rule::Replace => *base = Value::Null,
@@ -85,11 +82,7 @@ pub fn merge(base: &mut Value, mut overlay: Value, path: &[&str]) -> Result<()> 
             expand(&mut overlay);
         }
         Rule::Logging => {
-            if base
-                .get("driver")
-                .zip(overlay.get("driver"))
-                .is_some_and(|(old, new)| old != new)
-            {
+            if base.get("driver").zip(overlay.get("driver")).is_some_and(|(old, new)| old != new) {
                 *base = Value::Null;
             }
         }
@@ -111,20 +104,14 @@ pub fn merge(base: &mut Value, mut overlay: Value, path: &[&str]) -> Result<()> 
         }
         (Value::Array(items), Value::Array(overlay)) => {
             let mut known: HashSet<Value> = items.iter().cloned().collect();
-            items.extend(
-                overlay
-                    .into_iter()
-                    .filter(|item| known.insert(item.clone())),
-            );
+            items.extend(overlay.into_iter().filter(|item| known.insert(item.clone())));
         }
-        (Value::Object(_), _) => bail!(
-            "{}: expected a mapping, like the value that it overrides",
-            place()
-        ),
-        (Value::Array(_), _) => bail!(
-            "{}: expected a list, like the value that it overrides",
-            place()
-        ),
+        (Value::Object(_), _) => {
+            bail!("{}: expected a mapping, like the value that it overrides", place())
+        }
+        (Value::Array(_), _) => {
+            bail!("{}: expected a list, like the value that it overrides", place())
+        }
         (base, overlay) => *base = overlay,
     }
     Ok(())
@@ -159,10 +146,7 @@ fn merge_subnets(pools: &[Value], overlays: Vec<Value>, path: &[&str]) -> Result
     let mut merged = Vec::new();
     for overlay in overlays {
         let key = earlier.get(&overlay["subnet"]).map(|pool| &pool["subnet"]);
-        let mut pool = key
-            .and_then(|key| earlier.remove(key))
-            .cloned()
-            .unwrap_or_default();
+        let mut pool = key.and_then(|key| earlier.remove(key)).cloned().unwrap_or_default();
         merge(&mut pool, overlay, &[path, &["pool"]].concat())?;
         merged.push(pool);
     }
@@ -172,25 +156,14 @@ fn merge_subnets(pools: &[Value], overlays: Vec<Value>, path: &[&str]) -> Result
 /// In lists whose entries have an identity, such as the target of a mount, lets the last entry replace the first.
 pub fn deduplicate(document: &mut Value) {
     for pattern in NAMED_LISTS {
-        keep_last(document, pattern, |entry| {
-            Some(entry.as_str()?.split('=').next()?.to_owned())
-        });
+        keep_last(document, pattern, |entry| Some(entry.as_str()?.split('=').next()?.to_owned()));
     }
     let field = |entry: &Value, key: &str| entry[key].as_str().map(str::to_owned);
-    keep_last(document, "services.*.expose", |port| {
-        Some(scalar::to_text(port))
-    });
+    keep_last(document, "services.*.expose", |port| Some(scalar::to_text(port)));
     keep_last(document, "services.*.env_file", |file| field(file, "path"));
-    keep_last(document, "services.*.volumes", |mount| {
-        field(mount, "target")
-    });
-    keep_last(document, "services.*.devices", |device| {
-        field(device, "target")
-    });
-    for (pattern, folder) in [
-        ("services.*.configs", ""),
-        ("services.*.secrets", "/run/secrets"),
-    ] {
+    keep_last(document, "services.*.volumes", |mount| field(mount, "target"));
+    keep_last(document, "services.*.devices", |device| field(device, "target"));
+    for (pattern, folder) in [("services.*.configs", ""), ("services.*.secrets", "/run/secrets")] {
         keep_last(document, pattern, |mount| {
             field(mount, "target").or_else(|| Some(format!("{folder}/{}", field(mount, "source")?)))
         });

@@ -15,9 +15,7 @@ use super::{
 /// Maximum depth of files that include each other.
 const MAX_INCLUDE_DEPTH: usize = 64;
 /// The sections that `include` takes from a file.
-const SECTIONS: [&str; 6] = [
-    "services", "networks", "volumes", "secrets", "configs", "models",
-];
+const SECTIONS: [&str; 6] = ["services", "networks", "volumes", "secrets", "configs", "models"];
 
 /// A parsed Compose file.
 pub struct File {
@@ -33,10 +31,7 @@ impl File {
             anyhow!("line {line} is not UTF-8 text; save the file as UTF-8")
         });
         let documents = text.and_then(|text| yaml::parse(&text, reader));
-        Ok(Self {
-            path: path.to_owned(),
-            documents: documents.with_context(|| show(path))?,
-        })
+        Ok(Self { path: path.to_owned(), documents: documents.with_context(|| show(path))? })
     }
 }
 
@@ -103,11 +98,7 @@ fn include(entry: Value, scope: Scope<'_>, including: &[&Path]) -> Result<Value>
     if including.len() > MAX_INCLUDE_DEPTH {
         bail!("includes are nested more than {MAX_INCLUDE_DEPTH} deep");
     }
-    let entry = if entry.is_string() {
-        json!({"path": entry})
-    } else {
-        entry
-    };
+    let entry = if entry.is_string() { json!({"path": entry}) } else { entry };
     schema::INCLUDE.check(&entry, "")?;
     let reader = scope.reader;
     let locate = |key: &str| -> Result<Vec<PathBuf>> {
@@ -115,34 +106,17 @@ fn include(entry: Value, scope: Scope<'_>, including: &[&Path]) -> Result<Value>
             .map(|path| paths::local_file(scope.folder, Path::new(path)))
             .collect()
     };
-    let (files, folders, mut env_files) = (
-        locate("path")?,
-        locate("project_directory")?,
-        locate("env_file")?,
-    );
-    let folder = folders
-        .first()
-        .map(PathBuf::as_path)
-        .or_else(|| files.first()?.parent());
+    let (files, folders, mut env_files) =
+        (locate("path")?, locate("project_directory")?, locate("env_file")?);
+    let folder = folders.first().map(PathBuf::as_path).or_else(|| files.first()?.parent());
     let folder = folder.context("path names no file")?;
     if env_files.is_empty() {
         env_files.extend(discover::default_env_file(folder));
     }
     let mut variables = reader.copy(scope.variables)?;
     discover::add_variables(env_files, &mut variables, reader)?;
-    let files = files
-        .iter()
-        .map(|path| File::read(path, reader))
-        .collect::<Result<_>>()?;
-    build(
-        files,
-        Scope {
-            folder,
-            variables: &variables,
-            reader,
-        },
-        including,
-    )
+    let files = files.iter().map(|path| File::read(path, reader)).collect::<Result<_>>()?;
+    build(files, Scope { folder, variables: &variables, reader }, including)
 }
 
 /// Adds what an included project defines to a document. What the document says about the same name overrides it.

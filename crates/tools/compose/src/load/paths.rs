@@ -17,10 +17,8 @@ const FILES: [&str; 7] = [
     "configs.*.file",
     "secrets.*.file",
 ];
-const BUILD_CONTEXTS: [&str; 2] = [
-    "services.*.build.context",
-    "services.*.build.additional_contexts.*",
-];
+const BUILD_CONTEXTS: [&str; 2] =
+    ["services.*.build.context", "services.*.build.additional_contexts.*"];
 
 /// Resolves the paths of a document in long form.
 pub fn resolve(document: &mut Value, folder: &Path, reader: &Reader<'_>) {
@@ -82,24 +80,16 @@ fn is_remote(path: &str) -> bool {
 
 /// Whether a path is absolute on Windows, as `C:\data` and `\\server\share` are.
 fn is_windows_path(path: &str) -> bool {
-    matches!(
-        path.as_bytes(),
-        [_, b':', b'/' | b'\\', ..] | [b'\\', b'\\', ..]
-    )
+    matches!(path.as_bytes(), [_, b':', b'/' | b'\\', ..] | [b'\\', b'\\', ..])
 }
 
 /// Replaces a leading `~` with the home directory.
 pub fn expand_home(path: &Path, reader: &Reader<'_>) -> PathBuf {
-    match (
-        path.to_str().and_then(|it| it.strip_prefix('~')),
-        &reader.home,
-    ) {
+    match (path.to_str().and_then(|it| it.strip_prefix('~')), &reader.home) {
         (Some(rest), Some(home)) => clean(&home.join(rest.trim_start_matches('/'))),
         (Some(_), None) => {
-            reader.warn(format!(
-                "the ~ in {} is not expanded, because HOME is not set",
-                show(path)
-            ));
+            reader
+                .warn(format!("the ~ in {} is not expanded, because HOME is not set", show(path)));
             path.to_owned()
         }
         (None, _) => path.to_owned(),

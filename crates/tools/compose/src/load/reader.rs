@@ -87,10 +87,7 @@ impl<'a> Reader<'a> {
     pub fn copy(&self, variables: &Variables) -> Result<Variables> {
         self.spend(
             variables.len(),
-            variables
-                .iter()
-                .map(|(name, value)| name.len() + value.len())
-                .sum(),
+            variables.iter().map(|(name, value)| name.len() + value.len()).sum(),
         )?;
         Ok(variables.clone())
     }
@@ -148,7 +145,5 @@ fn to_utf8(bytes: Vec<u8>) -> Result<Vec<u8>> {
     let is_whole = pairs.remainder().is_empty();
     let units: Vec<u16> = pairs.map(|pair| decode([pair[0], pair[1]])).collect();
     let text = String::from_utf16(&units).ok().filter(|_| is_whole);
-    Ok(text
-        .context("it is not valid UTF-16 text; save it as UTF-8")?
-        .into_bytes())
+    Ok(text.context("it is not valid UTF-16 text; save it as UTF-8")?.into_bytes())
 }

@@ -39,13 +39,7 @@ const SERVICE: Shape = Object(&[
     ("cgroup_parent", Text),
     ("command", Always(&Command)),
     ("configs", List(&FILE_MOUNT)),
-    (
-        "container_name",
-        Matching(
-            is_container_name,
-            "a name of at least two letters or digits",
-        ),
-    ),
+    ("container_name", Matching(is_container_name, "a name of at least two letters or digits")),
     ("cpu_count", UNSIGNED),
     ("cpu_percent", Float),
     ("cpu_period", Integer),
@@ -55,10 +49,7 @@ const SERVICE: Shape = Object(&[
     ("cpu_shares", Integer),
     ("cpus", Float),
     ("cpuset", Text),
-    (
-        "credential_spec",
-        Object(&[("config", Text), ("file", Text), ("registry", Text)]),
-    ),
+    ("credential_spec", Object(&[("config", Text), ("file", Text), ("registry", Text)])),
     ("depends_on", Named(&DEPENDENCY)),
     ("deploy", Nullable(&DEPLOY)),
     ("develop", Nullable(&Object(&[("watch", List(&WATCH))]))),
@@ -140,27 +131,14 @@ const SERVICE: Shape = Object(&[
 
 fn is_container_name(name: &str) -> bool {
     let is_inner = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
-    name.as_bytes()
-        .windows(2)
-        .any(|pair| pair[0].is_ascii_alphanumeric() && is_inner(pair[1]))
+    name.as_bytes().windows(2).any(|pair| pair[0].is_ascii_alphanumeric() && is_inner(pair[1]))
 }
 
 fn is_pull_policy(policy: &str) -> bool {
-    let known = [
-        "always",
-        "never",
-        "build",
-        "if_not_present",
-        "missing",
-        "refresh",
-        "daily",
-        "weekly",
-    ];
+    let known =
+        ["always", "never", "build", "if_not_present", "missing", "refresh", "daily", "weekly"];
     known.contains(&policy)
-        || policy
-            .strip_prefix("every_")
-            .and_then(super::values::duration)
-            .is_some()
+        || policy.strip_prefix("every_").and_then(super::values::duration).is_some()
 }
 
 const BUILD: Shape = Object(&[
@@ -198,30 +176,20 @@ const BLKIO: Shape = Object(&[
     ("device_write_bps", THROTTLES),
     ("device_write_iops", THROTTLES),
     ("weight", UNSIGNED),
-    (
-        "weight_device",
-        List(&Object(&[("path", Text), ("weight", UNSIGNED)])),
-    ),
+    ("weight_device", List(&Object(&[("path", Text), ("weight", UNSIGNED)]))),
 ]);
 
 const DEPENDENCY: Shape = Object(&[
     (
         "condition",
-        Choice(&[
-            "service_started",
-            "service_healthy",
-            "service_completed_successfully",
-        ]),
+        Choice(&["service_started", "service_healthy", "service_completed_successfully"]),
     ),
     ("required", Kept(&Flag)),
     ("restart", Flag),
 ]);
 
-const DEVICE: Shape = Object(&[
-    ("permissions", Text),
-    ("source", Required(&Text)),
-    ("target", Text),
-]);
+const DEVICE: Shape =
+    Object(&[("permissions", Text), ("source", Required(&Text)), ("target", Text)]);
 
 const DEVICE_REQUEST: Shape = Object(&[
     ("capabilities", DISTINCT_TEXTS),
@@ -231,19 +199,11 @@ const DEVICE_REQUEST: Shape = Object(&[
     ("options", Pairs),
 ]);
 
-const ENV_FILE: Shape = Object(&[
-    ("format", Text),
-    ("path", Required(&Text)),
-    ("required", OptOut),
-]);
+const ENV_FILE: Shape =
+    Object(&[("format", Text), ("path", Required(&Text)), ("required", OptOut)]);
 
-const FILE_MOUNT: Shape = Object(&[
-    ("gid", Text),
-    ("mode", Mode),
-    ("source", Text),
-    ("target", Text),
-    ("uid", Text),
-]);
+const FILE_MOUNT: Shape =
+    Object(&[("gid", Text), ("mode", Mode), ("source", Text), ("target", Text), ("uid", Text)]);
 
 const HEALTHCHECK: Shape = Object(&[
     ("disable", Flag),
@@ -274,16 +234,7 @@ const PRE_START_HOOK: Shape = Object(&[
 ]);
 
 const WATCH: Shape = Object(&[
-    (
-        "action",
-        Required(&Choice(&[
-            "rebuild",
-            "sync",
-            "restart",
-            "sync+restart",
-            "sync+exec",
-        ])),
-    ),
+    ("action", Required(&Choice(&["rebuild", "sync", "restart", "sync+restart", "sync+exec"]))),
     ("exec", HOOK),
     ("ignore", DISTINCT_TEXTS),
     ("include", DISTINCT_TEXTS),
@@ -294,10 +245,7 @@ const WATCH: Shape = Object(&[
 
 const MODEL_USE: Shape = Object(&[("endpoint_var", Text), ("model_var", Text)]);
 
-const PROVIDER: Shape = Object(&[
-    ("options", Map(&Several(&Scalar))),
-    ("type", Required(&Text)),
-]);
+const PROVIDER: Shape = Object(&[("options", Map(&Several(&Scalar))), ("type", Required(&Text))]);
 
 const ATTACHMENT: Shape = Object(&[
     ("aliases", TEXTS),
@@ -321,10 +269,8 @@ const PORT: Shape = Object(&[
     ("target", Required(&UNSIGNED)),
 ]);
 
-const ULIMITS: Shape = Map(&Either(
-    &Object(&[("hard", Required(&Integer)), ("soft", Required(&Integer))]),
-    &Integer,
-));
+const ULIMITS: Shape =
+    Map(&Either(&Object(&[("hard", Required(&Integer)), ("soft", Required(&Integer))]), &Integer));
 
 const MOUNT: Shape = Object(&[
     ("bind", BIND_OPTIONS),
@@ -334,25 +280,14 @@ const MOUNT: Shape = Object(&[
     ("source", Text),
     ("target", Required(&Text)),
     ("tmpfs", Object(&[("mode", UNSIGNED), ("size", Bytes)])),
-    (
-        "type",
-        Required(&Choice(&[
-            "bind", "volume", "tmpfs", "cluster", "npipe", "image",
-        ])),
-    ),
-    (
-        "volume",
-        Object(&[("labels", Pairs), ("nocopy", Flag), ("subpath", Text)]),
-    ),
+    ("type", Required(&Choice(&["bind", "volume", "tmpfs", "cluster", "npipe", "image"]))),
+    ("volume", Object(&[("labels", Pairs), ("nocopy", Flag), ("subpath", Text)])),
 ]);
 
 const BIND_OPTIONS: Shape = Object(&[
     ("create_host_path", OptOut),
     ("propagation", Text),
-    (
-        "recursive",
-        Choice(&["enabled", "disabled", "writable", "readonly"]),
-    ),
+    ("recursive", Choice(&["enabled", "disabled", "writable", "readonly"])),
     ("selinux", Choice(&["z", "Z"])),
 ]);
 
@@ -362,13 +297,7 @@ const DEPLOY: Shape = Object(&[
     ("mode", Text),
     ("placement", Always(&PLACEMENT)),
     ("replicas", Kept(&UNSIGNED)),
-    (
-        "resources",
-        Always(&Object(&[
-            ("limits", LIMITS),
-            ("reservations", RESERVATIONS),
-        ])),
-    ),
+    ("resources", Always(&Object(&[("limits", LIMITS), ("reservations", RESERVATIONS)]))),
     ("restart_policy", RESTART_POLICY),
     ("rollback_config", ROLLOUT),
     ("update_config", ROLLOUT),
@@ -389,10 +318,8 @@ const RESERVATIONS: Shape = Object(&[
     ("memory", Bytes),
 ]);
 
-const GENERIC_RESOURCE: Shape = Object(&[(
-    "discrete_resource_spec",
-    Object(&[("kind", Text), ("value", Kept(&Integer))]),
-)]);
+const GENERIC_RESOURCE: Shape =
+    Object(&[("discrete_resource_spec", Object(&[("kind", Text), ("value", Kept(&Integer))]))]);
 
 const RESTART_POLICY: Shape = Object(&[
     ("condition", Text),
@@ -423,11 +350,7 @@ const NETWORK: Shape = Object(&[
     ("name", Text),
 ]);
 
-const IPAM: Shape = Object(&[
-    ("config", List(&POOL)),
-    ("driver", Text),
-    ("options", Map(&Text)),
-]);
+const IPAM: Shape = Object(&[("config", List(&POOL)), ("driver", Text), ("options", Map(&Text))]);
 
 const POOL: Shape = Object(&[
     ("aux_addresses", Map(&Text)),

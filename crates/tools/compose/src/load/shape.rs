@@ -68,11 +68,7 @@ pub enum Shape {
 
 /// An error about the value at a path, which is empty for the root.
 fn at(path: &str, message: String) -> anyhow::Error {
-    if path.is_empty() {
-        anyhow!(message)
-    } else {
-        anyhow!("{path}: {message}")
-    }
+    if path.is_empty() { anyhow!(message) } else { anyhow!("{path}: {message}") }
 }
 
 fn is_scalar(value: &Value) -> bool {
@@ -143,9 +139,7 @@ impl Shape {
             Named(shape) => {
                 let is_name = |name: &str| {
                     !name.is_empty()
-                        && name
-                            .chars()
-                            .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+                        && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
                 };
                 if let Some((name, _)) = tree::fields(value).find(|(name, _)| !is_name(name)) {
                     bail!("{path}: invalid name {name:?}: use letters, digits, '.', '_' and '-'");
@@ -217,22 +211,16 @@ impl Shape {
         let text = || scalar::to_text(&value);
         let integer = || {
             let number = value.as_i64().or(value.as_f64().map(|it| it as i64));
-            number
-                .or_else(|| text().parse().ok())
-                .context("expected an integer")
+            number.or_else(|| text().parse().ok()).context("expected an integer")
         };
         Ok(match self {
             TextOrNumber | Scalar => text().into(),
-            Flag | OptOut => values::flag(&value)
-                .context("expected true or false")?
-                .into(),
+            Flag | OptOut => values::flag(&value).context("expected true or false")?.into(),
             Count if text().eq_ignore_ascii_case("all") => (-1).into(),
             Integer | Count => integer()?.into(),
             Bounded(min, max) => {
                 let number = Some(integer()?).filter(|it| (min..=max).contains(&it));
-                number
-                    .with_context(|| format!("expected an integer from {min} to {max}"))?
-                    .into()
+                number.with_context(|| format!("expected an integer from {min} to {max}"))?.into()
             }
             Float => {
                 // Compose keeps 32 bits.
@@ -243,20 +231,16 @@ impl Shape {
                 .context("expected a size such as 512m or 1.5g")?
                 .to_string()
                 .into(),
-            Duration => values::duration(&text())
-                .context("expected a duration such as 1m30s")?
-                .into(),
+            Duration => {
+                values::duration(&text()).context("expected a duration such as 1m30s")?.into()
+            }
             Mode => {
-                let mode = value
-                    .as_u64()
-                    .or_else(|| u64::from_str_radix(value.as_str()?, 8).ok());
+                let mode = value.as_u64().or_else(|| u64::from_str_radix(value.as_str()?, 8).ok());
                 format!("0{:o}", mode.context("expected permissions such as 0440")?).into()
             }
             Test if value.is_string() => vec!["CMD-SHELL".into(), value].into(),
             Hosts => values::hosts(&value)?.into(),
-            Pairs => pairs(&value)
-                .map(|(name, value)| (name, value.unwrap_or_default()))
-                .collect(),
+            Pairs => pairs(&value).map(|(name, value)| (name, value.unwrap_or_default())).collect(),
             Variables => {
                 let is_padded =
                     |name: &&str| value.is_array() && name.ends_with(char::is_whitespace);
@@ -291,12 +275,8 @@ impl Shape {
 
 /// The names and values of a mapping, or of a list of `NAME=value`.
 fn pairs(value: &Value) -> impl Iterator<Item = (&str, Option<String>)> {
-    let fields = tree::fields(value).map(|(name, value)| {
-        (
-            name.as_str(),
-            (!value.is_null()).then(|| scalar::to_text(value)),
-        )
-    });
+    let fields = tree::fields(value)
+        .map(|(name, value)| (name.as_str(), (!value.is_null()).then(|| scalar::to_text(value))));
     fields.chain(tree::texts(value).map(|entry| match entry.split_once('=') {
         Some((name, value)) => (name, Some(value.to_owned())),
         None => (entry, None),
@@ -307,9 +287,8 @@ fn check_object(fields: &[Field], value: &Value, path: &str) -> Result<()> {
     for (key, value) in tree::fields(value).filter(|(key, _)| !key.starts_with("x-")) {
         let Some((_, shape)) = fields.iter().find(|(name, _)| name == key) else {
             let similar = fields.iter().find(|(name, _)| is_similar(name, key));
-            let hint = similar
-                .map(|(name, _)| format!("; did you mean {name}?"))
-                .unwrap_or_default();
+            let hint =
+                similar.map(|(name, _)| format!("; did you mean {name}?")).unwrap_or_default();
             return Err(at(path, format!("unknown key {key:?}{hint}")));
         };
         shape.check(value, &tree::join(path, key))?;

@@ -18,10 +18,7 @@ pub fn ports(text: &str) -> Result<Vec<Value>> {
         "sctp" => "sctp",
         _ => bail!("the protocol must be tcp, udp or sctp"),
     };
-    let address = address
-        .strip_prefix('[')
-        .and_then(|it| it.strip_suffix(']'))
-        .unwrap_or(address);
+    let address = address.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(address);
     if !address.is_empty() && address.parse::<IpAddr>().is_err() {
         bail!("expected an IP address before the ports");
     }
@@ -29,9 +26,7 @@ pub fn ports(text: &str) -> Result<Vec<Value>> {
     if first == 0 {
         bail!("the port of the container cannot be 0");
     }
-    let published = (!published.is_empty())
-        .then(|| range(published))
-        .transpose()?;
+    let published = (!published.is_empty()).then(|| range(published)).transpose()?;
     if first != last && published.is_some_and(|(from, to)| to - from != last - first) {
         bail!("the two ranges differ in length");
     }
@@ -58,11 +53,7 @@ pub fn ports(text: &str) -> Result<Vec<Value>> {
 
 fn range(text: &str) -> Result<(u16, u16)> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let range = first
-        .parse()
-        .ok()
-        .zip(last.parse().ok())
-        .filter(|(first, last)| first <= last);
+    let range = first.parse().ok().zip(last.parse().ok()).filter(|(first, last)| first <= last);
     range.context("expected a number up to 65535, or a range such as 8000-8010")
 }
 

@@ -22,10 +22,7 @@ const REFUSED: &str = "refused";
 fn answer(options: &Options) -> (Value, String) {
     let warnings = Warnings::default();
     match load(options, &warnings) {
-        Ok(loaded) => (
-            oracle::comparable(loaded.document),
-            warnings.into_vec().join("\n"),
-        ),
+        Ok(loaded) => (oracle::comparable(loaded.document), warnings.into_vec().join("\n")),
         Err(error) => (REFUSED.into(), format!("{error:#}")),
     }
 }
@@ -35,9 +32,7 @@ fn differences(path: &str, found: Option<&Value>, expected: Option<&Value>) -> V
     match (found, expected) {
         _ if found == expected => Vec::new(),
         (Some(Value::Object(found)), Some(Value::Object(expected))) => {
-            let keys = found
-                .keys()
-                .chain(expected.keys().filter(|key| !found.contains_key(*key)));
+            let keys = found.keys().chain(expected.keys().filter(|key| !found.contains_key(*key)));
             keys.flat_map(|key| {
                 differences(&tree::join(path, key), found.get(key), expected.get(key))
             })
@@ -46,26 +41,20 @@ fn differences(path: &str, found: Option<&Value>, expected: Option<&Value>) -> V
         _ => {
             let [found, expected] =
                 [found, expected].map(|it| it.map_or("nothing".to_owned(), Value::to_string));
-            vec![format!(
-                "{path}: {found:.300}, but Compose has {expected:.300}"
-            )]
+            vec![format!("{path}: {found:.300}, but Compose has {expected:.300}")]
         }
     }
 }
 
 fn compare_cases(topic: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("src/load/tests")
-        .join(topic);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/load/tests").join(topic);
     let cases = Case::parse_all(&std::fs::read_to_string(path.with_extension("txt")).unwrap());
     let (golden, oracle) = (path.with_extension("json"), Oracle::find());
     let mut answers = Vec::new();
     for case in &cases {
         let folder = case.write();
         let options = case.options(&folder);
-        let live = oracle
-            .as_ref()
-            .map(|oracle| folder.anonymize(&oracle.answer(&options)));
+        let live = oracle.as_ref().map(|oracle| folder.anonymize(&oracle.answer(&options)));
         let (found, messages) = answer(&options);
         answers.push((case, folder.anonymize(&found), messages, live));
     }
@@ -73,11 +62,8 @@ fn compare_cases(topic: &str) {
         let lines = answers
             .iter()
             .map(|(case, .., live)| format!("{:?}: {}", case.name, live.as_ref().unwrap()));
-        std::fs::write(
-            &golden,
-            format!("{{\n{}\n}}\n", lines.collect::<Vec<_>>().join(",\n")),
-        )
-        .unwrap();
+        std::fs::write(&golden, format!("{{\n{}\n}}\n", lines.collect::<Vec<_>>().join(",\n")))
+            .unwrap();
     }
     let recorded: Map<String, Value> =
         serde_json::from_slice(&std::fs::read(golden).unwrap()).unwrap();
@@ -99,10 +85,7 @@ fn compare_cases(topic: &str) {
             || !case.messages.iter().all(|it| messages.contains(it))
             || messages.contains("canary")
         {
-            faults.push(format!(
-                "{name}: expected {:?} in {messages:?}",
-                case.messages
-            ));
+            faults.push(format!("{name}: expected {:?} in {messages:?}", case.messages));
         }
     }
     assert!(faults.is_empty(), "{}", faults.join("\n"));
@@ -134,10 +117,8 @@ fn other_projects_are_read_as_by_compose() {
         return;
     };
     let oracle = Oracle::find().expect("COMPOSE_PROJECTS needs Docker Compose 5");
-    let mut projects: Vec<PathBuf> = std::fs::read_dir(folder)
-        .unwrap()
-        .map(|it| it.unwrap().path())
-        .collect();
+    let mut projects: Vec<PathBuf> =
+        std::fs::read_dir(folder).unwrap().map(|it| it.unwrap().path()).collect();
     projects.sort();
     let (mut n_accepted, mut faults) = (0, Vec::new());
     for project in &projects {
@@ -146,18 +127,13 @@ fn other_projects_are_read_as_by_compose() {
         n_accepted += usize::from(expected != REFUSED);
         let name = project.file_name().unwrap().to_string_lossy();
         let found_faults = differences(&name, Some(&found), Some(&expected));
-        faults.extend(found_faults.into_iter().map(|it| {
-            if found == REFUSED {
-                format!("{it} ({messages})")
-            } else {
-                it
-            }
-        }));
+        faults.extend(
+            found_faults
+                .into_iter()
+                .map(|it| if found == REFUSED { format!("{it} ({messages})") } else { it }),
+        );
     }
-    println!(
-        "Compose accepts {n_accepted} of {} projects",
-        projects.len()
-    );
+    println!("Compose accepts {n_accepted} of {} projects", projects.len());
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
 
@@ -187,15 +163,10 @@ fn naming_a_service_activates_its_profiles() {
          b: {image: b, profiles: [debug]}\n  c: {image: c, profiles: [other]}",
     )[0];
     let folder = case.write();
-    let naming = |name: &str| {
-        answer(&Options {
-            services: vec![name.to_owned()],
-            ..case.options(&folder)
-        })
-    };
-    let enabled: Vec<String> = tree::fields(&naming("b").0["services"])
-        .map(|(name, _)| name.clone())
-        .collect();
+    let naming =
+        |name: &str| answer(&Options { services: vec![name.to_owned()], ..case.options(&folder) });
+    let enabled: Vec<String> =
+        tree::fields(&naming("b").0["services"]).map(|(name, _)| name.clone()).collect();
     assert_eq!(enabled, ["a", "b"]);
     assert_eq!(naming("d").1, "there is no service \"d\"");
 }
@@ -207,10 +178,7 @@ fn env_files_in_utf16_are_read() {
         "--- compose.yaml\nservices: {a: {image: $IMAGE, env_file: .env}}\n--- .env utf16 crlf\nIMAGE=a\nCITY=Zürich",
     );
     assert_eq!(loaded.document["services"]["a"]["image"], "a");
-    assert_eq!(
-        loaded.document["services"]["a"]["environment"]["CITY"],
-        "Zürich"
-    );
+    assert_eq!(loaded.document["services"]["a"]["environment"]["CITY"], "Zürich");
 }
 
 /// Without a line break after it, Compose makes it the value of a variable that has no name.
@@ -219,17 +187,12 @@ fn a_name_alone_at_the_end_of_an_env_file_is_passed_on() {
     let loaded = load_case(
         "env: A=1\n--- compose.yaml\nservices: {a: {image: a, env_file: a.env}}\n--- a.env unterminated\nA",
     );
-    assert_eq!(
-        loaded.document["services"]["a"]["environment"],
-        serde_json::json!({"A": "1"})
-    );
+    assert_eq!(loaded.document["services"]["a"]["environment"], serde_json::json!({"A": "1"}));
 }
 
 #[test]
 fn a_missing_file_is_an_error_of_its_own() {
     let case = &Case::parse_all("=== case\n")[0];
-    let error = load(&case.options(&case.write()), &Warnings::default())
-        .err()
-        .unwrap();
+    let error = load(&case.options(&case.write()), &Warnings::default()).err().unwrap();
     assert!(error.is::<NoFile>(), "{error:#}");
 }

@@ -21,11 +21,7 @@ pub fn flag(value: &Value) -> Option<bool> {
 /// Rewrites a duration such as `90s` or `1d` as Go prints it: `1m30s`, `24h0m0s`.
 pub fn duration(text: &str) -> Option<String> {
     let total = nanoseconds(text.strip_prefix(['+', '-']).unwrap_or(text))?;
-    let sign = if text.starts_with('-') && total > 0 {
-        "-"
-    } else {
-        ""
-    };
+    let sign = if text.starts_with('-') && total > 0 { "-" } else { "" };
     let decimal = |amount: u128, digits: usize| {
         let unit = 10_u128.pow(digits as u32);
         let text = format!("{}.{:0digits$}", amount / unit, amount % unit);
@@ -90,9 +86,7 @@ pub fn bytes(text: &str) -> Option<i64> {
         _ => return None,
     };
     let bytes = number * 1024_f64.powi(power as i32);
-    (0.0..i64::MAX as f64)
-        .contains(&bytes)
-        .then_some(bytes as i64)
+    (0.0..i64::MAX as f64).contains(&bytes).then_some(bytes as i64)
 }
 
 /// What encloses the current character of a command.
@@ -182,9 +176,7 @@ pub fn hosts(value: &Value) -> Result<Vec<String>> {
         if host.is_empty() || host.len() > MAX_HOST_BYTES || host.contains([':', '=']) {
             bail!("invalid host name {host:?}");
         }
-        let bare = address
-            .strip_prefix('[')
-            .and_then(|it| it.strip_suffix(']'));
+        let bare = address.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
         hosts.push(format!("{host}={}", bare.unwrap_or(address)));
     }
     hosts.sort();

@@ -16,15 +16,8 @@ const MAX_DEPTH: usize = 128;
 /// Maximum length of a key, which YAML sets for all but the rare keys that start with `?`.
 const MAX_KEY_CHARS: usize = 1024;
 /// The mappings that take any scalar and make text of it.
-const FREE_MAPPINGS: [&str; 7] = [
-    "annotations",
-    "args",
-    "driver_opts",
-    "environment",
-    "labels",
-    "options",
-    "sysctls",
-];
+const FREE_MAPPINGS: [&str; 7] =
+    ["annotations", "args", "driver_opts", "environment", "labels", "options", "sysctls"];
 
 /// One document of a file.
 pub struct Document {
@@ -43,9 +36,7 @@ impl Resets {
             let Some((start, [parents @ .., key])) = path.split_at_checked(place.len()) else {
                 continue;
             };
-            let parent = parents
-                .iter()
-                .try_fold(&mut *value, |value, key| value.get_mut(key));
+            let parent = parents.iter().try_fold(&mut *value, |value, key| value.get_mut(key));
             if let Some(parent) = parent.filter(|_| start == place) {
                 tree::take(parent, key);
             }
@@ -58,18 +49,13 @@ pub fn parse(text: &str, reader: &Reader<'_>) -> Result<Vec<Document>> {
     let (nodes, roots) = compose(text, reader)?;
     let mut documents = Vec::new();
     for root in roots {
-        let mut expansion = Expansion {
-            nodes: &nodes,
-            reader,
-            path: Vec::new(),
-            resets: Resets::default(),
-        };
+        let mut expansion =
+            Expansion { nodes: &nodes, reader, path: Vec::new(), resets: Resets::default() };
         match expansion.value(root, 0)? {
             None | Some(Value::Null) => {}
-            Some(value @ Value::Object(_)) => documents.push(Document {
-                value,
-                resets: expansion.resets,
-            }),
+            Some(value @ Value::Object(_)) => {
+                documents.push(Document { value, resets: expansion.resets })
+            }
             Some(_) => bail!("not a Compose file: expected a mapping"),
         }
     }
@@ -106,8 +92,7 @@ fn compose<'a>(text: &'a str, reader: &Reader<'_>) -> Result<(Vec<Node<'a>>, Vec
         let line = span.start.line();
         let mut add = |content: Content<'a>, tag: Option<Cow<'_, Tag>>| {
             let tag = tag.map(|tag| {
-                tag.core_suffix()
-                    .map_or_else(|| tag.original(), |name| format!("!!{name}"))
+                tag.core_suffix().map_or_else(|| tag.original(), |name| format!("!!{name}"))
             });
             nodes.push(Node { content, tag, line });
             reader.spend(1, 0).map(|()| nodes.len() - 1)
@@ -160,11 +145,8 @@ impl<'a> Expansion<'a> {
         }
         self.reader.spend(1, 0)?;
         if let Some("!reset" | "!override") = tag {
-            self.reader
-                .spend(self.path.len(), self.path.iter().map(|key| key.len()).sum())?;
-            self.resets
-                .0
-                .push(self.path.iter().map(|key| (*key).to_owned()).collect());
+            self.reader.spend(self.path.len(), self.path.iter().map(|key| key.len()).sum())?;
+            self.resets.0.push(self.path.iter().map(|key| (*key).to_owned()).collect());
         }
         if tag == Some("!reset") {
             return Ok(None);
@@ -179,8 +161,7 @@ impl<'a> Expansion<'a> {
         Ok(Some(match &node.content {
             Content::Scalar(text, style) => {
                 self.reader.spend(0, text.len())?;
-                self.scalar(text, *style, tag)
-                    .with_context(|| format!("line {line}"))?
+                self.scalar(text, *style, tag).with_context(|| format!("line {line}"))?
             }
             Content::List(children) => {
                 let mut items = Vec::new();
@@ -257,9 +238,7 @@ impl<'a> Expansion<'a> {
             Some("!!timestamp") => self.unquoted(text),
             Some("!!binary") => {
                 let encoded: String = text.split_whitespace().collect();
-                let bytes = base64::engine::general_purpose::STANDARD
-                    .decode(encoded)
-                    .ok();
+                let bytes = base64::engine::general_purpose::STANDARD.decode(encoded).ok();
                 let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
                 Ok(text.context("!!binary takes UTF-8 text in base64")?.into())
             }

@@ -112,28 +112,13 @@ mod tests {
         for (pasted, expected) in [
             ("# nothing".to_owned(), "no objects"),
             (large.repeat(3), "more than 1 MiB"),
-            (
-                format!("{HEAD}---\n").repeat(MAX_OBJECTS + 1),
-                "more than 200 objects",
-            ),
+            (format!("{HEAD}---\n").repeat(MAX_OBJECTS + 1), "more than 200 objects"),
             ("[".repeat(100_000), "failed to parse"),
-            (
-                format!("{HEAD}a: &a {large}\nb: [{}]", "*a,".repeat(50)),
-                "the text",
-            ),
-            (
-                format!("{HEAD}a: &a {}\nb: {}", nested("1"), nested("*a")),
-                "the text",
-            ),
-            (
-                HEAD.replace("{name: a}", "text"),
-                "object 1: the name is missing",
-            ),
+            (format!("{HEAD}a: &a {large}\nb: [{}]", "*a,".repeat(50)), "the text"),
+            (format!("{HEAD}a: &a {}\nb: {}", nested("1"), nested("*a")), "the text"),
+            (HEAD.replace("{name: a}", "text"), "object 1: the name is missing"),
             (HEAD.replace("name: a", "name: a/proxy"), "invalid name"),
-            (
-                HEAD.replace("name: a", "name: a, namespace: 'b?c'"),
-                "invalid namespace",
-            ),
+            (HEAD.replace("name: a", "name: a, namespace: 'b?c'"), "invalid namespace"),
         ] {
             let error = format!("{:#}", parse_manifests(&pasted).unwrap_err());
             assert!(error.contains(expected), "{expected}: {error}");

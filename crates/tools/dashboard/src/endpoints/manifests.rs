@@ -36,10 +36,7 @@ pub async fn plan(client: &ObjectClient, request: PlanRequest) -> Result<Value> 
     let mut plan = Plan::new(client, &manifests.objects, &namespace).await?;
     for change in &mut plan.changes {
         if let (Action::Rejected(reason), true) = (&change.action, change.is_malformed) {
-            return Err(with_reason(
-                Reason::Invalid,
-                format!("{}: {reason}", change.title),
-            ));
+            return Err(with_reason(Reason::Invalid, format!("{}: {reason}", change.title)));
         }
         change.differences = abridge(std::mem::take(&mut change.differences));
     }

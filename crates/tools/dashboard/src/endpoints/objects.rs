@@ -17,10 +17,7 @@ use super::{differences_json, input};
 /// The number of the newest versions that `history` returns.
 const MAX_VERSIONS: usize = 100;
 /// How much of a history is read. A replica decodes it in its own memory, for each viewer every few seconds.
-const LIMITS: Limits = Limits {
-    n_changes: MAX_VERSIONS,
-    size_bytes: 2 << 20,
-};
+const LIMITS: Limits = Limits { n_changes: MAX_VERSIONS, size_bytes: 2 << 20 };
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -116,20 +113,15 @@ pub async fn diff(client: &ObjectClient, query: DiffQuery) -> Result<Value> {
     let object_ref = find(client, &query.kind, &query.name, query.namespace)?;
     let history = read_history(client, &object_ref).await?;
     let comparison = Comparison::new(&history, query.revision)?;
-    Ok(
-        json!({"from": comparison.from, "to": comparison.to, "change": label(comparison.change),
-        "differences": differences_json(comparison.differences)}),
-    )
+    Ok(json!({"from": comparison.from, "to": comparison.to, "change": label(comparison.change),
+        "differences": differences_json(comparison.differences)}))
 }
 
 pub async fn undo(client: &ObjectClient, request: UndoRequest) -> Result<Value> {
     let object_ref = find(client, &request.kind, &request.name, request.namespace)?;
     let history = read_history(client, &object_ref).await?;
     // A version of unknown origin has no lasting revision.
-    let mut known = history
-        .versions
-        .iter()
-        .filter(|it| it.origin != Origin::Unknown);
+    let mut known = history.versions.iter().filter(|it| it.origin != Origin::Unknown);
     let newest = known.next_back().map(|it| it.revision);
     if request.current.is_some_and(|seen| Some(seen) < newest) {
         let message = "the object has changed since its history was shown; look at it again";
@@ -139,17 +131,8 @@ pub async fn undo(client: &ObjectClient, request: UndoRequest) -> Result<Value> 
     let undone = kontiki_actions::undo::undo(client, &object_ref, &history, to, is_dry_run).await?;
     let mut notes = undone.notes;
     for content in &undone.contents.objects {
-        let fate = if content.fate == Fate::Restored {
-            ""
-        } else {
-            " was not restored"
-        };
-        notes.extend(
-            content
-                .notes
-                .iter()
-                .map(|note| format!("{}{fate}: {note}", content.object)),
-        );
+        let fate = if content.fate == Fate::Restored { "" } else { " was not restored" };
+        notes.extend(content.notes.iter().map(|note| format!("{}{fate}: {note}", content.object)));
     }
     notes.extend(undone.contents.failure());
     Ok(

@@ -26,10 +26,7 @@ pub struct Slot {
 
 impl Default for Slots {
     fn default() -> Self {
-        Self {
-            all: Arc::new(Semaphore::new(SLOTS)),
-            by_user: Mutex::default(),
-        }
+        Self { all: Arc::new(Semaphore::new(SLOTS)), by_user: Mutex::default() }
     }
 }
 
@@ -38,9 +35,7 @@ impl Slots {
         let acquire = async {
             let own = self.of_user(user).acquire_owned().await.ok()?;
             let shared = self.all.clone().acquire_owned().await.ok()?;
-            Some(Slot {
-                _permits: [own, shared],
-            })
+            Some(Slot { _permits: [own, shared] })
         };
         let slot = tokio::time::timeout(MAX_WAIT, acquire).await.ok().flatten();
         let message = "the dashboard is busy with other requests; try again";

@@ -16,11 +16,7 @@ pub struct Login {
 
 impl Login {
     pub fn new(allowed_uids: Vec<u32>) -> Self {
-        Self {
-            code: watch::Sender::new(new_secret()),
-            token: new_secret(),
-            allowed_uids,
-        }
+        Self { code: watch::Sender::new(new_secret()), token: new_secret(), allowed_uids }
     }
 
     /// The code that works now.

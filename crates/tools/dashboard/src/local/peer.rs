@@ -59,12 +59,7 @@ mod tests {
     #[test]
     fn mapped_address_equals_its_ipv4_form() {
         let words = [[0; 4], [0; 4], [0, 0, 255, 255], [127, 0, 0, 1]];
-        let text = words
-            .map(|word| format!("{:08X}", u32::from_ne_bytes(word)))
-            .concat();
-        assert_eq!(
-            address(&format!("{text}:1F40")),
-            "127.0.0.1:8000".parse().ok()
-        );
+        let text = words.map(|word| format!("{:08X}", u32::from_ne_bytes(word))).concat();
+        assert_eq!(address(&format!("{text}:1F40")), "127.0.0.1:8000".parse().ok());
     }
 }

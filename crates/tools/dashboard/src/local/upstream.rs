@@ -120,9 +120,7 @@ impl Upstream {
     /// Keeps to a replica that serves. Never returns.
     pub async fn follow(&self) {
         let switch = |config| match Replica::new(config) {
-            Ok(replica) => std::mem::replace(&mut *self.0.lock(), replica)
-                .replaced
-                .cancel(),
+            Ok(replica) => std::mem::replace(&mut *self.0.lock(), replica).replaced.cancel(),
             // A credential plugin that returns certificates runs again here.
             Err(error) => kontiki_io::output::print_error(
                 &error.context("failed to switch to another replica"),
@@ -134,10 +132,7 @@ impl Upstream {
 
     pub async fn health(&self) -> Result<Value, Status> {
         let replica = self.current();
-        replica
-            .exchange(replica.health())
-            .await
-            .map_err(to_status)?
+        replica.exchange(replica.health()).await.map_err(to_status)?
     }
 
     /// Passes a request of the page on to the API, and streams the response or the WebSocket.
@@ -146,12 +141,8 @@ impl Upstream {
         let (parts, body) = request.into_parts();
         let mut outgoing = http::Request::new(pages::read_body(&parts.headers, body).await?);
         *outgoing.method_mut() = parts.method;
-        *outgoing.uri_mut() = parts
-            .uri
-            .path_and_query()
-            .cloned()
-            .map(Into::into)
-            .unwrap_or_default();
+        *outgoing.uri_mut() =
+            parts.uri.path_and_query().cloned().map(Into::into).unwrap_or_default();
         *outgoing.headers_mut() = select(&parts.headers, &REQUEST_HEADERS);
         let agent = HeaderValue::from_static("kontiki-dashboard");
         outgoing.headers_mut().insert(USER_AGENT, agent);
@@ -159,10 +150,8 @@ impl Upstream {
         let replica = self.current();
         let incoming = replica.exchange(replica.api.forward(outgoing)).await;
         let mut incoming = incoming.map_err(to_status)?;
-        let (code, mut headers) = (
-            incoming.status(),
-            select(incoming.headers(), &RESPONSE_HEADERS),
-        );
+        let (code, mut headers) =
+            (incoming.status(), select(incoming.headers(), &RESPONSE_HEADERS));
         let replaced = replica.replaced.clone();
         let body = match browser.filter(|_| code == StatusCode::SWITCHING_PROTOCOLS) {
             Some(browser) => {
@@ -190,18 +179,14 @@ impl Transport for Upstream {
     ) -> BoxFuture<'a, Result<https::Response>> {
         Box::pin(async move {
             let replica = self.current();
-            replica
-                .exchange(replica.api.request(method, path, headers, body))
-                .await
+            replica.exchange(replica.api.request(method, path, headers, body)).await
         })
     }
 }
 
 fn select(headers: &HeaderMap, names: &[HeaderName]) -> HeaderMap {
     let selected = headers.iter().filter(|(name, _)| names.contains(name));
-    selected
-        .map(|(name, value)| (name.clone(), value.clone()))
-        .collect()
+    selected.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
 async fn splice(browser: OnUpgrade, replica: OnUpgrade) {
@@ -217,9 +202,7 @@ fn until_replaced(body: Body, replaced: CancellationToken) -> Body {
     let chunks = futures::stream::try_unfold((body, replaced), |(mut body, replaced)| async move {
         let frame = replaced.run_until_cancelled(body.frame()).await;
         let frame = frame.ok_or_else(|| axum::Error::new("the replica stopped serving"))?;
-        let data = frame
-            .transpose()?
-            .map(|frame| frame.into_data().unwrap_or_default());
+        let data = frame.transpose()?.map(|frame| frame.into_data().unwrap_or_default());
         Ok::<_, axum::Error>(data.map(|data| (data, (body, replaced))))
     });
     Body::from_stream(chunks)

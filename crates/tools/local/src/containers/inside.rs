@@ -54,10 +54,7 @@ pub fn enter_engine_file_system() -> Result<ContainerFiles> {
         setns(engine, CloneFlags::CLONE_NEWNS)?;
         let path = format!("/proc/{}/fd/{}", std::process::id(), root.as_raw_fd());
         kontiki_network::container::set_root(path.into());
-        Ok(ContainerFiles {
-            _root: root,
-            _namespace: namespace,
-        })
+        Ok(ContainerFiles { _root: root, _namespace: namespace })
     };
     enter().context("cannot enter the file system of the Docker Engine")
 }
@@ -74,10 +71,8 @@ impl Placement {
                 let mount = mounts.iter().find(|it| it.target == folder_mount(idx))?;
                 Some((path.clone(), PathBuf::from(&mount.source)))
             });
-            let container = NodeContainer {
-                network: self.network.clone(),
-                folders: folders.collect(),
-            };
+            let container =
+                NodeContainer { network: self.network.clone(), folders: folders.collect() };
             container.make_current();
             return Ok(host.to_owned());
         }

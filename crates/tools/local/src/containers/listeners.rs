@@ -56,10 +56,8 @@ fn parse(table: impl BufRead) -> Ports {
     let sockets = table.lines().skip(1).map_while(|line| {
         let line = line.ok()?;
         let fields: Vec<&str> = line.split_whitespace().collect();
-        let (ip, port) = fields
-            .get(1)
-            .filter(|_| fields.get(3) == Some(&LISTEN))?
-            .split_once(':')?;
+        let (ip, port) =
+            fields.get(1).filter(|_| fields.get(3) == Some(&LISTEN))?.split_once(':')?;
         Some((parse_ip(ip)?, u16::from_str_radix(port, 16).ok()?))
     });
     let is_local = |ip: IpAddr| ip.is_unspecified() || ip == IpAddr::from([127, 0, 0, 1]);
@@ -75,8 +73,7 @@ fn parse_ip(text: &str) -> Option<IpAddr> {
         bytes.extend(word.to_ne_bytes());
     }
     let ipv4 = <[u8; 4]>::try_from(&*bytes).map(IpAddr::from);
-    ipv4.or_else(|_| <[u8; 16]>::try_from(&*bytes).map(IpAddr::from))
-        .ok()
+    ipv4.or_else(|_| <[u8; 16]>::try_from(&*bytes).map(IpAddr::from)).ok()
 }
 
 #[cfg(test)]

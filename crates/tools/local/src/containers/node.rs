@@ -36,10 +36,7 @@ pub enum NodeTask {
 
 impl Containers {
     pub(super) fn data_mount(&self) -> SystemMount {
-        SystemMount {
-            source: self.name(),
-            target: DATA.into(),
-        }
+        SystemMount { source: self.name(), target: DATA.into() }
     }
 
     /// Runs the agent until it ends or `stop` completes, and copies its log to standard error. Returns its exit code.
@@ -58,10 +55,7 @@ impl Containers {
 
     async fn create_node(&self, name: &str, config: AgentConfig, task: NodeTask) -> Result<()> {
         let image = self.ensure_image().await?;
-        let volume = self
-            .engine
-            .ensure_volume(&self.name(), self.labels())
-            .await?;
+        let volume = self.engine.ensure_volume(&self.name(), self.labels()).await?;
         let dir = Path::new(&volume).join(&config.node_name);
         // A cleanup must work when the folders and the network have gone.
         let is_run = task == NodeTask::Run;
@@ -86,14 +80,9 @@ impl Containers {
         let arguments = ["agent", &serde_json::to_string(&placement)?];
         let mut container = self.container(name.to_owned(), &image, &arguments);
         container.is_agent = true;
-        container.network = if is_run {
-            format!("container:{}", self.holder())
-        } else {
-            "none".into()
-        };
-        container
-            .env
-            .push(format!("DOCKER_CONFIG={}", dir.join("docker").display()));
+        container.network =
+            if is_run { format!("container:{}", self.holder()) } else { "none".into() };
+        container.env.push(format!("DOCKER_CONFIG={}", dir.join("docker").display()));
         container.mounts.push(self.data_mount());
         let folders = folders.iter().enumerate().map(|(idx, it)| SystemMount {
             source: it.source.clone(),
@@ -111,10 +100,7 @@ impl Containers {
         let started = self.engine.start(name).await;
         started.context("failed to start the node's container")?;
         let mut ended = pin!(async {
-            let options = LogOptions {
-                follow: true,
-                ..LogOptions::default()
-            };
+            let options = LogOptions { follow: true, ..LogOptions::default() };
             let mut log = self.engine.logs(name, &options).await?;
             while let Some(chunk) = log.try_next().await? {
                 // A full disk must not end the node.

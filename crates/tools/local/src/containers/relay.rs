@@ -88,18 +88,15 @@ impl Containers {
         };
         let exec = self.engine.exec_create(&self.holder(), &spec).await?;
         let streams = self.engine.exec_start(&exec, false).await?;
-        let output = streams
-            .output
-            .map_err(io::Error::other)
-            .try_filter_map(|output| {
-                std::future::ready(Ok(match output {
-                    Output::Stdout(data) => Some(data),
-                    Output::Stderr(text) => {
-                        tracing::warn!("{}", String::from_utf8_lossy(&text).trim_end());
-                        None
-                    }
-                }))
-            });
+        let output = streams.output.map_err(io::Error::other).try_filter_map(|output| {
+            std::future::ready(Ok(match output {
+                Output::Stdout(data) => Some(data),
+                Output::Stderr(text) => {
+                    tracing::warn!("{}", String::from_utf8_lossy(&text).trim_end());
+                    None
+                }
+            }))
+        });
         Ok(tokio::io::join(StreamReader::new(output), streams.input))
     }
 
@@ -133,10 +130,7 @@ impl Containers {
                     Some(Port::Closed { retry_at }) if *retry_at <= Instant::now() => {}
                     Some(_) => continue,
                 }
-                let n_published = ports
-                    .values()
-                    .filter(|it| matches!(it, Port::Published))
-                    .count();
+                let n_published = ports.values().filter(|it| matches!(it, Port::Published)).count();
                 let (state, problem) = self.open(tunnel, (nodes, port).into(), n_published).await;
                 match (ports.insert(port, state), problem) {
                     (_, None) => tracing::info!(port, "opened a port at 127.0.0.1"),
@@ -157,21 +151,10 @@ impl Containers {
         n_published: usize,
     ) -> (Port, Option<anyhow::Error>) {
         let port = to.port();
-        let closed = |pause, error| {
-            (
-                Port::Closed {
-                    retry_at: Instant::now() + pause,
-                },
-                Some(error),
-            )
-        };
+        let closed =
+            |pause, error| (Port::Closed { retry_at: Instant::now() + pause }, Some(error));
         match tunnel::listen(loopback(port)) {
-            Ok(listener) => (
-                Port::Forwarded {
-                    _task: tunnel.forward(listener, port),
-                },
-                None,
-            ),
+            Ok(listener) => (Port::Forwarded { _task: tunnel.forward(listener, port) }, None),
             Err(error) if error.kind() != ErrorKind::PermissionDenied => {
                 closed(Duration::ZERO, error.into())
             }
@@ -198,9 +181,7 @@ impl Containers {
         let image = self.engine.inspect(&self.holder()).await?.image_id;
         let name = self.publisher(to.port());
         let mut container = self.container(name, &image, &["forward", &to.to_string()]);
-        container
-            .labels
-            .insert(PUBLISHER.into(), self.settings.cluster_id.clone());
+        container.labels.insert(PUBLISHER.into(), self.settings.cluster_id.clone());
         container.published_port = Some(to.port());
         let started = self.replace(&container).await;
         if started.is_err() {

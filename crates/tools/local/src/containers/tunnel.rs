@@ -50,12 +50,8 @@ pub(super) async fn serve(io: impl Io, is_open: impl Fn(u16) -> bool + Send) -> 
                 _ if request.method() == Method::POST => list(request).await,
                 _ => None,
             };
-            let status = answer
-                .as_ref()
-                .map_or(StatusCode::BAD_GATEWAY, |_| StatusCode::OK);
-            Response::builder()
-                .status(status)
-                .body(Full::new(answer.unwrap_or_default()))
+            let status = answer.as_ref().map_or(StatusCode::BAD_GATEWAY, |_| StatusCode::OK);
+            Response::builder().status(status).body(Full::new(answer.unwrap_or_default()))
         }
     });
     let connection = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
@@ -192,10 +188,7 @@ mod tests {
         });
         let mut client = TcpStream::connect(loopback(front_port)).await.unwrap();
         let (mut served, _) = server.accept().await.unwrap();
-        let data: Vec<u8> = (0..=u8::MAX)
-            .cycle()
-            .take(4 * WINDOW_BYTES as usize)
-            .collect();
+        let data: Vec<u8> = (0..=u8::MAX).cycle().take(4 * WINDOW_BYTES as usize).collect();
         // The answer only follows the end of the request.
         let echo = async move {
             let mut request = Vec::new();

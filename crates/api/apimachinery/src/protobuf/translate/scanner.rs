@@ -20,11 +20,7 @@ pub(super) struct Scanner<'a> {
 
 impl<'a> Scanner<'a> {
     pub fn new(json: &'a str) -> Self {
-        Self {
-            json,
-            position: 0,
-            depth: 0,
-        }
+        Self { json, position: 0, depth: 0 }
     }
 
     /// The number of objects and arrays that are open.
@@ -178,9 +174,7 @@ impl<'a> Scanner<'a> {
             b't' => self.literal("true"),
             b'f' => self.literal("false"),
             b'n' => self.literal("null"),
-            _ => is_canonical_number(self.number())
-                .then_some(())
-                .ok_or(Declined),
+            _ => is_canonical_number(self.number()).then_some(()).ok_or(Declined),
         }
     }
 }

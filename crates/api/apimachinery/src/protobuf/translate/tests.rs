@@ -47,10 +47,9 @@ fn pod() -> Value {
 /// The JSON pointers of all values below `path`.
 fn pointers(value: &Value, path: &str) -> Vec<String> {
     let children: Vec<(String, &Value)> = match value {
-        Value::Object(members) => members
-            .iter()
-            .map(|(name, child)| (format!("{path}/{name}"), child))
-            .collect(),
+        Value::Object(members) => {
+            members.iter().map(|(name, child)| (format!("{path}/{name}"), child)).collect()
+        }
         Value::Array(items) => (0..)
             .zip(items)
             .map(|(index, child): (usize, _)| (format!("{path}/{index}"), child))
@@ -103,9 +102,7 @@ fn damaged_json_is_declined_or_translates_like_its_tree() {
     for position in 0..json.len() {
         let (head, tail) = json.split_at(position);
         assert_eq!(translate(head), None);
-        let replaced = b"\"\\,}0az \n\xff"
-            .iter()
-            .map(|byte| [head, &[*byte], &tail[1..]].concat());
+        let replaced = b"\"\\,}0az \n\xff".iter().map(|byte| [head, &[*byte], &tail[1..]].concat());
         for damaged in replaced.chain([[head, &tail[1..]].concat()]) {
             if let Some(translated) = translate(&damaged) {
                 let text = String::from_utf8_lossy(&damaged);
@@ -119,11 +116,7 @@ fn damaged_json_is_declined_or_translates_like_its_tree() {
 
 #[test]
 fn recent_values_of_pods_are_copied() {
-    let (_, field) = table::root("v1", "Pod")
-        .unwrap()
-        .index()
-        .find("spec")
-        .unwrap();
+    let (_, field) = table::root("v1", "Pod").unwrap().index().find("spec").unwrap();
     let spec = pod()["spec"].to_string();
     assert_same(&pod());
     RECENT.with_borrow_mut(|recent| {
@@ -158,20 +151,12 @@ fn credentials_are_not_remembered() {
     for (api_version, kind, name, value) in [
         ("v1", "Secret", "data", &token),
         ("v1", "Secret", "metadata", &metadata),
-        (
-            "meta.k8s.io/v1",
-            "PartialObjectMetadata",
-            "metadata",
-            &metadata,
-        ),
+        ("meta.k8s.io/v1", "PartialObjectMetadata", "metadata", &metadata),
         (AUTHENTICATION, "TokenRequest", "status", &token),
         (AUTHENTICATION, "TokenReview", "spec", &token),
     ] {
         let object = json!({"apiVersion": api_version, "kind": kind, name: value});
-        assert!(
-            translate(object.to_string().as_bytes()).is_some(),
-            "{object}"
-        );
+        assert!(translate(object.to_string().as_bytes()).is_some(), "{object}");
         let index = table::root(api_version, kind).unwrap().index();
         let (_, field) = index.find(name).unwrap();
         let (mut recent, text) = (RECENT.take(), value.to_string());

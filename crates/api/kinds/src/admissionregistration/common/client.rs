@@ -28,17 +28,13 @@ impl<'a> Url<'a> {
     fn parse(text: &'a str) -> Result<Self, String> {
         let quoted = kontiki_apimachinery::field_error::go_quote(text);
         if text.bytes().any(|byte| byte < 0x20 || byte == 0x7f) {
-            return Err(format!(
-                "parse {quoted}: net/url: invalid control character in URL"
-            ));
+            return Err(format!("parse {quoted}: net/url: invalid control character in URL"));
         }
         let (text, fragment) = text.split_once('#').unwrap_or((text, ""));
         let (text, query) = text.split_once('?').unwrap_or((text, ""));
         let is_scheme = |scheme: &&str| {
             scheme.starts_with(|c: char| c.is_ascii_alphabetic())
-                && scheme
-                    .bytes()
-                    .all(|b| b.is_ascii_alphanumeric() || b"+-.".contains(&b))
+                && scheme.bytes().all(|b| b.is_ascii_alphanumeric() || b"+-.".contains(&b))
         };
         let (scheme, rest) = match text.split_once(':') {
             Some(("", _)) => return Err(format!("parse {quoted}: missing protocol scheme")),
@@ -50,27 +46,18 @@ impl<'a> Url<'a> {
             }
             _ => ("", text),
         };
-        let authority = rest.strip_prefix("//").map_or("", |rest| {
-            rest.split_once('/')
-                .map_or(rest, |(authority, _)| authority)
-        });
+        let authority = rest
+            .strip_prefix("//")
+            .map_or("", |rest| rest.split_once('/').map_or(rest, |(authority, _)| authority));
         let (user, host) = match authority.rsplit_once('@') {
             Some((user, host)) => (Some(user), host),
             None => (None, authority),
         };
         let port = host.rsplit_once(':').map_or("", |(_, port)| port);
         if !host.ends_with(']') && !port.bytes().all(|byte| byte.is_ascii_digit()) {
-            return Err(format!(
-                "parse {quoted}: invalid port \":{port}\" after host"
-            ));
+            return Err(format!("parse {quoted}: invalid port \":{port}\" after host"));
         }
-        Ok(Self {
-            scheme,
-            user,
-            host,
-            query,
-            fragment,
-        })
+        Ok(Self { scheme, user, host, query, fragment })
     }
 }
 

@@ -27,10 +27,8 @@ pub fn validate_param_kind(errors: &mut Errors, path: &Path<'_>, param: &ParamKi
     if kind.is_empty() {
         errors.required(path.child("kind"), "");
     } else if !messages.is_empty() {
-        let detail = format!(
-            "may have mixed case, but should otherwise match: {}",
-            messages.join(",")
-        );
+        let detail =
+            format!("may have mixed case, but should otherwise match: {}", messages.join(","));
         errors.invalid(path.child("kind"), kind, detail);
     }
 }

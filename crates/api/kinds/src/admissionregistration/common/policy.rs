@@ -120,9 +120,7 @@ fn validate_variable(
         errors.required(path.child("expression"), "expression is not specified");
     } else if let Some(environment) = environment {
         let compiled = Program::compile(source, environment);
-        let ty = compiled
-            .as_ref()
-            .map_or(Type::Dyn, |program| program.result_type().clone());
+        let ty = compiled.as_ref().map_or(Type::Dyn, |program| program.result_type().clone());
         check_compiled(errors, path.child("expression"), source, compiled);
         environment.add_lazy(name, ty);
     }

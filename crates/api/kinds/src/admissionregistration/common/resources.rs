@@ -26,10 +26,6 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, resources: &Value) {
         }
     }
     for field in ["resourceRules", "excludeResourceRules"] {
-        rules::validate(
-            errors,
-            &path.child(field),
-            list(resources, &format!("/{field}")),
-        );
+        rules::validate(errors, &path.child(field), list(resources, &format!("/{field}")));
     }
 }

@@ -47,14 +47,10 @@ impl EnforcedChecks {
                 conditions: true,
             };
         };
-        let old_webhooks: Vec<MutatingWebhook> = decode_old(old, "/webhooks")
-            .into_iter()
-            .flat_map(Vec::into_iter)
-            .collect();
-        let names: BTreeSet<&str> = old_webhooks
-            .iter()
-            .map(|webhook| webhook.name.as_str())
-            .collect();
+        let old_webhooks: Vec<MutatingWebhook> =
+            decode_old(old, "/webhooks").into_iter().flat_map(Vec::into_iter).collect();
+        let names: BTreeSet<&str> =
+            old_webhooks.iter().map(|webhook| webhook.name.as_str()).collect();
         let has_no_side_effects =
             |webhook: &MutatingWebhook| NO_SIDE_EFFECTS.contains(&webhook.side_effects.as_str());
         let conditions = |configuration: &Value| -> Value {
@@ -117,12 +113,7 @@ fn validate_webhook(
         webhook.match_policy.as_deref(),
         MATCH_POLICIES,
     );
-    validate_side_effects(
-        errors,
-        path.child("sideEffects"),
-        raw["sideEffects"].as_str(),
-        enforced,
-    );
+    validate_side_effects(errors, path.child("sideEffects"), raw["sideEffects"].as_str(), enforced);
     if let Some(seconds) = webhook.timeout_seconds
         && !(1..=30).contains(&seconds)
     {
@@ -144,12 +135,7 @@ fn validate_webhook(
     if enforced.conditions {
         let conditions = webhook.match_conditions.or_empty();
         let environment = admission::webhook_conditions_env();
-        match_conditions::validate(
-            errors,
-            &path.child("matchConditions"),
-            conditions,
-            environment,
-        );
+        match_conditions::validate(errors, &path.child("matchConditions"), conditions, environment);
     }
 }
 
@@ -159,11 +145,7 @@ fn validate_side_effects(
     side_effects: Option<&str>,
     enforced: &EnforcedChecks,
 ) {
-    let allowed = if enforced.validate_side_effects {
-        NO_SIDE_EFFECTS
-    } else {
-        SIDE_EFFECTS
-    };
+    let allowed = if enforced.validate_side_effects { NO_SIDE_EFFECTS } else { SIDE_EFFECTS };
     match side_effects {
         None => errors.required(path, format!("must specify one of {}", allowed.join(", "))),
         Some(other) if !allowed.contains(&other) => errors.not_supported(path, other, allowed),

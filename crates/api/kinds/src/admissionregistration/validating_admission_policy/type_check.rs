@@ -17,10 +17,8 @@ const MAX_KINDS: usize = 10;
 pub fn expression_warnings(policy: &Value, kinds: &Kinds) -> Vec<Value> {
     let params = params_type(policy, kinds);
     let kinds = matched_kinds(policy, kinds);
-    let environments: Vec<(&Kind, Environment)> = kinds
-        .into_iter()
-        .map(|kind| (kind, environment(policy, kind, params.clone())))
-        .collect();
+    let environments: Vec<(&Kind, Environment)> =
+        kinds.into_iter().map(|kind| (kind, environment(policy, kind, params.clone()))).collect();
     let mut warnings = Vec::new();
     for (i, validation) in list(policy, "/spec/validations").iter().enumerate() {
         for field in ["expression", "messageExpression"] {
@@ -50,15 +48,8 @@ fn matched_kinds<'k>(policy: &Value, kinds: &'k Kinds) -> Vec<&'k Kind> {
     let mut value: Vec<&Kind> = Vec::new();
     for rule in list(policy, "/spec/matchConstraints/resourceRules") {
         let names = |pointer: &str| -> Vec<&str> {
-            let names: Vec<&str> = list(rule, pointer)
-                .iter()
-                .filter_map(Value::as_str)
-                .collect();
-            if names.contains(&"*") {
-                Vec::new()
-            } else {
-                names
-            }
+            let names: Vec<&str> = list(rule, pointer).iter().filter_map(Value::as_str).collect();
+            if names.contains(&"*") { Vec::new() } else { names }
         };
         let (groups, versions) = (names("/apiGroups"), names("/apiVersions"));
         let resources = names("/resources");
@@ -78,9 +69,7 @@ fn matched_kinds<'k>(policy: &Value, kinds: &'k Kinds) -> Vec<&'k Kind> {
 
 /// The type of `params`, or `dyn` if the parameter kind is not served.
 fn params_type(policy: &Value, kinds: &Kinds) -> Option<Type> {
-    let param = policy
-        .pointer("/spec/paramKind")
-        .filter(|value| !value.is_null())?;
+    let param = policy.pointer("/spec/paramKind").filter(|value| !value.is_null())?;
     let kind = kinds.by_gvk(text(param, "/apiVersion"), text(param, "/kind"));
     Some(kind.map_or(Type::Dyn, |kind| type_of_schema(kind.schema())))
 }
@@ -106,10 +95,8 @@ mod tests {
     use super::*;
 
     fn warnings(expressions: &[&str]) -> Vec<Value> {
-        let validations: Vec<Value> = expressions
-            .iter()
-            .map(|expression| json!({"expression": expression}))
-            .collect();
+        let validations: Vec<Value> =
+            expressions.iter().map(|expression| json!({"expression": expression})).collect();
         let policy = json!({"spec": {
             "matchConstraints": {"resourceRules": [
                 {"operations": ["*"], "apiGroups": ["apps"], "apiVersions": ["v1"], "resources": ["deployments", "*/status"]},
@@ -148,16 +135,10 @@ mod tests {
             ],
         }});
         let messages = expression_warnings(&policy, &kinds);
-        let field_refs: Vec<&Value> = messages
-            .iter()
-            .map(|warning| &warning["fieldRef"])
-            .collect();
+        let field_refs: Vec<&Value> = messages.iter().map(|warning| &warning["fieldRef"]).collect();
         assert_eq!(
             field_refs,
-            [
-                "spec.validations[1].expression",
-                "spec.validations[2].expression"
-            ]
+            ["spec.validations[1].expression", "spec.validations[2].expression"]
         );
         let warning = messages[0]["warning"].as_str().unwrap_or_default();
         let expected = "example.com/v1, Kind=CronTab: ERROR: <input>:1:12: undefined field 'copy'";
@@ -178,11 +159,7 @@ mod tests {
 
     #[test]
     fn type_errors_name_the_kind() {
-        let value = warnings(&[
-            "object.spec.replicas > '1'",
-            "true",
-            "object.spec.replica == 1",
-        ]);
+        let value = warnings(&["object.spec.replicas > '1'", "true", "object.spec.replica == 1"]);
         assert_eq!(value.len(), 2);
         assert_eq!(value[0]["fieldRef"], "spec.validations[0].expression");
         assert_eq!(

@@ -64,10 +64,8 @@ fn validate_validations_and_audit_annotations(
     name: &str,
     spec: &ValidatingAdmissionPolicySpec,
 ) {
-    let (validations, annotations) = (
-        spec.validations.or_empty(),
-        spec.audit_annotations.or_empty(),
-    );
+    let (validations, annotations) =
+        (spec.validations.or_empty(), spec.audit_annotations.or_empty());
     let (validations_path, annotations_path) =
         (SPEC.child("validations"), SPEC.child("auditAnnotations"));
     if validations.is_empty() && annotations.is_empty() {

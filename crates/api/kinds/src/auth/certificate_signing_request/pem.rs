@@ -34,20 +34,13 @@ impl Request {
             value.as_str().map(str::to_owned).ok()
         };
         let mut parsed = Self {
-            common_name: subject
-                .iter_common_name()
-                .last()
-                .and_then(text)
-                .unwrap_or_default(),
+            common_name: subject.iter_common_name().last().and_then(text).unwrap_or_default(),
             organizations: subject.iter_organization().filter_map(text).collect(),
             ..Self::default()
         };
         for extension in request.requested_extensions().into_iter().flatten() {
             if let ParsedExtension::SubjectAlternativeName(names) = extension {
-                names
-                    .general_names
-                    .iter()
-                    .for_each(|name| parsed.count(name));
+                names.general_names.iter().for_each(|name| parsed.count(name));
             }
         }
         Ok(parsed)
@@ -72,9 +65,7 @@ pub fn not_after_unix_s(pem: &[u8]) -> Option<i64> {
 }
 
 fn verify(request: &X509CertificationRequest<'_>) -> Result<(), String> {
-    request
-        .verify_signature()
-        .map_err(|error| format!("x509: {error}"))
+    request.verify_signature().map_err(|error| format!("x509: {error}"))
 }
 
 fn first_block(base64: &str) -> Result<Pem, String> {
@@ -107,14 +98,8 @@ pub fn check_request(base64: &str) -> Result<(), String> {
 pub fn organizations(base64: &str) -> Result<Vec<String>, String> {
     let block = first_block(base64)?;
     let request = parse(&block)?;
-    let organizations = request
-        .certification_request_info
-        .subject
-        .iter_organization();
-    Ok(organizations
-        .filter_map(|value| value.as_str().ok())
-        .map(str::to_owned)
-        .collect())
+    let organizations = request.certification_request_info.subject.iter_organization();
+    Ok(organizations.filter_map(|value| value.as_str().ok()).map(str::to_owned).collect())
 }
 
 /// Validates a certificate chain, which may be empty.
@@ -138,11 +123,7 @@ pub fn check_certificates(base64: &str) -> Result<(), String> {
     if block_count == 0 {
         return Err("must contain at least one CERTIFICATE PEM block".to_owned());
     }
-    if has_headers(&bytes) {
-        Err("no PEM block headers are permitted".to_owned())
-    } else {
-        Ok(())
-    }
+    if has_headers(&bytes) { Err("no PEM block headers are permitted".to_owned()) } else { Ok(()) }
 }
 
 /// Whether a block begins with lines such as `Proc-Type: 4,ENCRYPTED`.
@@ -168,10 +149,7 @@ mod tests {
     #[test]
     fn requests_are_parsed_and_signatures_verified() {
         assert_eq!(check_request(NODE_REQUEST), Ok(()));
-        assert_eq!(
-            organizations(NODE_REQUEST),
-            Ok(vec!["system:nodes".to_owned()])
-        );
+        assert_eq!(organizations(NODE_REQUEST), Ok(vec!["system:nodes".to_owned()]));
         let request = Request::from_pem(&STANDARD.decode(NODE_REQUEST).unwrap()).unwrap();
         let expected = Request {
             common_name: "system:node:n1".into(),
@@ -200,9 +178,7 @@ mod tests {
         assert_eq!(end_s, Some(4_949_177_909));
         assert_eq!(
             check_certificates(NODE_REQUEST),
-            Err(
-                "only CERTIFICATE PEM blocks are allowed, found \"CERTIFICATE REQUEST\"".to_owned()
-            )
+            Err("only CERTIFICATE PEM blocks are allowed, found \"CERTIFICATE REQUEST\"".to_owned())
         );
         assert_eq!(
             check_certificates("eA=="),

@@ -92,9 +92,7 @@ fn validate_common_fields(errors: &mut Errors, new: &Value, old: Option<&Value>)
     } else {
         validate_signer_name(errors, path, signer);
     }
-    let seconds = new
-        .pointer("/spec/expirationSeconds")
-        .and_then(Value::as_i64);
+    let seconds = new.pointer("/spec/expirationSeconds").and_then(Value::as_i64);
     if let Some(seconds) = seconds.filter(|seconds| *seconds < MIN_EXPIRATION_SECONDS) {
         let detail = "may not specify a duration less than 600 seconds (10 minutes)";
         errors.invalid(SPEC.child("expirationSeconds"), seconds, detail);
@@ -112,10 +110,7 @@ fn validate_common_fields(errors: &mut Errors, new: &Value, old: Option<&Value>)
 }
 
 fn strings<'a>(object: &'a Value, pointer: &str) -> Vec<&'a str> {
-    list(object, pointer)
-        .iter()
-        .map(|item| item.as_str().unwrap_or_default())
-        .collect()
+    list(object, pointer).iter().map(|item| item.as_str().unwrap_or_default()).collect()
 }
 
 fn has_duplicates(items: &[&str]) -> bool {
@@ -126,9 +121,7 @@ fn has_duplicates(items: &[&str]) -> bool {
 fn validate_usages(errors: &mut Errors, new: &Value, old: Option<&Value>) {
     let path = SPEC.child("usages");
     let usages = strings(new, "/spec/usages");
-    let previous = old
-        .map(|old| strings(old, "/spec/usages"))
-        .unwrap_or_default();
+    let previous = old.map(|old| strings(old, "/spec/usages")).unwrap_or_default();
     if usages.is_empty() {
         errors.required(path, "");
     }
@@ -189,10 +182,8 @@ pub(crate) fn validate_signer_name(errors: &mut Errors, field_path: Path<'_>, na
 fn validate_conditions(errors: &mut Errors, new: &Value, old: Option<&Value>) {
     const EXCLUSIVE: &str = "Approved and Denied conditions are mutually exclusive";
     let old_conditions = old.map_or(&[][..], |old| list(old, "/status/conditions"));
-    let previous: Vec<&str> = old_conditions
-        .iter()
-        .map(|condition| text(condition, "/type"))
-        .collect();
+    let previous: Vec<&str> =
+        old_conditions.iter().map(|condition| text(condition, "/type")).collect();
     let had_both = previous.contains(&"Approved") && previous.contains(&"Denied");
     let (had_duplicates, had_empty_type) = (has_duplicates(&previous), previous.contains(&""));
     let list_path = STATUS.child("conditions");
@@ -254,12 +245,8 @@ fn validate_approval_unchanged(
     new: &Value,
     old: &Value,
 ) {
-    let all = |request| -> Value {
-        conditions_of_type(request, kind)
-            .into_iter()
-            .cloned()
-            .collect()
-    };
+    let all =
+        |request| -> Value { conditions_of_type(request, kind).into_iter().cloned().collect() };
     let (new, old) = (all(new), all(old));
     let count = |conditions: &Value| conditions.as_array().map_or(0, Vec::len);
     if count(&new) > count(&old) {

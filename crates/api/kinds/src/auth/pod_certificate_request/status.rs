@@ -57,19 +57,16 @@ pub(super) fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     if !errors.0.is_empty() {
         return errors.0;
     }
-    let (status, only_conditions) = (
-        &new["status"],
-        json!({"conditions": new["status"]["conditions"]}),
-    );
+    let (status, only_conditions) =
+        (&new["status"], json!({"conditions": new["status"]["conditions"]}));
     let (expected, detail) = match (outcome(old), outcome(new)) {
         (None, Some("Issued")) => {
             validate_issued(&mut errors, new);
             return errors.0;
         }
-        (Some(_), _) => (
-            &old["status"],
-            "immutable after PodCertificateRequest is issued, denied, or failed",
-        ),
+        (Some(_), _) => {
+            (&old["status"], "immutable after PodCertificateRequest is issued, denied, or failed")
+        }
         (None, Some(_)) => (
             &only_conditions,
             "non-condition status fields must be empty when denying or failing the PodCertificateRequest",
@@ -121,10 +118,7 @@ fn validate_issued(errors: &mut Errors, request: &Value) {
     let Ok(([], leaf)) = X509Certificate::from_der(&leaf.der) else {
         return reject("leaf certificate does not parse as valid X.509");
     };
-    if intermediates
-        .iter()
-        .any(|block| X509Certificate::from_der(&block.der).is_err())
-    {
+    if intermediates.iter().any(|block| X509Certificate::from_der(&block.der).is_err()) {
         return reject("intermediate certificate does not parse as valid X.509");
     }
     let der = stub(request);
@@ -147,14 +141,12 @@ fn validate_names(errors: &mut Errors, leaf: &X509Certificate<'_>) {
             GeneralName::DNSName(name) if name.contains("..") => {
                 (*name, "leaf certificate's DNSName should not contain '..'")
             }
-            GeneralName::DNSName(name) if name.starts_with('.') || name.ends_with('.') => (
-                *name,
-                "leaf certificate's DNSName should not start or end with '.'",
-            ),
-            GeneralName::RFC822Name(name) if !name.trim_matches('@').contains('@') => (
-                *name,
-                "leaf certificate should not contain invalid EmailAddress",
-            ),
+            GeneralName::DNSName(name) if name.starts_with('.') || name.ends_with('.') => {
+                (*name, "leaf certificate's DNSName should not start or end with '.'")
+            }
+            GeneralName::RFC822Name(name) if !name.trim_matches('@').contains('@') => {
+                (*name, "leaf certificate should not contain invalid EmailAddress")
+            }
             _ => continue,
         };
         errors.invalid(CHAIN, name, detail);
@@ -165,20 +157,15 @@ fn validate_times(errors: &mut Errors, request: &Value, leaf: &X509Certificate<'
     let status = &request["status"];
     let unix_s = |field: &str| i64::try_from(time::parse(status[field].as_str()?)? / 1000).ok();
     let validity = leaf.validity();
-    let (start_s, end_s) = (
-        validity.not_before.timestamp(),
-        validity.not_after.timestamp(),
-    );
-    for (field, name, expected_s) in [
-        ("notBefore", "NotBefore", start_s),
-        ("notAfter", "NotAfter", end_s),
-    ] {
+    let (start_s, end_s) = (validity.not_before.timestamp(), validity.not_after.timestamp());
+    for (field, name, expected_s) in
+        [("notBefore", "NotBefore", start_s), ("notAfter", "NotAfter", end_s)]
+    {
         let path = STATUS.child(field);
         match unix_s(field) {
-            None => errors.required(
-                path,
-                "must be present and consistent with the issued certificate",
-            ),
+            None => {
+                errors.required(path, "must be present and consistent with the issued certificate")
+            }
             Some(at_s) if at_s == expected_s => {}
             Some(_) => {
                 let detail =
@@ -195,28 +182,15 @@ fn validate_times(errors: &mut Errors, request: &Value, leaf: &X509Certificate<'
             format!("leaf certificate lifetime must be <= spec.maxExpirationSeconds ({max_s})");
         errors.invalid_without_value(CHAIN, detail);
     }
-    let (path, value) = (
-        STATUS.child("beginRefreshAt"),
-        status["beginRefreshAt"].clone(),
-    );
+    let (path, value) = (STATUS.child("beginRefreshAt"), status["beginRefreshAt"].clone());
     match unix_s("beginRefreshAt") {
-        None => errors.required(
-            path,
-            "must be present and in the range [notbefore+10min, notafter-10min]",
-        ),
+        None => errors
+            .required(path, "must be present and in the range [notbefore+10min, notafter-10min]"),
         Some(at_s) if at_s < start_s + REFRESH_MARGIN_S => {
-            errors.invalid(
-                path,
-                value,
-                "must be at least 10 minutes after status.notBefore",
-            );
+            errors.invalid(path, value, "must be at least 10 minutes after status.notBefore");
         }
         Some(at_s) if at_s > end_s - REFRESH_MARGIN_S => {
-            errors.invalid(
-                path,
-                value,
-                "must be at least 10 minutes before status.notAfter",
-            );
+            errors.invalid(path, value, "must be at least 10 minutes before status.notAfter");
         }
         Some(_) => {}
     }

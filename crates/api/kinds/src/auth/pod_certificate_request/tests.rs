@@ -79,14 +79,8 @@ fn certificate_must_start_about_now() {
     let objects = FakeObjects::new(Vec::new());
     let mut admission = objects.admission();
     admission.subresource = Some(Subresource::Status);
-    for (start, is_admitted) in [
-        ("2025-12-31T23:58:00Z", true),
-        ("2025-12-31T23:50:00Z", false),
-    ] {
+    for (start, is_admitted) in [("2025-12-31T23:58:00Z", true), ("2025-12-31T23:50:00Z", false)] {
         let mut new = json!({"status": {"notBefore": start}});
-        assert_eq!(
-            KIND.admit(&mut new, Some(&json!({})), &admission).is_ok(),
-            is_admitted
-        );
+        assert_eq!(KIND.admit(&mut new, Some(&json!({})), &admission).is_ok(), is_admitted);
     }
 }

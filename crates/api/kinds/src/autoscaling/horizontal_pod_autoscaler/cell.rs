@@ -14,9 +14,8 @@ pub fn targets(object: &Value) -> String {
     }
     let statuses = list(object, "/status/currentMetrics");
     let shown = metrics.iter().enumerate().take(MAX_SHOWN);
-    let cells: Vec<String> = shown
-        .map(|(i, metric)| target(metric, statuses.get(i).unwrap_or(&Value::Null)))
-        .collect();
+    let cells: Vec<String> =
+        shown.map(|(i, metric)| target(metric, statuses.get(i).unwrap_or(&Value::Null))).collect();
     let cells = cells.join(", ");
     match metrics.len().saturating_sub(MAX_SHOWN) {
         0 => cells,
@@ -35,11 +34,8 @@ fn target(metric: &Value, status: &Value) -> String {
     };
     let (target, current) = (&metric[source]["target"], &status[source]["current"]);
     let quantity = |part: &Value, field: &str| part[field].as_str().map(str::to_owned);
-    let percent = |part: &Value| {
-        part["averageUtilization"]
-            .as_i64()
-            .map(|percent| format!("{percent}%"))
-    };
+    let percent =
+        |part: &Value| part["averageUtilization"].as_i64().map(|percent| format!("{percent}%"));
     let or_unknown = |text: Option<String>| text.unwrap_or_else(|| "<unknown>".to_owned());
     let average = quantity(target, "averageValue");
     if is_resource {
@@ -61,10 +57,7 @@ fn target(metric: &Value, status: &Value) -> String {
         }
         None => {
             let current = or_unknown(quantity(current, "value"));
-            format!(
-                "{current}/{}",
-                quantity(target, "value").unwrap_or_default()
-            )
+            format!("{current}/{}", quantity(target, "value").unwrap_or_default())
         }
     }
 }

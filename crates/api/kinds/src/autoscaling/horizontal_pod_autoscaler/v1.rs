@@ -18,12 +18,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     subresources: &[Subresource::Status],
     columns: COLUMNS,
     hooks: Hooks { default, ..HOOKS },
-    conversion: Some(Conversion {
-        stored: &super::KIND,
-        from_stored,
-        to_stored,
-        fields: &[],
-    }),
+    conversion: Some(Conversion { stored: &super::KIND, from_stored, to_stored, fields: &[] }),
     ..BuiltIn::new::<HorizontalPodAutoscaler>()
 });
 
@@ -33,13 +28,7 @@ const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
 const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
 
 /// The field name of each metric source.
-const SOURCES: [&str; 5] = [
-    "object",
-    "pods",
-    "resource",
-    "containerResource",
-    "external",
-];
+const SOURCES: [&str; 5] = ["object", "pods", "resource", "containerResource", "external"];
 
 fn default(object: &mut Value) {
     default_if_null(ensure_object(object_mut(object), "spec"), "minReplicas", 1);
@@ -49,12 +38,8 @@ fn from_stored(object: &mut Value) {
     drop_annotations(object);
     let mut preserved: Vec<(&str, Value)> = Vec::new();
     let spec = ensure_object(object_mut(object), "spec");
-    let metrics = spec
-        .remove("metrics")
-        .unwrap_or_default()
-        .as_array()
-        .cloned()
-        .unwrap_or_default();
+    let metrics =
+        spec.remove("metrics").unwrap_or_default().as_array().cloned().unwrap_or_default();
     let cpu = metrics.iter().find(|metric| is_cpu(metric));
     if let Some(percent) = cpu.and_then(|metric| utilization(metric, "target")) {
         spec.insert("targetCPUUtilizationPercentage".to_owned(), percent);
@@ -68,10 +53,7 @@ fn from_stored(object: &mut Value) {
     if !others.is_empty() {
         preserved.push((METRICS, others.into()));
     }
-    if let Some(behavior) = spec
-        .remove("behavior")
-        .filter(|behavior| !behavior.is_null())
-    {
+    if let Some(behavior) = spec.remove("behavior").filter(|behavior| !behavior.is_null()) {
         preserved.push((BEHAVIOR, rename_keys(&behavior, capitalized)));
     }
     if let Some(status) = object.get_mut("status").and_then(Value::as_object_mut) {
@@ -90,10 +72,8 @@ fn from_stored(object: &mut Value) {
             status.insert("currentCPUUtilizationPercentage".to_owned(), percent);
         }
         // Keep the annotation even if CPU utilization is the only metric: v1 has no field for the raw value.
-        let current: Vec<Value> = current
-            .iter()
-            .map(|metric| metric_to_v1(metric, "current"))
-            .collect();
+        let current: Vec<Value> =
+            current.iter().map(|metric| metric_to_v1(metric, "current")).collect();
         if !current.is_empty() {
             preserved.push((CURRENT_METRICS, current.into()));
         }
@@ -116,17 +96,14 @@ fn to_stored(object: &mut Value) {
     let preserved = |name: &str| -> Value {
         let annotations = object.pointer("/metadata/annotations");
         let text = annotations.and_then(|annotations| annotations.get(name)?.as_str());
-        text.and_then(|text| serde_json::from_str(text).ok())
-            .unwrap_or_default()
+        text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
     };
     let (metrics, behavior) = (preserved(METRICS), preserved(BEHAVIOR));
     let (current, conditions) = (preserved(CURRENT_METRICS), preserved(CONDITIONS));
     drop_annotations(object);
     let spec = ensure_object(object_mut(object), "spec");
-    let mut v2_metrics: Vec<Value> = list(&metrics, "")
-        .iter()
-        .map(|metric| metric_to_v2(metric, "target"))
-        .collect();
+    let mut v2_metrics: Vec<Value> =
+        list(&metrics, "").iter().map(|metric| metric_to_v2(metric, "target")).collect();
     if let Some(percent) = spec.remove("targetCPUUtilizationPercentage") {
         let mut cpu = default_metric();
         cpu["resource"]["target"]["averageUtilization"] = percent;
@@ -161,10 +138,7 @@ fn to_stored(object: &mut Value) {
 
 fn drop_annotations(object: &mut Value) {
     let metadata = metadata_mut(object);
-    let Some(annotations) = metadata
-        .get_mut("annotations")
-        .and_then(Value::as_object_mut)
-    else {
+    let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut) else {
         return;
     };
     for name in [METRICS, CURRENT_METRICS, BEHAVIOR, CONDITIONS] {
@@ -214,11 +188,7 @@ fn metric_to_v1(metric: &Value, part: &str) -> Value {
         }
         if let Some(id) = fields.get("metric") {
             set("metricName".to_owned(), &id["name"]);
-            let selector = if *source == "external" {
-                "metricSelector"
-            } else {
-                "selector"
-            };
+            let selector = if *source == "external" { "metricSelector" } else { "selector" };
             set(selector.to_owned(), &id["selector"]);
         }
         match *source {
@@ -233,11 +203,7 @@ fn metric_to_v1(metric: &Value, part: &str) -> Value {
                 set(format!("{part}AverageValue"), average);
             }
             _ => {
-                let average = if is_status {
-                    &or_zero(average)
-                } else {
-                    average
-                };
+                let average = if is_status { &or_zero(average) } else { average };
                 set(format!("{part}AverageValue"), average);
                 let percent = &values["averageUtilization"];
                 set(format!("{part}AverageUtilization"), percent);
@@ -274,10 +240,7 @@ fn metric_to_v2(metric: &Value, part: &str) -> Value {
         let percent = format!("{part}AverageUtilization");
         for (field, item) in [
             ("value", get(&value)),
-            (
-                "averageValue",
-                get(&average).or_else(|| get("averageValue")),
-            ),
+            ("averageValue", get(&average).or_else(|| get("averageValue"))),
             ("averageUtilization", get(&percent)),
         ] {
             if let Some(item) = item {
@@ -422,10 +385,7 @@ mod tests {
             }})
         );
         let behavior = annotations[BEHAVIOR].as_str().unwrap();
-        assert!(
-            behavior.contains("\"StabilizationWindowSeconds\":30"),
-            "{behavior}"
-        );
+        assert!(behavior.contains("\"StabilizationWindowSeconds\":30"), "{behavior}");
         assert_eq!(KIND.row(&object, 0), super::super::KIND.row(&stored(), 0));
         KIND.to_stored(&mut object);
         let mut expected = stored();
@@ -435,10 +395,9 @@ mod tests {
 
     #[test]
     fn v1_cpu_target_converts_or_defaults() {
-        for (fields, percent) in [
-            (json!({"targetCPUUtilizationPercentage": 50}), 50),
-            (json!({}), 80),
-        ] {
+        for (fields, percent) in
+            [(json!({"targetCPUUtilizationPercentage": 50}), 50), (json!({}), 80)]
+        {
             let mut object =
                 json!({"metadata": {"annotations": {METRICS: "no json"}}, "spec": fields});
             KIND.default(&mut object);
@@ -446,10 +405,7 @@ mod tests {
             let target = &object["spec"]["metrics"][0]["resource"]["target"];
             assert_eq!(target["averageUtilization"], percent);
             assert_eq!(object["metadata"], json!({}));
-            assert_eq!(
-                object["status"],
-                json!({"currentMetrics": null, "desiredReplicas": 0})
-            );
+            assert_eq!(object["status"], json!({"currentMetrics": null, "desiredReplicas": 0}));
         }
     }
 }

@@ -13,13 +13,7 @@ use serde_json::Value;
 
 use crate::validation::{SPEC, decode_new};
 
-const METRIC_SOURCES: &[&str] = &[
-    "ContainerResource",
-    "External",
-    "Object",
-    "Pods",
-    "Resource",
-];
+const METRIC_SOURCES: &[&str] = &["ContainerResource", "External", "Object", "Pods", "Resource"];
 const MAX_STABILIZATION_SECONDS: i32 = 3600;
 const MAX_PERIOD_SECONDS: i32 = 1800;
 
@@ -52,12 +46,7 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         || old_target("apiVersion") != Some(target.api_version.or_empty())
     {
         let needs_group = target.kind != "ReplicationController";
-        validate_group_version(
-            &mut errors,
-            target_path.child("apiVersion"),
-            target,
-            needs_group,
-        );
+        validate_group_version(&mut errors, target_path.child("apiVersion"), target, needs_group);
     }
     for (path, metric) in SPEC.child("metrics").items(spec.metrics.or_empty()) {
         validate_metric_spec(&mut errors, &path, metric);
@@ -70,10 +59,8 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
     if let Some(behavior) = &spec.behavior {
         let path = SPEC.child("behavior");
-        for (field, rules) in [
-            ("scaleUp", &behavior.scale_up),
-            ("scaleDown", &behavior.scale_down),
-        ] {
+        for (field, rules) in [("scaleUp", &behavior.scale_up), ("scaleDown", &behavior.scale_down)]
+        {
             if let Some(rules) = rules {
                 validate_scaling_rules(&mut errors, &path.child(field), rules);
             }
@@ -139,11 +126,7 @@ fn validate_metric_spec(errors: &mut Errors, path: &Path<'_>, metric: &MetricSpe
         ("External", "external", metric.external.is_some()),
         ("Pods", "pods", metric.pods.is_some()),
         ("Resource", "resource", metric.resource.is_some()),
-        (
-            "ContainerResource",
-            "containerResource",
-            metric.container_resource.is_some(),
-        ),
+        ("ContainerResource", "containerResource", metric.container_resource.is_some()),
     ];
     // Only the first source is validated, since a second one is an error anyway.
     if let Some((_, first, _)) = present.iter().find(|(_, _, is_present)| *is_present) {
@@ -168,11 +151,7 @@ fn validate_metric_spec(errors: &mut Errors, path: &Path<'_>, metric: &MetricSpe
 fn validate_source(errors: &mut Errors, path: &Path<'_>, metric: &MetricSpec) {
     let target_path = path.child("target");
     if let Some(source) = &metric.object {
-        validate_reference(
-            errors,
-            &path.child("describedObject"),
-            &source.described_object,
-        );
+        validate_reference(errors, &path.child("describedObject"), &source.described_object);
         validate_group_version(
             errors,
             path.child("describedObject").child("apiVersion"),
@@ -232,10 +211,7 @@ fn validate_resource(
     }
     let target_path = path.child("target");
     validate_target(errors, &target_path, metric_target);
-    match (
-        metric_target.average_utilization,
-        &metric_target.average_value,
-    ) {
+    match (metric_target.average_utilization, &metric_target.average_value) {
         (None, None) => {
             let detail = "must set either a target raw value or a target utilization";
             errors.required(target_path.child("averageUtilization"), detail);
@@ -249,12 +225,7 @@ fn validate_resource(
 }
 
 fn validate_identifier(errors: &mut Errors, path: &Path<'_>, metric: &MetricIdentifier) {
-    validate_segment(
-        errors,
-        path.child("name"),
-        &metric.name,
-        "must specify a metric name",
-    );
+    validate_segment(errors, path.child("name"), &metric.name, "must specify a metric name");
 }
 
 fn validate_target(errors: &mut Errors, path: &Path<'_>, target: &MetricTarget) {
@@ -266,10 +237,7 @@ fn validate_target(errors: &mut Errors, path: &Path<'_>, target: &MetricTarget) 
         let detail = "must be either Utilization, Value, or AverageValue";
         errors.invalid(path.child("type"), kind, detail);
     }
-    for (field, amount) in [
-        ("value", &target.value),
-        ("averageValue", &target.average_value),
-    ] {
+    for (field, amount) in [("value", &target.value), ("averageValue", &target.average_value)] {
         let Some(amount) = amount else { continue };
         if parse(amount).is_some_and(|value| value.sign() < 1) {
             errors.invalid(path.child(field), amount.0.as_str(), "must be positive");

@@ -160,10 +160,7 @@ fn validate_success_policy(
         errors.nonnegative(count_path, count);
         for (max, source) in [
             (Some(completions), "specified completions"),
-            (
-                index_count,
-                "indexes in the specified succeededIndexes field",
-            ),
+            (index_count, "indexes in the specified succeededIndexes field"),
         ] {
             if let Some(max) = max.filter(|max| count > *max) {
                 let detail =

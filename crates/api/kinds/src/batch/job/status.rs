@@ -51,10 +51,8 @@ fn validate_uncounted(errors: &mut Errors, status: &JobStatus) {
     };
     let mut seen = BTreeSet::new();
     for (field, uids) in [("succeeded", &pods.succeeded), ("failed", &pods.failed)] {
-        for (path, uid) in STATUS
-            .child("uncountedTerminatedPods")
-            .child(field)
-            .items(uids.or_empty())
+        for (path, uid) in
+            STATUS.child("uncountedTerminatedPods").child(field).items(uids.or_empty())
         {
             if uid.is_empty() {
                 errors.invalid(path, "", "must not be empty");
@@ -77,11 +75,7 @@ fn validate_counts(errors: &mut Errors, status: &JobStatus, old: &JobStatus, is_
     }
     for (field, new, old) in [
         ("failed", status.failed, old.failed),
-        (
-            "succeeded",
-            status.succeeded,
-            old.succeeded.filter(|_| !is_elastic),
-        ),
+        ("succeeded", status.succeeded, old.succeeded.filter(|_| !is_elastic)),
     ] {
         let new = new.unwrap_or_default();
         if old.is_some_and(|old| new < old) {
@@ -106,10 +100,7 @@ fn validate_conditions(errors: &mut Errors, status: &JobStatus, old: &JobStatus)
             }
         }
     }
-    for (kind, prerequisite) in [
-        ("Failed", "FailureTarget"),
-        ("Complete", "SuccessCriteriaMet"),
-    ] {
+    for (kind, prerequisite) in [("Failed", "FailureTarget"), ("Complete", "SuccessCriteriaMet")] {
         if is_true(status, kind) && !is_true(status, prerequisite) {
             let detail = format!(
                 "cannot set {kind}=True condition without the {prerequisite}=true condition"
@@ -148,10 +139,7 @@ fn validate_conditions(errors: &mut Errors, status: &JobStatus, old: &JobStatus)
 }
 
 fn validate_finished(errors: &mut Errors, status: &JobStatus) {
-    for (field, count) in [
-        ("active", status.active),
-        ("terminating", status.terminating),
-    ] {
+    for (field, count) in [("active", status.active), ("terminating", status.terminating)] {
         if let Some(count @ 1..) = count {
             let detail = format!("{field}>0 is invalid for finished job");
             errors.invalid(STATUS.child(field), count, detail);
@@ -185,10 +173,9 @@ fn validate_indexes(errors: &mut Errors, spec: &JobSpec, status: &JobStatus) {
     let Some(completions) = spec.completions else {
         return;
     };
-    for (field, text) in [
-        ("completedIndexes", completed),
-        ("failedIndexes", failed.unwrap_or_default()),
-    ] {
+    for (field, text) in
+        [("completedIndexes", completed), ("failedIndexes", failed.unwrap_or_default())]
+    {
         if let Err(error) = parse_indexes(text, completions) {
             let detail = format!("error parsing {field}: {error}");
             errors.invalid(STATUS.child(field), text, detail);
@@ -219,14 +206,10 @@ pub fn parse_indexes(text: &str, completions: i32) -> Result<i32, String> {
         }
         let (from, to) = (number(from)?, number(to)?);
         if let Some(last) = last.filter(|last| *last >= from) {
-            return Err(format!(
-                "non-increasing order, previous: {last}, current: {from}"
-            ));
+            return Err(format!("non-increasing order, previous: {last}, current: {from}"));
         }
         if from > to || (from == to && interval.contains('-')) {
-            return Err(format!(
-                "non-increasing order, previous: {from}, current: {to}"
-            ));
+            return Err(format!("non-increasing order, previous: {from}, current: {to}"));
         }
         total += to - from + 1;
         last = Some(to);
@@ -246,11 +229,7 @@ mod tests {
         assert_eq!(parse_indexes("0,2-4,7", 8), Ok(5));
         assert_eq!(parse_indexes("", 8), Ok(0));
         assert_eq!(parse_indexes("8", 8).unwrap_err(), "too large index: \"8\"");
-        assert!(
-            parse_indexes("3,1", 8)
-                .unwrap_err()
-                .starts_with("non-increasing order")
-        );
+        assert!(parse_indexes("3,1", 8).unwrap_err().starts_with("non-increasing order"));
     }
 
     #[test]

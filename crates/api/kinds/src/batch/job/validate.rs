@@ -62,19 +62,12 @@ fn validate_generated_selector(errors: &mut Errors, spec: &JobSpec, meta: Meta<'
         errors.required(Path::root("metadata.uid"), "");
     }
     let expected = BTreeMap::from([
-        (
-            LEGACY_CONTROLLER_UID_LABEL.to_owned(),
-            meta.uid().to_owned(),
-        ),
+        (LEGACY_CONTROLLER_UID_LABEL.to_owned(), meta.uid().to_owned()),
         (LEGACY_JOB_NAME_LABEL.to_owned(), meta.name().to_owned()),
         (CONTROLLER_UID_LABEL.to_owned(), meta.uid().to_owned()),
         (JOB_NAME_LABEL.to_owned(), meta.name().to_owned()),
     ]);
-    let labels = spec
-        .template
-        .metadata
-        .as_ref()
-        .and_then(|metadata| metadata.labels.as_ref());
+    let labels = spec.template.metadata.as_ref().and_then(|metadata| metadata.labels.as_ref());
     let path = SPEC.child("template.metadata.labels");
     for (label, value) in &expected {
         let detail = format!("must be '{value}'");
@@ -118,19 +111,11 @@ pub fn validate_template_spec(errors: &mut Errors, path: &Path<'_>, spec: &JobSp
 fn validate_common_fields(errors: &mut Errors, path: &Path<'_>, spec: &JobSpec) {
     errors.nonnegative_if_set(path.child("parallelism"), spec.parallelism);
     errors.nonnegative_if_set(path.child("completions"), spec.completions);
-    errors.nonnegative_if_set(
-        path.child("activeDeadlineSeconds"),
-        spec.active_deadline_seconds,
-    );
+    errors.nonnegative_if_set(path.child("activeDeadlineSeconds"), spec.active_deadline_seconds);
     errors.nonnegative_if_set(path.child("backoffLimit"), spec.backoff_limit);
-    errors.nonnegative_if_set(
-        path.child("ttlSecondsAfterFinished"),
-        spec.ttl_seconds_after_finished,
-    );
-    errors.nonnegative_if_set(
-        path.child("backoffLimitPerIndex"),
-        spec.backoff_limit_per_index,
-    );
+    errors
+        .nonnegative_if_set(path.child("ttlSecondsAfterFinished"), spec.ttl_seconds_after_finished);
+    errors.nonnegative_if_set(path.child("backoffLimitPerIndex"), spec.backoff_limit_per_index);
     errors.nonnegative_if_set(path.child("maxFailedIndexes"), spec.max_failed_indexes);
     if spec.max_failed_indexes.is_some() && spec.backoff_limit_per_index.is_none() {
         let detail = "when maxFailedIndexes is specified";
@@ -197,10 +182,9 @@ fn validate_indexed(errors: &mut Errors, path: &Path<'_>, spec: &JobSpec) {
             format!("must be specified when completions is above {COMPLETIONS_SOFT_LIMIT}");
         errors.required(failed_path, detail);
     }
-    for (field, value) in [
-        ("parallelism", spec.parallelism),
-        ("maxFailedIndexes", spec.max_failed_indexes),
-    ] {
+    for (field, value) in
+        [("parallelism", spec.parallelism), ("maxFailedIndexes", spec.max_failed_indexes)]
+    {
         if let Some(n) = value.filter(|n| *n > HIGH_COMPLETIONS_LIMIT) {
             let detail = format!(
                 "must be less than or equal to {HIGH_COMPLETIONS_LIMIT} when completions are above \
@@ -239,13 +223,9 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value, spec: &JobSpec
     }
     validate_immutable_in_spec(errors, new, old, "selector");
     validate_template_unchanged(errors, new, old);
-    for field in [
-        "completionMode",
-        "podFailurePolicy",
-        "backoffLimitPerIndex",
-        "managedBy",
-        "successPolicy",
-    ] {
+    for field in
+        ["completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy"]
+    {
         validate_immutable_in_spec(errors, new, old, field);
     }
 }
@@ -268,10 +248,7 @@ fn validate_template_unchanged(errors: &mut Errors, new: &Value, old: &Value) {
         }
         placement::copy_node_affinity(&mut old_template["spec"], &new_template["spec"]);
         for field in ["containers", "initContainers"] {
-            let old = old_template["spec"][field]
-                .as_array_mut()
-                .into_iter()
-                .flatten();
+            let old = old_template["spec"][field].as_array_mut().into_iter().flatten();
             for (old, new) in old.zip(list(&new_template["spec"][field], "")) {
                 old["resources"] = new["resources"].clone();
             }
@@ -336,10 +313,7 @@ mod tests {
         let mut started = old.clone();
         started["spec"]["suspend"] = json!(false);
         let errors = errors_for(&new, Some(&started));
-        assert!(
-            errors[0].starts_with("spec.template: Invalid value: "),
-            "{errors:?}"
-        );
+        assert!(errors[0].starts_with("spec.template: Invalid value: "), "{errors:?}");
         assert!(errors[0].ends_with(": field is immutable"));
     }
 }

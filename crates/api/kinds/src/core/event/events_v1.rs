@@ -41,10 +41,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
             ("regarding.name", "involvedObject.name"),
             ("regarding.uid", "involvedObject.uid"),
             ("regarding.apiVersion", "involvedObject.apiVersion"),
-            (
-                "regarding.resourceVersion",
-                "involvedObject.resourceVersion",
-            ),
+            ("regarding.resourceVersion", "involvedObject.resourceVersion"),
             ("regarding.fieldPath", "involvedObject.fieldPath"),
             ("reportingController", "reportingComponent"),
         ],
@@ -98,9 +95,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 }
 
 fn validate_create(errors: &mut Errors, new: &Value) {
-    errors
-        .0
-        .extend(meta::validate(new, true, names::name_is_dns_subdomain));
+    errors.0.extend(meta::validate(new, true, names::name_is_dns_subdomain));
     validate_series(errors, new);
     if text(new, "/eventTime").is_empty() {
         errors.required(Path::root("eventTime"), "");
@@ -144,23 +139,12 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
         "action",
         "related",
     ] {
-        validate_immutable(
-            errors,
-            Path::root(field),
-            &part(new, field),
-            &part(old, field),
-        );
+        validate_immutable(errors, Path::root(field), &part(new, field), &part(old, field));
     }
-    for (field, stored) in [
-        ("reportingController", "reportingComponent"),
-        ("reportingInstance", "reportingInstance"),
-    ] {
-        validate_immutable(
-            errors,
-            Path::root(field),
-            &part(new, stored),
-            &part(old, stored),
-        );
+    for (field, stored) in
+        [("reportingController", "reportingComponent"), ("reportingInstance", "reportingInstance")]
+    {
+        validate_immutable(errors, Path::root(field), &part(new, stored), &part(old, stored));
     }
 }
 

@@ -43,9 +43,8 @@ const CSI_SECRETS: &[&str] = &[
 
 /// Extracts the volume source fields from a spec.
 pub fn source_of(spec: &Value) -> Value {
-    let fields = SOURCES
-        .iter()
-        .filter_map(|field| Some(((*field).to_owned(), spec.get(field)?.clone())));
+    let fields =
+        SOURCES.iter().filter_map(|field| Some(((*field).to_owned(), spec.get(field)?.clone())));
     Value::Object(fields.collect())
 }
 
@@ -85,11 +84,7 @@ fn validate_source(errors: &mut Errors, spec: &Path<'_>, field: &str, source: &V
             sources::require_in_secret_ref(errors, field_path, source, "name");
             let portal = text(source, "/targetPortal");
             if source["initiatorName"].is_string() && sources::is_long_interface(name, portal) {
-                errors.invalid(
-                    field_path.child("targetportal"),
-                    portal,
-                    sources::LONG_INTERFACE,
-                );
+                errors.invalid(field_path.child("targetportal"), portal, sources::LONG_INTERFACE);
             }
         }
         "glusterfs" => {
@@ -113,16 +108,9 @@ fn validate_csi(errors: &mut Errors, path: &Path<'_>, source: &Value) {
     if text(source, "/volumeHandle").is_empty() {
         errors.required(path.child("volumeHandle"), "");
     }
-    for field in CSI_SECRETS
-        .iter()
-        .filter(|field| source[**field].is_object())
-    {
+    for field in CSI_SECRETS.iter().filter(|field| source[**field].is_object()) {
         let (path, secret) = (path.child(field), &source[*field]);
-        errors.check_required(
-            path.child("name"),
-            text(secret, "/name"),
-            names::dns1123_subdomain,
-        );
+        errors.check_required(path.child("name"), text(secret, "/name"), names::dns1123_subdomain);
         errors.check_required(
             path.child("namespace"),
             text(secret, "/namespace"),

@@ -78,11 +78,7 @@ pub fn validate_inline(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     validate_access_modes(errors, path.child("accessModes"), &modes);
     for (field, only, rule) in [
         ("persistentVolumeReclaimPolicy", "Retain", "may only be"),
-        (
-            "volumeMode",
-            "Filesystem",
-            "may not specify volumeMode other than",
-        ),
+        ("volumeMode", "Filesystem", "may not specify volumeMode other than"),
     ] {
         if spec[field].as_str().is_some_and(|value| value != only) {
             errors.forbidden(path.child(field), format!("{rule} {only} {CONTEXT}"));
@@ -115,11 +111,7 @@ fn validate_capacity(errors: &mut Errors, spec: &PersistentVolumeSpec) {
 
 fn validate_classes(errors: &mut Errors, spec: &PersistentVolumeSpec) {
     let class = spec.storage_class_name.or_empty();
-    errors.check_if_set(
-        SPEC.child("storageClassName"),
-        class,
-        names::dns1123_subdomain,
-    );
+    errors.check_if_set(SPEC.child("storageClassName"), class, names::dns1123_subdomain);
     let Some(class) = &spec.volume_attributes_class_name else {
         return;
     };
@@ -166,16 +158,13 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
 /// Replaces deprecated labels with their successors, a change that an update may make to the node affinity.
 fn with_current_labels(affinity: &Value) -> Value {
     match affinity {
-        Value::Object(fields) => fields
-            .iter()
-            .map(|(name, value)| (name.as_str(), with_current_labels(value)))
-            .collect(),
+        Value::Object(fields) => {
+            fields.iter().map(|(name, value)| (name.as_str(), with_current_labels(value))).collect()
+        }
         Value::Array(items) => items.iter().map(with_current_labels).collect(),
         Value::String(label) => {
             let successor = deprecated_labels::successor(label);
-            successor
-                .map_or(label.as_str(), |(_, successor)| successor)
-                .into()
+            successor.map_or(label.as_str(), |(_, successor)| successor).into()
         }
         other => other.clone(),
     }
@@ -274,10 +263,8 @@ mod tests {
         new["spec"]["persistentVolumeReclaimPolicy"] = json!("Recycle");
         assert_eq!(
             errors_for(&new, None),
-            [
-                "spec.persistentVolumeReclaimPolicy: Forbidden: may not be 'recycle' for a hostPath \
-                 mount of '/'"
-            ]
+            ["spec.persistentVolumeReclaimPolicy: Forbidden: may not be 'recycle' for a hostPath \
+                 mount of '/'"]
         );
     }
 }

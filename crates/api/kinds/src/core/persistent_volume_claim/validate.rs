@@ -14,12 +14,8 @@ use serde_json::Value;
 use super::CLASS_ANNOTATION;
 use crate::validation::{SPEC, decode_new, deep_equal, validate_immutable};
 
-const ACCESS_MODES: &[&str] = &[
-    "ReadOnlyMany",
-    "ReadWriteMany",
-    "ReadWriteOnce",
-    "ReadWriteOncePod",
-];
+const ACCESS_MODES: &[&str] =
+    &["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 pub const VOLUME_MODES: &[&str] = &["Block", "Filesystem"];
 
 const RESIZE_STATES: &[&str] = &[
@@ -66,20 +62,12 @@ pub fn validate_spec(errors: &mut Errors, path: &Path<'_>, spec: &PersistentVolu
         }
     }
     let class = spec.storage_class_name.or_empty();
-    errors.check_if_set(
-        path.child("storageClassName"),
-        class,
-        names::dns1123_subdomain,
-    );
+    errors.check_if_set(path.child("storageClassName"), class, names::dns1123_subdomain);
     let mode = spec.volume_mode.as_deref();
     errors.one_of_if_set(path.child("volumeMode"), mode, VOLUME_MODES);
     validate_sources(errors, path, spec);
     let class = spec.volume_attributes_class_name.or_empty();
-    errors.check_if_set(
-        path.child("volumeAttributesClassName"),
-        class,
-        names::dns1123_subdomain,
-    );
+    errors.check_if_set(path.child("volumeAttributesClassName"), class, names::dns1123_subdomain);
 }
 
 /// Access modes must be supported, and `ReadWriteOncePod` excludes all others.
@@ -87,13 +75,8 @@ pub fn validate_access_modes(errors: &mut Errors, path: Path<'_>, modes: &[Strin
     for mode in modes {
         errors.one_of_if_set(path, Some(mode), ACCESS_MODES);
     }
-    let exclusive_count = modes
-        .iter()
-        .filter(|mode| *mode == "ReadWriteOncePod")
-        .count();
-    let supported = modes
-        .iter()
-        .filter(|mode| ACCESS_MODES.contains(&mode.as_str()));
+    let exclusive_count = modes.iter().filter(|mode| *mode == "ReadWriteOncePod").count();
+    let supported = modes.iter().filter(|mode| ACCESS_MODES.contains(&mode.as_str()));
     if exclusive_count > 0 && exclusive_count < supported.count() {
         let detail = "may not use ReadWriteOncePod with other access modes";
         errors.forbidden(path, detail);
@@ -240,9 +223,7 @@ pub fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
             if field == "allocatedResources" && !validate_resource_key(&mut errors, path, name) {
                 continue;
             }
-            let value = amount
-                .as_str()
-                .and_then(|text| text.parse::<Quantity>().ok());
+            let value = amount.as_str().and_then(|text| text.parse::<Quantity>().ok());
             if value.is_some_and(|value| value.sign() < 0) {
                 let detail = "must be a valid resource quantity";
                 errors.invalid(path.key(name), amount.clone(), detail);
@@ -250,10 +231,8 @@ pub fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
         }
     }
     let path = status.child("allocatedResourceStatuses");
-    for (name, state) in new["status"]["allocatedResourceStatuses"]
-        .as_object()
-        .into_iter()
-        .flatten()
+    for (name, state) in
+        new["status"]["allocatedResourceStatuses"].as_object().into_iter().flatten()
     {
         validate_resource_key(&mut errors, path, name);
         if !RESIZE_STATES.iter().any(|known| state == known) {
@@ -344,20 +323,16 @@ mod tests {
         new["spec"]["resources"]["requests"]["storage"] = json!("1Gi");
         assert_eq!(
             errors_for(&new, Some(&bound)),
-            [
-                "spec.resources.requests.storage: Forbidden: field can not be less than \
-                 status.capacity"
-            ]
+            ["spec.resources.requests.storage: Forbidden: field can not be less than \
+                 status.capacity"]
         );
         let mut new = bound.clone();
         new["spec"]["volumeName"] = json!("pv2");
         assert_eq!(
             errors_for(&new, Some(&bound)),
-            [
-                "spec: Forbidden: spec is immutable after creation except resources.requests and \
+            ["spec: Forbidden: spec is immutable after creation except resources.requests and \
                  volumeAttributesClassName for bound claims\n  - volumeName: \"pv1\"\n  + \
-                 volumeName: \"pv2\"\n"
-            ]
+                 volumeName: \"pv2\"\n"]
         );
         let mut new = old.clone();
         new["spec"]["resources"]["requests"]["storage"] = json!("3Gi");

@@ -102,13 +102,10 @@ fn add_default_toleration(spec: &mut Fields, taint: &str) {
     let Some(tolerations) = tolerations.as_array_mut() else {
         return;
     };
-    let covered = tolerations
-        .iter()
-        .filter_map(Value::as_object)
-        .any(|toleration| {
-            let key_covers = is_unset(toleration, "key") || toleration["key"] == taint;
-            key_covers && (is_unset(toleration, "effect") || toleration["effect"] == "NoExecute")
-        });
+    let covered = tolerations.iter().filter_map(Value::as_object).any(|toleration| {
+        let key_covers = is_unset(toleration, "key") || toleration["key"] == taint;
+        key_covers && (is_unset(toleration, "effect") || toleration["effect"] == "NoExecute")
+    });
     if !covered {
         tolerations.push(json!({
             "key": taint,
@@ -156,27 +153,17 @@ mod tests {
     fn pods_get_the_priority_of_their_class() {
         for (spec, expected) in [
             (json!({}), json!(["usual", 5, DEFAULT_PREEMPTION_POLICY])),
-            (
-                json!({"priorityClassName": "high"}),
-                json!(["high", 1000, "Never"]),
-            ),
+            (json!({"priorityClassName": "high"}), json!(["high", 1000, "Never"])),
             (
                 json!({"priorityClassName": "system-node-critical", "priority": 2_000_001_000}),
-                json!([
-                    "system-node-critical",
-                    2_000_001_000,
-                    DEFAULT_PREEMPTION_POLICY
-                ]),
+                json!(["system-node-critical", 2_000_001_000, DEFAULT_PREEMPTION_POLICY]),
             ),
         ] {
             let mut pod = json!({"spec": spec});
             admit_priority(&mut pod, None, &classes().admission()).unwrap();
             let spec = &pod["spec"];
-            let actual = json!([
-                spec["priorityClassName"],
-                spec["priority"],
-                spec["preemptionPolicy"]
-            ]);
+            let actual =
+                json!([spec["priorityClassName"], spec["priority"], spec["preemptionPolicy"]]);
             assert_eq!(actual, expected);
         }
         let mut pod = json!({"spec": {}});

@@ -114,12 +114,11 @@ fn has_pod_level_resources(spec: &PodSpec) -> bool {
 
 /// A node that supports resizing reports the resources of running containers.
 fn node_supports_resize(status: &PodStatus) -> bool {
-    let running = status.container_statuses.or_empty().iter().find(|status| {
-        status
-            .state
-            .as_ref()
-            .is_some_and(|state| state.running.is_some())
-    });
+    let running = status
+        .container_statuses
+        .or_empty()
+        .iter()
+        .find(|status| status.state.as_ref().is_some_and(|state| state.running.is_some()));
     running.is_none_or(|status| status.resources.is_some())
 }
 
@@ -149,15 +148,9 @@ fn validate_same_containers(errors: &mut Errors, new: &Value, old: &Value) -> bo
 }
 
 fn validate_no_resources_removed(errors: &mut Errors, new: &PodSpec, old: &PodSpec) {
-    let init = new
-        .init_containers
-        .or_empty()
-        .iter()
-        .zip(old.init_containers.or_empty());
+    let init = new.init_containers.or_empty().iter().zip(old.init_containers.or_empty());
     let regular = new.containers.iter().zip(&old.containers);
-    let init = init
-        .enumerate()
-        .map(|(i, pair)| ("initContainers", i, pair));
+    let init = init.enumerate().map(|(i, pair)| ("initContainers", i, pair));
     let regular = regular.enumerate().map(|(i, pair)| ("containers", i, pair));
     for (name, i, (new, old)) in init.chain(regular) {
         let empty = Default::default();

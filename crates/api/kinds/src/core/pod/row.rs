@@ -42,11 +42,7 @@ pub fn cells(object: &Value, now_unix_ms: u64) -> Vec<Value> {
     }
     let restarts = match summary.last_restart_unix_ms {
         Some(then) if summary.restart_count != 0 => {
-            format!(
-                "{} ({} ago)",
-                summary.restart_count,
-                time::human_since(then, now_unix_ms)
-            )
+            format!("{} ({} ago)", summary.restart_count, time::human_since(then, now_unix_ms))
         }
         _ => summary.restart_count.to_string(),
     };
@@ -66,10 +62,7 @@ fn readiness_gates(status: &PodStatus, gates: &[PodReadinessGate]) -> Value {
     if gates.is_empty() {
         return "<none>".into();
     }
-    let satisfied = gates
-        .iter()
-        .filter(|gate| is_true(status, &gate.condition_type))
-        .count();
+    let satisfied = gates.iter().filter(|gate| is_true(status, &gate.condition_type)).count();
     format!("{satisfied}/{}", gates.len()).into()
 }
 
@@ -87,10 +80,7 @@ fn summarize(status: &PodStatus, init: &[Container]) -> Summary {
         "" => status.phase.or_empty(),
         reason => reason,
     };
-    let mut summary = Summary {
-        reason: reason.to_owned(),
-        ..Summary::default()
-    };
+    let mut summary = Summary { reason: reason.to_owned(), ..Summary::default() };
     let gated = |condition: &PodCondition| {
         condition.type_ == "PodScheduled" && condition.reason.or_empty() == "SchedulingGated"
     };
@@ -180,10 +170,7 @@ fn termination_reason(state: &ContainerState) -> String {
     let Some(terminated) = &state.terminated else {
         return String::new();
     };
-    match (
-        terminated.reason.or_empty(),
-        terminated.signal.unwrap_or_default(),
-    ) {
+    match (terminated.reason.or_empty(), terminated.signal.unwrap_or_default()) {
         ("", 0) => format!("ExitCode:{}", terminated.exit_code),
         ("", signal) => format!("Signal:{signal}"),
         (reason, _) => reason.to_owned(),
@@ -192,10 +179,7 @@ fn termination_reason(state: &ContainerState) -> String {
 
 fn count_restarts(summary: &mut Summary, container: &ContainerStatus) {
     summary.restart_count += container.restart_count;
-    let terminated = container
-        .last_state
-        .as_ref()
-        .and_then(|state| state.terminated.as_ref());
+    let terminated = container.last_state.as_ref().and_then(|state| state.terminated.as_ref());
     let then = terminated.and_then(|terminated| terminated.finished_at.as_ref().map(time::unix_ms));
     summary.last_restart_unix_ms = summary.last_restart_unix_ms.max(then);
 }

@@ -49,9 +49,7 @@ fn decode_or_deny<T: DeserializeOwned + Default>(
 }
 
 fn apply_overhead(spec: &mut Fields, class: Option<&RuntimeClass>) -> Result<(), Denied> {
-    let specified = spec
-        .get("overhead")
-        .filter(|specified| !specified.is_null());
+    let specified = spec.get("overhead").filter(|specified| !specified.is_null());
     let fixed = class.and_then(|class| class.overhead.as_ref());
     // As upstream, an empty overhead takes that of the class, but is refused if there is none.
     let is_empty = |specified: &Value| specified.as_object().is_some_and(Fields::is_empty);
@@ -102,9 +100,8 @@ fn merged(first: Vec<Toleration>, second: Vec<Toleration>) -> Vec<Toleration> {
     for (idx, toleration) in all.iter().enumerate() {
         let is_covered = merged.iter().any(|other| covers(other, toleration));
         // Of equal tolerations, the first is kept.
-        let is_covered_later = all[idx + 1..]
-            .iter()
-            .any(|other| other != toleration && covers(other, toleration));
+        let is_covered_later =
+            all[idx + 1..].iter().any(|other| other != toleration && covers(other, toleration));
         if !is_covered && !is_covered_later {
             merged.push(toleration.clone());
         }
@@ -126,9 +123,7 @@ fn covers(wide: &Toleration, narrow: &Toleration) -> bool {
     }
     if effect == "NoExecute"
         && let Some(seconds) = wide.toleration_seconds
-        && narrow
-            .toleration_seconds
-            .is_none_or(|narrow| narrow > seconds)
+        && narrow.toleration_seconds.is_none_or(|narrow| narrow > seconds)
     {
         return false;
     }

@@ -39,10 +39,7 @@ pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
 }
 
 fn validate_conditions(errors: &mut Errors, status: &PodStatus) {
-    for (path, condition) in STATUS
-        .child("conditions")
-        .items(status.conditions.or_empty())
-    {
+    for (path, condition) in STATUS.child("conditions").items(status.conditions.or_empty()) {
         validate_observed_generation(errors, &path, condition.observed_generation);
         errors.check(path.child("Type"), &condition.type_, names::qualified_name);
     }
@@ -70,12 +67,7 @@ fn validate_container_states(
     old_pod: &Value,
 ) {
     for (statuses, specs, new, old) in [
-        (
-            "containerStatuses",
-            "/spec/containers",
-            &new.container_statuses,
-            &old.container_statuses,
-        ),
+        ("containerStatuses", "/spec/containers", &new.container_statuses, &old.container_statuses),
         (
             "initContainerStatuses",
             "/spec/initContainers",
@@ -93,10 +85,8 @@ fn validate_container_states(
             ("ephemeralContainerStatuses", _) | (_, "") => "Never",
             (_, policy) => policy,
         };
-        let specs: BTreeMap<&str, &Value> = list(old_pod, specs)
-            .iter()
-            .map(|spec| (text(spec, "/name"), spec))
-            .collect();
+        let specs: BTreeMap<&str, &Value> =
+            list(old_pod, specs).iter().map(|spec| (text(spec, "/name"), spec)).collect();
         // A stored container that does not decode must not keep its pod from getting statuses.
         let may_restart = |name: &str, exit_code| {
             decode(specs.get(name).copied())
@@ -123,11 +113,7 @@ fn validate_claims(errors: &mut Errors, status: &PodStatus, pod: &Value) {
             errors.duplicate(path.child("name"), name);
         }
         if let Some(claim) = &status.resource_claim_name {
-            errors.check(
-                path.child("resourceClaimName"),
-                claim,
-                names::dns1123_subdomain,
-            );
+            errors.check(path.child("resourceClaimName"), claim, names::dns1123_subdomain);
         }
     }
 }
@@ -137,10 +123,7 @@ fn validate_users(errors: &mut Errors, status: &PodStatus, os: &str) {
     for (field, statuses) in [
         ("containerStatuses", &status.container_statuses),
         ("initContainerStatuses", &status.init_container_statuses),
-        (
-            "ephemeralContainerStatuses",
-            &status.ephemeral_container_statuses,
-        ),
+        ("ephemeralContainerStatuses", &status.ephemeral_container_statuses),
     ] {
         for (path, status) in STATUS.child(field).items(statuses.or_empty()) {
             let Some(user) = status.user.as_ref().and_then(|user| user.linux.as_ref()) else {
@@ -153,9 +136,8 @@ fn validate_users(errors: &mut Errors, status: &PodStatus, os: &str) {
             }
             validate_unix_id(errors, path.child("uid"), Some(user.uid));
             validate_unix_id(errors, path.child("gid"), Some(user.gid));
-            for (path, id) in path
-                .child("supplementalGroups")
-                .items(user.supplemental_groups.or_empty())
+            for (path, id) in
+                path.child("supplementalGroups").items(user.supplemental_groups.or_empty())
             {
                 validate_unix_id(errors, path, Some(*id));
             }
@@ -165,19 +147,11 @@ fn validate_users(errors: &mut Errors, status: &PodStatus, os: &str) {
 
 /// Validates `podIPs` and `hostIPs`.
 fn validate_addresses(errors: &mut Errors, status: &PodStatus) {
-    let pod_ips: Vec<&str> = status
-        .pod_ips
-        .or_empty()
-        .iter()
-        .map(|entry| entry.ip.as_str())
-        .collect();
+    let pod_ips: Vec<&str> =
+        status.pod_ips.or_empty().iter().map(|entry| entry.ip.as_str()).collect();
     validate_one_ip_per_family(errors, &STATUS.child("podIPs"), &pod_ips);
-    let node_ips: Vec<&str> = status
-        .host_ips
-        .or_empty()
-        .iter()
-        .map(|entry| entry.ip.as_str())
-        .collect();
+    let node_ips: Vec<&str> =
+        status.host_ips.or_empty().iter().map(|entry| entry.ip.as_str()).collect();
     let list_path = STATUS.child("hostIPs");
     let first = node_ips.first();
     if let Some(first) = first.filter(|first| **first != status.host_ip.or_empty()) {

@@ -125,11 +125,7 @@ fn merge_into_selector(
     operator: &str,
     budget: &mut Budget,
 ) {
-    let keys = term
-        .get(keys)
-        .and_then(Value::as_array)
-        .cloned()
-        .unwrap_or_default();
+    let keys = term.get(keys).and_then(Value::as_array).cloned().unwrap_or_default();
     let Some(selector) = child_mut(term, "labelSelector") else {
         return;
     };
@@ -148,9 +144,7 @@ fn merge_into_selector(
         let Some(value) = labels.get(key) else {
             continue;
         };
-        let list = selector
-            .entry("matchExpressions")
-            .or_insert_with(|| json!([]));
+        let list = selector.entry("matchExpressions").or_insert_with(|| json!([]));
         let requirement = json!({"key": key, "operator": operator, "values": [value]});
         if let Some(list) = list.as_array_mut()
             && !present.contains(&requirement)
@@ -178,10 +172,7 @@ impl QosResources {
                 (amount.sign() > 0).then_some(amount)
             })
         };
-        Self {
-            requests: amounts("requests"),
-            limits: amounts("limits"),
-        }
+        Self { requests: amounts("requests"), limits: amounts("limits") }
     }
 }
 
@@ -223,9 +214,7 @@ fn qos_class_from_json(spec: &Fields) -> &'static str {
         return qos_class_from_resources(std::iter::once(qos_resources(pod_level)));
     }
     let lists = ["initContainers", "containers"].into_iter();
-    let containers = lists
-        .filter_map(|list| spec.get(list)?.as_array())
-        .flatten();
+    let containers = lists.filter_map(|list| spec.get(list)?.as_array()).flatten();
     qos_class_from_resources(containers.map(|container| qos_resources(&container["resources"])))
 }
 
@@ -347,10 +336,7 @@ mod tests {
         default(&mut pod);
         prepare_create(&mut pod);
         assert_eq!(pod["spec"]["containers"][0]["ports"][0]["hostPort"], 80);
-        assert_eq!(
-            pod["spec"]["containers"][0]["resources"]["requests"]["cpu"],
-            "1"
-        );
+        assert_eq!(pod["spec"]["containers"][0]["resources"]["requests"]["cpu"], "1");
         assert_eq!(pod["spec"]["enableServiceLinks"], true);
         assert_eq!(pod["status"]["phase"], "Pending");
         assert_eq!(pod["status"]["qosClass"], "Burstable");
@@ -363,10 +349,7 @@ mod tests {
         for (reported, expected) in [
             (json!({"podIP": "10.0.0.1"}), ips("10.0.0.1")),
             (json!({"podIPs": [{"ip": "10.0.0.1"}]}), ips("10.0.0.1")),
-            (
-                json!({"podIP": "10.0.0.2", "podIPs": [{"ip": "10.0.0.1"}]}),
-                ips("10.0.0.2"),
-            ),
+            (json!({"podIP": "10.0.0.2", "podIPs": [{"ip": "10.0.0.1"}]}), ips("10.0.0.2")),
             (json!({}), json!({})),
         ] {
             let mut pod = json!({"status": reported});

@@ -65,10 +65,9 @@ pub(super) fn validate_metadata_and_spec(
     if spec.service_account_name.or_empty().is_empty() {
         forbid_service_account_tokens(errors, &spec);
     }
-    for (list, containers) in [
-        ("containers", &spec.containers[..]),
-        ("initContainers", spec.init_containers.or_empty()),
-    ] {
+    for (list, containers) in
+        [("containers", &spec.containers[..]), ("initContainers", spec.init_containers.or_empty())]
+    {
         for (path, container) in SPEC.child(list).items(containers) {
             validate_image_whitespace(errors, &path, container.image.or_empty());
         }
@@ -150,19 +149,10 @@ fn validate_active_deadline(errors: &mut Errors, new: &PodSpec, old: &PodSpec) -
 fn validate_only_added_tolerations(errors: &mut Errors, new: &PodSpec, old: &PodSpec) {
     /// All fields but `tolerationSeconds`, which may change.
     fn identity(toleration: &Toleration) -> [&Option<String>; 4] {
-        [
-            &toleration.key,
-            &toleration.operator,
-            &toleration.value,
-            &toleration.effect,
-        ]
+        [&toleration.key, &toleration.operator, &toleration.value, &toleration.effect]
     }
     let present: BTreeSet<_> = new.tolerations.or_empty().iter().map(identity).collect();
-    let kept = old
-        .tolerations
-        .or_empty()
-        .iter()
-        .all(|old| present.contains(&identity(old)));
+    let kept = old.tolerations.or_empty().iter().all(|old| present.contains(&identity(old)));
     let path = SPEC.child("tolerations");
     if kept {
         placement::validate_tolerations(errors, &path, new.tolerations.or_empty());
@@ -173,19 +163,13 @@ fn validate_only_added_tolerations(errors: &mut Errors, new: &PodSpec, old: &Pod
 }
 
 fn validate_only_deleted_gates(errors: &mut Errors, new: &PodSpec, old: &PodSpec) {
-    let old_gates: BTreeSet<&str> = old
-        .scheduling_gates
-        .or_empty()
-        .iter()
-        .map(|gate| gate.name.as_str())
-        .collect();
+    let old_gates: BTreeSet<&str> =
+        old.scheduling_gates.or_empty().iter().map(|gate| gate.name.as_str()).collect();
     let gates = new.scheduling_gates.or_empty();
     for (path, gate) in SPEC.child("schedulingGates").items(gates) {
         if !old_gates.contains(gate.name.as_str()) {
-            let detail = format!(
-                "only deletion is allowed, but found new scheduling gate '{}'",
-                gate.name
-            );
+            let detail =
+                format!("only deletion is allowed, but found new scheduling gate '{}'", gate.name);
             errors.forbidden(path.child("name"), detail);
         }
     }
@@ -211,9 +195,7 @@ fn validate_immutable_spec_fields(
     let mut restored = vec!["activeDeadlineSeconds", "schedulingGates", "tolerations"];
     // This field of 1.35 is unknown now, so every update removes it.
     restored.push("workloadRef");
-    if old_spec
-        .termination_grace_period_seconds
-        .is_some_and(|seconds| seconds < 0)
+    if old_spec.termination_grace_period_seconds.is_some_and(|seconds| seconds < 0)
         && new_spec.termination_grace_period_seconds == Some(1)
     {
         restored.push("terminationGracePeriodSeconds");
@@ -258,10 +240,7 @@ fn validate_node_affinity_only_grows(
         let required = affinity?.required_during_scheduling_ignored_during_execution?;
         Some(required.node_selector_terms)
     };
-    let (new, old) = (
-        terms(new).unwrap_or_default(),
-        terms(old).unwrap_or_default(),
-    );
+    let (new, old) = (terms(new).unwrap_or_default(), terms(old).unwrap_or_default());
     let path = SPEC.child(
         "affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms",
     );
@@ -270,10 +249,8 @@ fn validate_node_affinity_only_grows(
         return errors.invalid(path, json!(new), detail);
     }
     for (i, (new, old)) in new.iter().zip(&old).enumerate() {
-        let (new_labels, old_labels) = (
-            new.match_expressions.or_empty(),
-            old.match_expressions.or_empty(),
-        );
+        let (new_labels, old_labels) =
+            (new.match_expressions.or_empty(), old.match_expressions.or_empty());
         let (new_fields, old_fields) = (new.match_fields.or_empty(), old.match_fields.or_empty());
         // A term without requirements matches nothing; adding one would widen it.
         let was_empty = old_labels.is_empty() && old_fields.is_empty();

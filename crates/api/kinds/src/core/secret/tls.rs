@@ -47,11 +47,7 @@ fn check(certificates: &[Pem], keys: &[Pem]) -> Result<(), &'static str> {
         (Ok(PublicKey::Unknown(_)), EmbeddedPublicKey::Ed25519) => true,
         _ => return Err("tls: private key type does not match public key type"),
     };
-    if is_match {
-        Ok(())
-    } else {
-        Err("tls: private key does not match public key")
-    }
+    if is_match { Ok(()) } else { Err("tls: private key does not match public key") }
 }
 
 fn is_key(label: &str) -> bool {

@@ -57,13 +57,8 @@ pub fn default(service: &mut Value) {
         let spec = ensure_object(object_mut(service), "spec");
         default_if_empty(spec, "externalTrafficPolicy", "Cluster");
     }
-    let balancer = service
-        .pointer_mut("/status/loadBalancer")
-        .and_then(Value::as_object_mut);
-    for ingress in balancer
-        .into_iter()
-        .flat_map(|balancer| items_mut(balancer, "ingress"))
-    {
+    let balancer = service.pointer_mut("/status/loadBalancer").and_then(Value::as_object_mut);
+    for ingress in balancer.into_iter().flat_map(|balancer| items_mut(balancer, "ingress")) {
         if !is_unset(ingress, "ip") {
             default_if_null(ingress, "ipMode", "VIP");
         }
@@ -121,16 +116,9 @@ fn default_ip_families(service: &mut Value) {
     let selector = service.pointer("/spec/selector").and_then(Value::as_object);
     let has_manual_endpoints =
         is_headless(service) && selector.is_none_or(|selector| selector.is_empty());
-    let policy = if has_manual_endpoints {
-        "RequireDualStack"
-    } else {
-        "SingleStack"
-    };
+    let policy = if has_manual_endpoints { "RequireDualStack" } else { "SingleStack" };
     let mut families: Vec<Value> = list(service, "/spec/ipFamilies").to_vec();
-    for address in list(service, "/spec/clusterIPs")
-        .iter()
-        .skip(families.len())
-    {
+    for address in list(service, "/spec/clusterIPs").iter().skip(families.len()) {
         match address.as_str().and_then(ip::parse) {
             Some(address) if address.is_ipv6() => families.push("IPv6".into()),
             Some(_) => families.push("IPv4".into()),
@@ -178,11 +166,7 @@ fn keep_allocated(new: &mut Value, old: &Value) {
         && needs_health_check_node_port(new)
         && int(new, "/spec/healthCheckNodePort") == 0
     {
-        copy_field(
-            ensure_object(object_mut(new), "spec"),
-            old,
-            "healthCheckNodePort",
-        );
+        copy_field(ensure_object(object_mut(new), "spec"), old, "healthCheckNodePort");
     }
 }
 

@@ -31,10 +31,9 @@ pub fn validate(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
         return errors.0;
     };
     let meta = Meta::new(object);
-    if let (Some(mode), Some(hints)) = (
-        meta.annotation(TOPOLOGY_MODE),
-        meta.annotation(TOPOLOGY_HINTS),
-    ) && mode != hints
+    if let (Some(mode), Some(hints)) =
+        (meta.annotation(TOPOLOGY_MODE), meta.annotation(TOPOLOGY_HINTS))
+        && mode != hints
     {
         let path = Path::root("metadata.annotations");
         let detail = format!("must match annotations[{TOPOLOGY_HINTS}] when both are specified");
@@ -51,10 +50,7 @@ pub fn validate(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
     names::validate_label_map(&mut errors, &SPEC.child("selector"), spec.selector.as_ref());
     validate_session_affinity(&mut errors, &spec);
-    for (path, address) in SPEC
-        .child("externalIPs")
-        .items(spec.external_ips.or_empty())
-    {
+    for (path, address) in SPEC.child("externalIPs").items(spec.external_ips.or_empty()) {
         validate_endpoint_ip(&mut errors, path, address);
     }
     errors.one_of(SPEC.child("type"), spec.type_.or_empty(), TYPES);

@@ -63,14 +63,8 @@ pub fn warnings(service: &Value, _: Option<&Value>) -> Vec<String> {
 fn ignored_headless_fields(service: &Value) -> Vec<String> {
     let affinity = text(service, "/spec/sessionAffinity");
     let fields = [
-        (
-            "loadBalancerIP",
-            !text(service, "/spec/loadBalancerIP").is_empty(),
-        ),
-        (
-            "externalIPs",
-            !list(service, "/spec/externalIPs").is_empty(),
-        ),
+        ("loadBalancerIP", !text(service, "/spec/loadBalancerIP").is_empty()),
+        ("externalIPs", !list(service, "/spec/externalIPs").is_empty()),
         ("SessionAffinity", !matches!(affinity, "" | "None")),
     ];
     fields
@@ -112,10 +106,8 @@ mod tests {
         let service = json!({"metadata": {"annotations": {TOPOLOGY_HINTS: "auto"}}});
         assert_eq!(
             warnings(&service, None),
-            [
-                "annotation service.kubernetes.io/topology-aware-hints is deprecated, please use \
-              service.kubernetes.io/topology-mode instead"
-            ]
+            ["annotation service.kubernetes.io/topology-aware-hints is deprecated, please use \
+              service.kubernetes.io/topology-mode instead"]
         );
     }
 }

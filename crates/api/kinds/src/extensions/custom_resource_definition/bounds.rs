@@ -34,9 +34,7 @@ fn exceeded(value: &Value, depth: usize, path_bytes: usize) -> Option<String> {
                 .iter()
                 .find_map(|(name, field)| exceeded(field, depth + 1, path_bytes + name.len()))
         }
-        Value::Array(items) => items
-            .iter()
-            .find_map(|item| exceeded(item, depth, path_bytes)),
+        Value::Array(items) => items.iter().find_map(|item| exceeded(item, depth, path_bytes)),
         _ => None,
     }
 }

@@ -22,23 +22,14 @@ const VERSIONS: Path<'static> = Path::root("spec.conversion.conversionReviewVers
 pub(super) fn validate(spec: &Value) -> Vec<FieldError> {
     let (conversion, mut errors) = (&spec["conversion"], Errors::default());
     let strategy = text(conversion, "strategy");
-    errors.one_of(
-        Path::root("spec.conversion.strategy"),
-        strategy,
-        &["None", "Webhook"],
-    );
+    errors.one_of(Path::root("spec.conversion.strategy"), strategy, &["None", "Webhook"]);
     let config = &conversion["webhook"]["clientConfig"];
     let versions = list(conversion, "/webhook/conversionReviewVersions");
     if strategy != "Webhook" {
-        for (path, is_set) in [
-            (CLIENT_CONFIG, !config.is_null()),
-            (VERSIONS, !versions.is_empty()),
-        ] {
+        for (path, is_set) in [(CLIENT_CONFIG, !config.is_null()), (VERSIONS, !versions.is_empty())]
+        {
             if is_set {
-                errors.forbidden(
-                    path,
-                    "should not be set when strategy is not set to Webhook",
-                );
+                errors.forbidden(path, "should not be set when strategy is not set to Webhook");
             }
         }
         return errors.0;
@@ -68,10 +59,7 @@ fn validate_review_versions(errors: &mut Errors, versions: &[Value]) {
         }
     }
     if !REVIEW_VERSIONS.iter().any(|version| seen.contains(version)) {
-        let detail = format!(
-            "must include at least one of {}",
-            REVIEW_VERSIONS.join(", ")
-        );
+        let detail = format!("must include at least one of {}", REVIEW_VERSIONS.join(", "));
         errors.invalid(VERSIONS, versions, detail);
     }
 }

@@ -47,15 +47,8 @@ impl Costs {
         if priced.is_empty() {
             return errors;
         }
-        let times = cardinality
-            .0
-            .unwrap_or_else(|| max_cardinality(schema, is_resource));
-        for ExpressionCost {
-            path,
-            field: what,
-            cost,
-        } in priced
-        {
+        let times = cardinality.0.unwrap_or_else(|| max_cardinality(schema, is_resource));
+        for ExpressionCost { path, field: what, cost } in priced {
             // Upstream counts a `messageExpression` once, regardless of the cardinality.
             let cost = match what {
                 "rule" => cost.saturating_mul(times),
@@ -158,9 +151,6 @@ mod tests {
             validate("s", &schema, false, &mut DefaultsBudget::new()).len()
         };
         assert_eq!(item(json!(10)), 0);
-        assert!(
-            item(Value::Null) > 0,
-            "an unbounded list is as long as a request allows"
-        );
+        assert!(item(Value::Null) > 0, "an unbounded list is as long as a request allows");
     }
 }

@@ -19,11 +19,7 @@ pub(super) struct DefaultsBudget {
 impl DefaultsBudget {
     pub(super) const fn new() -> Self {
         Self {
-            size: Budget::new(
-                "the defaults inside of the defaults",
-                REQUEST_BYTES,
-                MAX_OBJECTS,
-            ),
+            size: Budget::new("the defaults inside of the defaults", REQUEST_BYTES, MAX_OBJECTS),
             steps_left: MAX_STEPS,
             rules: kontiki_cel::Budget::new(kontiki_cel::TOTAL_UNITS),
         }
@@ -31,10 +27,7 @@ impl DefaultsBudget {
 }
 
 pub(super) fn validate(path: &str, schema: &Value, budget: &mut DefaultsBudget) -> Vec<FieldError> {
-    let mut walk = Walk {
-        budget,
-        errors: Vec::new(),
-    };
+    let mut walk = Walk { budget, errors: Vec::new() };
     walk.schema(path, schema, Place::Root);
     walk.errors
 }
@@ -68,11 +61,7 @@ impl Walk<'_> {
             );
         }
         let is_resource = place == Place::Root || schema["x-kubernetes-embedded-resource"] == true;
-        let place = if place == Place::Root {
-            Place::Field
-        } else {
-            place
-        };
+        let place = if place == Place::Root { Place::Field } else { place };
         for (keyword, place) in [("items", place), ("additionalProperties", Place::MapValue)] {
             if let Some(inner) = schema.get(keyword) {
                 self.schema(&format!("{path}.{keyword}"), inner, place);

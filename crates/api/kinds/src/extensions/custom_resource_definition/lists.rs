@@ -39,11 +39,7 @@ pub(super) fn validate_list_type(path: &str, schema: &Value, errors: &mut Vec<Fi
         errors.extend(require_type(path, schema, "array", KEYWORD));
         if !matches!(specified, "atomic" | "set" | "map") {
             let supported = ["atomic", "set", "map"];
-            errors.push(FieldError::not_supported(
-                field_path.clone(),
-                specified,
-                &supported,
-            ));
+            errors.push(FieldError::not_supported(field_path.clone(), specified, &supported));
         }
     }
     if !keys.is_empty() {
@@ -57,10 +53,7 @@ pub(super) fn validate_list_type(path: &str, schema: &Value, errors: &mut Vec<Fi
     if let Some(kind @ ("map" | "set")) = specified.filter(|_| schema["items"]["nullable"] == true)
     {
         let detail = format!("cannot be nullable when {KEYWORD} is {kind}");
-        errors.push(FieldError::forbidden(
-            format!("{path}.items.nullable"),
-            detail,
-        ));
+        errors.push(FieldError::forbidden(format!("{path}.items.nullable"), detail));
     }
     match specified {
         Some("map") => validate_map_list_items(path, schema, keys, errors),

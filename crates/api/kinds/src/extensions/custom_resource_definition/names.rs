@@ -15,10 +15,7 @@ pub(super) fn validate_object_name(definition: &Value) -> Vec<FieldError> {
     let expected = format!("{}.{}", text(&spec["names"], "plural"), text(spec, "group"));
     let detail = "must be spec.names.plural+\".\"+spec.group";
     let error = || FieldError::invalid("metadata.name", name, detail);
-    (!name.is_empty() && name != expected)
-        .then(error)
-        .into_iter()
-        .collect()
+    (!name.is_empty() && name != expected).then(error).into_iter().collect()
 }
 
 pub(super) fn validate_group(spec: &Value) -> Option<FieldError> {
@@ -58,12 +55,7 @@ pub(super) fn validate_format(path: &str, names: &Value) -> Vec<FieldError> {
         };
         // Required names are reported elsewhere.
         if !value.is_empty() || field.ends_with(']') {
-            errors.extend(joined_error(
-                format!("{path}.{field}"),
-                value,
-                &messages,
-                prefix,
-            ));
+            errors.extend(joined_error(format!("{path}.{field}"), value, &messages, prefix));
         }
     };
     check("plural".to_owned(), text(names, "plural"), "");

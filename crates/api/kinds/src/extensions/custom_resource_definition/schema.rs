@@ -129,9 +129,7 @@ fn is_set(schema: &Value, keyword: &str) -> bool {
 }
 
 fn has_unsupported_keyword(schema: &Value) -> bool {
-    schema["items"]
-        .as_array()
-        .is_some_and(|items| !items.is_empty())
+    schema["items"].as_array().is_some_and(|items| !items.is_empty())
         || UNSUPPORTED.iter().any(|keyword| is_set(schema, keyword))
 }
 
@@ -192,8 +190,7 @@ impl Walk {
             return;
         }
         let structural = Structural::from_json(schema);
-        self.errors
-            .extend(rules::validate_rule_fields(&structural, path));
+        self.errors.extend(rules::validate_rule_fields(&structural, path));
         if position.compiles_rules && self.errors.len() == n_errors {
             let is_resource = position.is_root || schema["x-kubernetes-embedded-resource"] == true;
             let mut costs = Vec::new();
@@ -205,33 +202,20 @@ impl Walk {
                 &mut costs,
             );
             self.rule_errors.extend(errors);
-            let errors = self
-                .costs
-                .count(&structural, is_resource, position.cardinality, costs);
+            let errors = self.costs.count(&structural, is_resource, position.cardinality, costs);
             self.rule_errors.extend(errors);
         }
     }
 
     fn children(&mut self, path: &str, schema: &Value, position: Position<'_>) {
-        let child = Position {
-            is_root: false,
-            ..position
-        };
+        let child = Position { is_root: false, ..position };
         let is_resource = position.is_root || schema["x-kubernetes-embedded-resource"] == true;
         for (name, property) in schema["properties"].as_object().into_iter().flatten() {
             let is_meta = is_resource && META_FIELDS.contains(&name.as_str());
-            let meta_field = position
-                .meta_field
-                .or(is_meta.then_some((name.as_str(), position.is_root)));
+            let meta_field =
+                position.meta_field.or(is_meta.then_some((name.as_str(), position.is_root)));
             let path = format!("{path}.properties[{name}]");
-            self.schema(
-                &path,
-                property,
-                Position {
-                    meta_field,
-                    ..child
-                },
-            );
+            self.schema(&path, property, Position { meta_field, ..child });
         }
         for keyword in ["additionalProperties", "items"] {
             let Some(inner) = schema.get(keyword) else {
@@ -245,10 +229,7 @@ impl Walk {
             };
             self.schema(&format!("{path}.{keyword}"), inner, inside);
         }
-        let nested = Position {
-            compiles_rules: false,
-            ..child
-        };
+        let nested = Position { compiles_rules: false, ..child };
         for keyword in ["allOf", "anyOf", "oneOf"] {
             for (idx, alternative) in schema[keyword].as_array().into_iter().flatten().enumerate() {
                 self.schema(&format!("{path}.{keyword}[{idx}]"), alternative, nested);
@@ -271,17 +252,11 @@ fn validate_in_metadata(
         errors.push(FieldError::forbidden(format!("{path}.default"), detail));
     } else if is_set(&schema["additionalProperties"], "default") {
         let detail = "must not be set inside additionalProperties applying to object metadata";
-        errors.push(FieldError::forbidden(
-            format!("{path}.additionalProperties.default"),
-            detail,
-        ));
+        errors.push(FieldError::forbidden(format!("{path}.additionalProperties.default"), detail));
     }
     if schema["x-kubernetes-embedded-resource"] == true {
         let path = format!("{path}.x-kubernetes-embedded-resource");
-        errors.push(FieldError::forbidden(
-            path,
-            "must not be used inside of resource meta",
-        ));
+        errors.push(FieldError::forbidden(path, "must not be used inside of resource meta"));
     }
 }
 
@@ -298,18 +273,11 @@ fn validate_keywords(path: &str, schema: &Value, errors: &mut Vec<FieldError>) {
     let additional = &schema["additionalProperties"];
     if is_set(schema, "properties") && (*additional == false || additional.is_object()) {
         let detail = "additionalProperties and properties are mutual exclusive";
-        errors.push(FieldError::forbidden(
-            format!("{path}.additionalProperties"),
-            detail,
-        ));
+        errors.push(FieldError::forbidden(format!("{path}.additionalProperties"), detail));
     }
     let kind = text(schema, "type");
     if !kind.is_empty() && !TYPES.contains(&kind) {
-        errors.push(FieldError::not_supported(
-            format!("{path}.type"),
-            kind,
-            &TYPES,
-        ));
+        errors.push(FieldError::not_supported(format!("{path}.type"), kind, &TYPES));
     }
     if kind == "null" {
         let detail = "type cannot be set to null, use nullable as an alternative";

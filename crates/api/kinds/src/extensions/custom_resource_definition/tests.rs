@@ -34,10 +34,7 @@ fn definition() -> Value {
 #[test]
 fn defaults_and_status_match_upstream() {
     let mut bare = definition();
-    bare["spec"]["names"]
-        .as_object_mut()
-        .unwrap()
-        .remove("singular");
+    bare["spec"]["names"].as_object_mut().unwrap().remove("singular");
     let stored = created(&KIND, &bare);
     assert_eq!(stored["spec"]["names"]["singular"], "crontab");
     assert_eq!(stored["spec"]["names"]["listKind"], "CronTabList");
@@ -155,10 +152,7 @@ fn update_errors_match_upstream() {
     let mut new = old.clone();
     new["spec"]["scope"] = json!("Cluster");
     let errors = KIND.validate(&new, Some(&old));
-    assert_eq!(
-        errors[0].to_string(),
-        "spec.scope: Invalid value: \"Cluster\": field is immutable"
-    );
+    assert_eq!(errors[0].to_string(), "spec.scope: Invalid value: \"Cluster\": field is immutable");
 }
 
 #[test]
@@ -166,10 +160,7 @@ fn protected_groups_need_the_approval_annotation() {
     let mut protected = definition();
     protected["metadata"]["name"] = json!("crontabs.stable.k8s.io");
     protected["spec"]["group"] = json!("stable.k8s.io");
-    check_approval(
-        &protected,
-        "Required value: protected groups must have approval annotation",
-    );
+    check_approval(&protected, "Required value: protected groups must have approval annotation");
     let pointer = json!({"api-approved.kubernetes.io": "maybe"});
     protected["metadata"]["annotations"] = pointer;
     check_approval(&protected, "Invalid value: \"maybe\": protected groups");
@@ -181,9 +172,7 @@ fn check_approval(definition: &Value, expected: &str) {
     let errors = KIND.validate(&created(&KIND, definition), None);
     let text = errors[0].to_string();
     assert!(
-        text.starts_with(&format!(
-            "metadata.annotations[api-approved.kubernetes.io]: {expected}"
-        )),
+        text.starts_with(&format!("metadata.annotations[api-approved.kubernetes.io]: {expected}")),
         "{text}"
     );
 }
@@ -210,12 +199,7 @@ fn row_shows_scope_and_versions() {
     assert_eq!(row[1..3], ["Namespaced", "v1(storage)"]);
     assert_eq!(
         row[4..],
-        [
-            json!("stable.example.com"),
-            json!("CronTab"),
-            json!("ct"),
-            json!(false)
-        ]
+        [json!("stable.example.com"), json!("CronTab"), json!("ct"), json!(false)]
     );
 }
 
@@ -231,11 +215,7 @@ fn empty_unsupported_keywords_are_refused_or_dropped_as_upstream() {
         ("/properties/spec", "dependencies", false, false),
     ] {
         let pointer = format!("{ROOT}{parent}/{keyword}");
-        let empty = if keyword == "allOf" {
-            json!([])
-        } else {
-            json!({})
-        };
+        let empty = if keyword == "allOf" { json!([]) } else { json!({}) };
         let mut sent = crate::testing::with(&definition(), &pointer, &empty);
         if has_status {
             sent["spec"]["versions"][0]["subresources"]["status"] = json!({});

@@ -78,38 +78,22 @@ fn validate_immutable_fields(new: &Value, old: &Value) -> Vec<FieldError> {
 fn validate_status_fields(new: &Value) -> Vec<FieldError> {
     let status = &new["status"];
     let mut errors = names::validate_format("status.acceptedNames", &status["acceptedNames"]);
-    let supported: BTreeSet<&str> = versions_of(new)
-        .iter()
-        .map(|version| text(version, "name"))
-        .collect();
+    let supported: BTreeSet<&str> =
+        versions_of(new).iter().map(|version| text(version, "name")).collect();
     let stored_versions = &status["storedVersions"];
-    let stored: Vec<&str> = stored_versions
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-        .collect();
+    let stored: Vec<&str> =
+        stored_versions.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     if stored.is_empty() {
         let detail = "must have at least one stored version";
-        errors.push(FieldError::invalid(
-            "status.storedVersions",
-            stored_versions,
-            detail,
-        ));
+        errors.push(FieldError::invalid("status.storedVersions", stored_versions, detail));
         return errors;
     }
-    let storage_versions = versions_of(new)
-        .iter()
-        .filter(|version| version["storage"] == true);
+    let storage_versions = versions_of(new).iter().filter(|version| version["storage"] == true);
     for version in storage_versions.take(MAX_ERRORS) {
         let name = version["name"].as_str().unwrap_or_default();
         if !stored.contains(&name) {
             let detail = format!("must have the storage version {name}");
-            errors.push(FieldError::invalid(
-                "status.storedVersions",
-                stored_versions,
-                detail,
-            ));
+            errors.push(FieldError::invalid("status.storedVersions", stored_versions, detail));
         }
     }
     for (idx, name) in stored.into_iter().enumerate() {
@@ -129,11 +113,8 @@ fn validate_status_fields(new: &Value) -> Vec<FieldError> {
 /// A definition in a protected Kubernetes group needs the API approval annotation.
 fn validate_approval(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let group = text(&new["spec"], "group");
-    let annotation = |object: &Value| {
-        Meta::new(object)
-            .annotation(APPROVAL_ANNOTATION)
-            .map(str::to_owned)
-    };
+    let annotation =
+        |object: &Value| Meta::new(object).annotation(APPROVAL_ANNOTATION).map(str::to_owned);
     if !is_protected(group) || old.is_some_and(|old| annotation(old) == annotation(new)) {
         return Vec::new();
     }

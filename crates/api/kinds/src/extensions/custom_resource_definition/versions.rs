@@ -13,16 +13,8 @@ use super::defaults::DefaultsBudget;
 use super::{bounds, joined_error, schema, text, versions_of};
 
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
-const COLUMN_FORMATS: [&str; 8] = [
-    "byte",
-    "date",
-    "date-time",
-    "double",
-    "float",
-    "int32",
-    "int64",
-    "password",
-];
+const COLUMN_FORMATS: [&str; 8] =
+    ["byte", "date", "date-time", "double", "float", "int32", "int64", "password"];
 const MAX_WARNING_CHARS: usize = 256;
 const MAX_SELECTABLE: usize = 8;
 /// Bounds the work of a write, which may convert its object to every version.
@@ -31,11 +23,7 @@ const MAX_VERSIONS: usize = 256;
 pub(super) fn validate(definition: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let version_count = versions_of(definition).len();
     if version_count > MAX_VERSIONS.max(old.map_or(0, |old| versions_of(old).len())) {
-        return vec![FieldError::too_many(
-            "spec.versions",
-            version_count,
-            MAX_VERSIONS,
-        )];
+        return vec![FieldError::too_many("spec.versions", version_count, MAX_VERSIONS)];
     }
     let mut errors = validate_names_and_storage(definition);
     for (idx, version) in versions_of(definition).iter().enumerate() {
@@ -45,22 +33,14 @@ pub(super) fn validate(definition: &Value, old: Option<&Value>) -> Vec<FieldErro
         }
     }
     for (base_path, version) in distinct_versions(definition, "subresources", "subresources") {
-        errors.extend(validate_scale(
-            &base_path,
-            &version["subresources"]["scale"],
-        ));
+        errors.extend(validate_scale(&base_path, &version["subresources"]["scale"]));
     }
-    for (base_path, version) in distinct_versions(
-        definition,
-        "additionalPrinterColumns",
-        "additionalPrinterColumns",
-    ) {
+    for (base_path, version) in
+        distinct_versions(definition, "additionalPrinterColumns", "additionalPrinterColumns")
+    {
         let columns = version["additionalPrinterColumns"].as_array();
         for (idx, column) in columns.into_iter().flatten().enumerate() {
-            errors.extend(validate_printer_column(
-                &format!("{base_path}[{idx}]"),
-                column,
-            ));
+            errors.extend(validate_printer_column(&format!("{base_path}[{idx}]"), column));
         }
     }
     for (base_path, version) in
@@ -68,11 +48,8 @@ pub(super) fn validate(definition: &Value, old: Option<&Value>) -> Vec<FieldErro
     {
         errors.extend(validate_selectable_fields(&base_path, version));
     }
-    let stored: HashSet<&Value> = old
-        .into_iter()
-        .flat_map(schemas)
-        .map(|(_, open_api_schema)| open_api_schema)
-        .collect();
+    let stored: HashSet<&Value> =
+        old.into_iter().flat_map(schemas).map(|(_, open_api_schema)| open_api_schema).collect();
     let mut defaults = DefaultsBudget::new();
     for (base_path, version) in distinct_versions(definition, "schema", "validation") {
         let Some(open_api_schema) = version["schema"].get("openAPIV3Schema") else {
@@ -93,12 +70,7 @@ pub(super) fn validate(definition: &Value, old: Option<&Value>) -> Vec<FieldErro
         } else {
             has_status(version)
         };
-        errors.extend(schema::validate(
-            &base_path,
-            open_api_schema,
-            has_status,
-            &mut defaults,
-        ));
+        errors.extend(schema::validate(&base_path, open_api_schema, has_status, &mut defaults));
     }
     errors
 }
@@ -108,23 +80,13 @@ fn validate_names_and_storage(definition: &Value) -> Vec<FieldError> {
     let mut names: Vec<&str> = Vec::new();
     for (idx, version) in versions.iter().enumerate() {
         let (name, path) = (text(version, "name"), format!("spec.versions[{idx}]"));
-        errors.extend(joined_error(
-            format!("{path}.name"),
-            name,
-            &dns1035_label(name),
-            "",
-        ));
+        errors.extend(joined_error(format!("{path}.name"), name, &dns1035_label(name), ""));
         errors.extend(validate_deprecation_warning(&path, version));
         names.push(name);
     }
     // Upstream's internal version repeats the first name in a field of its own.
     if let Some(first) = names.first().filter(|name| !name.is_empty()) {
-        errors.extend(joined_error(
-            "spec.version".to_owned(),
-            first,
-            &dns1035_label(first),
-            "",
-        ));
+        errors.extend(joined_error("spec.version".to_owned(), first, &dns1035_label(first), ""));
     }
     let versions_value = &definition["spec"]["versions"];
     let name_count = names.len();
@@ -145,11 +107,7 @@ fn validate_names_and_storage(definition: &Value) -> Vec<FieldError> {
 fn validate_deprecation_warning(path: &str, version: &Value) -> Option<FieldError> {
     let warning = version["deprecationWarning"].as_str()?;
     let invalid = |detail: String| {
-        Some(FieldError::invalid(
-            format!("{path}.deprecationWarning"),
-            warning,
-            detail,
-        ))
+        Some(FieldError::invalid(format!("{path}.deprecationWarning"), warning, detail))
     };
     if version["deprecated"] != true {
         return invalid("can only be set for deprecated versions".to_owned());
@@ -198,10 +156,7 @@ fn validate_scale(base_path: &str, scale: &Value) -> Vec<FieldError> {
                         "labelSelectorPath" => {
                             "should be a json path under either .spec or .status".to_owned()
                         }
-                        _ => format!(
-                            "should be a json path under {}",
-                            &prefix[..prefix.len() - 1]
-                        ),
+                        _ => format!("should be a json path under {}", &prefix[..prefix.len() - 1]),
                     };
                     errors.push(FieldError::invalid(path, value, detail));
                 }
@@ -244,16 +199,10 @@ fn validate_printer_column(path: &str, column: &Value) -> Vec<FieldError> {
 }
 
 fn validate_selectable_fields(base_path: &str, version: &Value) -> Vec<FieldError> {
-    let fields = version["selectableFields"]
-        .as_array()
-        .map_or(&[][..], Vec::as_slice);
+    let fields = version["selectableFields"].as_array().map_or(&[][..], Vec::as_slice);
     let mut errors = Vec::new();
     if fields.len() > MAX_SELECTABLE {
-        errors.push(FieldError::too_many(
-            base_path,
-            fields.len(),
-            MAX_SELECTABLE,
-        ));
+        errors.push(FieldError::too_many(base_path, fields.len(), MAX_SELECTABLE));
     }
     let schema = &version["schema"]["openAPIV3Schema"];
     if fields.is_empty() {
@@ -266,10 +215,7 @@ fn validate_selectable_fields(base_path: &str, version: &Value) -> Vec<FieldErro
     let schema = &Structural::from_json(schema);
     let mut seen: Vec<&str> = Vec::new();
     for (idx, field) in fields.iter().enumerate().take(MAX_SELECTABLE + 1) {
-        let (path, value) = (
-            format!("{base_path}[{idx}].jsonPath"),
-            text(field, "jsonPath"),
-        );
+        let (path, value) = (format!("{base_path}[{idx}].jsonPath"), text(field, "jsonPath"));
         if value.is_empty() {
             errors.push(FieldError::required(path, ""));
             continue;

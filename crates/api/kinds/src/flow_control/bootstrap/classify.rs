@@ -105,11 +105,7 @@ fn covers(rule: &PolicyRulesWithSubjects, request: &RequestInfo<'_>) -> bool {
             .iter()
             .flatten()
             .any(|rule| covers_resource(rule, request.verb, resource)),
-        None => rule
-            .non_resource_rules
-            .iter()
-            .flatten()
-            .any(|rule| covers_path(rule, request)),
+        None => rule.non_resource_rules.iter().flatten().any(|rule| covers_path(rule, request)),
     }
 }
 
@@ -121,18 +117,12 @@ fn covers_resource(
     let matches_scope = if resource.namespace.is_empty() {
         rule.cluster_scope == Some(true)
     } else {
-        contains_or_wildcard(
-            rule.namespaces.as_deref().unwrap_or_default(),
-            resource.namespace,
-        )
+        contains_or_wildcard(rule.namespaces.as_deref().unwrap_or_default(), resource.namespace)
     };
     matches_scope
         && contains_or_wildcard(&rule.verbs, verb)
         && contains_or_wildcard(&rule.api_groups, resource.group)
-        && rule
-            .resources
-            .iter()
-            .any(|pattern| matches_resource_name(pattern, resource))
+        && rule.resources.iter().any(|pattern| matches_resource_name(pattern, resource))
 }
 
 /// Whether a rule's `resource` or `resource/subresource` matches.
@@ -151,9 +141,7 @@ fn covers_path(rule: &NonResourcePolicyRule, request: &RequestInfo<'_>) -> bool 
 }
 
 fn contains_or_wildcard(values: &[String], value: &str) -> bool {
-    values
-        .iter()
-        .any(|pattern| pattern == ALL || pattern == value)
+    values.iter().any(|pattern| pattern == ALL || pattern == value)
 }
 
 #[cfg(test)]
@@ -240,21 +228,13 @@ mod tests {
     #[test]
     fn flow_follows_the_distinguisher_method() {
         let request = RequestInfo {
-            subject: Some(request_info::Subject {
-                name: "ann",
-                groups: &[],
-            }),
-            resource: Some(Resource {
-                namespace: "a",
-                ..Resource::default()
-            }),
+            subject: Some(request_info::Subject { name: "ann", groups: &[] }),
+            resource: Some(Resource { namespace: "a", ..Resource::default() }),
             ..RequestInfo::default()
         };
         let flow = |method: serde_json::Value| {
             let spec = serde_json::json!({"priorityLevelConfiguration": {"name": "x"}, "distinguisherMethod": method});
-            Schema::new("x", "", serde_json::from_value(spec).unwrap())
-                .flow(&request)
-                .to_owned()
+            Schema::new("x", "", serde_json::from_value(spec).unwrap()).flow(&request).to_owned()
         };
         assert_eq!(flow(serde_json::json!({"type": "ByUser"})), "ann");
         assert_eq!(flow(serde_json::json!({"type": "ByNamespace"})), "a");

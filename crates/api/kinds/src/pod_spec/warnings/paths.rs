@@ -63,19 +63,12 @@ pub(super) fn warn(warnings: &mut Vec<String>, volumes: &[Volume]) {
         }
         if let Some(source) = &volume.downward_api {
             let describe_source = || "DownwardAPI".to_owned();
-            warn_about(
-                &describe_source,
-                &downward_api_files(source.items.or_empty(), None),
-            );
+            warn_about(&describe_source, &downward_api_files(source.items.or_empty(), None));
         }
         if let Some(source) = &volume.projected {
             let files = source.sources.or_empty().iter().flat_map(projected_files);
             warn_about(&|| "Projected".to_owned(), &files.collect::<Vec<_>>());
-            if source
-                .sources
-                .or_empty()
-                .contains(&VolumeProjection::default())
-            {
+            if source.sources.or_empty().contains(&VolumeProjection::default()) {
                 let name = go_quote(&volume.name);
                 warnings.push(format!("volume {name} (Projected) has no sources provided"));
             }

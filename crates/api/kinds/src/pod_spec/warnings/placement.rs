@@ -20,18 +20,14 @@ pub(super) fn warn_node_labels(warnings: &mut Vec<String>, path: &Path<'_>, spec
     let affinity = spec.affinity.as_ref();
     if let Some(nodes) = affinity.and_then(|affinity| affinity.node_affinity.as_ref()) {
         let path = path.child("affinity.nodeAffinity");
-        let required = nodes
-            .required_during_scheduling_ignored_during_execution
-            .as_ref();
+        let required = nodes.required_during_scheduling_ignored_during_execution.as_ref();
         let list_path =
             path.child("requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms");
         let terms = required.map_or(&[][..], |required| &required.node_selector_terms);
         for (i, item) in terms.iter().enumerate() {
             warn_node_selector_term(warnings, &list_path.index(i), item);
         }
-        let preferred = nodes
-            .preferred_during_scheduling_ignored_during_execution
-            .or_empty();
+        let preferred = nodes.preferred_during_scheduling_ignored_during_execution.or_empty();
         let list_path = path.child("preferredDuringSchedulingIgnoredDuringExecution");
         for (path, item) in list_path.items(preferred) {
             warn_node_selector_term(warnings, &path.child("preference"), &item.preference);
@@ -52,9 +48,8 @@ pub(super) fn warn_node_labels(warnings: &mut Vec<String>, path: &Path<'_>, spec
 
 /// Warns about values that no label can have. Validation accepts them in a preference.
 fn warn_invalid_values(warnings: &mut Vec<String>, path: &Path<'_>, term: &NodeSelectorTerm) {
-    for (path, requirement) in path
-        .child("matchExpressions")
-        .items(term.match_expressions.or_empty())
+    for (path, requirement) in
+        path.child("matchExpressions").items(term.match_expressions.or_empty())
     {
         for (path, value) in path.child("values").items(requirement.values.or_empty()) {
             for message in label_value(value) {
@@ -77,11 +72,7 @@ pub fn warn_node_selector_term(
     for (i, requirement) in term.match_expressions.or_empty().iter().enumerate() {
         if let Some(warning) = deprecated_labels::message(&requirement.key) {
             let path = list_path.index(i);
-            warnings.push(format!(
-                "{}: {} is {warning}",
-                path.child("key"),
-                requirement.key
-            ));
+            warnings.push(format!("{}: {} is {warning}", path.child("key"), requirement.key));
         }
     }
 }
@@ -95,22 +86,14 @@ pub(super) fn warn_missing_selectors(
     let Some(affinity) = affinity else { return };
     let attraction = affinity.pod_affinity.as_ref().map(|attraction| {
         (
-            attraction
-                .required_during_scheduling_ignored_during_execution
-                .or_empty(),
-            attraction
-                .preferred_during_scheduling_ignored_during_execution
-                .or_empty(),
+            attraction.required_during_scheduling_ignored_during_execution.or_empty(),
+            attraction.preferred_during_scheduling_ignored_during_execution.or_empty(),
         )
     });
     let repulsion = affinity.pod_anti_affinity.as_ref().map(|repulsion| {
         (
-            repulsion
-                .required_during_scheduling_ignored_during_execution
-                .or_empty(),
-            repulsion
-                .preferred_during_scheduling_ignored_during_execution
-                .or_empty(),
+            repulsion.required_during_scheduling_ignored_during_execution.or_empty(),
+            repulsion.preferred_during_scheduling_ignored_during_execution.or_empty(),
         )
     });
     for (field, terms) in [("podAffinity", attraction), ("podAntiAffinity", repulsion)] {

@@ -40,9 +40,7 @@ pub(super) fn warn(warnings: &mut Vec<String>, path: &Path<'_>, spec: &PodSpec) 
             let (path, port) = (entry.field_path(path), format_like_go(port));
             warnings.push(format!("{path}: hostIP set without hostPort: {port}"));
         }
-        let others = seen
-            .entry((port.container_port, port.protocol.or_empty()))
-            .or_default();
+        let others = seen.entry((port.container_port, port.protocol.or_empty())).or_default();
         for other in others.iter() {
             if let Some(kind) = conflict(port, other.port) {
                 let (path, other) = (entry.field_path(path), other.field_path(path));
@@ -57,10 +55,8 @@ pub(super) fn warn(warnings: &mut Vec<String>, path: &Path<'_>, spec: &PodSpec) 
 }
 
 fn all_ports(spec: &PodSpec) -> Vec<PortEntry<'_>> {
-    let lists = [
-        ("initContainers", spec.init_containers.or_empty()),
-        ("containers", &spec.containers),
-    ];
+    let lists =
+        [("initContainers", spec.init_containers.or_empty()), ("containers", &spec.containers)];
     let mut all_ports = Vec::new();
     for (list, containers) in lists {
         for (i, container) in containers.iter().enumerate() {
@@ -153,10 +149,7 @@ mod tests {
             ([port(80, 0, ""), port(80, 0, "")], conflict("duplicate")),
             ([port(80, 0, ""), port(80, 80, "")], conflict("overlapping")),
             ([port(80, 80, ""), port(80, 81, "")], vec![]),
-            (
-                [port(80, 80, ""), port(80, 80, "10.0.0.1")],
-                conflict("dangerously ambiguous"),
-            ),
+            ([port(80, 80, ""), port(80, 80, "10.0.0.1")], conflict("dangerously ambiguous")),
             ([port(80, 80, "10.0.0.2"), port(80, 80, "10.0.0.1")], vec![]),
         ] {
             assert_eq!(warnings_for(json!(ports)), expected, "{ports:?}");

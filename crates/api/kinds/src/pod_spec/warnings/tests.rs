@@ -45,10 +45,7 @@ fn ineffective_settings_produce_warnings() {
         ]
     );
     // An unchanged generation means an unchanged template.
-    assert_eq!(
-        super::template(&object, Some(&object), "spec.template"),
-        [""; 0]
-    );
+    assert_eq!(super::template(&object, Some(&object), "spec.template"), [""; 0]);
     let new = &object["spec"]["template"];
     let pod_warnings = pod_warnings_for(new);
     assert!(pod_warnings[0].starts_with("spec.nodeSelector[beta.kubernetes.io/os]: "));

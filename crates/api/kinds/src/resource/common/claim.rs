@@ -69,14 +69,7 @@ pub fn drop_disabled(spec: &mut Fields) {
 pub fn warnings(object: &Value, pointer: &str) -> Vec<String> {
     let routes: &[&[&str]] = &[
         &["devices", "requests", "*", "exactly", "capacity"],
-        &[
-            "devices",
-            "requests",
-            "*",
-            "firstAvailable",
-            "*",
-            "capacity",
-        ],
+        &["devices", "requests", "*", "firstAvailable", "*", "capacity"],
         &["devices", "constraints", "*", "distinctAttribute"],
     ];
     disabled::warnings(object, pointer, routes)
@@ -88,12 +81,8 @@ pub struct RequestNames<'a>(BTreeMap<&'a str, BTreeSet<&'a str>>);
 impl<'a> RequestNames<'a> {
     pub fn new(claim: &'a DeviceClaim) -> Self {
         let item = |request: &'a DeviceRequest| {
-            let names = request
-                .first_available
-                .or_empty()
-                .iter()
-                .map(|item| item.name.as_str())
-                .collect();
+            let names =
+                request.first_available.or_empty().iter().map(|item| item.name.as_str()).collect();
             (request.name.as_str(), names)
         };
         Self(claim.requests.or_empty().iter().map(item).collect())
@@ -102,10 +91,9 @@ impl<'a> RequestNames<'a> {
     fn has(&self, reference: &str) -> bool {
         match reference.split_once('/') {
             None => self.0.contains_key(reference),
-            Some((request, subrequest)) => self
-                .0
-                .get(request)
-                .is_some_and(|names| names.contains(subrequest)),
+            Some((request, subrequest)) => {
+                self.0.get(request).is_some_and(|names| names.contains(subrequest))
+            }
         }
     }
 
@@ -145,11 +133,7 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, claim: &DeviceClaim) {
         for (i, value) in requests.iter().enumerate() {
             validate_request(errors, &list_path.index(i), value);
         }
-        validate_unique_names(
-            errors,
-            &list_path,
-            requests.iter().map(|item| item.name.as_str()),
-        );
+        validate_unique_names(errors, &list_path, requests.iter().map(|item| item.name.as_str()));
     }
     let list_path = path.child("constraints");
     let constraints = claim.constraints.or_empty();
@@ -286,11 +270,7 @@ fn validate_constraint(
     constraint: &DeviceConstraint,
     request_names: &RequestNames<'_>,
 ) {
-    request_names.validate_all(
-        errors,
-        &path.child("requests"),
-        constraint.requests.or_empty(),
-    );
+    request_names.validate_all(errors, &path.child("requests"), constraint.requests.or_empty());
     match constraint.match_attribute.as_deref() {
         Some(name) => validate_fully_qualified_name(errors, path.child("matchAttribute"), name),
         None => errors.required(path.child("matchAttribute"), ""),

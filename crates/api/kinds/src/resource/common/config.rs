@@ -20,12 +20,7 @@ pub fn validate(
     };
     validate_csi_driver_name(errors, path.child("driver"), &opaque.driver);
     let max = (!is_stored).then_some(MAX_PARAMETERS_BYTES);
-    validate_json_object(
-        errors,
-        path.child("parameters"),
-        &to_value(&opaque.parameters),
-        max,
-    );
+    validate_json_object(errors, path.child("parameters"), &to_value(&opaque.parameters), max);
 }
 
 /// Validates an opaque JSON object.

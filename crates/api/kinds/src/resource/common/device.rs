@@ -43,10 +43,8 @@ pub fn drop_disabled(device: &mut Fields) {
 pub fn validate(errors: &mut Errors, path: &Path<'_>, device: &Device) {
     let name = device.name.as_str();
     errors.check(path.child("name"), name, names::dns1123_label);
-    let (attributes, capacity) = (
-        device.attributes.iter().flatten(),
-        device.capacity.iter().flatten(),
-    );
+    let (attributes, capacity) =
+        (device.attributes.iter().flatten(), device.capacity.iter().flatten());
     let property_count = attributes.clone().count() + capacity.clone().count();
     if property_count > MAX_PROPERTIES {
         let detail = format!(
@@ -85,11 +83,7 @@ fn shortened(key: &str) -> String {
 }
 
 fn validate_attribute(errors: &mut Errors, path: &Path<'_>, attribute: &DeviceAttribute) {
-    if attribute
-        .string
-        .as_ref()
-        .is_some_and(|text| text.len() > MAX_VALUE_BYTES)
-    {
+    if attribute.string.as_ref().is_some_and(|text| text.len() > MAX_VALUE_BYTES) {
         errors.too_long(path.child("string"), MAX_VALUE_BYTES);
     }
     if let Some(version) = attribute.version.as_deref() {

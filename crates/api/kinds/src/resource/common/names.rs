@@ -68,11 +68,7 @@ fn validate_identifier(errors: &mut Errors, path: Path<'_>, id: &str) {
         let rule = "a valid C identifier must start with alphabetic character or '_', followed by a string of \
                     alphanumeric characters or '_'";
         let examples = &["my_name", "MY_NAME", "MyName"];
-        errors.invalid(
-            path,
-            id,
-            regex_error(rule, "[A-Za-z_][A-Za-z0-9_]*", examples),
-        );
+        errors.invalid(path, id, regex_error(rule, "[A-Za-z_][A-Za-z0-9_]*", examples));
     }
 }
 
@@ -109,18 +105,10 @@ mod tests {
 
     #[test]
     fn is_semver_follows_semver_2() {
-        for good in [
-            "1.2.3",
-            "0.0.0",
-            "1.2.3-alpha.1",
-            "1.2.3+b.01",
-            "1.2.3-x-y+z",
-        ] {
+        for good in ["1.2.3", "0.0.0", "1.2.3-alpha.1", "1.2.3+b.01", "1.2.3-x-y+z"] {
             assert!(is_semver(good), "{good}");
         }
-        for bad in [
-            "1.2", "01.2.3", "1.2.3-", "1.2.3-01", "1.2.3+", "v1.2.3", "1.2.3.4",
-        ] {
+        for bad in ["1.2", "01.2.3", "1.2.3-", "1.2.3-01", "1.2.3+", "v1.2.3", "1.2.3.4"] {
             assert!(!is_semver(bad), "{bad}");
         }
     }

@@ -90,11 +90,9 @@ fn validate_consumers(
     }
     let mut uids = BTreeSet::new();
     for (path, consumer) in path.items(consumers) {
-        for (field, value) in [
-            ("resource", &consumer.resource),
-            ("name", &consumer.name),
-            ("uid", &consumer.uid),
-        ] {
+        for (field, value) in
+            [("resource", &consumer.resource), ("name", &consumer.name), ("uid", &consumer.uid)]
+        {
             if value.is_empty() {
                 errors.required(path.child(field), "");
             }
@@ -154,10 +152,8 @@ fn validate_devices(errors: &mut Errors, raw: &Value, status: &ResourceClaimStat
         .as_ref()
         .and_then(|item| item.devices.as_ref())
         .map_or(&[][..], |devices| devices.results.or_empty());
-    let allocated: BTreeSet<[&str; 3]> = results
-        .iter()
-        .map(|item| [item.driver.as_str(), &item.pool, &item.device])
-        .collect();
+    let allocated: BTreeSet<[&str; 3]> =
+        results.iter().map(|item| [item.driver.as_str(), &item.pool, &item.device]).collect();
     let list_path = STATUS.child("devices");
     let mut seen = BTreeSet::new();
     let raw = list(raw, "/devices").iter();
@@ -205,11 +201,7 @@ fn validate_device_status(
 fn validate_network_data(errors: &mut Errors, path: &Path<'_>, data: &NetworkDeviceData) {
     for (field, value, max) in [
         ("interfaceName", &data.interface_name, MAX_INTERFACE_BYTES),
-        (
-            "hardwareAddress",
-            &data.hardware_address,
-            MAX_HARDWARE_ADDRESS_BYTES,
-        ),
+        ("hardwareAddress", &data.hardware_address, MAX_HARDWARE_ADDRESS_BYTES),
     ] {
         if value.or_empty().len() > max {
             errors.too_long(path.child(field), max);

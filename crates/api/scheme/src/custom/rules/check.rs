@@ -12,12 +12,8 @@ use crate::custom::structural::Structural;
 use crate::custom::structural_validation::text;
 use crate::custom::validate::MAX_REPORTED;
 
-const REASONS: [&str; 4] = [
-    "FieldValueDuplicate",
-    "FieldValueForbidden",
-    "FieldValueInvalid",
-    "FieldValueRequired",
-];
+const REASONS: [&str; 4] =
+    ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
 const BLANK: &str = "must be non-empty if specified";
 const LINE_BREAKS: &str = "must not contain line breaks";
 
@@ -68,15 +64,8 @@ fn field_errors(schema: &Structural, path: &str, rule: &Value) -> Vec<FieldError
         let detail = "messageExpression must be non-empty if specified";
         errors.push(required("messageExpression", detail));
     }
-    if let Some(reason) = rule["reason"]
-        .as_str()
-        .filter(|reason| !REASONS.contains(reason))
-    {
-        errors.push(FieldError::not_supported(
-            format!("{path}.reason"),
-            reason,
-            &REASONS,
-        ));
+    if let Some(reason) = rule["reason"].as_str().filter(|reason| !REASONS.contains(reason)) {
+        errors.push(FieldError::not_supported(format!("{path}.reason"), reason, &REASONS));
     }
     let target = text(rule, "fieldPath");
     if is_blank("fieldPath") {
@@ -102,10 +91,7 @@ pub fn compile_rules(
 ) -> Vec<FieldError> {
     let Some(ty) = strict_type_of(schema, is_resource) else {
         let detail = "rules can only be set on a schema whose values have a type";
-        return vec![FieldError::forbidden(
-            format!("{path}.x-kubernetes-validations"),
-            detail,
-        )];
+        return vec![FieldError::forbidden(format!("{path}.x-kubernetes-validations"), detail)];
     };
     let bounds = size_bounds(schema, is_resource);
     let mut errors = Vec::new();
@@ -166,17 +152,9 @@ fn old_self_error(
         let detail = format!(
             "oldSelf cannot be used on the uncorrelatable portion of the schema within {list}"
         );
-        return Some(FieldError::invalid(
-            format!("{path}.rule"),
-            text(rule, "rule"),
-            detail,
-        ));
+        return Some(FieldError::invalid(format!("{path}.rule"), text(rule, "rule"), detail));
     }
     let is_optional = rule["optionalOldSelf"].as_bool()?;
     let detail = "may not be set if oldSelf is not used in rule";
-    Some(FieldError::invalid(
-        format!("{path}.optionalOldSelf"),
-        is_optional,
-        detail,
-    ))
+    Some(FieldError::invalid(format!("{path}.optionalOldSelf"), is_optional, detail))
 }

@@ -43,10 +43,7 @@ struct Measurement {
 }
 
 fn leaf(max: u64, min_bytes: u64) -> Measurement {
-    let extent = SizeBounds {
-        max,
-        children: ChildBounds::Nothing,
-    };
+    let extent = SizeBounds { max, children: ChildBounds::Nothing };
     Measurement { extent, min_bytes }
 }
 
@@ -83,21 +80,12 @@ fn measure(schema: &Structural, is_resource: bool) -> Measurement {
 }
 
 fn container(max: u64, below: ChildBounds) -> Measurement {
-    Measurement {
-        extent: SizeBounds {
-            max,
-            children: below,
-        },
-        min_bytes: EMPTY_BYTES,
-    }
+    Measurement { extent: SizeBounds { max, children: below }, min_bytes: EMPTY_BYTES }
 }
 
 fn object(schema: &Structural, is_resource: bool) -> Measurement {
-    let required: BTreeSet<_> = schema
-        .validation
-        .iter()
-        .flat_map(|values| &values.required)
-        .collect();
+    let required: BTreeSet<_> =
+        schema.validation.iter().flat_map(|values| &values.required).collect();
     let adds_meta = is_resource && !declares_meta(schema);
     let mut min_bytes = EMPTY_BYTES;
     let mut fields = BTreeMap::new();
@@ -114,10 +102,7 @@ fn object(schema: &Structural, is_resource: bool) -> Measurement {
         fields.extend(escape_property(name).map(|name| (name, field.extent)));
     }
     if adds_meta {
-        for name in required
-            .iter()
-            .filter(|name| META_FIELDS.contains(&&****name))
-        {
+        for name in required.iter().filter(|name| META_FIELDS.contains(&&****name)) {
             min_bytes += name.len() as u64 + EMPTY_BYTES + 4;
         }
         let any = || leaf(REQUEST_BYTES - EMPTY_BYTES, EMPTY_BYTES).extent;
@@ -127,10 +112,7 @@ fn object(schema: &Structural, is_resource: bool) -> Measurement {
         fields.insert("kind".to_owned(), any());
         fields.insert("metadata".to_owned(), container(0, metadata).extent);
     }
-    Measurement {
-        min_bytes,
-        ..container(0, ChildBounds::Fields(fields))
-    }
+    Measurement { min_bytes, ..container(0, ChildBounds::Fields(fields)) }
 }
 
 /// `maxLength` counts characters, which take up to four bytes each.
@@ -176,14 +158,8 @@ mod tests {
         assert_eq!(max(json!({"type": "string", "enum": ["a", "abc"]})), 3);
         assert_eq!(max(json!({"type": "string"})), 3_145_726);
         assert_eq!(max(json!({"type": "string", "format": "date"})), 12);
-        assert_eq!(
-            max(json!({"type": "array", "maxItems": 7, "items": {"type": "integer"}})),
-            7
-        );
-        assert_eq!(
-            max(json!({"type": "array", "items": {"type": "integer"}})),
-            3_145_726 / 2
-        );
+        assert_eq!(max(json!({"type": "array", "maxItems": 7, "items": {"type": "integer"}})), 7);
+        assert_eq!(max(json!({"type": "array", "items": {"type": "integer"}})), 3_145_726 / 2);
         let map = json!({"type": "object", "additionalProperties": {"type": "string"}});
         assert_eq!(max(map), 3_145_726 / 8);
         let item = json!({"type": "object", "required": ["name"], "properties": {"name": {"type": "string"}}});

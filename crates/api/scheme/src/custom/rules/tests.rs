@@ -39,16 +39,10 @@ fn rule_errors_match_upstream() {
     );
     let rule = json!({"rule": "self.min <= self.max", "message": "min above max",
         "reason": "FieldValueForbidden", "fieldPath": ".min"});
-    assert_eq!(
-        errors(&rule, &high, None),
-        ["spec.min: Forbidden: min above max"]
-    );
+    assert_eq!(errors(&rule, &high, None), ["spec.min: Forbidden: min above max"]);
     let rule = json!({"rule": "self.min <= self.max", "message": "not this",
         "messageExpression": "'min ' + string(self.min) + ' is above'"});
-    assert_eq!(
-        errors(&rule, &high, None),
-        ["spec: Invalid value: min 3 is above"]
-    );
+    assert_eq!(errors(&rule, &high, None), ["spec: Invalid value: min 3 is above"]);
     let rule = json!({"rule": "self.name.size() > 0"});
     assert_eq!(
         errors(&rule, &low, None),
@@ -64,10 +58,7 @@ fn transition_rules_only_run_with_an_old_value() {
     let rule = json!({"rule": "self.min == oldSelf.min", "message": "min is immutable"});
     assert_eq!(errors(&rule, &two, None), [""; 0]);
     assert_eq!(errors(&rule, &one, Some(&one)), [""; 0]);
-    assert_eq!(
-        errors(&rule, &two, Some(&one)),
-        ["spec: Invalid value: min is immutable"]
-    );
+    assert_eq!(errors(&rule, &two, Some(&one)), ["spec: Invalid value: min is immutable"]);
     let rule = json!({"rule": "oldSelf.hasValue() || self.min == 1", "optionalOldSelf": true});
     assert_eq!(errors(&rule, &two, None).len(), 1);
     assert_eq!(errors(&rule, &two, Some(&one)), [""; 0]);
@@ -85,24 +76,16 @@ fn unchanged_values_are_ratcheted() {
 #[test]
 fn invalid_rules_are_reported_for_the_crd() {
     let schema = |rule: Value| {
-        Structural::from_json(
-            &json!({"type": "object", "x-kubernetes-validations": [rule],
-            "properties": {"a": {"type": "integer"}}}),
-        )
+        Structural::from_json(&json!({"type": "object", "x-kubernetes-validations": [rule],
+            "properties": {"a": {"type": "integer"}}}))
     };
     for (rule, start) in [
         (
             json!({"rule": ""}),
             "s.x-kubernetes-validations[0].rule: Required value: rule is not specified",
         ),
-        (
-            json!({"rule": "self.b == 1"}),
-            "s.x-kubernetes-validations[0].rule: Invalid value: ",
-        ),
-        (
-            json!({"rule": "self.a"}),
-            "s.x-kubernetes-validations[0].rule: Invalid value: ",
-        ),
+        (json!({"rule": "self.b == 1"}), "s.x-kubernetes-validations[0].rule: Invalid value: "),
+        (json!({"rule": "self.a"}), "s.x-kubernetes-validations[0].rule: Invalid value: "),
         (
             json!({"rule": "self.a == 1", "optionalOldSelf": true}),
             "s.x-kubernetes-validations[0].optionalOldSelf: Invalid value: true: may not be set",
@@ -156,11 +139,7 @@ fn rules_see_values_like_upstream() {
             json!("1d 1h"),
         ),
     ] {
-        assert_eq!(
-            value_errors(schema, rule, json!({"a": value}), None),
-            [""; 0],
-            "{rule}"
-        );
+        assert_eq!(value_errors(schema, rule, json!({"a": value}), None), [""; 0], "{rule}");
     }
 }
 
@@ -177,14 +156,8 @@ fn immutability_covers_preserved_unknown_fields() {
 
 #[test]
 fn items_of_an_unchanged_list_are_ratcheted() {
-    let errors = |new| {
-        value_errors(
-            json!({"type": "integer"}),
-            "self > 0",
-            new,
-            Some(json!({"list": [0]})),
-        )
-    };
+    let errors =
+        |new| value_errors(json!({"type": "integer"}), "self > 0", new, Some(json!({"list": [0]})));
     assert_eq!(errors(json!({"a": 1, "list": [0]})), [""; 0]);
     assert_eq!(
         errors(json!({"list": [0, 1]})),

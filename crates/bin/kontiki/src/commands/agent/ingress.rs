@@ -48,17 +48,16 @@ pub fn config(config: &AgentConfig) -> Result<Option<IngressConfig>> {
             )
         })
     });
-    let default_certificate = match (
-        &config.ingress_default_cert_file,
-        &config.ingress_default_key_file,
-    ) {
-        (Some(chain), Some(key)) => Some(CertificateFiles {
-            chain: chain.clone(),
-            key: key.clone(),
-        }),
-        (None, None) => None,
-        _ => bail!("set both ingress-default-cert-file and ingress-default-key-file, or neither"),
-    };
+    let default_certificate =
+        match (&config.ingress_default_cert_file, &config.ingress_default_key_file) {
+            (Some(chain), Some(key)) => {
+                Some(CertificateFiles { chain: chain.clone(), key: key.clone() })
+            }
+            (None, None) => None,
+            _ => {
+                bail!("set both ingress-default-cert-file and ingress-default-key-file, or neither")
+            }
+        };
     Ok(Some(IngressConfig {
         ports: IngressPorts { http, https },
         trusted_proxies: trusted_proxies.collect::<Result<_>>()?,
@@ -71,9 +70,7 @@ pub fn check(agent: &AgentConfig) -> Result<()> {
     let Some(files) = config(agent)?.and_then(|it| it.default_certificate) else {
         return Ok(());
     };
-    files
-        .check()
-        .context("ingress-default-cert-file and ingress-default-key-file")
+    files.check().context("ingress-default-cert-file and ingress-default-key-file")
 }
 
 #[cfg(test)]
@@ -93,10 +90,7 @@ mod tests {
             ..AgentConfig::default()
         };
         assert!(error(half.clone()).starts_with("set both"));
-        let missing = AgentConfig {
-            ingress_default_key_file: Some("missing.key".into()),
-            ..half
-        };
+        let missing = AgentConfig { ingress_default_key_file: Some("missing.key".into()), ..half };
         assert!(error(missing).contains("failed to read missing.crt"));
     }
 }

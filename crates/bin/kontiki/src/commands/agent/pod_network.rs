@@ -32,12 +32,7 @@ mod tests {
         for (pod_network, mtu, has_plugins, expected) in [
             (None, None, true, ""),
             (Some("wireguard"), Some(1400), false, ""),
-            (
-                Some("ipip"),
-                None,
-                false,
-                "expected routes, vxlan or wireguard",
-            ),
+            (Some("ipip"), None, false, "expected routes, vxlan or wireguard"),
             (None, Some(0), false, "expected 576 to 65535"),
             (Some("wireguard"), None, true, "cni-config-dir replaces"),
             (None, Some(1400), true, "cni-config-dir replaces"),

@@ -73,10 +73,7 @@ pub async fn revoke(kubeconfig: &KubeconfigArgs, holder: Holder, name: &str) -> 
             .await
             .context("failed to give this kubeconfig a new key; nothing was revoked")?;
     }
-    let request = RevokeRequest {
-        name: common_name,
-        keep_own_key,
-    };
+    let request = RevokeRequest { name: common_name, keep_own_key };
     let response = service(kubeconfig).await?.revoke(request).await;
     let response = response.map_err(status_error)?.into_inner();
 
@@ -121,9 +118,7 @@ pub async fn list(kubeconfig: &KubeconfigArgs, format: FormatArgs) -> Result<()>
     }
     let rows = rows.map(|((holder, name), it)| {
         let date = kontiki_pki::date(it.revoked_unix_s);
-        [holder.as_str(), name, &date, &it.revoked_by]
-            .map(String::from)
-            .into()
+        [holder.as_str(), name, &date, &it.revoked_by].map(String::from).into()
     });
     let rows: Vec<_> = rows.collect();
     output::table(&["KIND", "NAME", "REVOKED", "BY"], &rows);

@@ -99,10 +99,7 @@ fn check_selection(report: &mut Report, selection: &Selection) {
 fn check_credentials(report: &mut Report, args: &KubeconfigArgs, config: &ClientConfig) {
     let context = args.context_name().unwrap_or_default();
     let namespace = args.namespace().unwrap_or_default();
-    report.ok(
-        "kubeconfig",
-        format!("context {context}, namespace {namespace}"),
-    );
+    report.ok("kubeconfig", format!("context {context}, namespace {namespace}"));
     let pair = config.identity.as_ref();
     let expiry = pair.and_then(|it| kontiki_pki::expires_unix_s(&it.cert_pem).ok());
     let now_s = (SystemClock::shared().unix_ms() / 1000).cast_signed();

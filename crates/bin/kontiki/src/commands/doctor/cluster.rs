@@ -98,16 +98,10 @@ fn check_replicas(report: &mut Report, status: &GetStatusResponse, free: &FreeBy
             report.error(CHECK, format!("{name} does not answer at {peer}"), remedy);
         } else if !member.voter {
             let remedy = format!("kontiki member promote {id}");
-            report.warn(
-                CHECK,
-                format!("{name} is a learner and has no vote"),
-                remedy,
-            );
+            report.warn(CHECK, format!("{name} is a learner and has no vote"), remedy);
         }
     }
-    let disks = members
-        .iter()
-        .filter_map(|it| Some((*free.get(&it.id)?, &it.name)));
+    let disks = members.iter().filter_map(|it| Some((*free.get(&it.id)?, &it.name)));
     if let Some((bytes, name)) = disks.min() {
         machine::disk_space(report, &format!("on {name}"), bytes);
     }
@@ -135,11 +129,7 @@ fn check_certificates(report: &mut Report, status: &GetCertificatesResponse, now
         let date = kontiki_pki::date(expiry);
         if expiry.saturating_sub(now_s) < RENEWAL_DUE_S {
             let remedy = "check that replica's clock and log; an authority is replaced with `kontiki certificates rotate`";
-            report.warn(
-                CHECK,
-                format!("{name} of replica {id} expires at {date}"),
-                remedy,
-            );
+            report.warn(CHECK, format!("{name} of replica {id} expires at {date}"), remedy);
         } else {
             report.ok(CHECK, format!("valid until {date} or later"));
         }
@@ -161,11 +151,7 @@ fn check_backups(report: &mut Report, status: &GetBackupStatusResponse) {
     match (&status.failure, &status.last) {
         (Some(failure), _) => {
             let (age, replica, cause) = (age(failure.unix_ms), &failure.replica, &failure.message);
-            report.error(
-                CHECK,
-                format!("failed {age} ago, on {replica}: {cause}"),
-                remedy,
-            );
+            report.error(CHECK, format!("failed {age} ago, on {replica}: {cause}"), remedy);
         }
         (None, Some(last)) if now.saturating_sub(last.unix_ms) > overdue_ms => {
             report.warn(CHECK, format!("none for {}", age(last.unix_ms)), remedy);
@@ -190,12 +176,8 @@ mod tests {
     #[test]
     fn lost_replicas_and_a_full_disk_are_errors() {
         let check = |n_away: u64, free_bytes: u64| {
-            let member = |id| Member {
-                id,
-                voter: true,
-                away: id > 3 - n_away,
-                ..Member::default()
-            };
+            let member =
+                |id| Member { id, voter: true, away: id > 3 - n_away, ..Member::default() };
             let status = GetStatusResponse {
                 leader_id: 1,
                 members: (1..=3).map(member).collect(),
@@ -204,10 +186,7 @@ mod tests {
             let mut report = Report::default();
             let is_serving = check_replicas(&mut report, &status, &[(1, free_bytes)].into());
             let is_error = |it: &&(&str, Status)| it.1 == Status::Error;
-            (
-                is_serving,
-                report.problems().iter().filter(is_error).count(),
-            )
+            (is_serving, report.problems().iter().filter(is_error).count())
         };
         assert_eq!(check(0, 10 << 30), (true, 0));
         assert_eq!(check(0, 1 << 20), (true, 1));
@@ -220,10 +199,7 @@ mod tests {
         let n_problems = |step: &str, expires_unix_s| {
             let name = "api".to_owned();
             let replica = ReplicaCertificates {
-                certificates: vec![Certificate {
-                    name,
-                    expires_unix_s,
-                }],
+                certificates: vec![Certificate { name, expires_unix_s }],
                 ..ReplicaCertificates::default()
             };
             let status = GetCertificatesResponse {

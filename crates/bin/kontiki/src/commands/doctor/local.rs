@@ -28,9 +28,7 @@ pub fn in_dir(dir: &Path) -> Result<Layout> {
 pub fn selected(args: &KubeconfigArgs) -> Option<Layout> {
     let server = args.server().ok()?;
     let files = args.files();
-    let beside_files = files
-        .iter()
-        .filter_map(|file| file.parent().map(Layout::new));
+    let beside_files = files.iter().filter_map(|file| file.parent().map(Layout::new));
     beside_files
         .chain(clusters::all())
         .filter(|layout| settings(layout).is_some())

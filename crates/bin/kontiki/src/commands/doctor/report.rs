@@ -44,10 +44,7 @@ pub struct Report {
 
 impl Report {
     pub fn new(is_printed: bool) -> Self {
-        Self {
-            is_printed,
-            ..Self::default()
-        }
+        Self { is_printed, ..Self::default() }
     }
 
     /// Starts the checks of the `machine` or the `cluster`.
@@ -163,15 +160,9 @@ impl Finding {
             Status::Error => (Style::Bad, "error"),
         };
         let (check, message) = (self.check, &self.message);
-        println_styled!(
-            style.of(format!("  {word:<9}")),
-            format!("{check:<14}{message}")
-        );
+        println_styled!(style.of(format!("  {word:<9}")), format!("{check:<14}{message}"));
         if let Some(remedy) = &self.remedy {
-            println_styled!(
-                format!("{:25}", ""),
-                Style::Strong.of(format!("fix: {remedy}"))
-            );
+            println_styled!(format!("{:25}", ""), Style::Strong.of(format!("fix: {remedy}")));
         }
     }
 }

@@ -22,10 +22,7 @@ pub async fn check(report: &mut Report, client: &ApiClient) {
     let n_unreachable = inventory.unreachable.len();
     if let Some((node, error)) = inventory.unreachable.into_iter().next() {
         let nodes = counted(n_unreachable, "node");
-        report.skip(
-            CHECK,
-            &error.context(format!("{nodes} not checked; {node}")),
-        );
+        report.skip(CHECK, &error.context(format!("{nodes} not checked; {node}")));
     }
     if report.findings.len() == n_before {
         let volumes = counted(inventory.directories.len(), "local volume");

@@ -15,18 +15,9 @@ use super::report::{Report, counted, in_time};
 const START_MS: u64 = 60_000;
 /// The conditions under which a node evicts pods, and what helps.
 const PRESSURES: [(&str, &str); 3] = [
-    (
-        "DiskPressure",
-        "free disk space on its machine, for example with `docker image prune`",
-    ),
-    (
-        "MemoryPressure",
-        "add memory or nodes, or give its pods memory limits",
-    ),
-    (
-        "PIDPressure",
-        "find the pod or program that starts so many processes on its machine",
-    ),
+    ("DiskPressure", "free disk space on its machine, for example with `docker image prune`"),
+    ("MemoryPressure", "add memory or nodes, or give its pods memory limits"),
+    ("PIDPressure", "find the pod or program that starts so many processes on its machine"),
 ];
 
 pub async fn check(report: &mut Report, config: &ClientConfig) {
@@ -36,11 +27,7 @@ pub async fn check(report: &mut Report, config: &ClientConfig) {
     };
     let no_nodes = "add one with `kontiki up --nodes 1`, or with the command that `kontiki token create --role node` prints";
     match visit(report, &client, "nodes", check_node).await {
-        Some(0) => report.warn(
-            "nodes",
-            "the cluster has no nodes, so no pod can run",
-            no_nodes,
-        ),
+        Some(0) => report.warn("nodes", "the cluster has no nodes, so no pod can run", no_nodes),
         Some(n) => report.ok("nodes", format!("{n} ready")),
         None => {}
     }
@@ -87,10 +74,7 @@ fn check_node(report: &mut Report, node: &Value) {
         return report.error(CHECK, format!("{name} is not ready: {cause}"), remedy);
     }
     if let Some(network) = pod_network_condition(node).filter(|it| it["status"] == "False") {
-        let message = format!(
-            "pod network is broken on {name}: {}",
-            text(&network["message"])
-        );
+        let message = format!("pod network is broken on {name}: {}", text(&network["message"]));
         let remedy =
             "allow 8472/udp between the nodes, or 8473/udp with WireGuard (docs/networking.md)";
         report.error(CHECK, message, remedy);
@@ -144,10 +128,9 @@ mod tests {
 
     #[test]
     fn node_that_is_not_ready_has_only_that_finding() {
-        for (ready, expected) in [
-            ("True", vec![Status::Warning; 2]),
-            ("Unknown", vec![Status::Error]),
-        ] {
+        for (ready, expected) in
+            [("True", vec![Status::Warning; 2]), ("Unknown", vec![Status::Error])]
+        {
             let node = json!({"spec": {"unschedulable": true}, "status": {"conditions": [
                 {"type": "Ready", "status": ready}, {"type": "DiskPressure", "status": "True"}]}});
             let mut report = Report::default();

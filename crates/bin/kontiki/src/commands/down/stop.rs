@@ -154,19 +154,13 @@ async fn clean_nodes(layout: &Layout, subcommand: &[&str], cleanup: Cleanup) -> 
 
 async fn clean_node(config: &Path, subcommand: &[&str], cleanup: Cleanup) -> Result<()> {
     let mut command = Command::new(std::env::current_exe()?);
-    command
-        .args(subcommand)
-        .args(["--cleanup", "--config"])
-        .arg(config);
+    command.args(subcommand).args(["--cleanup", "--config"]).arg(config);
     if cleanup.purges {
         command.arg("--purge");
     }
     command.env(KILL_PODS, cleanup.kills.to_string());
     // In a process group of its own, the cleanup does not get the terminal's Ctrl-C.
-    command
-        .process_group(0)
-        .stdin(Stdio::null())
-        .kill_on_drop(true);
+    command.process_group(0).stdin(Stdio::null()).kill_on_drop(true);
     let output = command.output().await?;
     if !output.status.success() {
         let text = String::from_utf8_lossy(&output.stderr);

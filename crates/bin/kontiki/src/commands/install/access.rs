@@ -43,11 +43,7 @@ pub async fn status(admin: &ClientConfig) -> Result<GetStatusResponse> {
 /// Sends a request with a JSON body, which for `PATCH` is a merge patch.
 pub async fn send(client: &ApiClient, method: &str, path: &str, body: &Value) -> Result<Response> {
     let merge_patch = [(CONTENT_TYPE, "application/merge-patch+json")];
-    let headers = if method == "PATCH" {
-        &merge_patch[..]
-    } else {
-        &[]
-    };
+    let headers = if method == "PATCH" { &merge_patch[..] } else { &[] };
     bounded(client.send_with(method, path, headers, body.to_string().into())).await
 }
 
@@ -74,10 +70,7 @@ pub fn admin(replica: &ServerConfig) -> Result<ClientConfig> {
 
 /// A node's access to each replica that it knows.
 pub fn node(config: &AgentConfig) -> Result<Vec<ClientConfig>> {
-    let files = CertificateFiles {
-        dir: config.data_dir.join(PKI),
-        name: "node",
-    };
+    let files = CertificateFiles { dir: config.data_dir.join(PKI), name: "node" };
     let credentials = files.load()?.context("the node has not joined yet")?;
     let mut configured = config.servers.clone();
     configured.extend(config.join.iter().map(|join| join.endpoint.clone()));
@@ -103,9 +96,7 @@ pub fn digests(ca_pem: &str) -> Vec<String> {
 }
 
 fn trusts(config: &impl RoleConfig, digest: &String) -> bool {
-    config
-        .ca_pem()
-        .is_ok_and(|it| digests(&it).contains(digest))
+    config.ca_pem().is_ok_and(|it| digests(&it).contains(digest))
 }
 
 pub fn is_token_for(token: &Token, config: &impl RoleConfig) -> bool {

@@ -30,10 +30,7 @@ pub async fn server(machine: &Machine, draft: &Draft<ServerConfig>) -> Result<()
     }
     preflight::server(config).ensure_valid()?;
     config.clone().complete()?;
-    let ports = [
-        ("--listen", config.listen),
-        ("--peer-listen", config.peer_listen),
-    ];
+    let ports = [("--listen", config.listen), ("--peer-listen", config.peer_listen)];
     check_ports(machine, Role::Server, &ports).await?;
     if !draft.has_joined {
         check_space(&config.data_dir)?;
@@ -162,9 +159,7 @@ fn check_space(data_dir: &Path) -> Result<()> {
     let Some(found) = dirs.find_map(|dir| nix::sys::statvfs::statvfs(dir).ok()) else {
         return Ok(());
     };
-    let free_bytes = found
-        .blocks_available()
-        .saturating_mul(found.fragment_size());
+    let free_bytes = found.blocks_available().saturating_mul(found.fragment_size());
     if free_bytes < MIN_FREE_BYTES {
         bail!(
             "{} has {} free, but a replica needs at least {}; free space, or choose another --data-dir",
@@ -186,10 +181,7 @@ pub async fn advise_on_firewall(machine: &Machine, addresses: &[SocketAddr]) {
     let firewalld = machine.systemd().state("firewalld.service").await;
     let ufw = std::fs::read_to_string(machine.path("/etc/ufw/ufw.conf")).unwrap_or_default();
     let command = if firewalld.is_ok_and(|state| !state.is_stopped) {
-        let flags: Vec<String> = ports
-            .iter()
-            .map(|it| format!("--add-port={it}/tcp"))
-            .collect();
+        let flags: Vec<String> = ports.iter().map(|it| format!("--add-port={it}/tcp")).collect();
         let flags = flags.join(" ");
         format!("sudo firewall-cmd --permanent {flags} && sudo firewall-cmd --reload")
     } else if ufw.lines().any(|line| line.trim() == "ENABLED=yes") {

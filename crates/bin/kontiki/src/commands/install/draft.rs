@@ -208,11 +208,7 @@ mod tests {
     }
 
     fn join(token: &Token) -> Option<JoinConfig> {
-        Some(JoinConfig {
-            endpoint: "a:1".into(),
-            token: token.to_string(),
-            token_file: None,
-        })
+        Some(JoinConfig { endpoint: "a:1".into(), token: token.to_string(), token_file: None })
     }
 
     #[test]
@@ -256,15 +252,9 @@ mod tests {
         draft(&machine, |it| it.join = join(&own)).unwrap();
         let foreign = Token::generate("ab".repeat(32));
         for (refused, reason) in [
-            (
-                draft(&machine, |it| it.node_name = "b".into()),
-                "from a to b",
-            ),
+            (draft(&machine, |it| it.node_name = "b".into()), "from a to b"),
             (draft(&machine, |it| it.data_dir = "/b".into()), "data-dir"),
-            (
-                draft(&machine, |it| it.join = join(&foreign)),
-                "another cluster",
-            ),
+            (draft(&machine, |it| it.join = join(&foreign)), "another cluster"),
         ] {
             let error = refused.err().unwrap().to_string();
             assert!(error.contains(reason), "{error}");

@@ -159,10 +159,7 @@ impl RoleConfig for ServerConfig {
         let mut config = self.clone();
         // The check of the config reports a contradiction or a damaged file.
         let _ = InheritedSettings::load(&self.data_dir).and_then(|it| it.apply(&mut config));
-        vec![
-            ("cluster-cidr", config.cluster_cidr),
-            ("service-cidr", config.service_cidr),
-        ]
+        vec![("cluster-cidr", config.cluster_cidr), ("service-cidr", config.service_cidr)]
     }
 
     fn stated_keys(&self) -> BTreeSet<String> {

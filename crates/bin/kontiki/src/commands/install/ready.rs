@@ -20,10 +20,7 @@ pub async fn replica(config: &ServerConfig) -> Result<String> {
     let own = status.members.iter().find(|it| it.id == status.replica_id);
     let own = own.filter(|it| it.voter).context("it has no vote yet")?;
     let (name, endpoint) = (&own.name, &own.api_endpoint);
-    Ok(format!(
-        "{name} serves at {endpoint}; {}",
-        quorum(&status.members)
-    ))
+    Ok(format!("{name} serves at {endpoint}; {}", quorum(&status.members)))
 }
 
 pub async fn gateway(config: &GatewayConfig) -> Result<String> {
@@ -55,11 +52,7 @@ pub struct Node<'a> {
 
 impl<'a> Node<'a> {
     pub fn new(config: &'a AgentConfig, needs_heartbeat: bool) -> Self {
-        Self {
-            config,
-            needs_heartbeat,
-            first_heartbeat: None,
-        }
+        Self { config, needs_heartbeat, first_heartbeat: None }
     }
 
     pub async fn check(&mut self) -> Result<String> {

@@ -59,14 +59,7 @@ impl<'a> Service<'a> {
             (true, true) => AfterExit::RestoreConfig,
             (true, false) => AfterExit::Nothing,
         };
-        Ok(Self {
-            machine,
-            role: T::ROLE,
-            is_restarted,
-            after_exit,
-            pid: state.pid,
-            since_unix_ms,
-        })
+        Ok(Self { machine, role: T::ROLE, is_restarted, after_exit, pid: state.pid, since_unix_ms })
     }
 
     /// Repeats a probe until it returns the result of the current step. The probe's error says what is still missing.

@@ -106,36 +106,12 @@ mod tests {
     #[test]
     fn unit_that_waits_for_its_restart_is_neither_running_nor_stopped() {
         for (text, pid, is_stopped, is_enabled) in [
-            (
-                "MainPID=7\nActiveState=active\nUnitFileState=enabled\n",
-                Some(7),
-                false,
-                true,
-            ),
-            (
-                "MainPID=0\nActiveState=activating\nUnitFileState=enabled\n",
-                None,
-                false,
-                true,
-            ),
-            (
-                "MainPID=0\nActiveState=failed\nUnitFileState=disabled\n",
-                None,
-                true,
-                false,
-            ),
-            (
-                "MainPID=0\nActiveState=inactive\nUnitFileState=\n",
-                None,
-                true,
-                false,
-            ),
+            ("MainPID=7\nActiveState=active\nUnitFileState=enabled\n", Some(7), false, true),
+            ("MainPID=0\nActiveState=activating\nUnitFileState=enabled\n", None, false, true),
+            ("MainPID=0\nActiveState=failed\nUnitFileState=disabled\n", None, true, false),
+            ("MainPID=0\nActiveState=inactive\nUnitFileState=\n", None, true, false),
         ] {
-            let expected = UnitState {
-                pid,
-                is_stopped,
-                is_enabled,
-            };
+            let expected = UnitState { pid, is_stopped, is_enabled };
             assert_eq!(UnitState::parse(text), expected, "{text}");
         }
     }

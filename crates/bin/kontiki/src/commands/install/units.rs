@@ -77,11 +77,7 @@ pub fn install(machine: &Machine, this_program: &Path) -> Result<Installed> {
         .replace(LOCAL_PROGRAM, &program.to_string_lossy());
     let unit = local.join(TEMPLATE);
     write(&unit, text.as_bytes(), 0o644)?;
-    Ok(Installed {
-        unit,
-        program,
-        starts_other_build: false,
-    })
+    Ok(Installed { unit, program, starts_other_build: false })
 }
 
 /// The program of a unit's `ExecStart`.
@@ -168,10 +164,7 @@ mod tests {
         assert!(!machine.path("/etc").exists());
 
         let stale = machine.path(LOCAL_UNITS).join(TEMPLATE);
-        put(
-            &stale,
-            "[Service]\r\nExecStart = /nonexistent/kontiki %i\r\n",
-        );
+        put(&stale, "[Service]\r\nExecStart = /nonexistent/kontiki %i\r\n");
         install(&machine, &program).unwrap();
         assert_eq!(program_of(&files::read(&stale).unwrap()), Some(program));
         assert!(!machine.path(LOCAL_PROGRAM).exists());

@@ -68,11 +68,7 @@ pub async fn run(args: Args) -> Result<()> {
     let encryption = encryption_config(&config)?;
     // Read before the store is opened, which changes modification times.
     let last_write = last_write(&dir.join(STORE));
-    let on_damage = if args.salvage {
-        OnDamage::Salvage
-    } else {
-        OnDamage::Fail
-    };
+    let on_damage = if args.salvage { OnDamage::Salvage } else { OnDamage::Fail };
     let summary = offline::inspect_with(&dir.join(STORE), &encryption, on_damage)
         .map_err(|error| unreadable(dir, error, on_damage))?;
     if args.format.is_document() {
@@ -123,10 +119,7 @@ fn replace(
     }
     let old = dir.join(OLD_STORE);
     if old.exists() {
-        bail!(
-            "{} is left over from an earlier recovery; delete or move it first",
-            old.display()
-        );
+        bail!("{} is left over from an earlier recovery; delete or move it first", old.display());
     }
     remove_unfinished(dir)?;
     let cluster_id = next_cluster_id(&summary.cluster_id);
@@ -161,11 +154,7 @@ fn remove_unfinished(dir: &Path) -> Result<()> {
 
 /// Writes the replica's identity in the new cluster.
 fn write_identity(dir: &Path, cluster_id: &str, replica_id: u64) -> Result<String> {
-    let identity = Identity {
-        cluster_id: cluster_id.to_owned(),
-        replica_id,
-        joined: false,
-    };
+    let identity = Identity { cluster_id: cluster_id.to_owned(), replica_id, joined: false };
     kontiki_config::save(&dir.join(IDENTITY), &identity)?;
     Ok(identity.cluster_id)
 }
@@ -204,9 +193,7 @@ async fn is_alive(dir: &Path, member: &Member) -> Result<bool> {
 /// The latest modification time of the log's files.
 fn last_write(store: &Path) -> Option<String> {
     let files = std::fs::read_dir(store.join("log")).ok()?;
-    let times = files
-        .flatten()
-        .filter_map(|file| file.metadata().ok()?.modified().ok());
+    let times = files.flatten().filter_map(|file| file.metadata().ok()?.modified().ok());
     let newest: chrono::DateTime<chrono::Utc> = times.max()?.into();
     Some(newest.to_rfc3339_opts(chrono::SecondsFormat::Secs, true))
 }
@@ -299,9 +286,7 @@ mod tests {
                 std::fs::write(dir.join(folder).join(content), "").unwrap();
             }
             write_identity(dir, "a", 1).unwrap();
-            EXCHANGE[..n_done]
-                .iter()
-                .for_each(|step| step(dir).unwrap());
+            EXCHANGE[..n_done].iter().for_each(|step| step(dir).unwrap());
             // The next attempt starts with this.
             remove_unfinished(dir).unwrap();
             let is_done = n_done == EXCHANGE.len();

@@ -51,9 +51,7 @@ pub async fn run(args: &Args) -> Result<()> {
     let snapshot = source.fetch(scratch_dir.unwrap_or(Path::new("."))).await?;
     let failed = || format!("failed to restore {}", snapshot.location);
     // Verify the whole snapshot before creating anything.
-    let saved = snapshot
-        .read(|file| Ok(offline::status(file)?))
-        .with_context(failed)?;
+    let saved = snapshot.read(|file| Ok(offline::status(file)?)).with_context(failed)?;
     let cluster_id = next_cluster_id(&saved.cluster_id);
     let member = first_member(args)?;
     files::create_private_dir(to)?;
@@ -110,10 +108,7 @@ fn print_settings(settings: &InheritedSettings) {
         println!("  {key:<15} {value}{remark}");
     }
     match &settings.backup {
-        Some(backup) => println!(
-            "  backups         every {} to {}",
-            backup.interval, backup.to
-        ),
+        Some(backup) => println!("  backups         every {} to {}", backup.interval, backup.to),
         None => println!("  backups         none{remark}"),
     }
 }
@@ -122,9 +117,8 @@ fn print_next_steps(args: &Args, restored: &Restored) {
     let to = args.to.display();
     let advertise = args.advertise.iter().map(|it| format!(" --advertise {it}"));
     let advertise_peer = args.advertise_peer.iter();
-    let flags: String = advertise
-        .chain(advertise_peer.map(|it| format!(" --advertise-peer {it}")))
-        .collect();
+    let flags: String =
+        advertise.chain(advertise_peer.map(|it| format!(" --advertise-peer {it}"))).collect();
     println!(
         "\nStop all replicas of the old cluster for good. Then start this one with\n\
          `kontiki server --data-dir {to}{flags}`, or with `kontiki install server` and the same flags,\n\
@@ -147,10 +141,7 @@ fn check_empty(dir: &Path) -> Result<bool> {
     match std::fs::read_dir(dir) {
         Ok(mut entries) => match entries.next() {
             None => Ok(false),
-            Some(_) => bail!(
-                "{} is not empty; choose an empty or new directory",
-                dir.display()
-            ),
+            Some(_) => bail!("{} is not empty; choose an empty or new directory", dir.display()),
         },
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(true),
         Err(error) => Err(error).with_context(|| format!("cannot read {}", dir.display())),
@@ -173,11 +164,8 @@ fn create_data_dir(
     settings.backup.take_if(|_| args.no_backups);
     warnings.extend(check_settings(&settings, to));
     settings.save(to)?;
-    let identity = Identity {
-        cluster_id: cluster_id.to_owned(),
-        replica_id: member.id,
-        joined: false,
-    };
+    let identity =
+        Identity { cluster_id: cluster_id.to_owned(), replica_id: member.id, joined: false };
     kontiki_config::save(&to.join(IDENTITY), &identity)?;
     Ok(Restored {
         has_keys: !keys.is_empty(),

@@ -77,9 +77,7 @@ fn precedes((old, old_keys): &(Summary, Keys), (new, new_keys): &(Summary, Keys)
     let authorities = |keys: &Keys| {
         let pem = keys.get("api-ca.crt").map_or("", String::as_str);
         let certificates = pem.split("-----BEGIN").skip(1);
-        certificates
-            .map(|it| it.trim().to_owned())
-            .collect::<Vec<_>>()
+        certificates.map(|it| it.trim().to_owned()).collect::<Vec<_>>()
     };
     let current = authorities(new_keys);
     old.cluster_id == new.cluster_id
@@ -118,11 +116,7 @@ mod tests {
         };
         let newest = header("prod", 9, "ab");
         assert!(precedes(&header("prod", 9, "a"), &newest));
-        for other in [
-            header("prod+1", 1, "a"),
-            header("prod", 1, "c"),
-            header("prod", 10, "a"),
-        ] {
+        for other in [header("prod+1", 1, "a"), header("prod", 1, "c"), header("prod", 10, "a")] {
             assert!(!precedes(&other, &newest), "{other:?}");
         }
     }

@@ -48,9 +48,7 @@ impl PodNetworkStatus {
         let client = ApiClient::new(client_config)?;
         let list = client.list("/api/v1/nodes", |node| self.add(node));
         let listed = tokio::time::timeout(LIST_TIMEOUT, list).await;
-        listed
-            .context("cannot list nodes")?
-            .context("cannot list nodes")
+        listed.context("cannot list nodes")?.context("cannot list nodes")
     }
 
     fn add(&mut self, node: &Value) {

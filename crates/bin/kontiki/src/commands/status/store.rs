@@ -30,22 +30,15 @@ pub fn findings(usage: &StoreUsage) -> Vec<Finding> {
         WARNING_PERCENT..CRITICAL_PERCENT => Style::Warning,
         CRITICAL_PERCENT.. => Style::Bad,
     };
-    let mut text = format!(
-        "{} of {} used ({objects}%)",
-        size(usage.size_bytes),
-        size(usage.quota_bytes)
-    );
+    let mut text =
+        format!("{} of {} used ({objects}%)", size(usage.size_bytes), size(usage.quota_bytes));
     if style != Style::Plain {
         text = format!(
             "{text}; {} sets the quota, and new objects are refused at 100%",
             usage.limited_by
         );
     }
-    let mut findings = vec![Finding {
-        style,
-        text,
-        remedy: OBJECTS_REMEDY,
-    }];
+    let mut findings = vec![Finding { style, text, remedy: OBJECTS_REMEDY }];
     let events = percent(usage.events_size_bytes, usage.events_quota_bytes);
     if events >= WARNING_PERCENT {
         let room = size(usage.events_quota_bytes);
@@ -59,12 +52,7 @@ pub fn findings(usage: &StoreUsage) -> Vec<Finding> {
 }
 
 pub fn print(usage: &StoreUsage) {
-    for Finding {
-        style,
-        text,
-        remedy,
-    } in findings(usage)
-    {
+    for Finding { style, text, remedy } in findings(usage) {
         let line = match style {
             Style::Plain => format!("store: {text}"),
             _ => format!("store: {text}; {remedy}"),

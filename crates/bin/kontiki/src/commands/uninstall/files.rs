@@ -77,10 +77,7 @@ pub fn remove_role<T: RoleConfig>(
         names.extend_from_slice(COMMON_FILES);
     }
     let records = records(machine)?;
-    let is_shared = others
-        .iter()
-        .chain(&records)
-        .any(|path| path.starts_with(&real));
+    let is_shared = others.iter().chain(&records).any(|path| path.starts_with(&real));
     // Without a config, as in a second run, nothing says what the other files in the directory are.
     let is_known = machine.config(T::ROLE).exists();
     let is_own = is_default && is_known && !dir.is_symlink() && !is_shared;
@@ -140,10 +137,8 @@ fn remove_data(dir: &Path, names: &[&str], is_own: bool, left: &mut Vec<String>)
     if dir.is_symlink() && !real.join(PKI).exists() {
         remove_file(dir)?;
     }
-    let kept = format!(
-        "{} is kept, because it has other files or is a mount point",
-        real.display()
-    );
+    let kept =
+        format!("{} is kept, because it has other files or is a mount point", real.display());
     left.retain(|task| *task != kept);
     if fs::remove_dir(&real).is_err() {
         left.push(kept);
@@ -155,12 +150,7 @@ fn remove_data(dir: &Path, names: &[&str], is_own: bool, left: &mut Vec<String>)
 fn check_no_mounts(paths: &[PathBuf], table: &str) -> Result<()> {
     for line in table.lines() {
         let point = line.split(' ').nth(1).unwrap_or_default();
-        let escapes = [
-            ("\\040", " "),
-            ("\\011", "\t"),
-            ("\\012", "\n"),
-            ("\\134", "\\"),
-        ];
+        let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
         let unescape = |text: String, (escape, plain)| text.replace(escape, plain);
         let point = escapes.into_iter().fold(point.to_owned(), unescape);
         if paths.iter().any(|path| Path::new(&point).starts_with(path)) {
@@ -183,10 +173,7 @@ pub async fn remove_snapshot_timer(machine: &Machine) -> Result<()> {
 
 /// The files that all roles share, except for the program.
 fn shared(machine: &Machine) -> Vec<PathBuf> {
-    let units = Role::ALL
-        .map(Role::unit)
-        .into_iter()
-        .chain([TEMPLATE.to_owned()]);
+    let units = Role::ALL.map(Role::unit).into_iter().chain([TEMPLATE.to_owned()]);
     let units = units.flat_map(|unit| [format!("{unit}.d"), unit]);
     let units = units.map(|name| machine.path(LOCAL_UNITS).join(name));
     units.chain([machine.path(CONFIG_DIR)]).collect()
@@ -208,15 +195,11 @@ pub async fn remove_shared(
     left: &mut Vec<String>,
 ) -> Result<()> {
     machine.systemd().retire(SLICE).await?;
-    shared(machine)
-        .iter()
-        .try_for_each(|path| remove_all(path))?;
+    shared(machine).iter().try_for_each(|path| remove_all(path))?;
     let state = machine.path(STATE_DIR);
     if state.exists() && fs::remove_dir(&state).is_err() {
         let state = state.display();
-        left.push(format!(
-            "{state} is kept, because it has other files or is a mount point"
-        ));
+        left.push(format!("{state} is kept, because it has other files or is a mount point"));
     }
     // An interrupted installation or upgrade may have left a partial copy beside the program.
     let program = machine.path(LOCAL_PROGRAM);
@@ -247,16 +230,10 @@ pub fn list_kept(machine: &Machine, config: &ServerConfig, left: &mut Vec<String
         ("the backups", backups),
         ("the snapshots", Some(machine.path(SNAPSHOT_DIR))),
         ("the audit log", config.audit_log_file.clone()),
-        (
-            "the encryption keys",
-            config.encryption_keyring_file.clone(),
-        ),
+        ("the encryption keys", config.encryption_keyring_file.clone()),
     ] {
         if let Some(path) = path.filter(|path| path.is_absolute() && path.exists()) {
-            left.push(format!(
-                "delete {what} in {} when you no longer need that",
-                path.display()
-            ));
+            left.push(format!("delete {what} in {} when you no longer need that", path.display()));
         }
     }
 }
@@ -287,13 +264,7 @@ mod tests {
     fn shared_data_directory_keeps_the_files_of_others() {
         let parent = tempfile::tempdir().unwrap();
         let dir = parent.path().join("srv");
-        for name in [
-            "store/log",
-            "store.before-recovery",
-            "pki",
-            "store.old",
-            "www",
-        ] {
+        for name in ["store/log", "store.before-recovery", "pki", "store.old", "www"] {
             fs::create_dir_all(dir.join(name)).unwrap();
         }
         fs::write(dir.join("identity.toml.new"), "").unwrap();
@@ -353,9 +324,6 @@ mod tests {
         check_no_mounts(&paths, table).unwrap();
         let table = "nas:/x /my\\040data/pods/1/volumes/x nfs rw 0 0\n";
         let error = check_no_mounts(&paths, table).unwrap_err().to_string();
-        assert!(
-            error.starts_with("/my data/pods/1/volumes/x is still"),
-            "{error}"
-        );
+        assert!(error.starts_with("/my data/pods/1/volumes/x is still"), "{error}");
     }
 }

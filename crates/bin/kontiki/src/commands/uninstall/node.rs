@@ -42,11 +42,7 @@ impl Node {
             // The host name may have changed since the node has joined.
             config.node_name = certified_name(&config).unwrap_or_else(kontiki_config::host_name);
         }
-        Self {
-            config,
-            admin,
-            ends_with_cluster,
-        }
+        Self { config, admin, ends_with_cluster }
     }
 
     fn leaves_cluster(&self) -> bool {
@@ -112,9 +108,7 @@ impl Node {
         if self.leaves_cluster() {
             match self.delete().await {
                 Some(()) => outcome = "removed from the cluster",
-                None => left.push(format!(
-                    "run `kubectl delete node {name}` as an administrator"
-                )),
+                None => left.push(format!("run `kubectl delete node {name}` as an administrator")),
             }
         }
         files::remove_role(machine, &self.config, left)?;
@@ -153,18 +147,14 @@ impl Node {
         // Removing the pause image fails while another cluster on this machine uses it.
         if let Err(error) = self.run_cleanup(machine, &["--purge"], false).await {
             self.run_cleanup(machine, &[], true).await?;
-            left.push(format!(
-                "remove Docker's pause image if nothing uses it ({error:#})"
-            ));
+            left.push(format!("remove Docker's pause image if nothing uses it ({error:#})"));
         }
         Ok(())
     }
 
     async fn run_cleanup(&self, machine: &Machine, flags: &[&str], kills: bool) -> Result<()> {
         let mut command = Command::new(std::env::current_exe()?);
-        command
-            .args(["agent", "--cleanup", "--hollow=0"])
-            .args(flags);
+        command.args(["agent", "--cleanup", "--hollow=0"]).args(flags);
         command.arg(format!("--node-name={}", self.config.node_name));
         command.arg("--data-dir").arg(&self.config.data_dir);
         let config = machine.config(Role::Agent);
@@ -193,23 +183,18 @@ fn certified_name(config: &AgentConfig) -> Option<String> {
 
 /// Like `kubectl drain`: cordons the node, evicts its pods as their disruption budgets allow, and waits until they have ended.
 async fn drain(client: &ApiClient, node: &str, timeout: Duration) -> Result<()> {
-    let (path, cordon) = (
-        format!("/api/v1/nodes/{node}"),
-        json!({"spec": {"unschedulable": true}}),
-    );
+    let (path, cordon) =
+        (format!("/api/v1/nodes/{node}"), json!({"spec": {"unschedulable": true}}));
     let cordoned = access::send(client, "PATCH", &path, &cordon).await;
-    cordoned
-        .and_then(|it| it.check())
-        .context("cannot cordon the node")?;
+    cordoned.and_then(|it| it.check()).context("cannot cordon the node")?;
     let deadline = Instant::now() + timeout;
     loop {
         match evict_all(client, node).await {
             Ok(()) => return Ok(()),
             Err(error) if Instant::now() >= deadline => {
-                return Err(error.context(format!(
-                    "the node still has pods after {} s",
-                    timeout.as_secs()
-                )));
+                return Err(
+                    error.context(format!("the node still has pods after {} s", timeout.as_secs()))
+                );
             }
             Err(_) => sleep(POLL_INTERVAL).await,
         }
@@ -231,10 +216,7 @@ async fn evict_all(client: &ApiClient, node: &str) -> Result<()> {
                 "apiVersion": "policy/v1", "kind": "Eviction",
                 "metadata": {"namespace": namespace, "name": name},
             });
-            if let Err(error) = access::send(client, "POST", &path, &eviction)
-                .await?
-                .check()
-            {
+            if let Err(error) = access::send(client, "POST", &path, &eviction).await?.check() {
                 refused = Some(format!("cannot evict the pod {namespace}/{name}: {error}"));
             }
         }
@@ -248,9 +230,7 @@ async fn evict_all(client: &ApiClient, node: &str) -> Result<()> {
 /// Pods of DaemonSets and static pods would come back at once, and finished pods have nothing to stop.
 fn must_move(pod: &Value) -> bool {
     let metadata = &pod["metadata"];
-    let is_daemon = items(&metadata["ownerReferences"])
-        .iter()
-        .any(|it| it["kind"] == "DaemonSet");
+    let is_daemon = items(&metadata["ownerReferences"]).iter().any(|it| it["kind"] == "DaemonSet");
     let is_static = !metadata["annotations"]["kubernetes.io/config.mirror"].is_null();
     let has_ended = matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed");
     // The agent has to confirm a deletion. Only finalizers can then delay it.
@@ -265,9 +245,7 @@ mod tests {
 
     #[test]
     fn only_pods_that_can_run_elsewhere_are_evicted() {
-        assert!(must_move(
-            &json!({"metadata": {"ownerReferences": [{"kind": "ReplicaSet"}]}})
-        ));
+        assert!(must_move(&json!({"metadata": {"ownerReferences": [{"kind": "ReplicaSet"}]}})));
         let evicted =
             json!({"metadata": {"deletionTimestamp": "t"}, "status": {"phase": "Succeeded"}});
         assert!(must_move(&evicted));

@@ -85,12 +85,7 @@ impl Departure {
     }
 
     async fn find(config: &ServerConfig) -> Self {
-        let mut departure = Self {
-            id: 0,
-            cluster_id: None,
-            effect: Effect::NoMember,
-            admin: None,
-        };
+        let mut departure = Self { id: 0, cluster_id: None, effect: Effect::NoMember, admin: None };
         if !config.has_joined() {
             return departure;
         }
@@ -106,12 +101,9 @@ impl Departure {
         let others = own.iter().flat_map(|own| known.iter().map(|it| own.at(it)));
         let replicas: Vec<ClientConfig> = others.chain(own.clone()).collect();
         let answers = join_all(replicas.iter().map(access::status)).await;
-        let led = replicas
-            .into_iter()
-            .zip(answers)
-            .filter_map(|(admin, status)| {
-                Some((admin, status.ok().filter(|it| it.leader_id != 0)?))
-            });
+        let led = replicas.into_iter().zip(answers).filter_map(|(admin, status)| {
+            Some((admin, status.ok().filter(|it| it.leader_id != 0)?))
+        });
         // Clusters before and after a restore accept the same credentials.
         let (same, others): (Vec<_>, Vec<_>) =
             led.partition(|(_, it)| it.cluster_id == identity.cluster_id);
@@ -125,10 +117,7 @@ impl Departure {
             return departure;
         }
         // The leader knows best who is a member. A replica that was removed may not have heard of it.
-        match same
-            .into_iter()
-            .max_by_key(|(_, it)| (it.term, it.replica_id == it.leader_id))
-        {
+        match same.into_iter().max_by_key(|(_, it)| (it.term, it.replica_id == it.leader_id)) {
             Some((admin, status)) => {
                 departure.effect = Effect::of(identity.replica_id, status);
                 departure.admin = Some(admin);
@@ -184,9 +173,7 @@ impl Departure {
                 format!("stop the replica {name}, whose cluster a restore or recovery has replaced")
             }
             Effect::EndsCluster { n_nodes } => {
-                let nodes = n_nodes
-                    .map(|n| format!(" (nodes: {n})"))
-                    .unwrap_or_default();
+                let nodes = n_nodes.map(|n| format!(" (nodes: {n})")).unwrap_or_default();
                 format!(
                     "DELETE THE CLUSTER with all its objects{nodes}, because {name} is its only replica"
                 )
@@ -319,16 +306,10 @@ mod tests {
             assert!(matches!(effect(1, members), Effect::Leaves(_)), "{members}");
         }
         for members in ["uua", "uuuaa", "uual"] {
-            assert!(
-                matches!(effect(1, members), Effect::CostsQuorum(_)),
-                "{members}"
-            );
+            assert!(matches!(effect(1, members), Effect::CostsQuorum(_)), "{members}");
         }
         for members in ["u", "ul"] {
-            assert!(
-                matches!(effect(1, members), Effect::EndsCluster { .. }),
-                "{members}"
-            );
+            assert!(matches!(effect(1, members), Effect::EndsCluster { .. }), "{members}");
         }
         assert_eq!(effect(4, "uuu"), Effect::NoMember);
     }

@@ -45,9 +45,7 @@ impl ContainerArgs {
             docker::check(&docker::host()).await?;
             return Ok(None);
         };
-        docker::check(&containers.docker_host)
-            .await
-            .context(advice)?;
+        docker::check(&containers.docker_host).await.context(advice)?;
         image::find_nft().context(advice)?;
         check_folders(layout, &containers.mounts)?;
         Ok(Some(containers))
@@ -72,10 +70,9 @@ impl ContainerArgs {
                 );
                 return Ok(None);
             }
-            None if is_asked_for || (has_nodes && !is_root) => ContainerSettings {
-                docker_host: docker::host(),
-                mounts: Vec::new(),
-            },
+            None if is_asked_for || (has_nodes && !is_root) => {
+                ContainerSettings { docker_host: docker::host(), mounts: Vec::new() }
+            }
             None => return Ok(None),
         };
         settings.mounts = mounts.unwrap_or(settings.mounts);
@@ -90,10 +87,7 @@ impl ContainerArgs {
         let mut folders: Vec<Folder> = Vec::new();
         for text in self.mounts.iter().filter(|_| self.mounts != ["none"]) {
             let folder = parse_folder(text).with_context(|| format!("invalid --mount {text:?}"))?;
-            if folders
-                .iter()
-                .any(|it| Path::new(&it.target) == Path::new(&folder.target))
-            {
+            if folders.iter().any(|it| Path::new(&it.target) == Path::new(&folder.target)) {
                 bail!("--mount names {} twice", folder.target);
             }
             folders.push(folder);
@@ -129,24 +123,13 @@ fn parse_folder(text: &str) -> Result<Folder> {
     let real = real.with_context(|| format!("cannot find {source:?}"))?;
     let absolute = std::path::absolute(source)?;
     let is_plain = |path: &Path| path.components().all(|it| it != Component::ParentDir);
-    let target = target.unwrap_or(if is_plain(&absolute) {
-        &absolute
-    } else {
-        &real
-    });
+    let target = target.unwrap_or(if is_plain(&absolute) { &absolute } else { &real });
     ensure!(
         target.is_absolute() && is_plain(target) && target.parent().is_some(),
         "the path for pods must be absolute, without `..`, and not /"
     );
-    let utf8 = |path: &Path| {
-        path.to_str()
-            .map(String::from)
-            .context("the path is not UTF-8")
-    };
-    Ok(Folder {
-        source: utf8(&real)?,
-        target: utf8(target)?,
-    })
+    let utf8 = |path: &Path| path.to_str().map(String::from).context("the path is not UTF-8");
+    Ok(Folder { source: utf8(&real)?, target: utf8(target)? })
 }
 
 #[cfg(test)]

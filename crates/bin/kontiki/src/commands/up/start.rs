@@ -131,29 +131,22 @@ impl Start<'_> {
     /// Returns the processes of the replicas that are members.
     async fn control_plane(&mut self, client: &ClientConfig) -> Result<Vec<Process>> {
         self.progress.begin("control plane");
-        let all = (1..)
-            .zip(&self.settings.server_ports)
-            .map(|(idx, (api, _))| Replica {
-                id: u64::from(idx),
-                process: Process::new(self.layout, &Settings::server_name(idx)),
-                client: client.at(&loopback(*api).to_string()),
-            });
+        let all = (1..).zip(&self.settings.server_ports).map(|(idx, (api, _))| Replica {
+            id: u64::from(idx),
+            process: Process::new(self.layout, &Settings::server_name(idx)),
+            client: client.at(&loopback(*api).to_string()),
+        });
         let mut replicas: Vec<Replica> = all.collect();
         // Replicas from before a recovery or a restore could form a second cluster at the same port.
         let current = newest_generation(self.layout, self.settings.servers);
-        self.keep(
-            &mut replicas,
-            &current,
-            "has the data from before a recovery or restore",
-        )
-        .await?;
+        self.keep(&mut replicas, &current, "has the data from before a recovery or restore")
+            .await?;
         for replica in &mut replicas {
             replica.follow_stored_id(self.layout)?;
             self.ensure(&replica.process, "server")?;
         }
         let members = self.members(&replicas).await?;
-        self.keep(&mut replicas, &members, "was removed from the cluster")
-            .await?;
+        self.keep(&mut replicas, &members, "was removed from the cluster").await?;
 
         let processes: Vec<Process> = replicas.iter().map(|it| it.process.clone()).collect();
         let (shared, is_new) = (ApiClient::new(client)?, self.is_new);
@@ -168,8 +161,7 @@ impl Start<'_> {
             (has_class && is_found(&shared, "/readyz").await).then_some(())
         })
         .await?;
-        self.progress
-            .end(&format!("{} replicas ready", replicas.len()));
+        self.progress.end(&format!("{} replicas ready", replicas.len()));
         Ok(processes)
     }
 
@@ -182,8 +174,7 @@ impl Start<'_> {
     ) -> Result<()> {
         for Replica { process, .. } in replicas.extract_if(.., |it| !ids.contains(&it.id)) {
             process.stop().await?;
-            self.progress
-                .note(&format!("{} {reason}, and stays stopped", process.name));
+            self.progress.note(&format!("{} {reason}, and stays stopped", process.name));
         }
         Ok(())
     }
@@ -192,19 +183,15 @@ impl Start<'_> {
     async fn members(&self, replicas: &[Replica]) -> Result<BTreeSet<u64>> {
         let begun = Instant::now();
         loop {
-            let asking = replicas
-                .iter()
-                .map(|it| Box::pin(status_if_ready(&it.client)));
+            let asking = replicas.iter().map(|it| Box::pin(status_if_ready(&it.client)));
             if let Ok(Ok((status, _))) =
                 timeout(CHECK_TIMEOUT, futures::future::select_ok(asking)).await
             {
                 return Ok(status.members.iter().map(|member| member.id).collect());
             }
             process::reap();
-            let mut exits: Vec<_> = replicas
-                .iter()
-                .filter_map(|it| it.process.check_running().err())
-                .collect();
+            let mut exits: Vec<_> =
+                replicas.iter().filter_map(|it| it.process.check_running().err()).collect();
             let is_hopeless =
                 self.is_new || exits.len() == replicas.len() || begun.elapsed() > EXIT_GRACE;
             if is_hopeless && !exits.is_empty() {
@@ -233,11 +220,7 @@ impl Start<'_> {
             revocations(config).await.ok()
         })
         .await?;
-        let subcommand = self
-            .settings
-            .containers
-            .as_ref()
-            .map_or("agent", |_| "local node");
+        let subcommand = self.settings.containers.as_ref().map_or("agent", |_| "local node");
         let mut nodes = Vec::new();
         for name in (1..=self.settings.nodes).map(Settings::node_name) {
             let agent = Process::new(self.layout, &name);
@@ -272,10 +255,7 @@ fn newest_generation(layout: &Layout, n_servers: u32) -> BTreeSet<u64> {
         identity(layout, &Settings::server_name(*idx)).map_or(0, |it| generation(&it.cluster_id))
     };
     let newest = (1..=n_servers).map(|idx| of(&idx)).max();
-    (1..=n_servers)
-        .filter(|idx| Some(of(idx)) == newest)
-        .map(u64::from)
-        .collect()
+    (1..=n_servers).filter(|idx| Some(of(idx)) == newest).map(u64::from).collect()
 }
 
 async fn status_if_ready(config: &ClientConfig) -> Result<GetStatusResponse> {
@@ -358,11 +338,8 @@ mod tests {
         for (idx, cluster_id) in [(1, "c+5-0a"), (2, "c+7-0b")] {
             let data = layout.data(&Settings::server_name(idx));
             std::fs::create_dir_all(&data).unwrap();
-            let identity = Identity {
-                cluster_id: cluster_id.into(),
-                replica_id: idx.into(),
-                joined: false,
-            };
+            let identity =
+                Identity { cluster_id: cluster_id.into(), replica_id: idx.into(), joined: false };
             kontiki_config::save(&data.join(IDENTITY), &identity).unwrap();
         }
         assert_eq!(newest_generation(&layout, 3), [2].into());
@@ -372,11 +349,9 @@ mod tests {
     fn ready_condition_from_previous_run_does_not_count() {
         let node = json!({"status": {"conditions": [
             {"type": "Ready", "status": "True", "lastHeartbeatTime": "2026-12-22T12:00:00Z"}]}});
-        for (since, is_enough) in [
-            ("", true),
-            ("2026-12-22T12:00:00Z", true),
-            ("2026-12-22T12:00:01Z", false),
-        ] {
+        for (since, is_enough) in
+            [("", true), ("2026-12-22T12:00:00Z", true), ("2026-12-22T12:00:01Z", false)]
+        {
             assert_eq!(is_ready(&node, since), is_enough, "{since}");
         }
     }

@@ -53,10 +53,7 @@ pub fn judge(
             return verdict;
         }
         let (needed, free) = (size(*needed), size(status.free_bytes));
-        Verdict::Blocked(format!(
-            "{} needs {needed} of free space, but has {free}",
-            status.folder
-        ))
+        Verdict::Blocked(format!("{} needs {needed} of free space, but has {free}", status.folder))
     });
     Ok(verdicts.collect())
 }
@@ -75,9 +72,7 @@ fn judge_one(found: &Found, binaries: &[&Binary], permissions: &Permissions) -> 
         }
         Err(absence) => return without(absence.to_string()),
     };
-    let idx = binaries
-        .iter()
-        .position(|it| it.architecture == status.architecture);
+    let idx = binaries.iter().position(|it| it.architecture == status.architecture);
     let runs_it = idx.is_some_and(|idx| binaries[idx].digest.as_str() == status.sha256);
     match (idx, runs_it, status.trial_id.is_empty()) {
         (_, true, true) => Verdict::Current,
@@ -88,15 +83,12 @@ fn judge_one(found: &Found, binaries: &[&Binary], permissions: &Permissions) -> 
         _ if !is_selected => Verdict::LeftOut("not in --only".into()),
         _ if status.disabled => without("its config has `remote-upgrade = false`".into()),
         (None, ..) => without(format!("no FILE is for {}", status.architecture)),
-        (Some(idx), ..) => match obstacle(
-            found.target.is_replica(),
-            status,
-            binaries[idx],
-            permissions,
-        ) {
-            Some(reason) => Verdict::Blocked(reason.into()),
-            None => Verdict::Upgrade(idx),
-        },
+        (Some(idx), ..) => {
+            match obstacle(found.target.is_replica(), status, binaries[idx], permissions) {
+                Some(reason) => Verdict::Blocked(reason.into()),
+                None => Verdict::Upgrade(idx),
+            }
+        }
     }
 }
 
@@ -122,11 +114,7 @@ fn obstacle(
 
 /// Why no replica may be restarted now.
 pub fn health_problem(health: &GetStatusResponse) -> Option<String> {
-    if let Some(away) = health
-        .members
-        .iter()
-        .find(|member| member.voter && member.away)
-    {
+    if let Some(away) = health.members.iter().find(|member| member.voter && member.away) {
         return Some(format!(
             "replica {} is down; start it, or remove it with `kontiki member remove {}`",
             away.name, away.id
@@ -148,10 +136,7 @@ mod tests {
             digest: "b".repeat(64).try_into().unwrap(),
             size_bytes: 100 << 20,
             architecture: "x86_64".into(),
-            build: Build {
-                version: "0.10.0 (abc)".into(),
-                store_format: 2,
-            },
+            build: Build { version: "0.10.0 (abc)".into(), store_format: 2 },
         }
     }
 
@@ -164,26 +149,13 @@ mod tests {
             ..ProcessStatus::default()
         };
         change(&mut status);
-        let process = Process {
-            role: role.into(),
-            name: "a".into(),
-            ..Process::default()
-        };
-        Found {
-            target: Target::new(process),
-            status: Ok(status),
-        }
+        let process = Process { role: role.into(), name: "a".into(), ..Process::default() };
+        Found { target: Target::new(process), status: Ok(status) }
     }
 
     /// The last verdict, as text.
     fn verdict(found: &[Found], permissions: &Permissions) -> String {
-        format!(
-            "{:?}",
-            judge(found, &[&binary()], permissions)
-                .unwrap()
-                .pop()
-                .unwrap()
-        )
+        format!("{:?}", judge(found, &[&binary()], permissions).unwrap().pop().unwrap())
     }
 
     #[test]
@@ -192,56 +164,27 @@ mod tests {
         let cases: [(Change, &str, &str); 9] = [
             (|_| {}, "Upgrade", "Upgrade"),
             (|it| it.sha256 = "b".repeat(64), "Current", "Current"),
-            (
-                |it| (it.sha256, it.trial_id) = ("b".repeat(64), "id".into()),
-                "Upgrade",
-                "Upgrade",
-            ),
+            (|it| (it.sha256, it.trial_id) = ("b".repeat(64), "id".into()), "Upgrade", "Upgrade"),
             (|it| it.trial_id = "id".into(), "earlier upgrade", "Blocked"),
-            (
-                |it| it.disabled = true,
-                "remote-upgrade = false` (--partial",
-                "LeftOut",
-            ),
-            (
-                |it| it.architecture = "aarch64".into(),
-                "for aarch64 (--partial",
-                "LeftOut",
-            ),
-            (
-                |it| it.version = "0.10.1-rc.1".into(),
-                "--allow-downgrade",
-                "Upgrade",
-            ),
+            (|it| it.disabled = true, "remote-upgrade = false` (--partial", "LeftOut"),
+            (|it| it.architecture = "aarch64".into(), "for aarch64 (--partial", "LeftOut"),
+            (|it| it.version = "0.10.1-rc.1".into(), "--allow-downgrade", "Upgrade"),
             (|it| it.store_format = 1, "--allow-format-change", "Upgrade"),
             (|it| it.store_format = 3, "cannot read", "Blocked"),
         ];
-        let all = Permissions {
-            only: &[],
-            partial: true,
-            downgrade: true,
-            format_change: true,
-        };
+        let all = Permissions { only: &[], partial: true, downgrade: true, format_change: true };
         for (change, strict, lenient) in cases {
             let found = [found(ProcessRole::Replica, change)];
-            assert!(
-                verdict(&found, &Permissions::default()).contains(strict),
-                "{strict}"
-            );
+            assert!(verdict(&found, &Permissions::default()).contains(strict), "{strict}");
             assert!(verdict(&found, &all).starts_with(lenient), "{strict}");
         }
     }
 
     #[test]
     fn old_node_blocks_and_old_gateway_is_named() {
-        for (role, expected) in [
-            (ProcessRole::Node, "Blocked"),
-            (ProcessRole::Gateway, "LeftOut"),
-        ] {
-            let old = Found {
-                status: Err(Absence::Outdated),
-                ..found(role, |_| {})
-            };
+        for (role, expected) in [(ProcessRole::Node, "Blocked"), (ProcessRole::Gateway, "LeftOut")]
+        {
+            let old = Found { status: Err(Absence::Outdated), ..found(role, |_| {}) };
             assert!(verdict(&[old], &Permissions::default()).starts_with(expected));
         }
     }
@@ -255,25 +198,12 @@ mod tests {
         );
         let (known, unknown) = (["node/a".to_owned()], ["node/b".to_owned()]);
         assert_eq!(
-            verdict(
-                &both,
-                &Permissions {
-                    only: &known,
-                    ..Permissions::default()
-                }
-            ),
+            verdict(&both, &Permissions { only: &known, ..Permissions::default() }),
             "Upgrade(0)"
         );
         assert!(
-            judge(
-                &both,
-                &[&binary()],
-                &Permissions {
-                    only: &unknown,
-                    ..Permissions::default()
-                }
-            )
-            .is_err()
+            judge(&both, &[&binary()], &Permissions { only: &unknown, ..Permissions::default() })
+                .is_err()
         );
     }
 
@@ -281,19 +211,10 @@ mod tests {
     fn every_voter_must_be_up() {
         let health = |voter| GetStatusResponse {
             leader_id: 1,
-            members: vec![Member {
-                id: 2,
-                voter,
-                away: true,
-                ..Member::default()
-            }],
+            members: vec![Member { id: 2, voter, away: true, ..Member::default() }],
             ..GetStatusResponse::default()
         };
-        assert!(
-            health_problem(&health(true))
-                .unwrap()
-                .contains("member remove 2")
-        );
+        assert!(health_problem(&health(true)).unwrap().contains("member remove 2"));
         assert_eq!(health_problem(&health(false)), None);
         assert!(health_problem(&GetStatusResponse::default()).is_some());
     }

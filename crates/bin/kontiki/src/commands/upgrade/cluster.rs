@@ -123,10 +123,7 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn new(kubeconfig: KubeconfigArgs) -> Self {
-        Self {
-            kubeconfig,
-            clients: RefCell::default(),
-        }
+        Self { kubeconfig, clients: RefCell::default() }
     }
 
     async fn connect(&self) -> anyhow::Result<Rc<Clients>> {
@@ -153,12 +150,8 @@ impl Cluster {
             self.clients.replace(Some(clients.clone()));
             call(&clients).await
         };
-        let timed_out = |_| {
-            Err(Error::Unavailable(format!(
-                "no answer within {} s",
-                limit.as_secs()
-            )))
-        };
+        let timed_out =
+            |_| Err(Error::Unavailable(format!("no answer within {} s", limit.as_secs())));
         let result = timeout(limit, attempt).await.unwrap_or_else(timed_out);
         if matches!(result, Err(Error::Unavailable(_))) {
             self.clients.take();
@@ -168,29 +161,16 @@ impl Cluster {
 
     /// The processes of this name, or all.
     pub async fn list(&self, name: &str) -> Result<Vec<Process>, Error> {
-        let request = ListProcessesRequest {
-            name: name.to_owned(),
-        };
+        let request = ListProcessesRequest { name: name.to_owned() };
         self.attempt(SHORT_CALL, async |clients| {
-            Ok(clients
-                .upgrades
-                .clone()
-                .list_processes(request)
-                .await?
-                .into_inner()
-                .processes)
+            Ok(clients.upgrades.clone().list_processes(request).await?.into_inner().processes)
         })
         .await
     }
 
     pub async fn health(&self) -> Result<GetStatusResponse, Error> {
         self.attempt(SHORT_CALL, async |clients| {
-            Ok(clients
-                .cluster
-                .clone()
-                .get_status(GetStatusRequest {})
-                .await?
-                .into_inner())
+            Ok(clients.cluster.clone().get_status(GetStatusRequest {}).await?.into_inner())
         })
         .await
     }
@@ -198,13 +178,10 @@ impl Cluster {
     pub async fn transfer_leadership(&self) -> Result<(), Error> {
         self.attempt(SHORT_CALL, async |clients| {
             let mut cluster = clients.cluster.clone();
-            let transferred = cluster
-                .transfer_leadership(TransferLeadershipRequest { id: 0 })
-                .await;
+            let transferred =
+                cluster.transfer_leadership(TransferLeadershipRequest { id: 0 }).await;
             // A refusal only describes the moment.
-            transferred
-                .map(drop)
-                .map_err(|status| Error::Unavailable(status.message().to_owned()))
+            transferred.map(drop).map_err(|status| Error::Unavailable(status.message().to_owned()))
         })
         .await
     }
@@ -218,10 +195,7 @@ impl Cluster {
     ) -> Result<Option<Value>, Error> {
         let body = body.map(Value::to_string).unwrap_or_default();
         self.attempt(SHORT_CALL, async |clients| {
-            let response = clients
-                .rest
-                .send_with(method, path, &[], body.into())
-                .await?;
+            let response = clients.rest.send_with(method, path, &[], body.into()).await?;
             match response.json() {
                 Ok(object) => Ok(Some(object)),
                 Err(_) if response.code == 404 && method == "GET" => Ok(None),
@@ -248,18 +222,10 @@ impl Cluster {
         };
         let request = CallProcessRequest {
             process: Some(target.0.borrow().clone()),
-            request: Some(ProcessRequest {
-                user: String::new(),
-                action: Some(action),
-            }),
+            request: Some(ProcessRequest { user: String::new(), action: Some(action) }),
         };
         let call = async |clients: &Clients| {
-            Ok(clients
-                .upgrades
-                .clone()
-                .call_process(request)
-                .await?
-                .into_inner())
+            Ok(clients.upgrades.clone().call_process(request).await?.into_inner())
         };
         let result = self.attempt(limit, call).await;
         // An agent or gateway may have moved to another replica.
@@ -284,12 +250,8 @@ impl Cluster {
     }
 
     pub async fn status(&self, target: &Target) -> Result<ProcessStatus, Error> {
-        let response = self
-            .call(target, Action::GetStatus(GetProcessStatus {}))
-            .await?;
-        response
-            .status
-            .ok_or_else(|| Error::Refused("it did not tell its status".into()))
+        let response = self.call(target, Action::GetStatus(GetProcessStatus {})).await?;
+        response.status.ok_or_else(|| Error::Refused("it did not tell its status".into()))
     }
 }
 

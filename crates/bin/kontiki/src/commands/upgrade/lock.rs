@@ -41,15 +41,11 @@ impl<'a> Lock<'a> {
 
     async fn take(&self) -> Result<(), Error> {
         let first = self.read().await?;
-        if let Some(first) = first
-            .as_ref()
-            .filter(|it| holder(it) != self.holder && !has_exited(holder(it)))
+        if let Some(first) =
+            first.as_ref().filter(|it| holder(it) != self.holder && !has_exited(holder(it)))
         {
             let deadline = Instant::now() + DURATION;
-            println!(
-                "Waiting to see whether the upgrade by {} still runs",
-                name(holder(first))
-            );
+            println!("Waiting to see whether the upgrade by {} still runs", name(holder(first)));
             while Instant::now() < deadline {
                 sleep(WATCH_PERIOD).await;
                 match self.read().await? {
@@ -63,9 +59,7 @@ impl<'a> Lock<'a> {
     }
 
     async fn read(&self) -> Result<Option<Value>, Error> {
-        self.cluster
-            .rest("GET", &format!("{LEASES}/{NAME}"), None)
-            .await
+        self.cluster.rest("GET", &format!("{LEASES}/{NAME}"), None).await
     }
 
     /// Fails unless the Lease still is as it was read.
@@ -89,10 +83,7 @@ impl<'a> Lock<'a> {
                 ("PUT", format!("{LEASES}/{NAME}"))
             }
         };
-        self.cluster
-            .rest(method, &path, Some(&lease))
-            .await
-            .map(drop)
+        self.cluster.rest(method, &path, Some(&lease)).await.map(drop)
     }
 
     /// Renews the Lease, which proves that no other upgrade has taken it over.
@@ -123,10 +114,7 @@ impl<'a> Lock<'a> {
         {
             let options =
                 json!({"preconditions": {"resourceVersion": lease["metadata"]["resourceVersion"]}});
-            let _ = self
-                .cluster
-                .rest("DELETE", &format!("{LEASES}/{NAME}"), Some(&options))
-                .await;
+            let _ = self.cluster.rest("DELETE", &format!("{LEASES}/{NAME}"), Some(&options)).await;
         }
     }
 }
@@ -145,10 +133,8 @@ fn host_and_pid(holder: &str) -> Option<(&str, u32)> {
 }
 
 fn name(holder: &str) -> String {
-    let name = host_and_pid(holder).map_or_else(
-        || holder.to_owned(),
-        |(host, pid)| format!("process {pid} on {host}"),
-    );
+    let name = host_and_pid(holder)
+        .map_or_else(|| holder.to_owned(), |(host, pid)| format!("process {pid} on {host}"));
     kontiki_io::output::single_line(&name)
 }
 

@@ -7,11 +7,8 @@ use kontiki_upgrade::{Build, Upgrader};
 use serde::Deserialize;
 
 /// Describes this binary to whoever searches its file. `storeFormat` must be the newest format that it reads.
-const MARKER: &str = concat!(
-    r#"kontiki-build:{"storeFormat":3,"version":""#,
-    env!("KONTIKI_VERSION"),
-    "\"}\0"
-);
+const MARKER: &str =
+    concat!(r#"kontiki-build:{"storeFormat":3,"version":""#, env!("KONTIKI_VERSION"), "\"}\0");
 
 /// The one key of a config that every version understands, whatever else is there.
 #[derive(Deserialize)]
@@ -42,9 +39,7 @@ pub async fn run(
     if kontiki_upgrade::is_rehearsal() {
         return Ok(());
     }
-    Upgrader::new(data_dir, own_build(), is_enabled.unwrap_or(true))?
-        .run(work)
-        .await
+    Upgrader::new(data_dir, own_build(), is_enabled.unwrap_or(true))?.run(work).await
 }
 
 fn own_build() -> Build {

@@ -30,9 +30,7 @@ pub struct Step<'a> {
 impl Step<'_> {
     /// The width of a column with the names of these processes.
     pub fn name_width(steps: &[Self]) -> usize {
-        let widths = steps
-            .iter()
-            .map(|step| step.target.to_string().chars().count() + 2);
+        let widths = steps.iter().map(|step| step.target.to_string().chars().count() + 2);
         widths.fold(16, usize::max)
     }
 
@@ -104,10 +102,8 @@ impl Rollout<'_> {
                 Some("it was upgraded by an earlier run".to_owned())
             };
             n_stuck += usize::from(problem.is_some());
-            let result = problem.map_or_else(
-                || step.before.version.clone(),
-                |it| format!("not taken back: {it}"),
-            );
+            let result = problem
+                .map_or_else(|| step.before.version.clone(), |it| format!("not taken back: {it}"));
             progress.end(&output::single_line(&result));
         }
         match n_stuck {
@@ -143,22 +139,13 @@ impl Rollout<'_> {
             // The trial that a killed command has left, then followers, the leader, gateways and nodes.
             let rank = |step: &Step| {
                 let is_leader = step.target.is_replica_with_id(health.leader_id);
-                (
-                    step.before.trial_id.is_empty(),
-                    step.target.role(),
-                    is_leader,
-                )
+                (step.before.trial_id.is_empty(), step.target.role(), is_leader)
             };
             let next = (0..left.len()).min_by_key(|idx| rank(left[*idx]));
             let step = left.remove(next.unwrap_or(0));
             progress.begin(&format!("{:width$}", step.target));
-            let status = self
-                .switch(
-                    step.target,
-                    step.source.binary.digest.as_str(),
-                    self.settle_s,
-                )
-                .await?;
+            let status =
+                self.switch(step.target, step.source.binary.digest.as_str(), self.settle_s).await?;
             done.push(step);
             progress.end(&format!("upgraded, {} of {}", done.len(), steps.len()));
             last = Some((step.target, status.start_id));
@@ -184,11 +171,7 @@ impl Rollout<'_> {
         sha256: &str,
         settle_s: u32,
     ) -> Result<ProcessStatus, Failure> {
-        let default_s = if target.is_replica() {
-            REPLICA_TIMEOUT_S
-        } else {
-            OTHER_TIMEOUT_S
-        };
+        let default_s = if target.is_replica() { REPLICA_TIMEOUT_S } else { OTHER_TIMEOUT_S };
         let start_s = self.timeout_s.unwrap_or(default_s);
         let timeout_s = start_s + settle_s;
         let patience = Duration::from_secs((timeout_s + start_s).into()) + STOP_TIMEOUT;
@@ -211,11 +194,7 @@ impl Rollout<'_> {
                 // This may be the trial of a killed command. If that one runs out, this command begins its own.
                 let since = *ready_since.get_or_insert_with(Instant::now);
                 let has_settled = since.elapsed().as_secs() >= u64::from(settle_s);
-                has_settled.then(|| {
-                    Action::Confirm(ConfirmTrial {
-                        trial_id: status.trial_id,
-                    })
-                })
+                has_settled.then(|| Action::Confirm(ConfirmTrial { trial_id: status.trial_id }))
             } else if status.sha256 == sha256 {
                 return Ok(status);
             } else if status.failed_trial_id == trial_id {
@@ -229,9 +208,7 @@ impl Rollout<'_> {
             };
             if let Some(action) = action {
                 let is_begin = matches!(action, Action::Begin(_));
-                retry(PATIENCE, async || self.gate(target).await)
-                    .await
-                    .map_err(unhealthy)?;
+                retry(PATIENCE, async || self.gate(target).await).await.map_err(unhealthy)?;
                 if is_begin && !std::mem::replace(&mut has_begun, true) {
                     deadline = Instant::now() + patience;
                 }
@@ -252,15 +229,11 @@ impl Rollout<'_> {
         let status = self.cluster.status(target).await?;
         let mut is_ready = status.ready && !status.restarting;
         if is_ready && target.role() == ProcessRole::Node {
-            let node = self
-                .cluster
-                .rest("GET", &format!("/api/v1/nodes/{}", target.name()), None)
-                .await?;
+            let node =
+                self.cluster.rest("GET", &format!("/api/v1/nodes/{}", target.name()), None).await?;
             is_ready = node.is_some_and(|node| survey::readiness(&node).1);
         }
-        is_ready
-            .then_some(status)
-            .ok_or_else(|| Error::Unavailable("it is not ready".into()))
+        is_ready.then_some(status).ok_or_else(|| Error::Unavailable("it is not ready".into()))
     }
 
     /// Succeeds if the cluster can do without `target` for a moment, and this command still holds the lock.
@@ -270,19 +243,15 @@ impl Rollout<'_> {
             return Err(Error::Unavailable(problem));
         }
         let voters = health.members.iter().filter(|member| member.voter);
-        let others: Vec<_> = voters
-            .filter(|member| !target.is_replica_with_id(member.id))
-            .collect();
+        let others: Vec<_> =
+            voters.filter(|member| !target.is_replica_with_id(member.id)).collect();
         // A replica that responds may still be catching up, and then is of no use for a quorum.
         for member in others.iter().filter(|_| target.is_replica()) {
             let listed = self.cluster.list(&member.name).await?.into_iter();
             let mut listed = listed.filter(|it| {
                 it.role() == ProcessRole::Replica && it.reach() == ProcessReach::Connected
             });
-            if let Some(other) = listed
-                .find(|it| it.replica_id == member.id)
-                .map(Target::new)
-            {
+            if let Some(other) = listed.find(|it| it.replica_id == member.id).map(Target::new) {
                 let status = self.cluster.status(&other).await?;
                 if !status.ready || status.restarting || !status.trial_id.is_empty() {
                     return Err(Error::Unavailable(format!("{other} is not ready")));

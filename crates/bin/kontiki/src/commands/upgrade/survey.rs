@@ -85,8 +85,5 @@ async fn look(cluster: &Cluster) -> Result<Vec<Found>, Error> {
 
 /// The name of a Node, and whether it is ready.
 pub fn readiness(node: &serde_json::Value) -> (String, bool) {
-    (
-        text(&node["metadata"]["name"]).to_owned(),
-        true_condition(node, "Ready").is_some(),
-    )
+    (text(&node["metadata"]["name"]).to_owned(), true_condition(node, "Ready").is_some())
 }

@@ -38,10 +38,7 @@ impl Source {
                 .with_context(|| format!("cannot upgrade to {}", path.display()))?;
             for other in &sources {
                 let both = format!("{} and {}", other.name.display(), path.display());
-                ensure!(
-                    other.binary.build == source.binary.build,
-                    "{both} are different versions"
-                );
+                ensure!(other.binary.build == source.binary.build, "{both} are different versions");
                 ensure!(
                     other.binary.architecture != source.binary.architecture,
                     "{both} are for the same architecture"
@@ -71,10 +68,7 @@ pub async fn copy_to_all(cluster: &Cluster, steps: &[Step<'_>]) -> Result<()> {
     let mut machines = BTreeMap::<&str, Vec<&Step>>::new();
     // A process on trial runs the binary already.
     for step in steps.iter().filter(|step| step.before.trial_id.is_empty()) {
-        machines
-            .entry(&step.before.file_system)
-            .or_default()
-            .push(step);
+        machines.entry(&step.before.file_system).or_default().push(step);
     }
     let copy_to_machine = async |steps: Vec<&Step<'_>>| {
         let mut link_from = "";
@@ -82,28 +76,17 @@ pub async fn copy_to_all(cluster: &Cluster, steps: &[Step<'_>]) -> Result<()> {
             let started = Instant::now();
             let copied = copy(cluster, step, link_from).await;
             copied.with_context(|| format!("nothing was restarted, because of {}", step.target))?;
-            println!(
-                "  {:width$}checked ({})",
-                step.target,
-                output::seconds(started.elapsed())
-            );
+            println!("  {:width$}checked ({})", step.target, output::seconds(started.elapsed()));
             link_from = &step.before.folder;
         }
         Ok(())
     };
     let copies = futures::stream::iter(machines.into_values()).map(&copy_to_machine);
-    copies
-        .buffer_unordered(CONCURRENT_COPIES)
-        .try_collect()
-        .await
+    copies.buffer_unordered(CONCURRENT_COPIES).try_collect().await
 }
 
 async fn copy(cluster: &Cluster, step: &Step<'_>, link_from: &str) -> Result<()> {
-    let Source {
-        name,
-        binary,
-        content,
-    } = step.source;
+    let Source { name, binary, content } = step.source;
     // The first request has no data, and finds out how much the process has.
     let (mut offset, mut data, mut n_setbacks) = (0, Vec::new(), 0);
     loop {
@@ -132,9 +115,7 @@ async fn copy(cluster: &Cluster, step: &Step<'_>, link_from: &str) -> Result<()>
             .read_exact_at(&mut data, offset)
             .with_context(|| format!("cannot read {}", name.display()))?;
     }
-    let check = Action::Check(CheckBinary {
-        sha256: binary.digest.to_string(),
-    });
+    let check = Action::Check(CheckBinary { sha256: binary.digest.to_string() });
     cluster.call_patiently(step.target, check, PATIENCE).await?;
     Ok(())
 }

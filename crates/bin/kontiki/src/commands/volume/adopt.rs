@@ -29,9 +29,7 @@ pub async fn run(args: Args) -> Result<()> {
     }
     let owner: Option<Node> = get(&client, &format!("/api/v1/nodes/{node}")).await?;
     let owner = owner.with_context(|| format!("the cluster has no node {node}"))?;
-    claim
-        .attach(&client, &Default::default(), &owner, handle)
-        .await?;
+    claim.attach(&client, &Default::default(), &owner, handle).await?;
     println!(
         "The claim {wanted} has the files of {handle} on node {node}. The reclaim policy of its volume is Retain."
     );

@@ -41,10 +41,7 @@ pub struct ListArgs {
 pub async fn back_up(args: ClaimArgs) -> Result<()> {
     let client = args.kubeconfig.api_client().await?;
     let backup: Backup = order(&client, &args.claim, "backup", &BackupRequest::default()).await?;
-    let (size, added) = (
-        output::size(backup.size_bytes),
-        output::size(backup.added_bytes),
-    );
+    let (size, added) = (output::size(backup.size_bytes), output::size(backup.added_bytes));
     let (claim, id) = (&args.claim, short_id(&backup));
     println!("Backed up {claim} as {id}: {size} of files, {added} added to the repository.");
     warn_if_inconsistent(&backup);
@@ -98,12 +95,7 @@ fn print_statuses(statuses: &[ClaimStatus], format: FormatArgs) -> Result<()> {
             None if status.age_seconds.is_none() => "pending".to_owned(),
             None => "ok".to_owned(),
         };
-        vec![
-            status.claim.clone(),
-            status.node.clone(),
-            last_backup(status),
-            state,
-        ]
+        vec![status.claim.clone(), status.node.clone(), last_backup(status), state]
     };
     let rows: Vec<_> = statuses.iter().map(row).collect();
     output::table(&["CLAIM", "NODE", "LAST BACKUP", "STATUS"], &rows);
@@ -147,10 +139,7 @@ pub async fn order<T: DeserializeOwned>(
     action: &str,
     request: &impl Serialize,
 ) -> Result<T> {
-    let (path, body) = (
-        format!("{PATH}/{claim}/{action}"),
-        serde_json::to_vec(request)?,
-    );
+    let (path, body) = (format!("{PATH}/{claim}/{action}"), serde_json::to_vec(request)?);
     read_reply(client.send_with("POST", &path, &[], body.into()).await?)
 }
 

@@ -38,10 +38,7 @@ impl FromStr for ClaimName {
             .split_once('/')
             .filter(|(ns, name)| dns1123_label(ns).is_empty() && dns1123_subdomain(name).is_empty())
             .with_context(|| format!("{text:?} is not a claim's NAMESPACE/NAME"))?;
-        Ok(Self {
-            namespace: namespace.to_owned(),
-            name: name.to_owned(),
-        })
+        Ok(Self { namespace: namespace.to_owned(), name: name.to_owned() })
     }
 }
 
@@ -60,11 +57,7 @@ pub struct Claim {
 
 impl Claim {
     pub async fn read(client: &ApiClient, name: &ClaimName) -> Result<Self> {
-        let mut claim = Self {
-            name: name.clone(),
-            object: None,
-            volume: None,
-        };
+        let mut claim = Self { name: name.clone(), object: None, volume: None };
         claim.object = get(client, &format!("{}/{}", claim.collection(), name.name)).await?;
         if !claim.volume_name().is_empty() {
             claim.volume = get(client, &claim.volume_path()).await?;
@@ -92,10 +85,7 @@ impl Claim {
         let (name, Some(object)) = (&self.name, &self.object) else {
             return Ok(None);
         };
-        ensure!(
-            object.metadata.deletion_timestamp.is_none(),
-            "the claim {name} is being deleted"
-        );
+        ensure!(object.metadata.deletion_timestamp.is_none(), "the claim {name} is being deleted");
         let mut owners = object.metadata.owner_references.iter().flatten();
         ensure!(
             !owners.any(|owner| owner.kind == "Pod"),
@@ -156,10 +146,7 @@ impl Claim {
         }
         let or =
             |text: &str, default: &str| if text.is_empty() { default } else { text }.to_owned();
-        let mode = description
-            .access_modes
-            .first()
-            .map_or("ReadWriteOnce", String::as_str);
+        let mode = description.access_modes.first().map_or("ReadWriteOnce", String::as_str);
         let claim = json!({
             "apiVersion": "v1",
             "kind": "PersistentVolumeClaim",
@@ -193,9 +180,7 @@ impl Claim {
     ) -> Result<kontiki_client::https::Response> {
         let headers = [(CONTENT_TYPE, "application/merge-patch+json")];
         let body = json!({"metadata": metadata}).to_string().into();
-        client
-            .send_with("PATCH", &self.volume_path(), &headers, body)
-            .await
+        client.send_with("PATCH", &self.volume_path(), &headers, body).await
     }
 
     /// Replaces the volume by one that differs only in its directory. The old directory stays.
@@ -211,10 +196,8 @@ impl Claim {
         let objects = self.object.as_ref().zip(self.volume.as_ref());
         let (claim, old) = objects.context("the claim has no volume")?;
         let mut new = local_volume(claim, node, handle)?;
-        let (mut spec, source) = (
-            old.spec.clone().unwrap_or_default(),
-            new.spec.unwrap_or_default(),
-        );
+        let (mut spec, source) =
+            (old.spec.clone().unwrap_or_default(), new.spec.unwrap_or_default());
         (spec.csi, spec.node_affinity) = (source.csi, source.node_affinity);
         new.spec = Some(spec);
         new.metadata.name.clone_from(&old.metadata.name);

@@ -86,10 +86,7 @@ impl Inventory {
         let volumes: Vec<PersistentVolume> = objects.into_iter().collect::<Result<_, _>>()?;
         let mut directories = compare(&entries, &volumes);
         directories.retain(|it| is_selected(&it.node));
-        Ok(Self {
-            directories,
-            unreachable,
-        })
+        Ok(Self { directories, unreachable })
     }
 }
 
@@ -104,9 +101,7 @@ async fn list_on(client: &ApiClient, node: &str, is_ready: bool) -> Result<Optio
     if response.code == 404 {
         bail!("its agent is too old; upgrade it with `kontiki upgrade`");
     }
-    Ok(serde_json::from_value(
-        response.json()?["directories"].take(),
-    )?)
+    Ok(serde_json::from_value(response.json()?["directories"].take())?)
 }
 
 fn compare(entries: &BTreeMap<String, Vec<Entry>>, volumes: &[PersistentVolume]) -> Vec<Directory> {

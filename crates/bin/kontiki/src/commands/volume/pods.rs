@@ -24,9 +24,7 @@ impl Consumers {
     pub async fn of(client: &ApiClient, claim: &ClaimName) -> Result<Self> {
         let mut pods = Vec::new();
         let path = format!("/api/v1/namespaces/{}/pods", claim.namespace);
-        client
-            .list(&path, |pod: &Value| pods.push(Pod::deserialize(pod)))
-            .await?;
+        client.list(&path, |pod: &Value| pods.push(Pod::deserialize(pod))).await?;
         let mut pods: Vec<Pod> = pods.into_iter().collect::<Result<_, _>>()?;
         pods.retain(|pod| {
             let is_scheduled = pod.spec.as_ref().is_some_and(|it| it.node_name.is_some());
@@ -55,17 +53,12 @@ impl Consumers {
         self.check_replaceable()?;
         for pod in &self.0 {
             let same = json!({"preconditions": {"uid": pod.metadata.uid}}).to_string();
-            let response = client
-                .send_with("DELETE", &path(pod), &[], same.into())
-                .await?;
+            let response = client.send_with("DELETE", &path(pod), &[], same.into()).await?;
             // Either code means that the pod is gone already.
             if !matches!(response.code, 404 | 409) {
                 let failed = || format!("cannot delete the pod {}", name(pod));
                 response.check().with_context(failed)?;
-                println!(
-                    "Deleted the pod {}, which its controller replaces.",
-                    name(pod)
-                );
+                println!("Deleted the pod {}, which its controller replaces.", name(pod));
             }
         }
         Ok(())
@@ -81,10 +74,7 @@ impl Consumers {
                 }
                 anyhow::Ok(())
             };
-            let grace_s = pod
-                .spec
-                .as_ref()
-                .and_then(|it| it.termination_grace_period_seconds);
+            let grace_s = pod.spec.as_ref().and_then(|it| it.termination_grace_period_seconds);
             let limit = Duration::from_secs(grace_s.unwrap_or(0).unsigned_abs()) + STOP_ALLOWANCE;
             let waited = timeout(limit, waiting).await;
             waited.with_context(|| format!("the pod {} does not stop", name(pod)))??;

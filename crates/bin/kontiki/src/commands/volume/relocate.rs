@@ -33,13 +33,9 @@ pub async fn run(args: Args) -> Result<()> {
     let (name, target) = (&args.claim.claim, &args.node);
     let client = args.claim.kubeconfig.api_client().await?;
     let claim = Claim::read(&client, name).await?;
-    let (old_node, old_handle) = claim
-        .directory()?
-        .with_context(|| format!("{name} is not a claim with a volume"))?;
-    ensure!(
-        old_node != target,
-        "the volume of {name} is already on node {target}"
-    );
+    let (old_node, old_handle) =
+        claim.directory()?.with_context(|| format!("{name} is not a claim with a volume"))?;
+    ensure!(old_node != target, "the volume of {name} is already on node {target}");
     let node = ready_node(&client, target).await?;
     ensure!(
         node.spec.as_ref().and_then(|it| it.unschedulable) != Some(true),
@@ -50,9 +46,7 @@ pub async fn run(args: Args) -> Result<()> {
         "node {old_node} is down or lacks the directory of {name}; `kontiki volume restore` uses the last backup instead"
     );
     let handle = new_handle();
-    claim
-        .check_attach(&client, &Default::default(), &node, &handle)
-        .await?;
+    claim.check_attach(&client, &Default::default(), &node, &handle).await?;
     // No pod is stopped unless the destination of backups works.
     backups::listing(&client, name).await?;
     Consumers::of(&client, name).await?.check_replaceable()?;
@@ -70,9 +64,9 @@ pub async fn run(args: Args) -> Result<()> {
     if let Err(error) = moving.await {
         match claim.set_moving_to(&client, None).await {
             Ok(()) => println!("The volume stays on node {old_node}."),
-            Err(error) => output::warn(&format!(
-                "cannot remove the annotation {MOVING_TO}: {error:#}"
-            )),
+            Err(error) => {
+                output::warn(&format!("cannot remove the annotation {MOVING_TO}: {error:#}"))
+            }
         }
         return Err(error);
     }
@@ -89,19 +83,13 @@ async fn copy(client: &ApiClient, name: &ClaimName, node: &str, handle: &str) ->
     println!("Backing up {name}.");
     let request = BackupRequest { is_final: true };
     let backup: Backup = backups::order(client, name, "backup", &request).await?;
-    println!(
-        "Restoring {} on node {node}.",
-        output::size(backup.size_bytes)
-    );
+    println!("Restoring {} on node {node}.", output::size(backup.size_bytes));
     write_directory(client, name, &backup, node, handle).await
 }
 
 async fn switch(client: &ApiClient, before: &Claim, node: &Node, handle: &str) -> Result<()> {
     let now = Claim::read(client, &before.name).await?;
-    let annotations = now
-        .volume
-        .as_ref()
-        .and_then(|it| it.metadata.annotations.as_ref());
+    let annotations = now.volume.as_ref().and_then(|it| it.metadata.annotations.as_ref());
     // Without the mark, a pod may have written to the old directory since the backup.
     let marked_for = annotations.and_then(|it| it.get(MOVING_TO));
     ensure!(

@@ -69,11 +69,7 @@ async fn restore_missing(client: &ApiClient, args: &Args) -> Result<()> {
             }
         }
     }
-    ensure!(
-        n_failed == 0,
-        "{n_failed} of {} claims were not restored",
-        n_failed + n_restored
-    );
+    ensure!(n_failed == 0, "{n_failed} of {} claims were not restored", n_failed + n_restored);
     if n_restored == 0 {
         println!("No claim's directory is missing.");
     }
@@ -104,9 +100,7 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
     let in_place = old.filter(|(node, _)| is_missing && *node == node_name);
     let handle = in_place.map_or_else(new_handle, |(_, handle)| handle.to_owned());
     if in_place.is_none() {
-        claim
-            .check_attach(client, &backup.claim, &node, &handle)
-            .await?;
+        claim.check_attach(client, &backup.claim, &node, &handle).await?;
         Consumers::of(client, name).await?.check_replaceable()?;
     }
     let (id, time) = (short_id(backup), taken_at(backup));
@@ -119,18 +113,13 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
         let _ignored = shutdown_signal()?;
         let switching = async {
             let now = Claim::read(client, name).await?;
-            ensure!(
-                now.volume_uid() == claim.volume_uid(),
-                "its volume has changed meanwhile"
-            );
+            ensure!(now.volume_uid() == claim.volume_uid(), "its volume has changed meanwhile");
             match now.directory()? {
                 Some(_) => now.replace_volume(client, &node, &handle).await,
                 None => now.attach(client, &backup.claim, &node, &handle).await,
             }
         };
-        switching
-            .await
-            .with_context(|| not_switched(name, node_name, &handle))?;
+        switching.await.with_context(|| not_switched(name, node_name, &handle))?;
         Consumers::of(client, name).await?.delete(client).await?;
     }
     println!("The claim {name} has the restored files.");
@@ -177,11 +166,8 @@ pub async fn write_directory(
     node: &str,
     handle: &str,
 ) -> Result<()> {
-    let request = RestoreRequest {
-        id: backup.id.clone(),
-        node: node.to_owned(),
-        handle: handle.to_owned(),
-    };
+    let request =
+        RestoreRequest { id: backup.id.clone(), node: node.to_owned(), handle: handle.to_owned() };
     backups::order::<Backup>(client, claim, "restore", &request).await?;
     Ok(())
 }
@@ -205,10 +191,7 @@ mod tests {
 
     #[test]
     fn backup_is_the_newest_or_the_only_match() {
-        let backups = ["ab1", "ab2", "c"].map(|id| Backup {
-            id: id.into(),
-            ..Backup::default()
-        });
+        let backups = ["ab1", "ab2", "c"].map(|id| Backup { id: id.into(), ..Backup::default() });
         let id = |prefix| select(&backups, prefix).ok().map(|it| it.id.as_str());
         assert_eq!([id(None), id(Some("ab1"))], [Some("c"), Some("ab1")]);
         assert_eq!([id(Some("ab")), id(Some("d")), id(Some(""))], [None; 3]);

@@ -76,9 +76,7 @@ impl JoinService {
             if previous.is_none() && snapshot.count(RESOURCE) >= MAX_RECORDS {
                 return Ok(identity);
             }
-            let address = request
-                .peer
-                .map(|peer| peer.ip().to_canonical().to_string());
+            let address = request.peer.map(|peer| peer.ip().to_canonical().to_string());
             let record = Record {
                 name: subject.name,
                 kept_key: key.clone(),

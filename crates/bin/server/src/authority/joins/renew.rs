@@ -39,11 +39,7 @@ impl JoinService {
             let identity = self.reissue(&request, subject.clone())?;
             if is_admin && !is_current {
                 let (user, peer) = (&subject.name, request.peer);
-                tracing::info!(
-                    user,
-                    ?peer,
-                    "an administrator has moved to the new authority"
-                );
+                tracing::info!(user, ?peer, "an administrator has moved to the new authority");
             }
             return Ok(identity);
         }
@@ -95,16 +91,11 @@ impl JoinService {
 
     /// Records a node's CA bundle as an annotation of its Node, so that every replica can read it.
     async fn annotate_node(&self, name: &str, ca_digest: &str) -> Result<(), Status> {
-        let target = Target {
-            namespace: String::new(),
-            ..target(NODES, name)?
-        };
+        let target = Target { namespace: String::new(), ..target(NODES, name)? };
         let patch = json!({ "metadata": { "annotations": { AUTHORITIES_ANNOTATION: ca_digest } } });
         let options = WriteOptions::default();
         let (context, patch) = (context(), patch.into());
-        let patched = self
-            .api
-            .patch(&context, &target, PatchType::Merge, patch, &options);
+        let patched = self.api.patch(&context, &target, PatchType::Merge, patch, &options);
         patched.await.map(|_| ())
     }
 }

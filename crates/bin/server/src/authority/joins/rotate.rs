@@ -39,21 +39,16 @@ impl JoinService {
         let patches: Vec<_> = snapshot
             .list(SECRETS, None, None)
             .filter_map(|secret| {
-                let patch = self
-                    .api
-                    .token_secret_patch(&secret, signers.api.cert_pem())?;
+                let patch = self.api.token_secret_patch(&secret, signers.api.cert_pem())?;
                 Some((secret.key.clone(), patch))
             })
             .collect();
         let (context, options) = (context(), WriteOptions::default());
         for (key, patch) in patches {
-            let target = Target {
-                namespace: key.namespace.to_string(),
-                ..target(SECRETS, &key.name)?
-            };
+            let target =
+                Target { namespace: key.namespace.to_string(), ..target(SECRETS, &key.name)? };
             let patched =
-                self.api
-                    .patch(&context, &target, PatchType::Merge, patch.into(), &options);
+                self.api.patch(&context, &target, PatchType::Merge, patch.into(), &options);
             match patched.await {
                 Ok(_) => {}
                 Err(status) if status.reason == Reason::NotFound => {}

@@ -49,12 +49,7 @@ impl LocalClaim {
         let volume = volume.typed::<PersistentVolume>().ok()?;
         let (node, handle) = local_source(&volume)?;
         let (node, handle) = (node.to_owned(), handle.to_owned());
-        is_reserved_for(&volume, &claim).then_some(Self {
-            claim,
-            volume,
-            node,
-            handle,
-        })
+        is_reserved_for(&volume, &claim).then_some(Self { claim, volume, node, handle })
     }
 
     pub(super) fn namespace(&self) -> &str {
@@ -156,14 +151,9 @@ mod tests {
         const HOUR_MS: u64 = 3_600_000;
         let local = claim(json!({"creationTimestamp": time::rfc3339(HOUR_MS)}));
         let is_overdue = |last_hour: Option<u64>, hour: u64| {
-            let last = last_hour.map(|hour| Completed {
-                unix_ms: hour * HOUR_MS,
-                ..Completed::default()
-            });
-            let record = Record {
-                last,
-                ..Record::default()
-            };
+            let last =
+                last_hour.map(|hour| Completed { unix_ms: hour * HOUR_MS, ..Completed::default() });
+            let record = Record { last, ..Record::default() };
             let interval = Duration::from_millis(HOUR_MS);
             local.status(record, interval, hour * HOUR_MS).is_overdue
         };
@@ -176,10 +166,7 @@ mod tests {
         let annotated = |key: &str, value: &str| claim(json!({"annotations": {key: value}}));
         assert!(!annotated(SKIP, "true").is_scheduled());
         assert!(annotated(SKIP, "false").check_annotations().is_ok());
-        for mistaken in [
-            annotated(SKIP, "yes"),
-            annotated("backup.kontiki.io/before", "sync"),
-        ] {
+        for mistaken in [annotated(SKIP, "yes"), annotated("backup.kontiki.io/before", "sync")] {
             assert!(mistaken.is_scheduled() && mistaken.check_annotations().is_err());
         }
         let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u"});

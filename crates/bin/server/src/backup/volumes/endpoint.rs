@@ -96,10 +96,7 @@ impl VolumeBackups {
             local.status(record, interval, self.clock.unix_ms())
         };
         let claims = LocalClaim::all(&snapshot).into_iter();
-        Ok(claims
-            .filter(LocalClaim::is_scheduled)
-            .map(status)
-            .collect())
+        Ok(claims.filter(LocalClaim::is_scheduled).map(status).collect())
     }
 
     async fn list(&self, namespace: &str, name: &str) -> Result<Listing> {
@@ -111,10 +108,7 @@ impl VolumeBackups {
             opened.map_or(Ok(Vec::new()), |it| it.backups())
         });
         let backups = (listing.await).with_context(|| format!("cannot read {repository}"))?;
-        Ok(Listing {
-            repository,
-            backups,
-        })
+        Ok(Listing { repository, backups })
     }
 
     /// Waits for a running backup of the claim to end, and takes another one.

@@ -65,12 +65,7 @@ impl VolumeBackups {
             Err(error) => {
                 let counted =
                     failure.insert(count_failure(error, &self.replica, self.clock.unix_ms()));
-                tracing::error!(
-                    namespace,
-                    claim,
-                    "volume backup failed: {}",
-                    counted.message
-                );
+                tracing::error!(namespace, claim, "volume backup failed: {}", counted.message);
                 self.warn(local, "BackupFailed", &counted.message).await;
             }
         }
@@ -104,11 +99,8 @@ impl VolumeBackups {
     ) -> Result<Backup> {
         let policy = self.policy()?;
         let (files, password) = self.key().await?.repository(policy, namespace, name);
-        let job = Job {
-            password,
-            handle: request.handle,
-            action: Action::Restore { id: request.id },
-        };
+        let job =
+            Job { password, handle: request.handle, action: Action::Restore { id: request.id } };
         into_result(self.run_on(&request.node, &job, &files).await?)
     }
 

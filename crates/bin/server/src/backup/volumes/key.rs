@@ -78,9 +78,6 @@ impl VolumeBackups {
             );
             Ok(text.to_owned())
         };
-        Ok(Key {
-            id: field("id")?,
-            secret: field("key")?,
-        })
+        Ok(Key { id: field("id")?, secret: field("key")? })
     }
 }

@@ -38,10 +38,7 @@ impl VolumeBackups {
         }
         // The earlier the key exists, the more snapshots contain it. A backup reports the error.
         let _ = self.key().await;
-        tokio::join!(
-            self.take_backups(policy.interval),
-            self.review(policy.interval)
-        );
+        tokio::join!(self.take_backups(policy.interval), self.review(policy.interval));
     }
 
     async fn take_backups(&self, interval: Duration) {
@@ -79,15 +76,8 @@ impl VolumeBackups {
             }
             let record = Record::read_named(&self.consensus, &local.record_name());
             // Each backup has its own holder id, so the timer treats all holders alike.
-            let new = || {
-                Timer::new(
-                    interval,
-                    self.replica.clone(),
-                    String::new(),
-                    record.clone(),
-                    clock,
-                )
-            };
+            let new =
+                || Timer::new(interval, self.replica.clone(), String::new(), record.clone(), clock);
             let mut timer = earlier.remove(local.uid()).unwrap_or_else(new);
             let is_due = timer.is_due(&record, clock) && local.is_settled();
             timers.insert(local.uid().to_owned(), timer);

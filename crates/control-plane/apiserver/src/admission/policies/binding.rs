@@ -30,10 +30,7 @@ impl<'de> Deserialize<'de> for Binding {
             actions.any(|action| action == name)
         };
         Ok(Self {
-            name: object["metadata"]["name"]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned(),
+            name: object["metadata"]["name"].as_str().unwrap_or_default().to_owned(),
             policy: spec["policyName"].as_str().unwrap_or_default().to_owned(),
             criteria: MatchCriteria::from_policy(&spec["matchResources"], true),
             param_ref: spec["paramRef"].clone(),

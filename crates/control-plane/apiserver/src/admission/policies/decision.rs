@@ -52,18 +52,14 @@ impl Policy {
             Ok(true) => {}
             Ok(false) => return decision,
             Err(error) => {
-                decision
-                    .failures
-                    .extend(self.failed(error).map(|violation| (0, violation)));
+                decision.failures.extend(self.failed(error).map(|violation| (0, violation)));
                 return decision;
             }
         }
         let mut budget = Budget::new(kontiki_cel::TOTAL_UNITS);
         for (i, validation) in self.validations.iter().enumerate() {
             let violation = self.validate(validation, &variables, &mut budget);
-            decision
-                .failures
-                .extend(violation.map(|violation| (i, violation)));
+            decision.failures.extend(violation.map(|violation| (i, violation)));
         }
         for annotation in &self.annotations {
             match annotation.value(&variables, &mut budget) {
@@ -97,9 +93,7 @@ impl Policy {
             }),
             Err(error) => {
                 let expression = &validation.expression;
-                self.failed(format!(
-                    "expression '{expression}' resulted in error: {error}"
-                ))
+                self.failed(format!("expression '{expression}' resulted in error: {error}"))
             }
         }
     }

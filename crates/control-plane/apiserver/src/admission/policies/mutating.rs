@@ -89,9 +89,8 @@ async fn invocations(
         .list(resources::MUTATING_ADMISSION_POLICY_BINDINGS, None, None)
         .filter_map(|object| object.typed::<Binding>().ok())
         .collect();
-    let policies: Vec<Arc<Object>> = snapshot
-        .list(resources::MUTATING_ADMISSION_POLICIES, None, None)
-        .collect();
+    let policies: Vec<Arc<Object>> =
+        snapshot.list(resources::MUTATING_ADMISSION_POLICIES, None, None).collect();
     let mut invocations = Vec::new();
     for object in policies {
         let is_bound = |binding: &Binding| *binding.policy == *object.key.name;
@@ -101,10 +100,7 @@ async fn invocations(
         let Ok(policy) = object.typed::<Policy>() else {
             continue;
         };
-        let kind = match (
-            &policy.criteria.matched(request, Some(new)),
-            &policy.compile_error,
-        ) {
+        let kind = match (&policy.criteria.matched(request, Some(new)), &policy.compile_error) {
             (Ok(None), _) => continue,
             (Ok(Some(kind)), None) => kind.clone(),
             (Err(Status { message: error, .. }), _) | (Ok(_), Some(error)) => {
@@ -152,10 +148,8 @@ impl Invocation {
         reinvocation: &mut Reinvocation,
         failures: &mut Failures,
     ) -> Result<bool, Status> {
-        let params = self
-            .params
-            .as_ref()
-            .map_or(&Value::Null, |params| &params["metadata"]["name"]);
+        let params =
+            self.params.as_ref().map_or(&Value::Null, |params| &params["metadata"]["name"]);
         let uid = format!("{}/{params}", self.binding.name);
         if !reinvocation.is_due(&uid) {
             return Ok(false);
@@ -174,13 +168,7 @@ impl Invocation {
         let (mut is_patched, mut is_changed) = (false, false);
         for idx in 0..self.policy.mutations.len() {
             let patched = self.with_variables(request, object, |policy, variables, versioned| {
-                patch::apply(
-                    request,
-                    &self.kind,
-                    &policy.mutations[idx],
-                    variables,
-                    versioned,
-                )
+                patch::apply(request, &self.kind, &policy.mutations[idx], variables, versioned)
             });
             match patched {
                 Ok(patched) => {
@@ -207,11 +195,7 @@ impl Invocation {
         let source = VariableSource::new(request, &versioned, true);
         let request_type = admission::request_type();
         let variables = (self.policy).bind(source.variables(&request_type), self.params.as_deref());
-        evaluate(
-            &self.policy,
-            &variables,
-            versioned.new.as_deref().unwrap_or(object),
-        )
+        evaluate(&self.policy, &variables, versioned.new.as_deref().unwrap_or(object))
     }
 }
 
@@ -244,11 +228,7 @@ impl Failures {
         let Some((reason, message)) = self.0.first().cloned() else {
             return Ok(());
         };
-        let mut status = Status {
-            reason,
-            message,
-            ..request.forbidden(object, "")
-        };
+        let mut status = Status { reason, message, ..request.forbidden(object, "") };
         let causes = self.0.into_iter().map(|(_, message)| Cause {
             reason: String::new(),
             message,

@@ -40,9 +40,7 @@ impl Plugin for ParamAccess {
 }
 
 fn is_unchanged(request: &Request<'_>, new: &Value, field: &str) -> bool {
-    request
-        .old
-        .is_some_and(|old| old["spec"][field] == new["spec"][field])
+    request.old.is_some_and(|old| old["spec"][field] == new["spec"][field])
 }
 
 fn check_policy(request: &Request<'_>, policy: &Value) -> Option<FieldError> {
@@ -69,9 +67,7 @@ fn check_binding(
 ) -> Option<FieldError> {
     let reference = &binding["spec"]["paramRef"];
     if reference.is_null()
-        || ["paramRef", "policyName"]
-            .iter()
-            .all(|field| is_unchanged(request, binding, field))
+        || ["paramRef", "policyName"].iter().all(|field| is_unchanged(request, binding, field))
     {
         return None;
     }
@@ -105,14 +101,7 @@ fn may_read(
     let attributes = Attributes {
         user: &request.context.user,
         namespace,
-        ask: RequestAttributes {
-            verb,
-            group,
-            resource,
-            subresource: "",
-            name,
-            path: None,
-        },
+        ask: RequestAttributes { verb, group, resource, subresource: "", name, path: None },
         node_name: None,
     };
     matches!(request.server.decide(&attributes), Decision::Allow(_))

@@ -29,10 +29,8 @@ pub(super) async fn collect(
     let namespace = match (param_kind.namespaced(), text("namespace")) {
         (false, "") => "",
         (false, _) => {
-            return Err(
-                "paramRef.namespace must not be provided for a cluster-scoped `paramKind`"
-                    .to_owned(),
-            );
+            return Err("paramRef.namespace must not be provided for a cluster-scoped `paramKind`"
+                .to_owned());
         }
         (true, "") => matching::namespace_of(request, None),
         (true, namespace) => namespace,
@@ -50,17 +48,13 @@ pub(super) async fn collect(
             let selector =
                 LabelSelector::from_value(selector).map_err(|error| error.to_string())?;
             let all = snapshot.list(param_kind.resource(), Some(namespace), None);
-            all.filter(|object| selector.matches(&object.header.labels))
-                .collect()
+            all.filter(|object| selector.matches(&object.header.labels)).collect()
         }
-        (name, _) => snapshot
-            .find(param_kind.resource(), namespace, name)
-            .into_iter()
-            .collect(),
+        (name, _) => snapshot.find(param_kind.resource(), namespace, name).into_iter().collect(),
     };
     if found.is_empty() && reference["parameterNotFoundAction"] == "Deny" {
         return Err(
-            "no params found for policy binding with `Deny` parameterNotFoundAction".to_owned(),
+            "no params found for policy binding with `Deny` parameterNotFoundAction".to_owned()
         );
     }
     let mut params = Vec::with_capacity(found.len());

@@ -60,10 +60,7 @@ impl<'de> Deserialize<'de> for Policy {
         let has_params = param_kind.is_some();
         let conditions = policy_conditions_env(has_params);
         let mut compiled = Self {
-            name: object["metadata"]["name"]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned(),
+            name: object["metadata"]["name"].as_str().unwrap_or_default().to_owned(),
             criteria: MatchCriteria::from_policy(&spec["matchConstraints"], false),
             param_kind,
             ignores_failures: spec["failurePolicy"] == "Ignore",
@@ -99,8 +96,7 @@ impl Policy {
             self.variables.push((name.to_owned(), program));
         }
         for validation in items(spec, "validations") {
-            self.validations
-                .push(Validation::new(validation, &environment)?);
+            self.validations.push(Validation::new(validation, &environment)?);
         }
         for annotation in items(spec, "auditAnnotations") {
             let source = text(annotation, "valueExpression");
@@ -139,11 +135,7 @@ impl Validation {
             message: text(validation, "message").trim().to_owned(),
             message_program: match message {
                 "" => None,
-                source => Some(Program::compile_expecting(
-                    source,
-                    &for_messages,
-                    &[Type::String],
-                )?),
+                source => Some(Program::compile_expecting(source, &for_messages, &[Type::String])?),
             },
             reason: match text(validation, "reason") {
                 "Unauthorized" => Reason::Unauthorized,

@@ -25,10 +25,7 @@ async fn bind(server: &ApiServer, spec: Value, binding: Value) {
     let policy = json!({"metadata": {"name": "rules"}, "spec": policy});
     let policies = format!("validatingadmissionpolicies.{GROUP}");
     create(server, &policies, "", policy).await;
-    let binding = merged(
-        json!({"policyName": "rules", "validationActions": ["Deny"]}),
-        binding,
-    );
+    let binding = merged(json!({"policyName": "rules", "validationActions": ["Deny"]}), binding);
     let binding = json!({"metadata": {"name": "here"}, "spec": binding});
     let bindings = format!("validatingadmissionpolicybindings.{GROUP}");
     create(server, &bindings, "", binding).await;
@@ -39,12 +36,8 @@ async fn write(server: &ApiServer, data: Value) -> Result<Vec<String>, (Reason, 
     let body = json!({"metadata": {"name": "m", "labels": {"app": "a"}}, "data": data});
     let target = collection("configmaps", "default");
     let options = WriteOptions::default();
-    let written = server
-        .create(&admin(), &target, Body::from(body), &options)
-        .await;
-    written
-        .map(|written| written.warnings)
-        .map_err(|status| (status.reason, status.message))
+    let written = server.create(&admin(), &target, Body::from(body), &options).await;
+    written.map(|written| written.warnings).map_err(|status| (status.reason, status.message))
 }
 
 fn denied(reason: Reason, detail: &str) -> Result<Vec<String>, (Reason, String)> {
@@ -58,10 +51,7 @@ fn denied(reason: Reason, detail: &str) -> Result<Vec<String>, (Reason, String)>
 async fn validations_deny_with_configured_message() {
     let rule = |fields: Value| json!({"validations": [fields]});
     for (spec, expected) in [
-        (
-            rule(json!({"expression": "object.data.a == '1'"})),
-            Ok(vec![]),
-        ),
+        (rule(json!({"expression": "object.data.a == '1'"})), Ok(vec![])),
         (
             rule(json!({"expression": "object.data.a == '2'"})),
             denied(Reason::Invalid, "failed expression: object.data.a == '2'"),
@@ -140,12 +130,7 @@ async fn validations_deny_with_configured_message() {
 async fn warn_and_audit_actions_admit_request() {
     let server = server().await;
     let spec = json!({"validations": [{"expression": "false", "message": "no"}]});
-    bind(
-        &server,
-        spec,
-        json!({"validationActions": ["Warn", "Audit"]}),
-    )
-    .await;
+    bind(&server, spec, json!({"validationActions": ["Warn", "Audit"]})).await;
     let warning = "Validation failed for ValidatingAdmissionPolicy 'rules' with binding 'here': no"
         .to_owned();
     assert_eq!(write(&server, json!({})).await, Ok(vec![warning]));
@@ -154,22 +139,13 @@ async fn warn_and_audit_actions_admit_request() {
 #[tokio::test]
 async fn binding_match_resources_limit_scope() {
     for (resources, is_bound) in [
-        (
-            json!({"objectSelector": {"matchLabels": {"app": "a"}}}),
-            true,
-        ),
-        (
-            json!({"objectSelector": {"matchLabels": {"app": "b"}}}),
-            false,
-        ),
+        (json!({"objectSelector": {"matchLabels": {"app": "a"}}}), true),
+        (json!({"objectSelector": {"matchLabels": {"app": "b"}}}), false),
         (
             json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "default"}}}),
             true,
         ),
-        (
-            json!({"namespaceSelector": {"matchLabels": {"x": "y"}}}),
-            false,
-        ),
+        (json!({"namespaceSelector": {"matchLabels": {"x": "y"}}}), false),
         (
             json!({"excludeResourceRules": [
                 {"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["configmaps"], "resourceNames": ["m"]},
@@ -180,11 +156,7 @@ async fn binding_match_resources_limit_scope() {
         let server = server().await;
         let spec = json!({"validations": [{"expression": "false"}]});
         bind(&server, spec, json!({"matchResources": resources})).await;
-        assert_eq!(
-            write(&server, json!({})).await.is_err(),
-            is_bound,
-            "{resources}"
-        );
+        assert_eq!(write(&server, json!({})).await.is_err(), is_bound, "{resources}");
     }
 }
 
@@ -206,10 +178,7 @@ async fn parameters_are_found_by_name_or_selector() {
                 "failed to configure binding: no params found for policy binding with `Deny` parameterNotFoundAction",
             ),
         ),
-        (
-            json!({"name": "nobody", "parameterNotFoundAction": "Allow"}),
-            Ok(vec![]),
-        ),
+        (json!({"name": "nobody", "parameterNotFoundAction": "Allow"}), Ok(vec![])),
     ] {
         let server = server().await;
         let limit = json!({"metadata": {"name": "limit", "labels": {"kind": "limit"}}, "data": {"max": "1"}});
@@ -222,11 +191,7 @@ async fn parameters_are_found_by_name_or_selector() {
             }],
         });
         bind(&server, spec, json!({"paramRef": reference})).await;
-        assert_eq!(
-            write(&server, json!({"n": "2"})).await,
-            expected,
-            "{reference}"
-        );
+        assert_eq!(write(&server, json!({"n": "2"})).await, expected, "{reference}");
     }
 }
 
@@ -234,17 +199,10 @@ async fn parameters_are_found_by_name_or_selector() {
 async fn policies_apply_to_deletions() {
     let server = server().await;
     let expression = "request.operation != 'DELETE' || oldObject.data.a != '1'";
-    bind(
-        &server,
-        json!({"validations": [{"expression": expression}]}),
-        json!({}),
-    )
-    .await;
+    bind(&server, json!({"validations": [{"expression": expression}]}), json!({})).await;
     write(&server, json!({"a": "1"})).await.expect("created");
     let target = object("configmaps", "default", "m");
-    let rejected = server
-        .delete(&admin(), &target, &DeleteOptions::default())
-        .await;
+    let rejected = server.delete(&admin(), &target, &DeleteOptions::default()).await;
     assert!(rejected.is_err_and(|error| error.reason == Reason::Invalid));
 }
 
@@ -252,19 +210,10 @@ async fn policies_apply_to_deletions() {
 async fn expensive_rule_exceeds_cost_budget() {
     let server = server().await;
     let nested = "object.data.all(a, object.data.all(b, object.data.all(c, object.data.all(d, a + b + c + d != ''))))";
-    bind(
-        &server,
-        json!({"validations": [{"expression": nested}]}),
-        json!({}),
-    )
-    .await;
+    bind(&server, json!({"validations": [{"expression": nested}]}), json!({})).await;
     let data: serde_json::Map<String, Value> =
         (0..200).map(|i| (format!("k{i}"), "v".into())).collect();
-    let (_, message) = write(&server, Value::Object(data))
-        .await
-        .expect_err("the rule exceeds the budget");
-    assert!(
-        message.ends_with("operation cancelled: actual cost limit exceeded"),
-        "{message}"
-    );
+    let (_, message) =
+        write(&server, Value::Object(data)).await.expect_err("the rule exceeds the budget");
+    assert!(message.ends_with("operation cancelled: actual cost limit exceeded"), "{message}");
 }

@@ -54,9 +54,7 @@ impl<'a> AllowedSecrets<'a> {
             return Ok(());
         }
         let secret = text(&source["secretName"]);
-        self.allow(secret, || {
-            format!("volume with secret.secretName=\"{secret}\"")
-        })
+        self.allow(secret, || format!("volume with secret.secretName=\"{secret}\""))
     }
 
     fn containers(&self, container_kind: &str, containers: &Value) -> Result<(), String> {
@@ -83,9 +81,7 @@ impl<'a> AllowedSecrets<'a> {
             return Ok(());
         }
         let secret = text(&reference["name"]);
-        self.allow(secret, || {
-            format!("{} referencing secret.secretName=\"{secret}\"", describe())
-        })
+        self.allow(secret, || format!("{} referencing secret.secretName=\"{secret}\"", describe()))
     }
 
     fn allow(&self, secret: &str, describe: impl Fn() -> String) -> Result<(), String> {
@@ -101,10 +97,7 @@ impl<'a> AllowedSecrets<'a> {
 
     fn pull_secrets(&self, secrets: &Value) -> Result<(), String> {
         let names = items(secrets).map(|secret| text(&secret["name"]));
-        match names
-            .enumerate()
-            .find(|(_, name)| !self.pull.contains(name))
-        {
+        match names.enumerate().find(|(_, name)| !self.pull.contains(name)) {
             None => Ok(()),
             Some((idx, name)) => Err(format!(
                 "imagePullSecrets[{idx}].name=\"{name}\" is not allowed because service account {} does not reference \

@@ -50,12 +50,7 @@ impl Webhook {
             Some(left) => left.min(self.timeout),
             None => self.timeout,
         };
-        let posted = request
-            .server
-            .0
-            .outbound
-            .post_json(&self.peer, body, timeout)
-            .await;
+        let posted = request.server.0.outbound.post_json(&self.peer, body, timeout).await;
         let reply = posted.map_err(|error| {
             let url = self.peer.destination.display_url(self.timeout);
             CallError::Call(format!("failed to call webhook: Post {url:?}: {error}"))

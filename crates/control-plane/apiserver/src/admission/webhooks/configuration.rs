@@ -46,10 +46,7 @@ impl<'de> Deserialize<'de> for Configuration {
         let object = Value::deserialize(deserializer)?;
         let hooks = object["webhooks"].as_array().into_iter().flatten();
         Ok(Self {
-            name: object["metadata"]["name"]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned(),
+            name: object["metadata"]["name"].as_str().unwrap_or_default().to_owned(),
             hooks: hooks.map(Webhook::new).collect(),
         })
     }
@@ -98,17 +95,12 @@ impl Webhook {
         let versioned = Versioned::new(request, &kind, new);
         let source = VariableSource::new(request, &versioned, false);
         let request_type = admission::request_type();
-        match self
-            .conditions
-            .evaluate_all(&source.variables(&request_type))
-        {
+        match self.conditions.evaluate_all(&source.variables(&request_type)) {
             Ok(holds) => Ok(holds.then_some(kind)),
             Err(_) if self.ignores_failures => Ok(None),
             Err(error) => {
-                let target = Target {
-                    name: name_of(request, new).to_owned(),
-                    ..request.target.clone()
-                };
+                let target =
+                    Target { name: name_of(request, new).to_owned(), ..request.target.clone() };
                 Err(forbidden_target(&target, &error))
             }
         }

@@ -34,9 +34,7 @@ pub(super) fn apply(
         )));
     };
     let converted = Versioned::new(request, kind, Some(stored)).new;
-    let mut new = converted
-        .map(std::borrow::Cow::into_owned)
-        .unwrap_or_default();
+    let mut new = converted.map(std::borrow::Cow::into_owned).unwrap_or_default();
     json::apply(&mut new, patch).map_err(|error| internal(error.message))?;
     let patched = Size::measure(&new).check("the object that a webhook patched");
     patched.map_err(internal)?;

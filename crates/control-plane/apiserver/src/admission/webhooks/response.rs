@@ -21,24 +21,13 @@ pub(super) fn parse(hook: &Webhook, uid: &str, bytes: &[u8]) -> Result<WebhookRe
         check_v1(&review, response, uid)?;
     }
     let allowed = response["allowed"].as_bool().unwrap_or_default();
-    let patch = if allowed {
-        patch(response, is_v1)?
-    } else {
-        None
-    };
+    let patch = if allowed { patch(response, is_v1)? } else { None };
     let texts = response["warnings"].as_array().into_iter().flatten();
-    let annotations = response["auditAnnotations"]
-        .as_object()
-        .into_iter()
-        .flatten();
+    let annotations = response["auditAnnotations"].as_object().into_iter().flatten();
     Ok(WebhookResponse {
         denial: (!allowed).then(|| denial(&hook.name, &response["status"])),
         patch,
-        warnings: texts
-            .filter_map(Value::as_str)
-            .take(MAX_WARNINGS)
-            .map(str::to_owned)
-            .collect(),
+        warnings: texts.filter_map(Value::as_str).take(MAX_WARNINGS).map(str::to_owned).collect(),
         annotations: annotations
             .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())))
             .collect(),
@@ -72,9 +61,7 @@ fn patch(response: &Value, is_v1: bool) -> Result<Option<Value>, String> {
         None if !is_v1 => {}
         None => return Err("webhook returned response.patch but not response.patchType".to_owned()),
         Some(other) => {
-            return Err(format!(
-                "webhook returned invalid response.patchType of {other:?}"
-            ));
+            return Err(format!("webhook returned invalid response.patchType of {other:?}"));
         }
     }
     let decoded = base64::engine::general_purpose::STANDARD.decode(encoded);

@@ -54,13 +54,7 @@ async fn configure(server: &ApiServer, resource: &str, name: &str, hooks: Vec<Va
 }
 
 async fn validating(server: &ApiServer, hooks: Vec<Value>) {
-    configure(
-        server,
-        "validatingwebhookconfigurations",
-        "validating",
-        hooks,
-    )
-    .await;
+    configure(server, "validatingwebhookconfigurations", "validating", hooks).await;
 }
 
 async fn mutating(server: &ApiServer, hooks: Vec<Value>) {
@@ -72,14 +66,9 @@ async fn try_create(
     config_map: Value,
     dry_run: bool,
 ) -> Result<WriteResponse, Status> {
-    let options = WriteOptions {
-        dry_run,
-        ..WriteOptions::default()
-    };
+    let options = WriteOptions { dry_run, ..WriteOptions::default() };
     let target = collection("configmaps", "default");
-    server
-        .create(&admin(), &target, Body::from(config_map), &options)
-        .await
+    server.create(&admin(), &target, Body::from(config_map), &options).await
 }
 
 fn config_map(name: &str) -> Value {
@@ -96,17 +85,12 @@ async fn denial_has_webhook_message_and_code() {
             "/quiet" => Value::Null,
             _ => json!({"message": "not today", "code": 403}),
         };
-        reply(
-            &review,
-            json!({"allowed": false, "status": status, "warnings": ["careful"]}),
-        )
+        reply(&review, json!({"allowed": false, "status": status, "warnings": ["careful"]}))
     })
     .await;
     let server = extension.server().await;
     validating(&server, vec![hook(&extension, "/deny", json!({}))]).await;
-    let error = try_create(&server, config_map("a"), false)
-        .await
-        .expect_err("denied");
+    let error = try_create(&server, config_map("a"), false).await.expect_err("denied");
     assert_eq!(error.reason, Reason::Forbidden);
     assert_eq!(
         error.message,
@@ -117,10 +101,7 @@ async fn denial_has_webhook_message_and_code() {
     assert_eq!(request["operation"], "CREATE");
     assert_eq!(request["name"], "a");
     assert_eq!(request["namespace"], "default");
-    assert_eq!(
-        request["kind"],
-        json!({"group": "", "version": "v1", "kind": "ConfigMap"})
-    );
+    assert_eq!(request["kind"], json!({"group": "", "version": "v1", "kind": "ConfigMap"}));
     assert_eq!(request["requestResource"]["resource"], "configmaps");
     assert_eq!(request["userInfo"]["username"], "kubernetes-admin");
     assert_eq!(request["object"]["data"]["a"], "1");
@@ -140,13 +121,9 @@ async fn mutating_webhook_can_deny_deletion_without_message() {
     .await;
     let server = extension.server().await;
     mutating(&server, vec![hook(&extension, "/keep", json!({}))]).await;
-    try_create(&server, config_map("a"), false)
-        .await
-        .expect("allowed");
+    try_create(&server, config_map("a"), false).await.expect("allowed");
     let target = object("configmaps", "default", "a");
-    let error = server
-        .delete(&admin(), &target, &DeleteOptions::default())
-        .await;
+    let error = server.delete(&admin(), &target, &DeleteOptions::default()).await;
     let error = error.expect_err("denied");
     assert_eq!(error.reason, Reason::BadRequest);
     assert_eq!(
@@ -179,20 +156,14 @@ async fn patches_apply_in_order_and_result_is_checked() {
     let hooks = ["/first", "/second", "/broken", "/moves"];
     let hooks = hooks.map(|path| hook(&extension, path, json!({})));
     mutating(&server, hooks.into()).await;
-    let written = try_create(&server, config_map("a"), false)
-        .await
-        .expect("allowed");
+    let written = try_create(&server, config_map("a"), false).await.expect("allowed");
     let data = written.object.value()["data"].clone();
-    assert_eq!(
-        data,
-        json!({"a": "1", "first": "yes", "second": "saw first"})
-    );
+    assert_eq!(data, json!({"a": "1", "first": "yes", "second": "saw first"}));
     for a in ["break", "move"] {
         let mut bad = config_map("b");
         bad["data"]["a"] = a.into();
-        let error = try_create(&server, bad, false)
-            .await
-            .expect_err("the patched object is invalid");
+        let error =
+            try_create(&server, bad, false).await.expect_err("the patched object is invalid");
         assert_eq!(error.reason, Reason::InternalError, "{error}");
     }
 }
@@ -212,14 +183,8 @@ async fn call_errors_follow_failure_policy() {
     for (path, expected) in [
         ("/hangs", "context deadline exceeded"),
         ("/giant", "the response is larger than"),
-        (
-            "/wrong-uid",
-            "received invalid webhook response: expected response.uid=",
-        ),
-        (
-            "/absent",
-            "received invalid webhook response: webhook response was absent",
-        ),
+        ("/wrong-uid", "received invalid webhook response: expected response.uid="),
+        ("/absent", "received invalid webhook response: webhook response was absent"),
     ] {
         for policy in ["Fail", "Ignore"] {
             let server = extension.server().await;
@@ -245,14 +210,8 @@ async fn dry_run_calls_webhook_without_side_effects() {
     let server = extension.server().await;
     let fields = json!({"sideEffects": "NoneOnDryRun"});
     validating(&server, vec![hook(&extension, "/pure", fields)]).await;
-    try_create(&server, config_map("a"), true)
-        .await
-        .expect("the webhook supports dry runs");
-    let dry_runs: Vec<_> = seen
-        .lock()
-        .iter()
-        .map(|request| request["dryRun"].clone())
-        .collect();
+    try_create(&server, config_map("a"), true).await.expect("the webhook supports dry runs");
+    let dry_runs: Vec<_> = seen.lock().iter().map(|request| request["dryRun"].clone()).collect();
     assert_eq!(dry_runs, [true]);
 }
 
@@ -283,9 +242,7 @@ async fn webhook_is_reinvoked_after_later_change() {
         hook(&extension, "/late", json!({})),
     ];
     mutating(&server, hooks).await;
-    let written = try_create(&server, config_map("a"), false)
-        .await
-        .expect("allowed");
+    let written = try_create(&server, config_map("a"), false).await.expect("allowed");
     assert_eq!(written.object.value()["data"]["early"], "saw late");
     assert_eq!(*calls.lock(), ["/early", "/once", "/late", "/early"]);
 }
@@ -293,10 +250,7 @@ async fn webhook_is_reinvoked_after_later_change() {
 #[tokio::test]
 async fn selectors_rules_and_conditions_choose_the_requests() {
     let extension = Extension::start(&[NAME], |_, review| {
-        reply(
-            &review,
-            json!({"allowed": false, "status": {"message": "seen"}}),
-        )
+        reply(&review, json!({"allowed": false, "status": {"message": "seen"}}))
     })
     .await;
     let rule = |fields: Value| {
@@ -315,39 +269,18 @@ async fn selectors_rules_and_conditions_choose_the_requests() {
         (rule(json!({"apiGroups": ["apps"]})), false),
         (rule(json!({"scope": "Cluster"})), false),
         (rule(json!({"scope": "Namespaced"})), true),
-        (
-            json!({"objectSelector": {"matchLabels": {"app": "a"}}}),
-            true,
-        ),
-        (
-            json!({"objectSelector": {"matchLabels": {"app": "b"}}}),
-            false,
-        ),
+        (json!({"objectSelector": {"matchLabels": {"app": "a"}}}), true),
+        (json!({"objectSelector": {"matchLabels": {"app": "b"}}}), false),
         (
             json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "default"}}}),
             true,
         ),
-        (
-            json!({"namespaceSelector": {"matchLabels": {"x": "y"}}}),
-            false,
-        ),
-        (
-            condition("object.data.a == '1' && request.operation == 'CREATE'"),
-            true,
-        ),
+        (json!({"namespaceSelector": {"matchLabels": {"x": "y"}}}), false),
+        (condition("object.data.a == '1' && request.operation == 'CREATE'"), true),
         (condition("object.data.a == '2'"), false),
-        (
-            condition("request.userInfo.username.startsWith('system:')"),
-            false,
-        ),
-        (
-            condition("authorizer.requestResource.check('create').allowed()"),
-            true,
-        ),
-        (
-            condition("authorizer.group('').resource('pods').check('get').allowed()"),
-            true,
-        ),
+        (condition("request.userInfo.username.startsWith('system:')"), false),
+        (condition("authorizer.requestResource.check('create').allowed()"), true),
+        (condition("authorizer.group('').resource('pods').check('get').allowed()"), true),
     ] {
         let server = extension.server().await;
         validating(&server, vec![hook(&extension, "/deny", fields.clone())]).await;
@@ -387,25 +320,17 @@ async fn equivalent_match_converts_to_rule_version() {
 
 #[tokio::test]
 async fn webhook_configurations_are_exempt_from_webhooks() {
-    let extension = Extension::start(&[NAME], |_, review| {
-        reply(&review, json!({"allowed": false}))
-    })
-    .await;
+    let extension =
+        Extension::start(&[NAME], |_, review| reply(&review, json!({"allowed": false}))).await;
     let server = extension.server().await;
     let all = json!({"rules": [
         {"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*/*"]},
     ]});
     validating(&server, vec![hook(&extension, "/all", all)]).await;
-    try_create(&server, config_map("a"), false)
-        .await
-        .expect_err("denied");
+    try_create(&server, config_map("a"), false).await.expect_err("denied");
     let resource = "validatingwebhookconfigurations.admissionregistration.k8s.io";
     let target = object(resource, "", "validating");
-    let deleted = server
-        .delete(&admin(), &target, &DeleteOptions::default())
-        .await;
+    let deleted = server.delete(&admin(), &target, &DeleteOptions::default()).await;
     deleted.expect("webhook configurations are exempt");
-    try_create(&server, config_map("a"), false)
-        .await
-        .expect("the webhook is gone");
+    try_create(&server, config_map("a"), false).await.expect("the webhook is gone");
 }

@@ -10,10 +10,7 @@ use super::provider::Source;
 use crate::authn::service_accounts::ISSUER as SERVICE_ACCOUNT_ISSUER;
 
 const KIND: &str = "AuthenticationConfiguration";
-const VERSIONS: [&str; 2] = [
-    "apiserver.config.k8s.io/v1",
-    "apiserver.config.k8s.io/v1beta1",
-];
+const VERSIONS: [&str; 2] = ["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1"];
 /// Maximum number of issuers, as in Kubernetes.
 const ISSUERS: usize = 64;
 
@@ -26,10 +23,7 @@ pub struct ConfigError {
 }
 
 pub(super) fn invalid(field: impl Into<String>, problem: impl ToString) -> ConfigError {
-    ConfigError {
-        field: field.into(),
-        problem: problem.to_string(),
-    }
+    ConfigError { field: field.into(), problem: problem.to_string() }
 }
 
 /// One valid entry of `jwt`.
@@ -135,11 +129,7 @@ impl Jwt {
             self.claim_mappings,
             self.user_validation_rules,
         )?;
-        Ok(Authenticator {
-            source,
-            audiences: self.issuer.audiences,
-            mapping,
-        })
+        Ok(Authenticator { source, audiences: self.issuer.audiences, mapping })
     }
 }
 

@@ -120,10 +120,9 @@ impl Key {
         // Some providers keep the sign byte of a number, which ring rejects.
         let number = |name| Some(bytes(name)?.into_iter().skip_while(|b| *b == 0).collect());
         let material = match (jwk["kty"].as_str()?, jwk["crv"].as_str()) {
-            ("RSA", _) => Material::Rsa(RsaPublicKeyComponents {
-                n: number("n")?,
-                e: number("e")?,
-            }),
+            ("RSA", _) => {
+                Material::Rsa(RsaPublicKeyComponents { n: number("n")?, e: number("e")? })
+            }
             ("EC", Some("P-256" | "P-384")) => {
                 Material::Ec([vec![4], bytes("x")?, bytes("y")?].concat())
             }

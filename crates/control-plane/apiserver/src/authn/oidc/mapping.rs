@@ -128,11 +128,7 @@ impl Mapping {
     fn add_claim_rule(&mut self, parent: &str, rule: ClaimRule) -> Result<(), ConfigError> {
         match (rule.claim.is_empty(), rule.expression.is_empty()) {
             (false, true) if rule.message.is_empty() => {
-                if self
-                    .required
-                    .insert(rule.claim, rule.required_value)
-                    .is_some()
-                {
+                if self.required.insert(rule.claim, rule.required_value).is_some() {
                     return Err(invalid(format!("{parent}.claim"), "duplicate value"));
                 }
             }
@@ -179,13 +175,8 @@ impl Mapping {
                 return Err(Rejection::claim(name, "does not have the required value"));
             }
         }
-        self.claim_rules
-            .iter()
-            .try_for_each(|rule| rule.check(claims))?;
-        let mut user = User {
-            name: self.username(claims)?,
-            ..User::default()
-        };
+        self.claim_rules.iter().try_for_each(|rule| rule.check(claims))?;
+        let mut user = User { name: self.username(claims)?, ..User::default() };
         if let Some(uid) = &self.uid {
             user.uid = uid.text(claims)?;
         }
@@ -204,9 +195,7 @@ impl Mapping {
         }
         let info = json!({"username": user.name, "uid": user.uid, "groups": user.groups,
             "extra": user.extra});
-        self.user_rules
-            .iter()
-            .try_for_each(|rule| rule.check(&info))?;
+        self.user_rules.iter().try_for_each(|rule| rule.check(&info))?;
         Ok(user)
     }
 
@@ -218,9 +207,7 @@ impl Mapping {
             }
             Attribute::Claim { name, .. }
                 if name == "email"
-                    && claims
-                        .get("email_verified")
-                        .is_some_and(|verified| *verified != true) =>
+                    && claims.get("email_verified").is_some_and(|verified| *verified != true) =>
             {
                 Err(Rejection::claim("email_verified", "is not true"))
             }
@@ -253,10 +240,7 @@ fn selects(source: &str, name: &str) -> bool {
     source.split("claims").skip(1).any(|rest| {
         let field = rest.trim_start().strip_prefix('.').unwrap_or_default();
         let field = field.trim_start_matches('?').trim_start();
-        field
-            .split(|c: char| !c.is_alphanumeric() && c != '_')
-            .next()
-            == Some(name)
+        field.split(|c: char| !c.is_alphanumeric() && c != '_').next() == Some(name)
     })
 }
 
@@ -266,10 +250,7 @@ impl Attribute {
         let invalid_prefix = |error| Err(invalid(format!("{parent}.prefix"), error));
         let (has_claim, has_expression) = (!given.claim.is_empty(), !given.expression.is_empty());
         match (has_claim, has_expression, given.prefix) {
-            (true, true, _) => Err(invalid(
-                &parent,
-                "claim and expression are mutually exclusive",
-            )),
+            (true, true, _) => Err(invalid(&parent, "claim and expression are mutually exclusive")),
             (true, false, Some(prefix)) => {
                 let name = given.claim;
                 Ok(Some(Self::Claim { name, prefix }))
@@ -310,10 +291,7 @@ impl Attribute {
         }
         let values = strings(&claims[name])
             .ok_or_else(|| Rejection::claim(name, "is not a string or a list of strings"))?;
-        Ok(values
-            .iter()
-            .map(|value| format!("{prefix}{value}"))
-            .collect())
+        Ok(values.iter().map(|value| format!("{prefix}{value}")).collect())
     }
 }
 
@@ -347,11 +325,7 @@ impl Expression {
         } else {
             Program::compile(source, &environment)
         };
-        Ok(Self {
-            program: program.map_err(|error| invalid(&field, error))?,
-            field,
-            variable,
-        })
+        Ok(Self { program: program.map_err(|error| invalid(&field, error))?, field, variable })
     }
 
     fn evaluate(&self, input: &Value) -> Result<Value, Rejection> {
@@ -359,9 +333,7 @@ impl Expression {
         let mut budget = Budget::new(kontiki_cel::PER_CALL_UNITS);
         let value = self.program.evaluate(&variables, &mut budget);
         let value = value.map_err(|error| self.rejection(&error.to_string()))?;
-        value
-            .to_json()
-            .ok_or_else(|| self.rejection("evaluates to an unsupported type"))
+        value.to_json().ok_or_else(|| self.rejection("evaluates to an unsupported type"))
     }
 
     /// The result as a list. Empty strings and `null` mean that there is no value.
@@ -374,10 +346,7 @@ impl Expression {
     }
 
     fn rejection(&self, message: &str) -> Rejection {
-        Rejection::Rule {
-            field: self.field.clone(),
-            message: message.to_owned(),
-        }
+        Rejection::Rule { field: self.field.clone(), message: message.to_owned() }
     }
 }
 

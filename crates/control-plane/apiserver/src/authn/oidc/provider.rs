@@ -71,12 +71,7 @@ impl Provider {
         let (sender, state) = watch::channel(State::default());
         let refresh_requested = Arc::new(Notify::new());
         let fetching = keep_fetching(source.clone(), sender, Arc::clone(&refresh_requested));
-        Self {
-            source,
-            state,
-            refresh_requested,
-            fetching: spawn(TaskKind::Housekeeping, fetching),
-        }
+        Self { source, state, refresh_requested, fetching: spawn(TaskKind::Housekeeping, fetching) }
     }
 
     pub(super) fn keys(&self) -> Arc<Vec<Key>> {

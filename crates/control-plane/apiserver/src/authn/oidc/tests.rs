@@ -37,37 +37,19 @@ fn config_errors_name_the_field() {
     for (patch, named) in [
         (issuer("url", json!("http://a")), "jwt[0].issuer.url"),
         (issuer("url", json!("https://a?b")), "issuer.url"),
-        (
-            issuer("discoveryURL", json!("https://127.0.0.1:1/")),
-            "discoveryURL",
-        ),
-        (
-            issuer("certificateAuthority", json!("/ca.crt")),
-            "certificateAuthority",
-        ),
+        (issuer("discoveryURL", json!("https://127.0.0.1:1/")), "discoveryURL"),
+        (issuer("certificateAuthority", json!("/ca.crt")), "certificateAuthority"),
         (issuer("audiences", json!([])), "audiences"),
-        (
-            issuer("audiences", json!(["a", "b"])),
-            "audienceMatchPolicy",
-        ),
-        (
-            issuer("egressSelectorType", json!("cluster")),
-            "egressSelectorType",
-        ),
+        (issuer("audiences", json!(["a", "b"])), "audienceMatchPolicy"),
+        (issuer("egressSelectorType", json!("cluster")), "egressSelectorType"),
         (issuer("audience", json!("a")), "unknown field `audience`"),
         (mapping("groups", json!({"claim": "g"})), "groups.prefix"),
-        (
-            mapping("uid", json!({"claim": "a", "expression": "'a'"})),
-            "claimMappings.uid",
-        ),
+        (mapping("uid", json!({"claim": "a", "expression": "'a'"})), "claimMappings.uid"),
         (extra("Acme.io/a"), "extra[0].key"),
         (extra("authentication.kubernetes.io/node-name"), "reserved"),
         (username_by("claims.email"), "email_verified"),
         (username_by("claims."), "username.expression"),
-        (
-            json!({"claimValidationRules": [{"message": "m"}]}),
-            "claimValidationRules[0]",
-        ),
+        (json!({"claimValidationRules": [{"message": "m"}]}), "claimValidationRules[0]"),
         (user_rule("user.name == ''"), "userValidationRules[0]"),
         (user_rule("user.uid"), "must evaluate to bool"),
     ] {
@@ -76,17 +58,9 @@ fn config_errors_name_the_field() {
     }
     let valid = configuration(&json!({}));
     for (field, value, named) in [
-        (
-            "anonymous",
-            json!({"enabled": true}),
-            "anonymous: not supported",
-        ),
+        ("anonymous", json!({"enabled": true}), "anonymous: not supported"),
         ("apiVersion", json!("v1"), "apiVersion"),
-        (
-            "jwt",
-            json!([valid["jwt"][0], valid["jwt"][0]]),
-            "jwt[1].issuer.url",
-        ),
+        ("jwt", json!([valid["jwt"][0], valid["jwt"][0]]), "jwt[1].issuer.url"),
     ] {
         let mut tree = valid.clone();
         tree[field] = value;
@@ -109,10 +83,7 @@ fn claims_are_mapped_by_name() {
         (json!({"email_verified": false}), "email_verified"),
         (json!({"email_verified": "true"}), "email_verified"),
         (json!({"roles": [1]}), "roles"),
-        (
-            json!({"roles": null, "_claim_names": {"roles": "a"}}),
-            "distributed",
-        ),
+        (json!({"roles": null, "_claim_names": {"roles": "a"}}), "distributed"),
     ] {
         let mut claims = claims.clone();
         json_patch::merge(&mut claims, &change);
@@ -177,11 +148,7 @@ fn only_signatures_of_the_providers_keys_are_accepted() {
     let keys = Key::all(&json!({"keys": [{"kty": "oct", "k": "AA"},
         {"kty": "EC", "crv": "P-256", "kid": "a", "x": encode(x), "y": encode(y)}]}));
     let sign = |header: Value| {
-        let signed = format!(
-            "{}.{}",
-            encode(header.to_string().as_bytes()),
-            encode(b"{}")
-        );
+        let signed = format!("{}.{}", encode(header.to_string().as_bytes()), encode(b"{}"));
         let signature = pair.sign(&random, signed.as_bytes()).unwrap();
         format!("{signed}.{}", encode(signature.as_ref()))
     };

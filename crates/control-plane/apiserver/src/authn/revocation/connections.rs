@@ -41,10 +41,7 @@ impl OpenConnections {
         for entry in entries.iter().filter(|entry| is_invalid(&entry.cert.0)) {
             if !entry.is_closed.swap(true, Ordering::AcqRel) {
                 let user = entry.cert.0.name();
-                tracing::info!(
-                    user,
-                    "closing a connection: its certificate is no longer valid"
-                );
+                tracing::info!(user, "closing a connection: its certificate is no longer valid");
                 entry.reader.wake();
                 entry.writer.wake();
             }
@@ -73,10 +70,7 @@ impl Drop for Registration {
 impl<IO> TrackedIo<IO> {
     /// Wraps a connection whose certificate is not known yet.
     pub fn new(io: IO) -> Self {
-        Self {
-            io,
-            registration: None,
-        }
+        Self { io, registration: None }
     }
 
     /// Tracks the connection until it is dropped. Call this before its first request is authenticated, so that a concurrent
@@ -93,11 +87,7 @@ impl<IO> TrackedIo<IO> {
         table.next_id += 1;
         table.entries.insert(id, Arc::clone(&entry));
         drop(table);
-        self.registration = Some(Registration {
-            connections: connections.clone(),
-            id,
-            entry,
-        });
+        self.registration = Some(Registration { connections: connections.clone(), id, entry });
     }
 
     fn check(&self, cx: &Context<'_>, waker: fn(&Entry) -> &AtomicWaker) -> io::Result<()> {

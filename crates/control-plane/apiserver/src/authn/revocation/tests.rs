@@ -25,10 +25,7 @@ fn key() -> KeyPair {
 fn revocation(name: &str) -> Record {
     Record {
         name: name.into(),
-        revoked: Some(Revoked {
-            unix_s: 0,
-            by: "root".into(),
-        }),
+        revoked: Some(Revoked { unix_s: 0, by: "root".into() }),
         ..Record::default()
     }
 }
@@ -43,10 +40,7 @@ fn write(api: &ApiServer, record: &Record) -> Revision {
 }
 
 fn authenticate(api: &ApiServer, cert: &PeerCert) -> Result<User, Status> {
-    api.authenticate(Credentials {
-        cert: Some(&cert.0),
-        bearer: None,
-    })
+    api.authenticate(Credentials { cert: Some(&cert.0), bearer: None })
 }
 
 #[tokio::test]
@@ -101,10 +95,7 @@ fn join_voids_certificates_of_other_keys() {
     // A later join with an unstamped certificate is accepted, unless the name was ever revoked.
     let unstamped = cert(NAME, &key(), None);
     assert!(!joined(0).voids(&unstamped.0));
-    let once_revoked = Record {
-        revoked: revocation(NAME).revoked,
-        ..joined(0)
-    };
+    let once_revoked = Record { revoked: revocation(NAME).revoked, ..joined(0) };
     assert!(once_revoked.voids(&unstamped.0));
 }
 

@@ -28,18 +28,12 @@ impl ApiServer {
         };
         let now = i64::try_from(self.now_unix_ms() / 1000).ok()?;
         let is_current = now <= claims.exp + LEEWAY_S && now >= claims.nbf - LEEWAY_S;
-        let audiences: Vec<String> = requested
-            .iter()
-            .filter(|audience| claims.aud.contains(audience))
-            .cloned()
-            .collect();
+        let audiences: Vec<String> =
+            requested.iter().filter(|audience| claims.aud.contains(audience)).cloned().collect();
         if claims.iss != issuer.name() || !is_current || audiences.is_empty() {
             return None;
         }
-        let bound_objects = BoundObjects {
-            snapshot: self.store().snapshot(),
-            now_s: now,
-        };
+        let bound_objects = BoundObjects { snapshot: self.store().snapshot(), now_s: now };
         bound_objects.user(&claims).map(|user| (user, audiences))
     }
 
@@ -55,11 +49,8 @@ impl ApiServer {
         requested: &[String],
     ) -> Option<(User, Vec<String>)> {
         let own = self.options().issuer.audiences();
-        let audiences: Vec<String> = requested
-            .iter()
-            .filter(|audience| own.contains(audience))
-            .cloned()
-            .collect();
+        let audiences: Vec<String> =
+            requested.iter().filter(|audience| own.contains(audience)).cloned().collect();
         (!audiences.is_empty()).then_some((user, audiences))
     }
 }

@@ -32,11 +32,8 @@ struct Keys {
 }
 
 fn key_from_pem(pem: &str) -> Result<Key, KeyError> {
-    let body: String = pem
-        .lines()
-        .filter(|line| !line.starts_with("-----"))
-        .map(str::trim)
-        .collect();
+    let body: String =
+        pem.lines().filter(|line| !line.starts_with("-----")).map(str::trim).collect();
     Key::from_pkcs8(&STANDARD.decode(body).map_err(|_| KeyError)?)
 }
 
@@ -49,10 +46,8 @@ impl TokenIssuer {
     /// Replaces all keys: tokens are signed with the first one, and verified with any.
     pub fn set_keys(&self, signing_pem: &str, other_pems: &[&str]) -> Result<(), KeyError> {
         let others = other_pems.iter().copied().map(key_from_pem);
-        let keys = Keys {
-            signing: key_from_pem(signing_pem)?,
-            others: others.collect::<Result<_, _>>()?,
-        };
+        let keys =
+            Keys { signing: key_from_pem(signing_pem)?, others: others.collect::<Result<_, _>>()? };
         *self.keys.write() = keys;
         Ok(())
     }
@@ -63,14 +58,8 @@ impl TokenIssuer {
     }
 
     fn new(key: Key) -> Self {
-        let keys = Keys {
-            signing: key,
-            others: Vec::new(),
-        };
-        Self {
-            keys: RwLock::new(keys),
-            audiences: vec![ISSUER.to_owned()],
-        }
+        let keys = Keys { signing: key, others: Vec::new() };
+        Self { keys: RwLock::new(keys), audiences: vec![ISSUER.to_owned()] }
     }
 
     /// The `iss` claim.

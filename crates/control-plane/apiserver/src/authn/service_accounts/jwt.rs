@@ -72,10 +72,8 @@ impl Key {
         let mut token = URL_SAFE_NO_PAD.encode(header);
         token.push('.');
         URL_SAFE_NO_PAD.encode_string(claims, &mut token);
-        let signature = self
-            .pair
-            .sign(&SystemRandom::new(), token.as_bytes())
-            .map_err(|_| KeyError)?;
+        let signature =
+            self.pair.sign(&SystemRandom::new(), token.as_bytes()).map_err(|_| KeyError)?;
         token.push('.');
         URL_SAFE_NO_PAD.encode_string(signature.as_ref(), &mut token);
         Ok(token)

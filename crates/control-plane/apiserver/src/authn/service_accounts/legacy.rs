@@ -53,10 +53,8 @@ impl ApiServer {
         if !is_secret || secret["type"] != SERVICE_ACCOUNT_TOKEN {
             return Ok(());
         }
-        let account = Meta::new(secret)
-            .annotation(SERVICE_ACCOUNT_NAME)
-            .unwrap_or_default()
-            .to_owned();
+        let account =
+            Meta::new(secret).annotation(SERVICE_ACCOUNT_NAME).unwrap_or_default().to_owned();
         if account.is_empty() || secret["data"]["token"].is_string() {
             return Ok(());
         }
@@ -82,13 +80,9 @@ impl ApiServer {
         };
         let token = self.options().issuer.sign(&claims);
         let token = token.map_err(|_| Status::internal("failed to create token"))?;
-        metadata_mut(secret)
-            .entry("annotations")
-            .or_insert_with(|| json!({}))[SERVICE_ACCOUNT_UID] = uid.into();
-        let ca = self
-            .store()
-            .snapshot()
-            .find(resources::CONFIG_MAPS, &target.namespace, ROOT_CA);
+        metadata_mut(secret).entry("annotations").or_insert_with(|| json!({}))
+            [SERVICE_ACCOUNT_UID] = uid.into();
+        let ca = self.store().snapshot().find(resources::CONFIG_MAPS, &target.namespace, ROOT_CA);
         if let Some(ca) =
             ca.and_then(|map| map.value()["data"]["ca.crt"].as_str().map(str::to_owned))
         {
@@ -148,12 +142,7 @@ fn token_hash(token: &str) -> String {
 
 /// Succeeds if the Secret still holds this token or its successor, and the account has the same uid.
 fn check_still_valid(snapshot: &Snapshot, claims: &Claims, token: &str) -> Option<()> {
-    let Claims {
-        namespace,
-        secret,
-        account,
-        ..
-    } = claims;
+    let Claims { namespace, secret, account, .. } = claims;
     let secret = snapshot.find(resources::SECRETS, namespace, secret)?;
     let value = secret.value();
     let is_held = STANDARD.decode(value["data"]["token"].as_str()?).ok()? == token.as_bytes()

@@ -61,21 +61,14 @@ impl ApiServer {
     ) -> Result<WriteResponse, Status> {
         let mut request = body.value;
         check_type(&request)?;
-        let plain = Target {
-            subresource: None,
-            ..target.clone()
-        };
+        let plain = Target { subresource: None, ..target.clone() };
         let account = self.find_or_catch_up(context, &plain).await?;
         check_name(target, &request)?;
-        let warnings = self
-            .admit_action(context, target, &mut request, options)
-            .await?;
+        let warnings = self.admit_action(context, target, &mut request, options).await?;
         let spec = parse_spec(&request)?.with_defaults(self.options().issuer.audiences())?;
         self.authorize_content(context, target, Operation::Create(&request))?;
         let (claims, expiration_s) = self.claims(context, target, &account, &spec).await?;
-        let end_ms = u64::try_from(expiration_s)
-            .unwrap_or(0)
-            .saturating_mul(1000);
+        let end_ms = u64::try_from(expiration_s).unwrap_or(0).saturating_mul(1000);
         let mut status = json!({"expirationTimestamp": time::rfc3339(end_ms)});
         if !options.dry_run {
             let token = self.options().issuer.sign(&claims);
@@ -118,8 +111,7 @@ impl ApiServer {
             ..Bound::default()
         };
         if let Some(reference) = &requested.bound_object_ref {
-            self.bind_token(context, target, reference, &mut bound)
-                .await?;
+            self.bind_token(context, target, reference, &mut bound).await?;
         }
         let expiration_s = now + requested.expiration_s();
         let is_projected = requested.expiration_s() == EXTENDED_S
@@ -173,16 +165,12 @@ impl ApiServer {
             );
             return Err(conflict(kind, &requested.name, &detail));
         }
-        let reference = Reference {
-            name: requested.name.clone(),
-            uid: object.header.uid.to_string(),
-        };
+        let reference =
+            Reference { name: requested.name.clone(), uid: object.header.uid.to_string() };
         match kind.plural() {
             "pods" => {
                 let pod = object.value();
-                let account = pod["spec"]["serviceAccountName"]
-                    .as_str()
-                    .unwrap_or("default");
+                let account = pod["spec"]["serviceAccountName"].as_str().unwrap_or("default");
                 if account != target.name {
                     let message = format!(
                         "cannot bind token for serviceaccount {:?} to pod running with different serviceaccount name.",
@@ -200,9 +188,7 @@ impl ApiServer {
     }
 
     fn node_of_pod(&self, pod: &Value) -> Option<Reference> {
-        let name = pod["spec"]["nodeName"]
-            .as_str()
-            .filter(|name| !name.is_empty())?;
+        let name = pod["spec"]["nodeName"].as_str().filter(|name| !name.is_empty())?;
         let node = self.store().snapshot().find(resources::NODES, "", name);
         let uid = node.map_or_else(String::new, |node| node.header.uid.to_string());
         let name = name.to_owned();
@@ -254,11 +240,7 @@ impl Spec {
 
 fn check_type(request: &Value) -> Result<(), Status> {
     let text = |field: &str, otherwise: &'static str| {
-        request[field]
-            .as_str()
-            .filter(|value| !value.is_empty())
-            .unwrap_or(otherwise)
-            .to_owned()
+        request[field].as_str().filter(|value| !value.is_empty()).unwrap_or(otherwise).to_owned()
     };
     let version = text("apiVersion", "authentication.k8s.io/v1");
     let kind = text("kind", "TokenRequest");

@@ -44,10 +44,7 @@ impl Availability {
     fn observe(&self, name: &str) -> Arc<Metric> {
         let unavailable = FAMILIES.api_service_unavailable.with_labels(&[name]);
         if !self.is_available && unavailable.get() == 0 {
-            FAMILIES
-                .api_service_outages
-                .with_labels(&[name, self.reason])
-                .inc();
+            FAMILIES.api_service_outages.with_labels(&[name, self.reason]).inc();
         }
         unavailable.set(u64::from(!self.is_available));
         unavailable
@@ -81,8 +78,7 @@ impl ApiServer {
     /// trigger another check.
     pub(super) fn registered(&self) -> Vec<Delegation> {
         let mut all = self.delegations();
-        all.iter_mut()
-            .for_each(|delegation| delegation.is_available = false);
+        all.iter_mut().for_each(|delegation| delegation.is_available = false);
         all
     }
 
@@ -116,11 +112,8 @@ impl ApiServer {
     async fn probe(&self, delegation: &Delegation) -> Availability {
         let path = format!("/apis/{}/{}", delegation.group, delegation.version);
         let discovery = tokio::time::timeout(TIMEOUT, self.resources(delegation, &path)).await;
-        let availability = |is_available, reason, message| Availability {
-            is_available,
-            reason,
-            message,
-        };
+        let availability =
+            |is_available, reason, message| Availability { is_available, reason, message };
         match discovery.unwrap_or(Err(Error::Timeout)) {
             Ok(list) => {
                 let mut discovered = self.0.aggregation.resource_lists.write();
@@ -156,13 +149,10 @@ impl ApiServer {
 
     /// GETs `path` from an aggregated API server, as the aggregator's own user.
     pub(super) async fn fetch(&self, delegation: &Delegation, path: &str) -> Result<Bytes, Error> {
-        let body: Body = Full::new(Bytes::new())
-            .map_err(|never| match never {})
-            .boxed_unsync();
+        let body: Body = Full::new(Bytes::new()).map_err(|never| match never {}).boxed_unsync();
         let mut request = Request::new(body);
-        *request.uri_mut() = path
-            .parse()
-            .map_err(|_| Error::Unreachable(format!("invalid URL path {path:?}")))?;
+        *request.uri_mut() =
+            path.parse().map_err(|_| Error::Unreachable(format!("invalid URL path {path:?}")))?;
         let headers = request.headers_mut();
         headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
         headers.insert("x-remote-user", HeaderValue::from_static(USER));
@@ -181,10 +171,7 @@ impl ApiServer {
     ) -> Result<(), kontiki_base::status::Status> {
         let target = Target::object(&KIND, "", delegation.name.as_str()).with(Subresource::Status);
         let context = Context {
-            user: User {
-                name: USER.to_owned(),
-                ..User::default()
-            },
+            user: User { name: USER.to_owned(), ..User::default() },
             ..Context::default()
         };
         let (now, options) = (self.now_rfc3339(), WriteOptions::default());
@@ -204,11 +191,7 @@ impl ApiServer {
 
 /// The object with the updated condition, which is unchanged if nothing in it is different.
 fn with_condition(old: &Value, availability: &Availability, now: &str) -> Value {
-    let status = if availability.is_available {
-        "True"
-    } else {
-        "False"
-    };
+    let status = if availability.is_available { "True" } else { "False" };
     let before = available_condition(old);
     if before.is_some_and(|delegation| {
         delegation["status"] == status

@@ -49,11 +49,6 @@ impl ApiServer {
 
     /// The resources of a delegated version, as they were last fetched.
     pub fn resource_list(&self, delegation: &Delegation) -> Option<Arc<Value>> {
-        self.0
-            .aggregation
-            .resource_lists
-            .read()
-            .get(&delegation.name)
-            .cloned()
+        self.0.aggregation.resource_lists.read().get(&delegation.name).cloned()
     }
 }

@@ -23,11 +23,7 @@ async fn register(server: &ApiServer, extension: &Extension, group: &str, servic
 }
 
 fn condition(server: &ApiServer, group: &str) -> Value {
-    let target = object(
-        "apiservices.apiregistration.k8s.io",
-        "",
-        &format!("v1.{group}"),
-    );
+    let target = object("apiservices.apiregistration.k8s.io", "", &format!("v1.{group}"));
     let found = server.find(&target).expect("registered");
     found.value()["status"]["conditions"][0].clone()
 }
@@ -42,26 +38,15 @@ async fn available_condition_reflects_discovery_check() {
     })
     .await;
     let server = extension.server().await;
-    for (group, service) in [
-        ("good.example.com", "hook"),
-        ("bad.example.com", "hook"),
-        ("lost.example.com", "nobody"),
-    ] {
+    for (group, service) in
+        [("good.example.com", "hook"), ("bad.example.com", "hook"), ("lost.example.com", "nobody")]
+    {
         register(&server, &extension, group, service).await;
     }
-    assert!(
-        !server
-            .delegation("good.example.com", "v1")
-            .expect("delegated")
-            .is_available
-    );
+    assert!(!server.delegation("good.example.com", "v1").expect("delegated").is_available);
     let registered = server.registered();
     server.check_extensions(true).await;
-    assert_eq!(
-        server.registered(),
-        registered,
-        "conditions must not trigger a check"
-    );
+    assert_eq!(server.registered(), registered, "conditions must not trigger a check");
     for (group, status, reason, message) in [
         ("good.example.com", "True", "Passed", "all checks passed"),
         (
@@ -70,12 +55,7 @@ async fn available_condition_reflects_discovery_check() {
             "FailedDiscoveryCheck",
             "bad status from https://hook.default.svc:8443/apis/bad.example.com/v1: 500",
         ),
-        (
-            "lost.example.com",
-            "False",
-            "ServiceNotFound",
-            "service \"nobody\" not found",
-        ),
+        ("lost.example.com", "False", "ServiceNotFound", "service \"nobody\" not found"),
     ] {
         let found = condition(&server, group);
         assert_eq!(found["type"], "Available");
@@ -83,21 +63,13 @@ async fn available_condition_reflects_discovery_check() {
         assert_eq!(found["reason"], reason, "{group}");
         assert_eq!(found["message"], message, "{group}");
     }
-    let good = server
-        .delegation("good.example.com", "v1")
-        .expect("delegated");
+    let good = server.delegation("good.example.com", "v1").expect("delegated");
     assert!(good.is_available);
-    let list = server
-        .resource_list(&good)
-        .expect("the resource list is cached");
+    let list = server.resource_list(&good).expect("the resource list is cached");
     assert_eq!(list["resources"][0]["name"], "widgets");
     let revision = server.store().revision();
     server.check_extensions(true).await;
-    assert_eq!(
-        server.store().revision(),
-        revision,
-        "nothing changed, nothing is written"
-    );
+    assert_eq!(server.store().revision(), revision, "nothing changed, nothing is written");
     assert!(server.delegation("", "v1").is_none());
 }
 

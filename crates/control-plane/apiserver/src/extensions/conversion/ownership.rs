@@ -34,9 +34,7 @@ impl Converter for Conversions {
         if let Some((_, converted_object)) = state.converted_object.iter().find(is_match) {
             return converted_object.clone();
         }
-        state
-            .missing
-            .get_or_insert_with(|| (object.clone(), to.clone()));
+        state.missing.get_or_insert_with(|| (object.clone(), to.clone()));
         Value::Null
     }
 }
@@ -69,11 +67,7 @@ impl ApiServer {
         let converted_object = self.convert_by_webhook(&to, vec![object.clone()], to.api_version());
         let mut converted_object = converted_object.await?.pop().unwrap_or_default();
         to.from_stored(&mut converted_object);
-        answers
-            .0
-            .lock()
-            .converted_object
-            .push((object, converted_object));
+        answers.0.lock().converted_object.push((object, converted_object));
         Ok(true)
     }
 

@@ -46,10 +46,7 @@ impl ApiServer {
             let is_last = single.is_some() || objects.len() < CONVERTED_OBJECTS;
             last = objects.last().map(|object| key_parts(object));
             let converted = self.to_version_all(&target.kind, objects).await?;
-            for object in converted
-                .into_iter()
-                .filter(|object| selection.matches(object))
-            {
+            for object in converted.into_iter().filter(|object| selection.matches(object)) {
                 more = options.is_full(items.len(), n_bytes);
                 if more {
                     break;
@@ -85,13 +82,7 @@ impl ApiServer {
     /// The events of a watch. The previous state of each object is converted too, to know whether it matched.
     pub(crate) fn converted_events(&self, kind: &Kind, started: StartedWatch) -> WatchStream {
         let (server, kind) = (self.clone(), kind.clone());
-        let StartedWatch {
-            permit,
-            reader,
-            cursor,
-            hold,
-            plan,
-        } = started;
+        let StartedWatch { permit, reader, cursor, hold, plan } = started;
         let end = tokio::time::sleep(plan.timeout);
         let events = async_stream::try_stream! {
             let _permit = permit;

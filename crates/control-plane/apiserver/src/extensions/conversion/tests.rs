@@ -67,9 +67,7 @@ async fn create_ada(server: &ApiServer) -> Result<Value, Status> {
     let ada = json!({"apiVersion": "example.com/v2", "kind": "Person",
 "metadata": {"name": "ada"}, "spec": {"first": "Ada", "last": "Lovelace"}});
     let (people, options) = (target(server, "v2", ""), WriteOptions::default());
-    let written = server
-        .create(&admin(), &people, ada.into(), &options)
-        .await?;
+    let written = server.create(&admin(), &people, ada.into(), &options).await?;
     Ok(written.object.value())
 }
 
@@ -87,31 +85,20 @@ async fn webhook_converts_between_versions() {
     let options = WriteOptions::default();
     let created = create_ada(&server).await.expect("created");
     assert_eq!(created["spec"], json!({"first": "Ada", "last": "Lovelace"}));
-    let stored = server
-        .store()
-        .snapshot()
-        .find(&ResourceId::new("people.example.com"), "", "ada");
-    assert_eq!(
-        stored.expect("stored").value()["spec"],
-        json!({"name": "Ada Lovelace"})
-    );
+    let stored = server.store().snapshot().find(&ResourceId::new("people.example.com"), "", "ada");
+    assert_eq!(stored.expect("stored").value()["spec"], json!({"name": "Ada Lovelace"}));
     let ada = target(&server, "v1", "ada");
     let read = server.get(&admin(), &ada, &GetOptions::default()).await;
     let read = read.expect("read").value();
     assert_eq!(read["spec"], json!({"name": "Ada Lovelace"}));
     let change = json!({"spec": {"last": "King"}});
     let ada = target(&server, "v2", "ada");
-    let patched = server
-        .patch(&admin(), &ada, PatchType::Merge, change.into(), &options)
-        .await;
+    let patched = server.patch(&admin(), &ada, PatchType::Merge, change.into(), &options).await;
     let patched = patched.expect("patched").object.value();
     assert_eq!(patched["spec"], json!({"first": "Ada", "last": "King"}));
     let all = target(&server, "v2", "");
     let page = server.list(&admin(), &all, &ListOptions::default()).await;
-    assert_eq!(
-        page.expect("listed").items[0].value()["spec"]["last"],
-        "King"
-    );
+    assert_eq!(page.expect("listed").items[0].value()["spec"]["last"], "King");
 }
 
 #[tokio::test]
@@ -120,16 +107,12 @@ async fn managed_fields_and_selectors_use_converted_objects() {
     let server = extension.server().await;
     define(&server, definition(&extension)).await;
     let write = async |version: &str, manager: &str, format, spec: Value| {
-        let options = WriteOptions {
-            field_manager: Some(manager.into()),
-            ..WriteOptions::default()
-        };
+        let options =
+            WriteOptions { field_manager: Some(manager.into()), ..WriteOptions::default() };
         let body = json!({"apiVersion": format!("example.com/{version}"), "kind": "Person",
             "metadata": {"name": "ada"}, "spec": spec});
         let target = target(&server, version, "ada");
-        let written = server
-            .patch(&admin(), &target, format, Body::from(body), &options)
-            .await;
+        let written = server.patch(&admin(), &target, format, Body::from(body), &options).await;
         written.map(|written| written.object.value())
     };
     let apply = PatchType::Apply { force: false };
@@ -148,18 +131,14 @@ async fn managed_fields_and_selectors_use_converted_objects() {
     assert_eq!(entry["fieldsV1"]["f:spec"], json!({"f:first": {}}));
 
     for (version, found) in [("v1", 0), ("v2", 1)] {
-        let options = ListOptions {
-            label_selector: Some("last=King".into()),
-            ..ListOptions::default()
-        };
+        let options =
+            ListOptions { label_selector: Some("last=King".into()), ..ListOptions::default() };
         let people = target(&server, version, "");
         let page = server.list(&admin(), &people, &options).await;
         assert_eq!(page.expect("listed").items.len(), found, "{version}");
     }
-    let options = WatchOptions {
-        label_selector: Some("last=King".into()),
-        ..WatchOptions::default()
-    };
+    let options =
+        WatchOptions { label_selector: Some("last=King".into()), ..WatchOptions::default() };
     let people = target(&server, "v2", "");
     let watch = server.watch(&admin(), &people, &options).await;
     let mut watch = watch.expect("a watch");
@@ -212,20 +191,11 @@ fn response_must_match_request() {
             "convertedObjects": objects})
     };
     let read = |response: Value| check(&response, Some("u"), &[&before], "g/v2");
-    assert_eq!(
-        read(response("u", "Success", json!([after]))),
-        Ok(vec![after.clone()])
-    );
+    assert_eq!(read(response("u", "Success", json!([after]))), Ok(vec![after.clone()]));
     for (wrong, message) in [
-        (
-            response("x", "Success", json!([after])),
-            "expected response.uid=\"u\", got \"x\"",
-        ),
+        (response("x", "Success", json!([after])), "expected response.uid=\"u\", got \"x\""),
         (response("u", "Failed", json!([after])), "no"),
-        (
-            response("u", "Success", json!([])),
-            "webhook returned 0 objects, expected 1",
-        ),
+        (response("u", "Success", json!([])), "webhook returned 0 objects, expected 1"),
         (
             response("u", "Success", json!([before])),
             "invalid converted object at index 0: invalid groupVersion (expected g/v2, received g/v1)",

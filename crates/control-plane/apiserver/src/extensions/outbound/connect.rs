@@ -34,10 +34,7 @@ impl Client {
             }
         }
         let mut sender = self.connect(peer).await?;
-        let response = sender
-            .send_request(request)
-            .await
-            .map_err(|error| with_cause(&error))?;
+        let response = sender.send_request(request).await.map_err(|error| with_cause(&error))?;
         Ok(self.recycle(key, sender, response))
     }
 

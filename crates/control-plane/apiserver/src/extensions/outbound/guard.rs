@@ -51,16 +51,8 @@ mod tests {
             ("224.0.0.1", true, true),
         ] {
             let parsed: IpAddr = ip.parse().expect(ip);
-            assert_eq!(
-                forbidden_reason(parsed, false).is_some(),
-                is_refused,
-                "{ip}"
-            );
-            assert_eq!(
-                forbidden_reason(parsed, true).is_some(),
-                is_refused_with_loopback,
-                "{ip}"
-            );
+            assert_eq!(forbidden_reason(parsed, false).is_some(), is_refused, "{ip}");
+            assert_eq!(forbidden_reason(parsed, true).is_some(), is_refused_with_loopback, "{ip}");
         }
     }
 }

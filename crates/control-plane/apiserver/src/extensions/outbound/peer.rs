@@ -41,17 +41,11 @@ impl Peer {
         let destination = match config.get("service").filter(|found| !found.is_null()) {
             Some(reference) => Destination::from_service_ref(reference),
             None => {
-                let url = config["url"]
-                    .as_str()
-                    .and_then(|text| Url::parse(text).ok());
+                let url = config["url"].as_str().and_then(|text| Url::parse(text).ok());
                 url.map_or_else(Destination::unresolvable, Destination::Url)
             }
         };
-        Self {
-            destination,
-            trust: parse_ca_bundle(&config["caBundle"]),
-            identity: None,
-        }
+        Self { destination, trust: parse_ca_bundle(&config["caBundle"]), identity: None }
     }
 
     /// The key of the connection pool. Peers with the same key can share connections.
@@ -61,10 +55,7 @@ impl Peer {
             Trust::Insecure => "anyone".to_owned(),
             Trust::Bundle(pem) => format!("{:x}", Sha256::digest(pem)),
         };
-        let identity = self
-            .identity
-            .as_ref()
-            .map_or(0, |identity| Arc::as_ptr(identity) as usize);
+        let identity = self.identity.as_ref().map_or(0, |identity| Arc::as_ptr(identity) as usize);
         format!("{} {trust} {identity}", self.destination.authority())
     }
 }
@@ -82,9 +73,7 @@ impl Destination {
     /// Parses a `service` reference.
     pub fn from_service_ref(reference: &Value) -> Self {
         let text = |field: &str| reference[field].as_str().unwrap_or_default().to_owned();
-        let port = reference["port"]
-            .as_u64()
-            .and_then(|port| u16::try_from(port).ok());
+        let port = reference["port"].as_u64().and_then(|port| u16::try_from(port).ok());
         Self::Service {
             namespace: text("namespace"),
             name: text("name"),
@@ -103,10 +92,7 @@ impl Destination {
         match self {
             Self::Url(url) => {
                 let host = url.host_str().unwrap_or_default();
-                format!(
-                    "{host}:{}",
-                    url.port_or_known_default().unwrap_or(DEFAULT_PORT)
-                )
+                format!("{host}:{}", url.port_or_known_default().unwrap_or(DEFAULT_PORT))
             }
             Self::Service { port, .. } => format!("{}:{port}", self.server_name()),
         }
@@ -117,13 +103,9 @@ impl Destination {
         match self {
             Self::Url(url) => {
                 let host = url.host_str().unwrap_or_default();
-                host.trim_start_matches('[')
-                    .trim_end_matches(']')
-                    .to_owned()
+                host.trim_start_matches('[').trim_end_matches(']').to_owned()
             }
-            Self::Service {
-                namespace, name, ..
-            } => format!("{name}.{namespace}.svc"),
+            Self::Service { namespace, name, .. } => format!("{name}.{namespace}.svc"),
         }
     }
 
@@ -147,10 +129,6 @@ impl Destination {
 
     /// The URL for error messages.
     pub fn display_url(&self, timeout: Duration) -> String {
-        format!(
-            "https://{}{}",
-            self.authority(),
-            self.path_with_timeout(timeout)
-        )
+        format!("https://{}{}", self.authority(), self.path_with_timeout(timeout))
     }
 }

@@ -41,11 +41,7 @@ impl Pool {
         if idle.len() >= limits::OUTBOUND_IDLE_CONNECTIONS {
             idle.pop_front();
         }
-        idle.push_back(Idle {
-            key,
-            since: now,
-            sender,
-        });
+        idle.push_back(Idle { key, since: now, sender });
     }
 
     #[cfg(test)]

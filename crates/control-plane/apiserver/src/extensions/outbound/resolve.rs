@@ -24,15 +24,12 @@ impl Client {
                 let port = url.port_or_known_default().unwrap_or(443);
                 self.lookup_host(&to.server_name(), port).await?
             }
-            Destination::Service {
-                namespace,
-                name,
-                port,
-                ..
-            } => match self.resolve_service(namespace, name, *port)? {
-                Resolved::Pod(address) => address,
-                Resolved::Host(host) => self.lookup_host(&host, *port).await?,
-            },
+            Destination::Service { namespace, name, port, .. } => {
+                match self.resolve_service(namespace, name, *port)? {
+                    Resolved::Pod(address) => address,
+                    Resolved::Host(host) => self.lookup_host(&host, *port).await?,
+                }
+            }
         };
         self.checked(address)
     }
@@ -48,12 +45,7 @@ impl Client {
         let found = tokio::net::lookup_host((host, port)).await;
         let mut found = found
             .map_err(|error| Error::Unreachable(format!("dial tcp: lookup {host}: {error}")))?
-            .map(|address| Address {
-                ip: address.ip(),
-                port,
-                node: None,
-                pod_uid: None,
-            });
+            .map(|address| Address { ip: address.ip(), port, node: None, pod_uid: None });
         let Some(first) = found.next() else {
             return unreachable(format!("dial tcp: lookup {host}: no such host"));
         };
@@ -76,9 +68,7 @@ impl Client {
             .flatten()
             .find(|service_port| service_port["port"].as_u64() == Some(u64::from(port)));
         let Some(service_port) = service_port else {
-            return unreachable(format!(
-                "no service port {port} found for service \"{name}\""
-            ));
+            return unreachable(format!("no service port {port} found for service \"{name}\""));
         };
         let port_name = service_port["name"].as_str().unwrap_or_default();
         let ready = endpoints(&snapshot, namespace, name, port_name);
@@ -130,10 +120,5 @@ fn address(endpoint: &Value, port: u16) -> Option<Address> {
     let node = endpoint["nodeName"].as_str().map(Arc::from);
     let pod = &endpoint["targetRef"];
     let pod_uid = pod["uid"].as_str().filter(|_| pod["kind"] == "Pod");
-    Some(Address {
-        ip,
-        port,
-        node,
-        pod_uid: pod_uid.map(Arc::from),
-    })
+    Some(Address { ip, port, node, pod_uid: pod_uid.map(Arc::from) })
 }

@@ -67,9 +67,7 @@ impl Extension {
             .with_single_cert(vec![chain], key)
             .expect("a certificate");
         let acceptor = TlsAcceptor::from(Arc::new(config));
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
-            .await
-            .expect("a port");
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
         let address = listener.local_addr().expect("an address");
         let n_connections = Arc::new(Mutex::new(0));
         let counter = Arc::clone(&n_connections);
@@ -88,11 +86,7 @@ impl Extension {
                 });
             }
         });
-        Self {
-            address,
-            authority,
-            n_connections,
-        }
+        Self { address, authority, n_connections }
     }
 
     /// An API server whose outbound connections all lead to this extension, whatever their address.
@@ -152,21 +146,13 @@ struct Redirected(SocketAddr);
 
 impl Dialer for Redirected {
     fn dial(&self, _: &Address) -> BoxFuture<'static, io::Result<Box<dyn Io>>> {
-        Direct.dial(&Address {
-            ip: self.0.ip(),
-            port: self.0.port(),
-            node: None,
-            pod_uid: None,
-        })
+        Direct.dial(&Address { ip: self.0.ip(), port: self.0.port(), node: None, pod_uid: None })
     }
 }
 
 /// A server with the Service `hook`, which has one ready endpoint.
 async fn server_with(outbound: OutboundOptions) -> ApiServer {
-    let options = Options {
-        outbound,
-        ..Options::default()
-    };
+    let options = Options { outbound, ..Options::default() };
     let server = testing::server_with_options(MemoryStore::default(), options).await;
     let service = json!({
         "metadata": {"name": "hook"},
@@ -192,21 +178,16 @@ fn peer(extension: &Extension) -> Peer {
 
 async fn post(server: &ApiServer, peer: &Peer) -> Result<Bytes, Error> {
     let body = Bytes::from_static(b"{}");
-    server
-        .0
-        .outbound
-        .post_json(peer, body, Duration::from_secs(30))
-        .await
+    server.0.outbound.post_json(peer, body, Duration::from_secs(30)).await
 }
 
 const NAME: &str = "hook.default.svc";
 
 #[tokio::test]
 async fn connection_to_service_is_reused() {
-    let extension = Extension::start(&[NAME], |path, sent| {
-        Reply::Json(json!({"path": path, "sent": sent}))
-    })
-    .await;
+    let extension =
+        Extension::start(&[NAME], |path, sent| Reply::Json(json!({"path": path, "sent": sent})))
+            .await;
     let server = extension.server().await;
     for _ in 0..3 {
         let reply = post(&server, &peer(&extension)).await.expect("a reply");
@@ -227,23 +208,14 @@ async fn reports_tls_errors_and_timeouts() {
     let Err(Error::Unreachable(message)) = failed else {
         panic!("{failed:?}");
     };
-    assert!(
-        message.starts_with("tls: ") && message.contains("name"),
-        "{message}"
-    );
+    assert!(message.starts_with("tls: ") && message.contains("name"), "{message}");
 
     let other_ca = Extension::start(&[NAME], |_, _| Reply::Never).await;
     let failed = post(&server, &peer(&other_ca)).await;
     assert!(matches!(failed, Err(Error::Unreachable(_))), "{failed:?}");
-    let anyone = Peer {
-        trust: Trust::Insecure,
-        ..peer(&extension)
-    };
-    let failed = server
-        .0
-        .outbound
-        .post_json(&anyone, Bytes::new(), Duration::from_millis(200))
-        .await;
+    let anyone = Peer { trust: Trust::Insecure, ..peer(&extension) };
+    let failed =
+        server.0.outbound.post_json(&anyone, Bytes::new(), Duration::from_millis(200)).await;
     assert_eq!(failed, Err(Error::Timeout));
 }
 
@@ -299,12 +271,7 @@ async fn local_addresses_are_rejected_unless_allowed() {
     };
     let url = format!("https://{}", extension.address);
     let server = extension.server().await;
-    for url in [
-        url.as_str(),
-        "https://169.254.169.254",
-        "https://[::1]:1",
-        "https://localhost:1",
-    ] {
+    for url in [url.as_str(), "https://169.254.169.254", "https://[::1]:1", "https://localhost:1"] {
         let failed = post(&server, &by_url(url)).await;
         let Err(Error::Unreachable(message)) = failed else {
             panic!("{url}: {failed:?}");
@@ -312,10 +279,7 @@ async fn local_addresses_are_rejected_unless_allowed() {
         assert!(message.contains(" is refused: "), "{message}");
     }
     assert_eq!(*extension.n_connections.lock(), 0);
-    let open = OutboundOptions {
-        allow_loopback: true,
-        ..OutboundOptions::default()
-    };
+    let open = OutboundOptions { allow_loopback: true, ..OutboundOptions::default() };
     let server = server_with(open).await;
     assert!(post(&server, &by_url(&url)).await.is_ok());
 }

@@ -16,10 +16,8 @@ impl Dialer for ThroughNodes {
         let (Some(node), Some(pod_uid)) = (&address.node, &address.pod_uid) else {
             return Direct.dial(address);
         };
-        let request = NodeRequest::DialPod(PodPort {
-            pod_uid: pod_uid.to_string(),
-            port: address.port,
-        });
+        let request =
+            NodeRequest::DialPod(PodPort { pod_uid: pod_uid.to_string(), port: address.port });
         let opening = self.0.open(node, None, request);
         Box::pin(async move {
             let tunnel = opening.await.map_err(|it| io::Error::other(it.message))?;

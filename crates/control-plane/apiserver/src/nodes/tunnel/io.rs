@@ -117,15 +117,9 @@ mod tests {
     #[tokio::test]
     async fn directions_close_independently() {
         let (to_node, mut at_node) = mpsc::channel(1);
-        let frames = [
-            Ok(Frame::data(0, "hello ")),
-            Ok(Frame::data(0, "world")),
-            Ok(Frame::end(0)),
-        ];
-        let mut io = TunnelIo::from(Tunnel {
-            to_node,
-            from_node: futures::stream::iter(frames).boxed(),
-        });
+        let frames = [Ok(Frame::data(0, "hello ")), Ok(Frame::data(0, "world")), Ok(Frame::end(0))];
+        let mut io =
+            TunnelIo::from(Tunnel { to_node, from_node: futures::stream::iter(frames).boxed() });
         let mut read = String::new();
         io.read_to_string(&mut read).await.unwrap();
         assert_eq!(read, "hello world");
@@ -141,10 +135,8 @@ mod tests {
     async fn agent_error_becomes_read_error() {
         let (to_node, _at_node) = mpsc::channel(1);
         let failed = Err(Status::internal("the pod is gone"));
-        let mut io = TunnelIo::from(Tunnel {
-            to_node,
-            from_node: futures::stream::iter([failed]).boxed(),
-        });
+        let mut io =
+            TunnelIo::from(Tunnel { to_node, from_node: futures::stream::iter([failed]).boxed() });
         let error = io.read_u8().await.unwrap_err();
         assert!(error.to_string().contains("the pod is gone"), "{error}");
     }

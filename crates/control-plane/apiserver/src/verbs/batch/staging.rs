@@ -60,10 +60,7 @@ impl ReplicatedStore for RecordingStore {
         proposal: Proposal,
         lane: Lane,
     ) -> BoxFuture<'_, Result<Vec<OpResult>, ProposeError>> {
-        let done = OpResult::Done {
-            revision: PENDING,
-            object: None,
-        };
+        let done = OpResult::Done { revision: PENDING, object: None };
         let results = vec![done; proposal.ops.len()];
         *self.recorded.lock() = (proposal.ops, Some(lane));
         Box::pin(async move { Ok(results) })
@@ -95,33 +92,19 @@ impl ApiServer {
         charged: Vec<Op>,
     ) -> Result<Staged, Status> {
         let recorded = Arc::new(Mutex::new((Vec::new(), None)));
-        let recorder = RecordingStore {
-            server: self.clone(),
-            recorded: Arc::clone(&recorded),
-        };
+        let recorder = RecordingStore { server: self.clone(), recorded: Arc::clone(&recorded) };
         let server = self.with_backend(recorder, charged);
         // Dry runs are staged like real writes, because the transaction is checked as a whole.
         let written = match operation {
-            Operation::Create {
-                target,
-                body,
-                mut options,
-            } => {
+            Operation::Create { target, body, mut options } => {
                 options.dry_run = false;
                 server.create(context, &target, body, &options).await
             }
-            Operation::Update {
-                target,
-                body,
-                mut options,
-            } => {
+            Operation::Update { target, body, mut options } => {
                 options.dry_run = false;
                 server.update(context, &target, body, &options).await
             }
-            Operation::Delete {
-                target,
-                mut options,
-            } => {
+            Operation::Delete { target, mut options } => {
                 options.dry_run = false;
                 server.delete(context, &target, &options).await
             }
@@ -134,9 +117,7 @@ impl ApiServer {
 /// The lane of the whole batch. The events lane has the lowest priority, so it is only used if all operations are in it.
 pub(super) fn lane(staged: &[Staged]) -> Lane {
     let mut lanes = staged.iter().filter_map(|operation| operation.lane);
-    lanes
-        .find(|lane| *lane != Lane::Events)
-        .unwrap_or(Lane::Events)
+    lanes.find(|lane| *lane != Lane::Events).unwrap_or(Lane::Events)
 }
 
 /// Fills in the revisions of the responses. `results` is empty for a dry run.
@@ -166,11 +147,7 @@ fn with_revision(answer: ResponseObject, revision: Revision) -> ResponseObject {
     match answer {
         ResponseObject::Object(object) if object.revision == PENDING => {
             let created = object.created;
-            let created = if created == PENDING {
-                revision
-            } else {
-                created
-            };
+            let created = if created == PENDING { revision } else { created };
             let (key, header) = (object.key.clone(), object.header.clone());
             ResponseObject::Object(Arc::new(Object::new(
                 key,

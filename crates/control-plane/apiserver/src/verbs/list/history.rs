@@ -94,11 +94,7 @@ pub(crate) struct View {
 
 impl View {
     pub(crate) fn now(snapshot: Snapshot) -> Self {
-        Self {
-            revision: snapshot.revision(),
-            snapshot,
-            reverted: Arc::default(),
-        }
+        Self { revision: snapshot.revision(), snapshot, reverted: Arc::default() }
     }
 
     /// The view at a past revision, or `None` if the watch ring no longer reaches back that far.
@@ -118,22 +114,13 @@ impl View {
             let events = events.ok()?;
             cursor = events.last().map_or(Revision::MAX, |last| last.revision);
             // Only the first event of an object after `revision` has its state at that revision.
-            for event in events
-                .iter()
-                .filter(|event| event.revision <= snapshot.revision())
-            {
+            for event in events.iter().filter(|event| event.revision <= snapshot.revision()) {
                 let key = &event.object.key;
                 let object_key = (Arc::clone(&key.namespace), Arc::clone(&key.name));
-                reverted
-                    .entry(object_key)
-                    .or_insert_with(|| event.previous.clone());
+                reverted.entry(object_key).or_insert_with(|| event.previous.clone());
             }
         }
-        Some(Self {
-            snapshot,
-            revision,
-            reverted: Arc::new(reverted),
-        })
+        Some(Self { snapshot, revision, reverted: Arc::new(reverted) })
     }
 
     pub(crate) fn revision(&self) -> Revision {
@@ -199,20 +186,13 @@ impl View {
                 (Some(past), Some(present)) => past.key < present.key,
                 (past, _) => past.is_some(),
             };
-            if past_first {
-                past.next()
-            } else {
-                present.next()
-            }
+            if past_first { past.next() } else { present.next() }
         })
     }
 
     fn is_reverted(&self, object: &Object) -> bool {
         !self.reverted.is_empty() && {
-            let object_key = (
-                Arc::clone(&object.key.namespace),
-                Arc::clone(&object.key.name),
-            );
+            let object_key = (Arc::clone(&object.key.namespace), Arc::clone(&object.key.name));
             self.reverted.contains_key(&object_key)
         }
     }

@@ -41,11 +41,7 @@ pub struct LazyItems {
 
 impl Items {
     pub(crate) fn unread(rest: Remainder) -> Self {
-        Self {
-            loaded: OnceLock::new(),
-            rest: Some(Arc::new(rest)),
-            hold: None,
-        }
+        Self { loaded: OnceLock::new(), rest: Some(Arc::new(rest)), hold: None }
     }
 
     /// Keeps a hold for as long as the objects are being read.
@@ -59,22 +55,13 @@ impl Items {
             (None, Some(rest)) => (Vec::new(), Some(Arc::clone(rest))),
             (loaded, _) => (loaded.cloned().unwrap_or_default(), None),
         };
-        LazyItems {
-            batch: batch.into_iter(),
-            rest,
-            last: None,
-            _hold: self.hold.clone(),
-        }
+        LazyItems { batch: batch.into_iter(), rest, last: None, _hold: self.hold.clone() }
     }
 }
 
 impl From<Vec<Arc<Object>>> for Items {
     fn from(objects: Vec<Arc<Object>>) -> Self {
-        Self {
-            loaded: objects.into(),
-            rest: None,
-            hold: None,
-        }
+        Self { loaded: objects.into(), rest: None, hold: None }
     }
 }
 
@@ -101,9 +88,7 @@ impl Remainder {
             Some(last) => Some((&*last.key.namespace, &*last.key.name)),
             None => (self.after.as_ref()).map(|(namespace, name)| (&**namespace, &**name)),
         };
-        let rest = self
-            .view
-            .list(&self.resource, self.namespace.as_deref(), after);
+        let rest = self.view.list(&self.resource, self.namespace.as_deref(), after);
         rest.take(BATCH).collect()
     }
 }

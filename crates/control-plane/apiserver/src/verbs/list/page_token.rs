@@ -43,12 +43,9 @@ impl PageToken {
     pub(crate) fn decode(text: &str, target: &Target) -> Result<Self, Status> {
         let wrong =
             |message: &str| Status::bad_request(format!("continue key is not valid: {message}"));
-        let bytes = URL_SAFE_NO_PAD
-            .decode(text)
-            .map_err(|_| wrong("not base64"))?;
-        let (sum, body) = bytes
-            .split_at_checked(CHECKSUM_BYTES)
-            .ok_or_else(|| wrong("too short"))?;
+        let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| wrong("not base64"))?;
+        let (sum, body) =
+            bytes.split_at_checked(CHECKSUM_BYTES).ok_or_else(|| wrong("too short"))?;
         if sum != checksum(body, target) {
             return Err(wrong("it belongs to another list"));
         }
@@ -58,11 +55,7 @@ impl PageToken {
 
 fn checksum(body: &[u8], target: &Target) -> [u8; CHECKSUM_BYTES] {
     let mut hash = Sha256::new();
-    for part in [
-        target.kind.resource().as_bytes(),
-        target.namespace.as_bytes(),
-        body,
-    ] {
+    for part in [target.kind.resource().as_bytes(), target.namespace.as_bytes(), body] {
         hash.update((part.len() as u64).to_be_bytes());
         hash.update(part);
     }

@@ -35,19 +35,13 @@ impl ApiServer {
         errors.extend(validate_metadata(target, object));
         let namespace = spec[RESOURCE]["namespace"].as_str().unwrap_or_default();
         if spec[RESOURCE].is_object() && namespace != target.namespace {
-            let (path, detail) = (
-                "spec.resourceAttributes.namespace",
-                "must match metadata.namespace",
-            );
+            let (path, detail) =
+                ("spec.resourceAttributes.namespace", "must match metadata.namespace");
             errors.push(FieldError::invalid(path, namespace, detail));
         }
         if spec[PATH].is_object() {
             let detail = "disallowed on this kind of request";
-            errors.push(FieldError::invalid(
-                "spec.nonResourceAttributes",
-                &spec[PATH],
-                detail,
-            ));
+            errors.push(FieldError::invalid("spec.nonResourceAttributes", &spec[PATH], detail));
         }
         reject_invalid(target, object, &errors)?;
         Ok(self.review_status(&user_in(spec), spec))
@@ -98,21 +92,13 @@ fn attributes<'a>(user: &'a User, spec: &'a Value) -> Attributes<'a> {
             path: Some(text(path, "path")),
             ..RequestAttributes::default()
         };
-        return Attributes {
-            user,
-            namespace: "",
-            ask,
-            node_name: None,
-        };
+        return Attributes { user, namespace: "", ask, node_name: None };
     }
     let selected = resource["fieldSelector"]["requirements"].as_array();
     let node_name = selected.into_iter().flatten().find_map(|requirement| {
         let values = requirement["values"].as_array()?;
         let is_node = requirement["key"] == "spec.nodeName" && requirement["operator"] == "In";
-        values
-            .first()?
-            .as_str()
-            .filter(|_| is_node && values.len() == 1)
+        values.first()?.as_str().filter(|_| is_node && values.len() == 1)
     });
     Attributes {
         user,
@@ -169,9 +155,7 @@ fn validate_metadata(target: &Target, object: &Value) -> Option<FieldError> {
         matches!(field, "managedFields" | "creationTimestamp")
             || (field == "namespace" && target.kind.namespaced())
     };
-    let is_empty = fields
-        .iter()
-        .all(|(field, value)| may_have(field) || value.is_null());
+    let is_empty = fields.iter().all(|(field, value)| may_have(field) || value.is_null());
     let detail = if target.kind.namespaced() {
         "must be empty except for namespace"
     } else {
@@ -185,10 +169,5 @@ fn reject_invalid(target: &Target, object: &Value, errors: &[FieldError]) -> Res
         return Ok(());
     }
     let (group, kind) = (target.kind.group(), target.kind.kind());
-    Err(invalid_status(
-        group,
-        kind,
-        Meta::new(object).name(),
-        errors,
-    ))
+    Err(invalid_status(group, kind, Meta::new(object).name(), errors))
 }

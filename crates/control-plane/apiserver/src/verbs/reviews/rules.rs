@@ -37,11 +37,7 @@ impl ApiServer {
                     "resourceNames": rule.resource_names,
                 }));
             }
-            if rule
-                .non_resource_urls
-                .as_ref()
-                .is_some_and(|list| !list.is_empty())
-            {
+            if rule.non_resource_urls.as_ref().is_some_and(|list| !list.is_empty()) {
                 paths.push(json!({"verbs": rule.verbs, "nonResourceURLs": rule.non_resource_urls}));
             }
         }

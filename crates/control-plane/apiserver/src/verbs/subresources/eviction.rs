@@ -40,16 +40,11 @@ impl ApiServer {
     ) -> Result<WriteResponse, Status> {
         expect_kind(&body.value, "Eviction", &["policy/v1", "policy/v1beta1"])?;
         check_name(target, &body.value, "Eviction")?;
-        let pod = Target {
-            subresource: None,
-            ..target.clone()
-        };
+        let pod = Target { subresource: None, ..target.clone() };
         self.find_or_catch_up(context, &pod).await?;
         self.authorize_content(context, target, Operation::Create(&body.value))?;
         let mut eviction = body.value;
-        let warnings = self
-            .admit_action(context, target, &mut eviction, options)
-            .await?;
+        let warnings = self.admit_action(context, target, &mut eviction, options).await?;
         let mut delete = match eviction["deleteOptions"].take() {
             Value::Null => DeleteOptions::default(),
             sent => DeleteOptions::from_json(sent)?,
@@ -67,8 +62,7 @@ impl ApiServer {
             }
             Ok(ops)
         };
-        self.delete_if(context, &pod, &delete, Some(&precheck))
-            .await?;
+        self.delete_if(context, &pod, &delete, Some(&precheck)).await?;
         Ok(created_success(warnings))
     }
 
@@ -98,8 +92,7 @@ impl ApiServer {
             .with_subresource(Some(Subresource::Status))
             .update(Some(&old), &mut budget);
         let validated =
-            self.registry()
-                .validate_update(kind, Some(Subresource::Status), budget, &old)?;
+            self.registry().validate_update(kind, Some(Subresource::Status), budget, &old)?;
         Ok(validated.encode()?.update(stored.revision))
     }
 
@@ -111,11 +104,8 @@ impl ApiServer {
             return Vec::new();
         }
         let snapshot = self.store().snapshot();
-        let budgets = snapshot.list(
-            resources::POD_DISRUPTION_BUDGETS,
-            Some(meta.namespace()),
-            None,
-        );
+        let budgets =
+            snapshot.list(resources::POD_DISRUPTION_BUDGETS, Some(meta.namespace()), None);
         let selects_pod = |budget: &Arc<Object>| {
             let selector = budget.value()["spec"]["selector"].take();
             // A missing selector selects nothing.
@@ -189,10 +179,8 @@ fn budget_exhausted(detail: &str) -> Status {
         message: detail.to_owned(),
         field: String::new(),
     };
-    Status::new(Reason::TooManyRequests, VIOLATES_BUDGET).with_details(Details {
-        causes: vec![cause],
-        ..Details::default()
-    })
+    Status::new(Reason::TooManyRequests, VIOLATES_BUDGET)
+        .with_details(Details { causes: vec![cause], ..Details::default() })
 }
 
 /// Sets the pod's `DisruptionTarget` condition.
@@ -208,10 +196,7 @@ fn set_disruption_condition(pod: &mut Value, now: &str) {
     });
     let conditions = pod["status"]["conditions"].as_array().cloned();
     let mut conditions = conditions.unwrap_or_default();
-    match conditions
-        .iter_mut()
-        .find(|other| other["type"] == CONDITION)
-    {
+    match conditions.iter_mut().find(|other| other["type"] == CONDITION) {
         Some(other) => {
             if other["status"] == "True" {
                 condition["lastTransitionTime"] = other["lastTransitionTime"].clone();

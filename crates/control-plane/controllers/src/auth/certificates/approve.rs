@@ -29,10 +29,8 @@ pub(super) fn approve(view: &View<'_>, request: &Request, plan: &mut Plan) -> Re
         "selfnodeclient",
         "Auto approving self kubelet client certificate after SubjectAccessReview.",
     );
-    let any = (
-        "nodeclient",
-        "Auto approving kubelet client certificate after SubjectAccessReview.",
-    );
+    let any =
+        ("nodeclient", "Auto approving kubelet client certificate after SubjectAccessReview.");
     let own = Some(own).filter(|_| user == csr.common_name);
     for (subresource, message) in own.into_iter().chain([any]) {
         let ask = RequestAttributes {

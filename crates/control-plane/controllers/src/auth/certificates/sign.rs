@@ -54,18 +54,12 @@ pub(super) fn sign(view: &View<'_>, request: &Request, plan: &mut Plan) {
         return;
     };
     let (not_before_ms, not_after_ms) = validity(view.now_ms, spec.expiration_seconds);
-    let certificate = Certificate {
-        request_pem: &spec.request.0,
-        usages,
-        not_before_ms,
-        not_after_ms,
-    };
-    let signed = checked
-        .map_err(|message| ("SignerValidationFailure", message))
-        .and_then(|()| {
-            let signed = signer.sign(&certificate);
-            signed.map_err(|message| ("SigningFailure", message))
-        });
+    let certificate =
+        Certificate { request_pem: &spec.request.0, usages, not_before_ms, not_after_ms };
+    let signed = checked.map_err(|message| ("SignerValidationFailure", message)).and_then(|()| {
+        let signed = signer.sign(&certificate);
+        signed.map_err(|message| ("SigningFailure", message))
+    });
     plan.edit_status(&request.object, |value| match signed {
         Ok(pem) => value["status"]["certificate"] = STANDARD.encode(pem).into(),
         Err((reason, message)) => add_condition(view, value, "Failed", reason, &message),
@@ -94,9 +88,7 @@ fn check_client(usages: &[String]) -> Result<(), String> {
     if usages.iter().any(|usage| usage == REQUIRED) {
         return Ok(());
     }
-    Err(format!(
-        "missing required usage for client certificate: {REQUIRED}"
-    ))
+    Err(format!("missing required usage for client certificate: {REQUIRED}"))
 }
 
 /// Upstream's `ValidateKubeletClientCSR`.
@@ -163,15 +155,8 @@ fn validity(now_ms: u64, expiration_s: Option<i32>) -> (u64, u64) {
         u64::try_from(seconds).unwrap_or(0).saturating_mul(1000)
     });
     let lifetime_ms = requested_ms.clamp(MIN_LIFETIME_MS, MAX_LIFETIME_MS);
-    let early_ms = if lifetime_ms < SHORT_LIVED_MS {
-        0
-    } else {
-        BACKDATE_MS
-    };
-    (
-        now_ms.saturating_sub(BACKDATE_MS),
-        now_ms + lifetime_ms - early_ms,
-    )
+    let early_ms = if lifetime_ms < SHORT_LIVED_MS { 0 } else { BACKDATE_MS };
+    (now_ms.saturating_sub(BACKDATE_MS), now_ms + lifetime_ms - early_ms)
 }
 
 #[cfg(test)]
@@ -203,30 +188,18 @@ mod tests {
         let mut jane = node();
         jane.common_name = "jane".into();
         for (got, message) in [
-            (
-                check_node_client(&named, &client),
-                "DNS subjectAltNames are not allowed",
-            ),
+            (check_node_client(&named, &client), "DNS subjectAltNames are not allowed"),
             (
                 check_node_client(&node(), &serving),
                 "usages did not match [client auth digital signature key encipherment]",
             ),
-            (
-                check_node_client(&other, &client),
-                "subject organization is not system:nodes",
-            ),
+            (check_node_client(&other, &client), "subject organization is not system:nodes"),
             (
                 check_node_client(&jane, &client),
                 "subject common name does not begin with system:node:",
             ),
-            (
-                check_serving(&node(), &serving),
-                "DNS or IP subjectAltName is required",
-            ),
-            (
-                check_client(&serving),
-                "invalid usage for client certificate: server auth",
-            ),
+            (check_serving(&node(), &serving), "DNS or IP subjectAltName is required"),
+            (check_client(&serving), "invalid usage for client certificate: server auth"),
             (
                 check_client(&strings(&["digital signature"])),
                 "missing required usage for client certificate: client auth",

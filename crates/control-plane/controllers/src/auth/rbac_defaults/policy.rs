@@ -172,10 +172,7 @@ mod tests {
     fn policy_files_parse_and_validate() {
         assert_eq!(parse(ROLES).map(|roles| roles.len()), Ok(39));
         assert_eq!(parse(CONTROLLERS).map(|roles| roles.len()), Ok(38));
-        let names: BTreeSet<_> = defaults()
-            .iter()
-            .map(|it| (&it.namespace, &it.name))
-            .collect();
+        let names: BTreeSet<_> = defaults().iter().map(|it| (&it.namespace, &it.name)).collect();
         assert_eq!(names.len(), defaults().len(), "duplicate role name");
         for default in defaults() {
             let (resource, namespaced) = match default.namespace.as_str() {
@@ -187,26 +184,17 @@ mod tests {
             if namespaced {
                 object["metadata"]["namespace"] = default.namespace.as_str().into();
             }
-            let errors = by_resource(&ResourceId::new(resource))
-                .unwrap()
-                .validate(&object, None);
+            let errors = by_resource(&ResourceId::new(resource)).unwrap().validate(&object, None);
             assert_eq!(errors, [], "{}", default.name);
-            assert_ne!(
-                default.rules.is_empty(),
-                default.aggregates.is_none(),
-                "{}",
-                default.name
-            );
+            assert_ne!(default.rules.is_empty(), default.aggregates.is_none(), "{}", default.name);
         }
     }
 
     #[test]
     fn parse_error_reports_the_line_number() {
-        for (text, line) in [
-            ("  read core pods", 1),
-            ("a\n  read core", 2),
-            ("a\n\n  bound to x", 3),
-        ] {
+        for (text, line) in
+            [("  read core pods", 1), ("a\n  read core", 2), ("a\n\n  bound to x", 3)]
+        {
             assert_eq!(parse(text), Err(line), "{text}");
         }
     }

@@ -22,21 +22,12 @@ impl TestStore {
 
     fn change(&self, resource: &str, name: &str, change: impl FnOnce(&mut Value)) {
         let mut plan = Plan::default();
-        plan.edit(
-            &self
-                .snapshot()
-                .find(&ResourceId::new(resource), "", name)
-                .unwrap(),
-            change,
-        );
+        plan.edit(&self.snapshot().find(&ResourceId::new(resource), "", name).unwrap(), change);
         self.apply(plan);
     }
 
     fn get(&self, resource: &str, name: &str) -> Value {
-        self.snapshot()
-            .find(&ResourceId::new(resource), "", name)
-            .unwrap()
-            .value()
+        self.snapshot().find(&ResourceId::new(resource), "", name).unwrap().value()
     }
 }
 
@@ -46,30 +37,20 @@ fn defaults_are_created_once_and_repaired() {
     assert_eq!(store.bootstrap().writes, []);
     let admin = store.get(ROLES, "admin");
     let selector = &admin["aggregationRule"]["clusterRoleSelectors"][0]["matchLabels"];
-    assert_eq!(
-        selector["rbac.authorization.k8s.io/aggregate-to-admin"],
-        "true"
-    );
+    assert_eq!(selector["rbac.authorization.k8s.io/aggregate-to-admin"], "true");
     assert_eq!(admin["metadata"]["annotations"][AUTOUPDATE], "true");
 
     let extra = json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]});
-    store.change(ROLES, "system:basic-user", |role| {
-        role["rules"] = json!([extra])
-    });
+    store.change(ROLES, "system:basic-user", |role| role["rules"] = json!([extra]));
     store.change(ROLES, "system:discovery", |role| {
         role["rules"] = json!([extra]);
         role["metadata"]["annotations"][AUTOUPDATE] = "false".into();
     });
-    store.change(BINDINGS, "system:discovery", |binding| {
-        binding["subjects"] = json!([])
-    });
+    store.change(BINDINGS, "system:discovery", |binding| binding["subjects"] = json!([]));
     store.apply(store.bootstrap());
     let rules = store.get(ROLES, "system:basic-user")["rules"].clone();
     assert_eq!((&rules[0], rules.as_array().unwrap().len()), (&extra, 4));
-    assert_eq!(
-        store.get(ROLES, "system:discovery")["rules"],
-        json!([extra])
-    );
+    assert_eq!(store.get(ROLES, "system:discovery")["rules"], json!([extra]));
     let subjects = &store.get(BINDINGS, "system:discovery")["subjects"];
     assert_eq!(subjects[0]["name"], "system:authenticated");
 }
@@ -102,10 +83,7 @@ fn binding_with_wrong_role_ref_is_recreated() {
     assert!(plan.requeue_after.is_some());
     store.apply(plan);
     store.apply(store.bootstrap());
-    assert_eq!(
-        store.get(BINDINGS, "system:discovery")["roleRef"]["name"],
-        "system:discovery"
-    );
+    assert_eq!(store.get(BINDINGS, "system:discovery")["roleRef"]["name"], "system:discovery");
 }
 
 #[test]

@@ -13,10 +13,8 @@ use crate::framework::view::View;
 const MODE: &str = "service.kubernetes.io/topology-mode";
 /// The deprecated annotation, which takes precedence.
 const OLD_MODE: &str = "service.kubernetes.io/topology-aware-hints";
-const CONTROL_PLANE: [&str; 2] = [
-    "node-role.kubernetes.io/control-plane",
-    "node-role.kubernetes.io/master",
-];
+const CONTROL_PLANE: [&str; 2] =
+    ["node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master"];
 /// The fraction by which an endpoint's traffic may exceed its fair share.
 const OVERLOAD: f64 = 0.2;
 
@@ -24,19 +22,13 @@ const OVERLOAD: f64 = 0.2;
 pub fn is_proportional(service: &Service) -> bool {
     let annotations = service.metadata.annotations.as_ref();
     let value = |name: &str| annotations.and_then(|annotations| annotations.get(name));
-    matches!(
-        value(OLD_MODE).or(value(MODE)).map(String::as_str),
-        Some("Auto" | "auto")
-    )
+    matches!(value(OLD_MODE).or(value(MODE)).map(String::as_str), Some("Auto" | "auto"))
 }
 
 /// Sets the hints of the endpoints of one address family.
 pub fn set(view: &View<'_>, service: &Service, endpoints: &mut [&mut Endpoint]) {
-    let mut ready: Vec<&mut Endpoint> = endpoints
-        .iter_mut()
-        .map(|it| &mut **it)
-        .filter(|it| is_ready(it))
-        .collect();
+    let mut ready: Vec<&mut Endpoint> =
+        endpoints.iter_mut().map(|it| &mut **it).filter(|it| is_ready(it)).collect();
     if is_proportional(service) {
         let shares = shares(&view.list_decodable::<Node>(None));
         proportionally(&shares, &mut ready);
@@ -52,10 +44,8 @@ pub fn set(view: &View<'_>, service: &Service, endpoints: &mut [&mut Endpoint]) 
         let zone = endpoint.zone.clone().map(|name| vec![ForZone { name }]);
         let node = endpoint.node_name.clone().filter(|_| by_node);
         let node = node.map(|name| vec![ForNode { name }]);
-        endpoint.hints = (zone.is_some() || node.is_some()).then_some(EndpointHints {
-            for_nodes: node,
-            for_zones: zone,
-        });
+        endpoint.hints = (zone.is_some() || node.is_some())
+            .then_some(EndpointHints { for_nodes: node, for_zones: zone });
     }
 }
 
@@ -95,26 +85,15 @@ fn proportionally(shares: &BTreeMap<String, f64>, ready: &mut [&mut Endpoint]) {
     let min_endpoints = |share: f64| (share * num_ready / (1.0 + OVERLOAD)).ceil();
     let possible = shares.len() >= 2
         && shares.len() <= ready.len()
-        && shares
-            .values()
-            .map(|share| min_endpoints(*share))
-            .sum::<f64>()
-            <= num_ready
-        && ready
-            .iter()
-            .all(|it| it.zone.as_deref().is_some_and(|zone| !zone.is_empty()));
+        && shares.values().map(|share| min_endpoints(*share)).sum::<f64>() <= num_ready
+        && ready.iter().all(|it| it.zone.as_deref().is_some_and(|zone| !zone.is_empty()));
     if !possible {
         return;
     }
     // The number of endpoints that each zone has beyond its share.
     let mut surplus: BTreeMap<&str, f64> = shares
         .iter()
-        .map(|(zone, share)| {
-            (
-                zone.as_str(),
-                -(share * num_ready).max(min_endpoints(*share)),
-            )
-        })
+        .map(|(zone, share)| (zone.as_str(), -(share * num_ready).max(min_endpoints(*share))))
         .collect();
     for endpoint in ready.iter() {
         if let Some(surplus) = surplus.get_mut(endpoint.zone.as_deref().unwrap_or_default()) {
@@ -124,14 +103,8 @@ fn proportionally(shares: &BTreeMap<String, f64>, ready: &mut [&mut Endpoint]) {
     let mut moves: Vec<(String, String)> = Vec::new();
     loop {
         let by_surplus = |a: &(&&str, &f64), b: &(&&str, &f64)| a.1.total_cmp(b.1);
-        let donor = surplus
-            .iter()
-            .max_by(by_surplus)
-            .map(|(zone, n)| (*zone, *n));
-        let recipient = surplus
-            .iter()
-            .min_by(by_surplus)
-            .map(|(zone, n)| (*zone, -*n));
+        let donor = surplus.iter().max_by(by_surplus).map(|(zone, n)| (*zone, *n));
+        let recipient = surplus.iter().min_by(by_surplus).map(|(zone, n)| (*zone, -*n));
         let (Some((from, give)), Some((to, take))) = (donor, recipient) else {
             break;
         };
@@ -146,10 +119,8 @@ fn proportionally(shares: &BTreeMap<String, f64>, ready: &mut [&mut Endpoint]) {
         let own = endpoint.zone.clone().unwrap_or_default();
         let moved = moves.iter().position(|(from, _)| *from == own);
         let name = moved.map_or(own, |index| moves.remove(index).1);
-        endpoint.hints = Some(EndpointHints {
-            for_nodes: None,
-            for_zones: Some(vec![ForZone { name }]),
-        });
+        endpoint.hints =
+            Some(EndpointHints { for_nodes: None, for_zones: Some(vec![ForZone { name }]) });
     }
 }
 
@@ -158,14 +129,9 @@ mod tests {
     use super::*;
 
     fn hinted(shares: &[(&str, f64)], zones: &[&str]) -> Vec<Option<String>> {
-        let shares = shares
-            .iter()
-            .map(|(zone, share)| ((*zone).to_owned(), *share))
-            .collect();
-        let endpoint = |zone: &&str| Endpoint {
-            zone: Some((*zone).to_owned()),
-            ..Endpoint::default()
-        };
+        let shares = shares.iter().map(|(zone, share)| ((*zone).to_owned(), *share)).collect();
+        let endpoint =
+            |zone: &&str| Endpoint { zone: Some((*zone).to_owned()), ..Endpoint::default() };
         let mut endpoints: Vec<Endpoint> = zones.iter().map(endpoint).collect();
         proportionally(&shares, &mut endpoints.iter_mut().collect::<Vec<_>>());
         let hint = |it: Endpoint| Some(it.hints?.for_zones?.remove(0).name);
@@ -175,28 +141,13 @@ mod tests {
     #[test]
     fn hints_are_proportional_or_absent() {
         let halves = [("a", 0.5), ("b", 0.5)];
-        let hints = |zones: &[&str]| {
-            zones
-                .iter()
-                .map(|zone| Some((*zone).to_owned()))
-                .collect::<Vec<_>>()
-        };
+        let hints =
+            |zones: &[&str]| zones.iter().map(|zone| Some((*zone).to_owned())).collect::<Vec<_>>();
         assert_eq!(hinted(&halves, &["a", "b"]), hints(&["a", "b"]));
-        assert_eq!(
-            hinted(&halves, &["a", "a", "a", "b"]),
-            hints(&["b", "a", "a", "b"])
-        );
-        assert_eq!(
-            hinted(&halves, &["a"]),
-            [None],
-            "fewer endpoints than zones"
-        );
+        assert_eq!(hinted(&halves, &["a", "a", "a", "b"]), hints(&["b", "a", "a", "b"]));
+        assert_eq!(hinted(&halves, &["a"]), [None], "fewer endpoints than zones");
         assert_eq!(hinted(&[("a", 1.0)], &["a", "a"]), [None, None], "one zone");
         let uneven = [("a", 0.67), ("b", 0.33)];
-        assert_eq!(
-            hinted(&uneven, &["a", "b"]),
-            [None, None],
-            "one would be overloaded"
-        );
+        assert_eq!(hinted(&uneven, &["a", "b"]), [None, None], "one would be overloaded");
     }
 }

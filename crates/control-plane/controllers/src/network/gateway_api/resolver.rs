@@ -28,9 +28,7 @@ impl SnapshotResolver<'_> {
 impl ObjectResolver for SnapshotResolver<'_> {
     fn gateway(&self, namespace: &str, name: &str) -> Option<Arc<Gateway>> {
         let gateway = self.0.find(GATEWAYS, namespace, name)?.typed::<Gateway>();
-        gateway
-            .ok()
-            .filter(|gateway| self.is_built_in_class(&gateway.spec.gateway_class_name))
+        gateway.ok().filter(|gateway| self.is_built_in_class(&gateway.spec.gateway_class_name))
     }
 
     fn grants(&self, namespace: &str) -> Vec<Arc<ReferenceGrant>> {
@@ -57,9 +55,7 @@ impl ObjectResolver for SnapshotResolver<'_> {
         let secret = self.0.find(SECRETS, namespace, secret);
         let secret = secret.and_then(|secret| secret.typed::<Secret>().ok());
         let has = |name: &str, begin: &[u8]| {
-            let data = secret
-                .as_ref()
-                .and_then(|secret| secret.data.as_ref()?.get(name));
+            let data = secret.as_ref().and_then(|secret| secret.data.as_ref()?.get(name));
             data.is_some_and(|data| data.0.windows(begin.len()).any(|window| window == begin))
         };
         has("tls.crt", b"-----BEGIN CERTIFICATE-----") && has("tls.key", b"-----BEGIN ")
@@ -69,12 +65,7 @@ impl ObjectResolver for SnapshotResolver<'_> {
 impl ingress::Resolver for SnapshotResolver<'_> {
     fn ingress_class(&self, name: &str) -> Option<Arc<IngressClass>> {
         // A class that cannot be decoded still exists, and so is not adopted.
-        Some(
-            self.0
-                .find(INGRESS_CLASSES, "", name)?
-                .typed()
-                .unwrap_or_default(),
-        )
+        Some(self.0.find(INGRESS_CLASSES, "", name)?.typed().unwrap_or_default())
     }
 
     fn secret(&self, namespace: &str, name: &str) -> Option<Arc<Secret>> {

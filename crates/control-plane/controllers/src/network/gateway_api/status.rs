@@ -15,12 +15,8 @@ use crate::framework::nodes::changes_reachability;
 use crate::framework::prelude::*;
 use crate::network::ingress::addresses;
 
-const RESOLVED_REFS: Condition<'_> = (
-    "ResolvedRefs",
-    true,
-    "ResolvedRefs",
-    "All references are resolved",
-);
+const RESOLVED_REFS: Condition<'_> =
+    ("ResolvedRefs", true, "ResolvedRefs", "All references are resolved");
 
 /// Accepts the GatewayClasses that name the built-in controller.
 pub struct ClassStatus;
@@ -41,12 +37,8 @@ impl Controller for ClassStatus {
         };
         let class = typed::<GatewayClass>(Arc::clone(&object))?;
         if class.spec.controller_name == CONTROLLER {
-            let accepted = (
-                "Accepted",
-                true,
-                "Accepted",
-                "The class is served by the nodes' proxies",
-            );
+            let accepted =
+                ("Accepted", true, "Accepted", "The class is served by the nodes' proxies");
             let old = &object.value()["status"]["conditions"];
             let conditions = conditions(view, &class.metadata, old, &[accepted]);
             plan.edit_status(&object, |value| value["status"]["conditions"] = conditions);
@@ -104,9 +96,7 @@ impl Controller for GatewayStatus {
         });
         let gateway_status = gateway_conditions(&states, !addresses.is_empty());
         let own = &old["status"]["conditions"];
-        let addresses = addresses
-            .iter()
-            .map(|ip| json!({"type": "IPAddress", "value": ip}));
+        let addresses = addresses.iter().map(|ip| json!({"type": "IPAddress", "value": ip}));
         let status = json!({
             "addresses": addresses.collect::<Vec<_>>(),
             "conditions": conditions(view, &gateway.metadata, own, &gateway_status),
@@ -152,12 +142,7 @@ fn listener_conditions(
     };
     let resolved = match &state.unresolved_refs {
         None => RESOLVED_REFS,
-        Some(failure) => (
-            "ResolvedRefs",
-            false,
-            failure.reason,
-            failure.message.as_str(),
-        ),
+        Some(failure) => ("ResolvedRefs", false, failure.reason, failure.message.as_str()),
     };
     let programmed: Condition<'_> = if state.is_served() {
         ("Programmed", true, "Programmed", "The listener is ready")
@@ -217,29 +202,19 @@ impl Controller for RouteStatus {
         };
         let route = typed::<HttpRoute>(Arc::clone(&object))?;
         let old = object.value();
-        let old = old["status"]["parents"]
-            .as_array()
-            .map_or(&[][..], Vec::as_slice);
+        let old = old["status"]["parents"].as_array().map_or(&[][..], Vec::as_slice);
         let is_ours = |parent: &&Value| parent["controllerName"] == CONTROLLER;
         let parents = evaluate(&route, &SnapshotResolver(view.snapshot)).parents;
         let own = parents.iter().map(|parent| {
             let parent_ref = json!(parent.parent_ref);
-            let previous = old
-                .iter()
-                .filter(is_ours)
-                .find(|it| it["parentRef"] == parent_ref);
+            let previous = old.iter().filter(is_ours).find(|it| it["parentRef"] == parent_ref);
             let accepted = match &parent.accepted {
                 Ok(_) => ("Accepted", true, "Accepted", "The route is accepted"),
                 Err(failure) => ("Accepted", false, failure.reason, failure.message.as_str()),
             };
             let resolved = match &parent.unresolved_refs {
                 None => RESOLVED_REFS,
-                Some(failure) => (
-                    "ResolvedRefs",
-                    false,
-                    failure.reason,
-                    failure.message.as_str(),
-                ),
+                Some(failure) => ("ResolvedRefs", false, failure.reason, failure.message.as_str()),
             };
             let previous = previous.map_or(&Value::Null, |previous| &previous["conditions"]);
             json!({

@@ -17,10 +17,7 @@ const PRESSURES: [(&str, &str); 4] = [
     ("MemoryPressure", "node.kubernetes.io/memory-pressure"),
     ("DiskPressure", "node.kubernetes.io/disk-pressure"),
     ("PIDPressure", "node.kubernetes.io/pid-pressure"),
-    (
-        "NetworkUnavailable",
-        "node.kubernetes.io/network-unavailable",
-    ),
+    ("NetworkUnavailable", "node.kubernetes.io/network-unavailable"),
 ];
 
 /// Whether a taint is one of the NoExecute taints that this controller manages.
@@ -39,12 +36,7 @@ pub fn key_for(ready: &str) -> Option<&'static str> {
 
 /// A taint with the current time as `timeAdded`.
 pub fn new(key: &str, effect: &str, view: &View<'_>) -> Taint {
-    Taint {
-        key: key.into(),
-        effect: effect.into(),
-        value: None,
-        time_added: Some(view.now()),
-    }
+    Taint { key: key.into(), effect: effect.into(), value: None, time_added: Some(view.now()) }
 }
 
 /// The taints that a node with these conditions should have.
@@ -53,9 +45,7 @@ pub fn desired(node: &Stored<Node>, conditions: &[NodeCondition], view: &View<'_
     let mut taints = taints_of(node).to_vec();
     let ready_key = key_for(status_of(conditions, "Ready"));
     let mut no_schedule: Vec<&str> = ready_key.into_iter().collect();
-    let active = PRESSURES
-        .iter()
-        .filter(|(type_, _)| status_of(conditions, type_) == "True");
+    let active = PRESSURES.iter().filter(|(type_, _)| status_of(conditions, type_) == "True");
     no_schedule.extend(active.map(|(_, key)| *key));
     if spec.and_then(|spec| spec.unschedulable) == Some(true) {
         no_schedule.push(UNSCHEDULABLE);
@@ -70,10 +60,7 @@ pub fn desired(node: &Stored<Node>, conditions: &[NodeCondition], view: &View<'_
         !evicts(taint) && (!is_managed || no_schedule.contains(&taint.key.as_str()))
     });
     for key in no_schedule {
-        if !taints
-            .iter()
-            .any(|taint| taint.key == key && taint.effect == "NoSchedule")
-        {
+        if !taints.iter().any(|taint| taint.key == key && taint.effect == "NoSchedule") {
             taints.push(new(key, "NoSchedule", view));
         }
     }

@@ -12,11 +12,7 @@ fn zone_states_and_rates_match_upstream() {
         (5, 4, Normal),
         (0, 1, FullDisruption),
     ] {
-        assert_eq!(
-            state(num_ready, num_not_ready),
-            zone,
-            "{num_ready} ready, {num_not_ready} not"
-        );
+        assert_eq!(state(num_ready, num_not_ready), zone, "{num_ready} ready, {num_not_ready} not");
     }
     for (zone, num_nodes, all_down, interval) in [
         (Normal, 10, false, Some(10_000)),

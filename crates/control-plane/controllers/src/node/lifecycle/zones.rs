@@ -32,11 +32,7 @@ pub enum ZoneState {
 /// A node's region and zone labels.
 pub fn labels(node: &Object) -> [&str; 2] {
     let label = |name| node.header.label(name).unwrap_or_default();
-    [
-        "topology.kubernetes.io/region",
-        "topology.kubernetes.io/zone",
-    ]
-    .map(label)
+    ["topology.kubernetes.io/region", "topology.kubernetes.io/zone"].map(label)
 }
 
 /// The name of a zone in work keys.
@@ -45,10 +41,7 @@ pub fn name([region, zone]: [&str; 2]) -> String {
 }
 
 fn ready(node: &Node) -> &str {
-    let conditions = node
-        .status
-        .as_ref()
-        .and_then(|status| status.conditions.as_deref());
+    let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref());
     status_of(conditions.unwrap_or_default(), "Ready")
 }
 
@@ -114,8 +107,7 @@ impl Zones {
                 zone.num_nodes += 1;
                 zone.num_ready += usize::from(is_ready);
                 if !is_ready || taints_of(&node).iter().any(taints::evicts) {
-                    zone.unhealthy
-                        .insert(Arc::clone(&node.object.key.name), node);
+                    zone.unhealthy.insert(Arc::clone(&node.object.key.name), node);
                 }
             }
         }
@@ -129,10 +121,7 @@ pub fn reconcile(view: &View<'_>, zone: &str) -> Result<Plan, Error> {
     let mut plan = Plan::default();
     let mut zones = view.indexes.zones.borrow_mut();
     zones.catch_up(view);
-    let all_full = zones
-        .by_name
-        .values()
-        .all(|zone| zone.state() == ZoneState::FullDisruption);
+    let all_full = zones.by_name.values().all(|zone| zone.state() == ZoneState::FullDisruption);
     let Some(zone) = zones.by_name.get(zone) else {
         return Ok(plan);
     };
@@ -143,12 +132,7 @@ pub fn reconcile(view: &View<'_>, zone: &str) -> Result<Plan, Error> {
         }
         return Ok(plan);
     };
-    let evicting = |node: &Node| {
-        taints_of(node)
-            .iter()
-            .find(|it| taints::evicts(it))
-            .cloned()
-    };
+    let evicting = |node: &Node| taints_of(node).iter().find(|it| taints::evicts(it)).cloned();
     let mut waiting: Vec<&Stored<Node>> = nodes
         .iter()
         .copied()
@@ -159,9 +143,7 @@ pub fn reconcile(view: &View<'_>, zone: &str) -> Result<Plan, Error> {
     let Some(first) = waiting.first() else {
         return Ok(plan);
     };
-    let added = nodes
-        .iter()
-        .filter_map(|node| evicting(node)?.time_added.as_ref().map(to_ms));
+    let added = nodes.iter().filter_map(|node| evicting(node)?.time_added.as_ref().map(to_ms));
     let next = added.max().map_or(0, |last| last + interval);
     if next > view.now_ms {
         plan.requeue_after_ms(next - view.now_ms);
@@ -183,17 +165,9 @@ fn is_past_startup(view: &View<'_>, node: &Stored<Node>) -> bool {
 }
 
 fn transition_ms(node: &Node) -> u64 {
-    let conditions = node
-        .status
-        .as_ref()
-        .and_then(|status| status.conditions.as_ref());
-    let ready = conditions
-        .into_iter()
-        .flatten()
-        .find(|condition| condition.type_ == "Ready");
-    ready
-        .and_then(|ready| ready.last_transition_time.as_ref())
-        .map_or(0, to_ms)
+    let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
+    let ready = conditions.into_iter().flatten().find(|condition| condition.type_ == "Ready");
+    ready.and_then(|ready| ready.last_transition_time.as_ref()).map_or(0, to_ms)
 }
 
 /// All zones are down: stops evictions, and removes the NoExecute taints again.

@@ -46,10 +46,7 @@ impl Controller for AttachDetach {
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
         let mut plan = Plan::default();
         let volume = view.get::<PersistentVolume>("", &key.name)?;
-        if volume
-            .as_ref()
-            .is_some_and(|volume| driver_of(volume).is_none())
-        {
+        if volume.as_ref().is_some_and(|volume| driver_of(volume).is_none()) {
             return Ok(plan);
         }
         let mut attached = attachments_of(view, &key.name)?;
@@ -87,10 +84,7 @@ fn attach(
         return;
     };
     let spec = volume.spec.as_ref();
-    let mut modes = spec
-        .and_then(|it| it.access_modes.as_ref())
-        .into_iter()
-        .flatten();
+    let mut modes = spec.and_then(|it| it.access_modes.as_ref()).into_iter().flatten();
     let is_shared = modes.any(|mode| matches!(mode.as_str(), "ReadWriteMany" | "ReadOnlyMany"));
     let mut is_attached_elsewhere = !attached.is_empty();
     for (node, pod) in users {
@@ -195,12 +189,7 @@ fn is_used(
         return Ok(false);
     };
     let name = unique_volume_name(driver, handle);
-    if !status
-        .volumes_in_use
-        .iter()
-        .flatten()
-        .any(|used| *used == name)
-    {
+    if !status.volumes_in_use.iter().flatten().any(|used| *used == name) {
         return Ok(false);
     }
     let mut conditions = status.conditions.iter().flatten();
@@ -220,9 +209,7 @@ fn volume_of_claim(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let claim = object.typed::<PersistentVolumeClaim>().ok();
     let name = claim.map(|claim| claim_volume_name(&claim).to_owned());
     let name = name.filter(|name| !name.is_empty());
-    name.map(|name| WorkKey::new("", name))
-        .into_iter()
-        .collect()
+    name.map(|name| WorkKey::new("", name)).into_iter().collect()
 }
 
 fn volumes_of_pod(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
@@ -240,9 +227,7 @@ fn volumes_of_pod(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
         let resource = PERSISTENT_VOLUME_CLAIMS;
         view.snapshot.find(resource, &object.key.namespace, &name)
     });
-    claims
-        .flat_map(|claim| volume_of_claim(view, &claim))
-        .collect()
+    claims.flat_map(|claim| volume_of_claim(view, &claim)).collect()
 }
 
 /// Maps a node to the volumes attached to it, because it may have unmounted some.

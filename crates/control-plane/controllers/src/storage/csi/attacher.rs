@@ -62,10 +62,7 @@ impl Controller for Attacher {
         let finalizers = attachment.metadata.finalizers.iter().flatten();
         let has_finalizer = finalizers.into_iter().any(|it| it == FINALIZER);
         let is_attached = attachment.status.as_ref().is_some_and(|it| it.attached);
-        match (
-            attachment.metadata.deletion_timestamp.is_some(),
-            has_finalizer,
-        ) {
+        match (attachment.metadata.deletion_timestamp.is_some(), has_finalizer) {
             (true, true) => work.detach()?,
             (false, false) => work.add_finalizer_and_node_id()?,
             (false, true) if !is_attached => work.attach()?,
@@ -87,10 +84,7 @@ impl Reconciler<'_> {
     /// Adds the finalizer before the first call to the driver, so that no volume stays attached without a VolumeAttachment.
     fn add_finalizer_and_node_id(&mut self) -> Result<(), Error> {
         let Some(found) = self.driver.on_node(self.node())? else {
-            self.fail(
-                "attachError",
-                "the node does not have the driver".to_owned(),
-            );
+            self.fail("attachError", "the node does not have the driver".to_owned());
             self.plan.requeue_after_ms(super::RETRY_MS);
             return Ok(());
         };
@@ -130,9 +124,7 @@ impl Reconciler<'_> {
         });
         let (node, uid) = (self.node().to_owned(), self.attachment.uid());
         let method = "ControllerPublishVolume";
-        let call = self
-            .driver
-            .call(&mut self.plan, &node, method, uid, &request);
+        let call = self.driver.call(&mut self.plan, &node, method, uid, &request);
         let context = match call {
             Call::Pending => return Ok(()),
             Call::Done(answer) => answer["publish_context"].clone(),
@@ -149,10 +141,7 @@ impl Reconciler<'_> {
     }
 
     fn detach(&mut self) -> Result<(), Error> {
-        let source = self
-            .volume
-            .as_ref()
-            .and_then(|it| it.spec.as_ref()?.csi.clone());
+        let source = self.volume.as_ref().and_then(|it| it.spec.as_ref()?.csi.clone());
         if let Some(source) = source {
             let secrets = secrets(self.view, source.controller_publish_secret_ref.as_ref())?;
             let request = json!({
@@ -172,10 +161,7 @@ impl Reconciler<'_> {
             };
             let uid = self.attachment.uid();
             let method = "ControllerUnpublishVolume";
-            match self
-                .driver
-                .call(&mut self.plan, &node, method, uid, &request)
-            {
+            match self.driver.call(&mut self.plan, &node, method, uid, &request) {
                 Call::Pending => return Ok(()),
                 Call::Done(_) | Call::Unknown => {}
                 Call::Failed { message, .. } => {

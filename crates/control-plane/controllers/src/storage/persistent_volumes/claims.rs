@@ -21,10 +21,8 @@ use crate::storage::csi::Driver;
 /// The provisioner of StorageClasses whose volumes are created manually.
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 /// The annotations that ask an external provisioner to create a volume.
-const PROVISIONER: [&str; 2] = [
-    "volume.beta.kubernetes.io/storage-provisioner",
-    "volume.kubernetes.io/storage-provisioner",
-];
+const PROVISIONER: [&str; 2] =
+    ["volume.beta.kubernetes.io/storage-provisioner", "volume.kubernetes.io/storage-provisioner"];
 
 pub struct ClaimBinder;
 
@@ -53,11 +51,7 @@ impl Controller for ClaimBinder {
             return Ok(Plan::default());
         };
         let completed = annotation(claim.metadata.annotations.as_ref(), COMPLETED).is_some();
-        let mut work = Reconciler {
-            view,
-            claim,
-            plan: Plan::default(),
-        };
+        let mut work = Reconciler { view, claim, plan: Plan::default() };
         if completed {
             work.check_bound()?;
         } else if csi::is_provisioning(&work.claim) || !work.claim.object.header.deleting {
@@ -72,10 +66,7 @@ fn claims_of_volume(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let Ok(volume) = object.typed::<PersistentVolume>() else {
         return Vec::new();
     };
-    let reference = volume
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.claim_ref.as_ref());
+    let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     match reference {
         Some(claim) => vec![WorkKey::new(
             claim.namespace.as_deref().unwrap_or_default(),
@@ -91,9 +82,7 @@ fn unbound_claims(view: &View<'_>, _: &Object) -> Vec<WorkKey> {
     let claims = claims.filter_map(|claim| typed::<PersistentVolumeClaim>(claim).ok());
     let unbound =
         claims.filter(|claim| annotation(claim.metadata.annotations.as_ref(), COMPLETED).is_none());
-    unbound
-        .map(|claim| WorkKey::for_object(&claim.object))
-        .collect()
+    unbound.map(|claim| WorkKey::for_object(&claim.object)).collect()
 }
 
 /// Whether a claim asks for a clone, a snapshot or a populated volume instead of an empty one.
@@ -181,9 +170,7 @@ impl Reconciler<'_> {
             return self.provision(class, node.as_ref());
         }
         let first = "WaitForFirstConsumer";
-        let binding = class
-            .as_ref()
-            .and_then(|it| it.volume_binding_mode.as_deref());
+        let binding = class.as_ref().and_then(|it| it.volume_binding_mode.as_deref());
         let waits = binding == Some(first) && node.is_none();
         let (volumes, undecodable) = self.view.list_with_undecodable::<PersistentVolume>(None);
         // If a volume that is reserved for this claim cannot be decoded, fail instead of binding another one.
@@ -197,10 +184,7 @@ impl Reconciler<'_> {
         }
         let labels = node.as_ref().and_then(|node| node.metadata.labels.clone());
         let labels = labels.unwrap_or_default();
-        let from = node.as_ref().map(|node| NodeRef {
-            name: node.name(),
-            labels: &labels,
-        });
+        let from = node.as_ref().map(|node| NodeRef { name: node.name(), labels: &labels });
         let all = volumes.iter().map(|volume| &**volume);
         let chosen = find_matching_volume(all, &self.claim, from, waits);
         let chosen = chosen.and_then(|it| it.metadata.name.as_deref());
@@ -312,14 +296,7 @@ impl Reconciler<'_> {
             return Ok(());
         }
         if let Some(driver) = driver {
-            return csi::provision(
-                self.view,
-                &driver,
-                &self.claim,
-                &class,
-                node,
-                &mut self.plan,
-            );
+            return csi::provision(self.view, &driver, &self.claim, &class, node, &mut self.plan);
         }
         if csi::is_provisioning(&self.claim) {
             // The driver has gained sidecars in the meantime. They use the same volume name, so they take over.
@@ -363,7 +340,6 @@ impl Reconciler<'_> {
              the system administrator. If volume creation is delayed, please verify that the provisioner is \
              running and correctly registered."
         );
-        self.plan
-            .event(&self.claim, "ExternalProvisioning", message);
+        self.plan.event(&self.claim, "ExternalProvisioning", message);
     }
 }

@@ -42,7 +42,7 @@ pub fn volume(
 ) -> Result<PersistentVolume, String> {
     let Some(node) = node else {
         return Err(
-            "no node has been selected: volumeBindingMode must be WaitForFirstConsumer".into(),
+            "no node has been selected: volumeBindingMode must be WaitForFirstConsumer".into()
         );
     };
     let mut volume =
@@ -65,10 +65,7 @@ pub fn expand(
         return;
     }
     let spec = claim.spec.clone().unwrap_or_default();
-    let requests = spec
-        .resources
-        .and_then(|it| it.requests)
-        .unwrap_or_default();
+    let requests = spec.resources.and_then(|it| it.requests).unwrap_or_default();
     let Some(Quantity(desired)) = requests.get("storage") else {
         return;
     };

@@ -67,9 +67,7 @@ fn volume_of_claim(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     };
     // Include the volume that may have been provisioned for the claim but is not bound yet.
     let made = local_path::name_for(&object.header.uid);
-    let named = [claim_volume_name(&claim), &made]
-        .map(str::to_owned)
-        .into_iter();
+    let named = [claim_volume_name(&claim), &made].map(str::to_owned).into_iter();
     let named = named.filter(|name| !name.is_empty());
     named.map(|name| WorkKey::new("", name)).collect()
 }

@@ -22,9 +22,7 @@ impl Controller for ClaimProtection {
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
         let mut plan = Plan::default();
-        if let Some(claim) = view
-            .snapshot
-            .find(PERSISTENT_VOLUME_CLAIMS, &key.namespace, &key.name)
+        if let Some(claim) = view.snapshot.find(PERSISTENT_VOLUME_CLAIMS, &key.namespace, &key.name)
         {
             protect(&mut plan, &claim, PVC_PROTECTION_FINALIZER, || {
                 let pods = view.list::<Pod>(Some(&key.namespace))?;
@@ -49,13 +47,9 @@ fn terminating_claims(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     };
     let namespace = &object.key.namespace;
     let waits = |name: &String| {
-        let claim = view
-            .snapshot
-            .find(PERSISTENT_VOLUME_CLAIMS, namespace, name);
+        let claim = view.snapshot.find(PERSISTENT_VOLUME_CLAIMS, namespace, name);
         claim.is_some_and(|claim| claim.header.deleting)
     };
     let claims = pod_claim_names(&pod).into_iter().filter(waits);
-    claims
-        .map(|name| WorkKey::new(namespace.clone(), name))
-        .collect()
+    claims.map(|name| WorkKey::new(namespace.clone(), name)).collect()
 }

@@ -4,13 +4,8 @@ use kontiki_kinds::batch::cron::Schedule;
 
 /// The latest scheduled time in `(from, now]`, and an estimate of how many there were.
 pub fn latest(schedule: &Schedule, from_ms: u64, now_ms: u64) -> Option<(u64, u64)> {
-    let first = schedule
-        .next_after(from_ms)
-        .filter(|first| *first <= now_ms)?;
-    let Some(second) = schedule
-        .next_after(first)
-        .filter(|second| *second <= now_ms)
-    else {
+    let first = schedule.next_after(from_ms).filter(|first| *first <= now_ms)?;
+    let Some(second) = schedule.next_after(first).filter(|second| *second <= now_ms) else {
         return Some((first, 1));
     };
     let period = (second - first).max(1);

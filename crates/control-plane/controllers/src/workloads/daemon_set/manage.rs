@@ -36,11 +36,7 @@ impl Reconciler<'_> {
     /// `maxUnavailable` in nodes. It is at least 1 if there is no surge.
     pub fn max_unavailable(&self, desired: i32) -> i32 {
         let limit = self.unavailable.scaled(desired, true);
-        if limit == 0 && self.max_surge(desired) == 0 {
-            1
-        } else {
-            limit
-        }
+        if limit == 0 && self.max_surge(desired) == 0 { 1 } else { limit }
     }
 
     fn surges(&self) -> bool {
@@ -57,8 +53,7 @@ impl Reconciler<'_> {
         if self.burst_left > 0 {
             self.burst_left -= 1;
             let pod = self.new_pod(node, num_failures);
-            self.plan
-                .create_for_owner(&pod, CreateReport::pod(&self.set));
+            self.plan.create_for_owner(&pod, CreateReport::pod(&self.set));
         }
     }
 
@@ -94,10 +89,7 @@ impl Reconciler<'_> {
         let known = |name: &str| self.fit_of(name).is_some();
         let orphans = self.pods.0.iter().filter(|(node, _)| !known(node));
         let orphans: Vec<_> = orphans.flat_map(|(_, pods)| pods.clone()).collect();
-        for pod in orphans
-            .iter()
-            .filter(|pod| !is_bound(pod) && !is_deleting(pod))
-        {
+        for pod in orphans.iter().filter(|pod| !is_bound(pod) && !is_deleting(pod)) {
             self.delete(pod);
         }
         self.burst_left != before
@@ -150,11 +142,7 @@ impl Reconciler<'_> {
         }
         let (mut new, mut old) = (None, None);
         for pod in running {
-            let slot = if self.is_updated(pod) {
-                &mut new
-            } else {
-                &mut old
-            };
+            let slot = if self.is_updated(pod) { &mut new } else { &mut old };
             match slot {
                 Some(_) => self.delete(pod),
                 None => *slot = Some(pod),

@@ -36,10 +36,7 @@ pub fn fit(pod: &Pod, node: &Node) -> Fit {
             effects.contains(&taint.effect.as_str()) && !any_tolerates(tolerations, taint)
         })
     };
-    Fit {
-        run: !refused(&["NoSchedule", "NoExecute"]),
-        stay: !refused(&["NoExecute"]),
-    }
+    Fit { run: !refused(&["NoSchedule", "NoExecute"]), stay: !refused(&["NoExecute"]) }
 }
 
 /// The node that a pod is bound to, or that its node affinity pins it to.
@@ -49,17 +46,12 @@ pub fn target(pod: &Pod) -> Option<&str> {
         return Some(node);
     }
     let affinity = spec.affinity.as_ref()?.node_affinity.as_ref()?;
-    let required = affinity
-        .required_during_scheduling_ignored_during_execution
-        .as_ref()?;
+    let required = affinity.required_during_scheduling_ignored_during_execution.as_ref()?;
     let terms = required.node_selector_terms.iter();
     let mut fields = terms.flat_map(|term| term.match_fields.iter().flatten());
     let named = fields.find(|field| field.key == NODE_FIELD && field.operator == "In")?;
     let values = named.values.as_deref().unwrap_or_default();
-    values
-        .first()
-        .filter(|_| values.len() == 1)
-        .map(String::as_str)
+    values.first().filter(|_| values.len() == 1).map(String::as_str)
 }
 
 /// The pods of a DaemonSet by node. On each node, bound pods come first, then older ones.
@@ -76,10 +68,7 @@ impl NodePods {
                 continue;
             }
             if let Some(node) = target(pod) {
-                by_node
-                    .entry(node.to_owned())
-                    .or_default()
-                    .push(pod.clone());
+                by_node.entry(node.to_owned()).or_default().push(pod.clone());
             }
         }
         for pods in by_node.values_mut() {
@@ -120,36 +109,11 @@ mod tests {
         for (spec, taints, run, stay) in [
             (json!({}), json!([]), true, true),
             (json!({"nodeName": "n2"}), json!([]), false, false),
-            (
-                json!({"nodeSelector": {"disk": "hdd"}}),
-                json!([]),
-                false,
-                false,
-            ),
-            (
-                json!({"nodeSelector": {"disk": "ssd"}}),
-                json!([]),
-                true,
-                true,
-            ),
-            (
-                json!({}),
-                json!([{"key": "a", "effect": "NoSchedule"}]),
-                false,
-                true,
-            ),
-            (
-                json!({}),
-                json!([{"key": "a", "effect": "NoExecute"}]),
-                false,
-                false,
-            ),
-            (
-                json!({}),
-                json!([{"key": "a", "effect": "PreferNoSchedule"}]),
-                true,
-                true,
-            ),
+            (json!({"nodeSelector": {"disk": "hdd"}}), json!([]), false, false),
+            (json!({"nodeSelector": {"disk": "ssd"}}), json!([]), true, true),
+            (json!({}), json!([{"key": "a", "effect": "NoSchedule"}]), false, true),
+            (json!({}), json!([{"key": "a", "effect": "NoExecute"}]), false, false),
+            (json!({}), json!([{"key": "a", "effect": "PreferNoSchedule"}]), true, true),
         ] {
             let found = fit(&pod(spec.clone()), &node(taints.clone()));
             assert_eq!(found, Fit { run, stay }, "{spec} {taints}");

@@ -58,12 +58,7 @@ pub fn choose(
         });
         let created = last.metadata.creation_timestamp.as_ref();
         let merge_at_ms = created.map_or(0, |it| to_ms(it) + MERGE_AFTER_MS);
-        return Ok(Revisions {
-            hash,
-            merge_at_ms,
-            duplicates,
-            old,
-        });
+        return Ok(Revisions { hash, merge_at_ms, duplicates, old });
     }
     let mut collisions = collision_count.unwrap_or(0);
     let hash = match history::find_name(view, set, &data, &mut collisions)? {
@@ -79,12 +74,7 @@ pub fn choose(
     if collisions > 0 {
         *collision_count = Some(collisions);
     }
-    Ok(Revisions {
-        hash,
-        merge_at_ms: 0,
-        duplicates: Vec::new(),
-        old,
-    })
+    Ok(Revisions { hash, merge_at_ms: 0, duplicates: Vec::new(), old })
 }
 
 impl Revisions {
@@ -112,9 +102,7 @@ impl Revisions {
             plan.requeue_after_ms(self.merge_at_ms - now_ms);
             return relabeled;
         }
-        unused_duplicates
-            .iter()
-            .for_each(|duplicate| plan.delete(&duplicate.object));
+        unused_duplicates.iter().for_each(|duplicate| plan.delete(&duplicate.object));
         relabeled
     }
 }

@@ -22,11 +22,7 @@ impl Reconciler<'_> {
     fn pair(&self, pods: &[Stored<Pod>]) -> PodPair {
         let mut pair = PodPair::default();
         for pod in pods.iter().filter(|pod| !is_deleting(pod)) {
-            let slot = if self.is_updated(pod) {
-                &mut pair.new
-            } else {
-                &mut pair.old
-            };
+            let slot = if self.is_updated(pod) { &mut pair.new } else { &mut pair.old };
             pair.has_duplicates |= slot.replace(pod.clone()).is_some();
         }
         pair
@@ -35,9 +31,8 @@ impl Reconciler<'_> {
     /// The pods of each node that has or should have one, and the number of nodes that should.
     fn pairs(&self) -> (BTreeMap<String, PodPair>, i32) {
         let by_node = self.pods.0.iter();
-        let mut pairs: BTreeMap<String, PodPair> = by_node
-            .map(|(node, pods)| (node.clone(), self.pair(pods)))
-            .collect();
+        let mut pairs: BTreeMap<String, PodPair> =
+            by_node.map(|(node, pods)| (node.clone(), self.pair(pods))).collect();
         let eligible = self.nodes.iter().filter(|(_, fit)| fit.run);
         let mut desired = 0;
         for (node, _) in eligible {

@@ -50,11 +50,7 @@ pub fn failures_before(pod: &Pod) -> u32 {
 pub fn scheduling_pod(template: &PodTemplateSpec) -> Pod {
     let mut spec = template.spec.clone();
     spec.iter_mut().for_each(tolerate);
-    Pod {
-        metadata: ObjectMeta::default(),
-        spec,
-        status: None,
-    }
+    Pod { metadata: ObjectMeta::default(), spec, status: None }
 }
 
 /// Adds the standard tolerations of DaemonSet pods.

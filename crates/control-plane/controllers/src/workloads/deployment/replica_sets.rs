@@ -31,11 +31,7 @@ pub struct WorkingSet {
 
 impl WorkingSet {
     pub fn stored(found: Stored<ReplicaSet>) -> Self {
-        Self {
-            set: (*found).clone(),
-            stored: Some(found),
-            deleted: false,
-        }
+        Self { set: (*found).clone(), stored: Some(found), deleted: false }
     }
 
     /// Whether the ReplicaSet exists, as opposed to being planned.
@@ -59,11 +55,7 @@ impl WorkingSet {
 
     /// `status.availableReplicas`.
     pub fn available(&self) -> i32 {
-        self.set
-            .status
-            .as_ref()
-            .and_then(|status| status.available_replicas)
-            .unwrap_or(0)
+        self.set.status.as_ref().and_then(|status| status.available_replicas).unwrap_or(0)
     }
 
     /// `status.replicas`.
@@ -73,35 +65,20 @@ impl WorkingSet {
 
     /// The creation time. A planned ReplicaSet counts as the newest.
     pub fn created_ms(&self) -> u64 {
-        self.set
-            .metadata
-            .creation_timestamp
-            .as_ref()
-            .map_or(u64::MAX, to_ms)
+        self.set.metadata.creation_timestamp.as_ref().map_or(u64::MAX, to_ms)
     }
 
     /// The revision annotation, or 0 if there is none.
     pub fn revision(&self) -> i64 {
-        self.annotation(REVISION)
-            .and_then(|text| text.parse().ok())
-            .unwrap_or(0)
+        self.annotation(REVISION).and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
     fn annotation(&self, name: &str) -> Option<&str> {
-        self.set
-            .metadata
-            .annotations
-            .as_ref()?
-            .get(name)
-            .map(String::as_str)
+        self.set.metadata.annotations.as_ref()?.get(name).map(String::as_str)
     }
 
     fn annotate(&mut self, name: &str, value: String) {
-        self.set
-            .metadata
-            .annotations
-            .get_or_insert_default()
-            .insert(name.into(), value);
+        self.set.metadata.annotations.get_or_insert_default().insert(name.into(), value);
     }
 
     /// The Deployment's `spec.replicas` when this ReplicaSet was last scaled.
@@ -133,11 +110,7 @@ impl WorkingSet {
 
     /// Whether history cleanup may remove it.
     pub fn is_cleanable(&self) -> bool {
-        let observed = self
-            .set
-            .status
-            .as_ref()
-            .and_then(|status| status.observed_generation);
+        let observed = self.set.status.as_ref().and_then(|status| status.observed_generation);
         self.actual() == 0
             && self.replicas() == 0
             && self.set.metadata.generation.unwrap_or(0) <= observed.unwrap_or(0)
@@ -192,11 +165,7 @@ fn set_min_ready_seconds(spec: &mut Value, seconds: Option<i32>) {
 }
 
 fn without_hash(mut template: PodTemplateSpec) -> Value {
-    if let Some(labels) = template
-        .metadata
-        .as_mut()
-        .and_then(|meta| meta.labels.as_mut())
-    {
+    if let Some(labels) = template.metadata.as_mut().and_then(|meta| meta.labels.as_mut()) {
         labels.remove(HASH_LABEL);
     }
     to_value(&template)
@@ -210,8 +179,7 @@ impl Reconciler<'_> {
         // A template that was stored before a default existed must not look new, or it would be rolled out forever.
         let idx = sets.iter().position(same).or_else(|| {
             let template = defaulted(&without_hash(self.spec.template.clone()), REPLICA_SETS);
-            sets.iter()
-                .position(|set| defaulted(&set.template(), REPLICA_SETS) == template)
+            sets.iter().position(|set| defaulted(&set.template(), REPLICA_SETS) == template)
         });
         if let Some(idx) = idx {
             self.new = Some(sets.remove(idx));
@@ -245,29 +213,17 @@ impl Reconciler<'_> {
         let stem: String = self.deployment.name().chars().take(room).collect();
         let name = format!("{stem}-{hash}");
         let namespace = self.deployment.namespace();
-        if self
-            .view
-            .snapshot
-            .find(REPLICA_SETS, namespace, &name)
-            .is_some()
-        {
+        if self.view.snapshot.find(REPLICA_SETS, namespace, &name).is_some() {
             // A ReplicaSet that is not ours has this name, so the next hash has to be different.
             self.status.collision_count = Some(self.status.collision_count.unwrap_or(0) + 1);
             return;
         }
         let mut template = self.spec.template.clone();
-        let labels = template
-            .metadata
-            .get_or_insert_default()
-            .labels
-            .get_or_insert_default();
+        let labels = template.metadata.get_or_insert_default().labels.get_or_insert_default();
         labels.insert(HASH_LABEL.into(), hash.clone());
         let labels = labels.clone();
         let mut selector: LabelSelector = self.spec.selector.clone();
-        selector
-            .match_labels
-            .get_or_insert_default()
-            .insert(HASH_LABEL.into(), hash);
+        selector.match_labels.get_or_insert_default().insert(HASH_LABEL.into(), hash);
         let set = ReplicaSet {
             metadata: ObjectMeta {
                 name: Some(name.clone()),
@@ -284,11 +240,7 @@ impl Reconciler<'_> {
             },
             status: None,
         };
-        let mut set = WorkingSet {
-            stored: None,
-            set,
-            deleted: false,
-        };
+        let mut set = WorkingSet { stored: None, set, deleted: false };
         let replicas = self.new_set_size(&set);
         set.set.spec.replicas = Some(replicas);
         self.annotate_new(&mut set, revision, false);
@@ -305,12 +257,8 @@ impl Reconciler<'_> {
                 || name == "kubectl.kubernetes.io/last-applied-configuration"
                 || name == "deprecated.deployment.rollback.to"
         };
-        let annotations: BTreeMap<String, String> = self
-            .deployment
-            .metadata
-            .annotations
-            .clone()
-            .unwrap_or_default();
+        let annotations: BTreeMap<String, String> =
+            self.deployment.metadata.annotations.clone().unwrap_or_default();
         for (name, value) in annotations.into_iter().filter(|(name, _)| !skip(name)) {
             set.annotate(&name, value);
         }
@@ -332,15 +280,8 @@ impl Reconciler<'_> {
 
     /// Scales a ReplicaSet and sets the annotations that proportional scaling reads. Returns whether the size changed.
     pub fn scale_set(&mut self, new: bool, idx: usize, replicas: i32) -> bool {
-        let (desired, max) = (
-            self.replicas(),
-            self.replicas().saturating_add(self.max_surge()),
-        );
-        let set = if new {
-            self.new.as_mut()
-        } else {
-            self.old.get_mut(idx)
-        };
+        let (desired, max) = (self.replicas(), self.replicas().saturating_add(self.max_surge()));
+        let set = if new { self.new.as_mut() } else { self.old.get_mut(idx) };
         let Some(set) = set else { return false };
         let before = set.replicas();
         if set.desired_annotation() != Some(desired) || set.max_annotation() != Some(max) {
@@ -359,8 +300,7 @@ impl Reconciler<'_> {
     fn scaled_event(&mut self, name: &str, before: i32, after: i32) {
         let direction = if after > before { "up" } else { "down" };
         let message = format!("Scaled {direction} replica set {name} from {before} to {after}");
-        self.plan
-            .event(&self.deployment, "ScalingReplicaSet", message);
+        self.plan.event(&self.deployment, "ScalingReplicaSet", message);
     }
 }
 

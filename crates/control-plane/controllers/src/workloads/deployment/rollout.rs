@@ -28,9 +28,7 @@ impl Reconciler<'_> {
     pub fn roll_out_recreate(&mut self) -> Result<(), Error> {
         self.sync_revision(false);
         let active = |set: &WorkingSet| set.replicas() > 0;
-        let old: Vec<usize> = (0..self.old.len())
-            .filter(|idx| active(&self.old[*idx]))
-            .collect();
+        let old: Vec<usize> = (0..self.old.len()).filter(|idx| active(&self.old[*idx])).collect();
         let mut scaled_down = false;
         for idx in old {
             scaled_down |= self.scale_set(false, idx, 0);
@@ -77,11 +75,7 @@ impl Reconciler<'_> {
         if current == desired {
             return false;
         }
-        let size = if current > desired {
-            desired
-        } else {
-            self.new_set_size(new)
-        };
+        let size = if current > desired { desired } else { self.new_set_size(new) };
         self.scale_set(true, 0, size)
     }
 
@@ -90,10 +84,7 @@ impl Reconciler<'_> {
             return false;
         }
         let min_available = self.replicas() - self.max_unavailable();
-        let unavailable_new = self
-            .new
-            .as_ref()
-            .map_or(0, |new| new.replicas() - new.available());
+        let unavailable_new = self.new.as_ref().map_or(0, |new| new.replicas() - new.available());
         let max_scale_down = self.total_replicas() - min_available - unavailable_new;
         if max_scale_down <= 0 {
             return false;
@@ -126,10 +117,7 @@ impl Reconciler<'_> {
 
     fn scale_down_available(&mut self, min_available: i32) -> i32 {
         // A ReplicaSet that has just been scaled down may still report the pods that it is about to delete. Those don't count.
-        let available: i32 = self
-            .sets()
-            .map(|set| set.available().min(set.replicas()))
-            .sum();
+        let available: i32 = self.sets().map(|set| set.available().min(set.replicas())).sum();
         let spare = available - min_available;
         let mut total = 0;
         for idx in 0..self.old.len() {
@@ -150,9 +138,8 @@ impl Reconciler<'_> {
     pub fn clean_up_history(&mut self) {
         let limit = usize::try_from(self.spec.revision_history_limit.unwrap_or(10)).unwrap_or(0);
         let alive = |set: &WorkingSet| set.set.metadata.deletion_timestamp.is_none();
-        let mut sets: Vec<usize> = (0..self.old.len())
-            .filter(|idx| alive(&self.old[*idx]))
-            .collect();
+        let mut sets: Vec<usize> =
+            (0..self.old.len()).filter(|idx| alive(&self.old[*idx])).collect();
         sets.sort_by_key(|idx| self.old[*idx].revision());
         let excess = sets.len().saturating_sub(limit);
         for idx in sets.into_iter().take(excess) {

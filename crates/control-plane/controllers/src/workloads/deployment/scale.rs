@@ -10,9 +10,7 @@ impl Reconciler<'_> {
         let replicas = self.replicas();
         self.sets().any(|set| {
             set.replicas() > 0
-                && set
-                    .desired_annotation()
-                    .is_some_and(|desired| desired != replicas)
+                && set.desired_annotation().is_some_and(|desired| desired != replicas)
         })
     }
 
@@ -28,9 +26,8 @@ impl Reconciler<'_> {
 
     fn scale(&mut self) {
         let replicas = self.replicas();
-        let active: Vec<usize> = (0..self.old.len())
-            .filter(|idx| self.old[*idx].replicas() > 0)
-            .collect();
+        let active: Vec<usize> =
+            (0..self.old.len()).filter(|idx| self.old[*idx].replicas() > 0).collect();
         let new_active = self.new.as_ref().is_some_and(|set| set.replicas() > 0);
         match active.len() + usize::from(new_active) {
             0 => {
@@ -61,11 +58,8 @@ impl Reconciler<'_> {
     }
 
     fn scale_in_proportion(&mut self, active: Vec<usize>, new_active: bool) {
-        let allowed = if self.replicas() > 0 {
-            self.replicas().saturating_add(self.max_surge())
-        } else {
-            0
-        };
+        let allowed =
+            if self.replicas() > 0 { self.replicas().saturating_add(self.max_surge()) } else { 0 };
         // Entries are (is new, index), largest first. On a tie, the newer one grows first and the older one shrinks first.
         let mut order: Vec<(bool, usize)> = active.into_iter().map(|idx| (false, idx)).collect();
         order.extend(new_active.then_some((true, 0)));
@@ -79,11 +73,7 @@ impl Reconciler<'_> {
             let set = self.set_at(*position);
             let size = set.map_or(0, WorkingSet::replicas);
             let created = set.map_or(0, WorkingSet::created_ms);
-            let age = if to_add > 0 {
-                u64::MAX - created
-            } else {
-                created
-            };
+            let age = if to_add > 0 { u64::MAX - created } else { created };
             (std::cmp::Reverse(size), age)
         });
         let mut added = 0;
@@ -92,11 +82,7 @@ impl Reconciler<'_> {
             let Some(set) = self.set_at(*position) else {
                 continue;
             };
-            let share = if to_add == 0 {
-                0
-            } else {
-                self.proportion(set, to_add, added)
-            };
+            let share = if to_add == 0 { 0 } else { self.proportion(set, to_add, added) };
             sizes.push(set.replicas() + share);
             added += share;
         }
@@ -109,11 +95,7 @@ impl Reconciler<'_> {
     }
 
     fn set_at(&self, (new, idx): (bool, usize)) -> Option<&WorkingSet> {
-        if new {
-            self.new.as_ref()
-        } else {
-            self.old.get(idx)
-        }
+        if new { self.new.as_ref() } else { self.old.get(idx) }
     }
 
     fn proportion(&self, set: &WorkingSet, to_add: i32, added: i32) -> i32 {
@@ -121,11 +103,7 @@ impl Reconciler<'_> {
             return 0;
         }
         let (fraction, allowed) = (self.fraction(set), to_add - added);
-        if to_add > 0 {
-            fraction.min(allowed)
-        } else {
-            fraction.max(allowed)
-        }
+        if to_add > 0 { fraction.min(allowed) } else { fraction.max(allowed) }
     }
 
     fn fraction(&self, set: &WorkingSet) -> i32 {
@@ -133,12 +111,8 @@ impl Reconciler<'_> {
             return -set.replicas();
         }
         let max = self.replicas().saturating_add(self.max_surge());
-        let status_replicas = self
-            .deployment
-            .status
-            .as_ref()
-            .and_then(|status| status.replicas)
-            .unwrap_or(0);
+        let status_replicas =
+            self.deployment.status.as_ref().and_then(|status| status.replicas).unwrap_or(0);
         let before = set.max_annotation().filter(|max| *max != 0);
         let before = before.unwrap_or(status_replicas);
         if before == 0 {

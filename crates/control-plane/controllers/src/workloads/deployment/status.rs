@@ -12,11 +12,7 @@ const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 const PAUSED: &str = "DeploymentPaused";
 
 fn find<'a>(status: &'a DeploymentStatus, type_: &str) -> Option<&'a DeploymentCondition> {
-    status
-        .conditions
-        .iter()
-        .flatten()
-        .find(|condition| condition.type_.or_empty() == type_)
+    status.conditions.iter().flatten().find(|condition| condition.type_.or_empty() == type_)
 }
 
 fn remove(status: &mut DeploymentStatus, type_: &str) {
@@ -106,12 +102,8 @@ impl Reconciler<'_> {
     pub fn calculate_status(&self) -> DeploymentStatus {
         let available = self.total_available();
         let actual: i32 = self.sets().map(WorkingSet::actual).sum();
-        let ready = |set: &WorkingSet| {
-            set.set
-                .status
-                .as_ref()
-                .and_then(|status| status.ready_replicas)
-        };
+        let ready =
+            |set: &WorkingSet| set.set.status.as_ref().and_then(|status| status.ready_replicas);
         let ready: i32 = self.sets().map(|set| ready(set).unwrap_or(0)).sum();
         let terminating = |set: &WorkingSet| set.set.status.as_ref()?.terminating_replicas;
         let terminating: i32 = self.sets().filter_map(terminating).sum();
@@ -127,11 +119,7 @@ impl Reconciler<'_> {
         };
         let (is_available, reason, message) =
             if available >= self.replicas() - self.max_unavailable() {
-                (
-                    "True",
-                    "MinimumReplicasAvailable",
-                    "Deployment has minimum availability.",
-                )
+                ("True", "MinimumReplicasAvailable", "Deployment has minimum availability.")
             } else {
                 let message = "Deployment does not have minimum availability.";
                 ("False", "MinimumReplicasUnavailable", message)
@@ -184,9 +172,7 @@ impl Reconciler<'_> {
             remove(&mut status, "Progressing");
         }
         let current = find(&status, "Progressing").cloned();
-        let reason = current
-            .as_ref()
-            .and_then(|condition| condition.reason.as_deref());
+        let reason = current.as_ref().and_then(|condition| condition.reason.as_deref());
         let settled = status.replicas == status.updated_replicas && reason == Some(AVAILABLE);
         if self.deadline_seconds().is_some() && !settled {
             self.update_progressing(&mut status, current.as_ref());
@@ -207,10 +193,7 @@ impl Reconciler<'_> {
         };
         if self.complete(status) {
             let message = format!("{subject} has successfully progressed.");
-            set(
-                status,
-                self.condition("Progressing", "True", AVAILABLE, message),
-            );
+            set(status, self.condition("Progressing", "True", AVAILABLE, message));
         } else if self.made_progress(status) {
             let message = format!("{subject} is progressing.");
             let mut condition = self.condition("Progressing", "True", "ReplicaSetUpdated", message);
@@ -221,10 +204,7 @@ impl Reconciler<'_> {
             set(status, condition);
         } else if self.timed_out(status) {
             let message = format!("{subject} has timed out progressing.");
-            set(
-                status,
-                self.condition("Progressing", "False", TIMED_OUT, message),
-            );
+            set(status, self.condition("Progressing", "False", TIMED_OUT, message));
         }
     }
 
@@ -232,9 +212,7 @@ impl Reconciler<'_> {
         let mut sets = self.new.iter().chain(&self.old);
         let failure = sets.find_map(|set| {
             let conditions = set.set.status.as_ref()?.conditions.as_ref()?;
-            conditions
-                .iter()
-                .find(|condition| condition.type_.or_empty() == "ReplicaFailure")
+            conditions.iter().find(|condition| condition.type_.or_empty() == "ReplicaFailure")
         });
         match failure {
             Some(failure) => set(
@@ -263,12 +241,8 @@ impl Reconciler<'_> {
         if is_over || self.complete(status) {
             return;
         }
-        let from = condition
-            .last_update_time
-            .as_ref()
-            .map_or(self.view.now_ms, to_ms);
+        let from = condition.last_update_time.as_ref().map_or(self.view.now_ms, to_ms);
         let due = from + (deadline + 1) * 1000;
-        self.plan
-            .requeue_after_ms(due.saturating_sub(self.view.now_ms));
+        self.plan.requeue_after_ms(due.saturating_sub(self.view.now_ms));
     }
 }

@@ -49,11 +49,7 @@ pub(super) fn count(
     let Some(amount) = rounded_up(amount, expected.pods) else {
         return Ok(Err("invalid value for IntOrString".to_owned()));
     };
-    expected.desired_healthy = if is_maximum {
-        (expected.pods - amount).max(0)
-    } else {
-        amount
-    };
+    expected.desired_healthy = if is_maximum { (expected.pods - amount).max(0) } else { amount };
     Ok(Ok(expected))
 }
 
@@ -85,10 +81,7 @@ fn scale(view: &View<'_>, pods: &[Stored<Pod>]) -> Result<Result<Expected, Strin
         match scale_of(view, pod.namespace(), owner) {
             Ok(Some(scale)) => scales.insert(owner.uid.clone(), scale),
             Ok(None) => {
-                return Ok(Err(format!(
-                    "found no controllers for pod {:?}",
-                    pod.name()
-                )));
+                return Ok(Err(format!("found no controllers for pod {:?}", pod.name())));
             }
             Err(message) => return Ok(Err(message)),
         };
@@ -122,9 +115,7 @@ fn scale_of(
     };
     if !kind.subresources().contains(&Subresource::Scale) {
         let resource = kind.resource();
-        return Err(format!(
-            "{resource} does not implement the scale subresource"
-        ));
+        return Err(format!("{resource} does not implement the scale subresource"));
     }
     let found = view.snapshot.find(kind.resource(), namespace, &owner.name);
     let found = found.filter(|object| *object.header.uid == *owner.uid);

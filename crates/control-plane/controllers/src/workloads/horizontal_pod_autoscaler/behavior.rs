@@ -37,26 +37,18 @@ const HIGHER: (&str, &str) = (
     "recent recommendations were higher than current one, applying the highest recent recommendation",
 );
 const READY: (&str, &str) = ("ReadyForNewScale", "recommended size matches current size");
-const TOO_FAST_UP: (&str, &str) = (
-    "ScaleUpLimit",
-    "the desired replica count is increasing faster than the maximum scale rate",
-);
+const TOO_FAST_UP: (&str, &str) =
+    ("ScaleUpLimit", "the desired replica count is increasing faster than the maximum scale rate");
 const TOO_FAST_DOWN: (&str, &str) = (
     "ScaleDownLimit",
     "the desired replica count is decreasing faster than the maximum scale rate",
 );
-const TOO_MANY: (&str, &str) = (
-    "TooManyReplicas",
-    "the desired replica count is more than the maximum replica count",
-);
-const TOO_FEW: (&str, &str) = (
-    "TooFewReplicas",
-    "the desired replica count is less than the minimum replica count",
-);
-const WITHIN: (&str, &str) = (
-    "DesiredWithinRange",
-    "the desired count is within the acceptable range",
-);
+const TOO_MANY: (&str, &str) =
+    ("TooManyReplicas", "the desired replica count is more than the maximum replica count");
+const TOO_FEW: (&str, &str) =
+    ("TooFewReplicas", "the desired replica count is less than the minimum replica count");
+const WITHIN: (&str, &str) =
+    ("DesiredWithinRange", "the desired count is within the acceptable range");
 
 /// Applies the stabilization windows and scaling policies to a proposal, and records it in the history.
 pub fn limit(
@@ -66,9 +58,7 @@ pub fn limit(
     proposed: i32,
 ) -> Limited {
     let stable = match behavior {
-        None => history
-            .recommended(DOWN_WINDOW_MS, bounds.now_ms)
-            .fold(proposed, i32::max),
+        None => history.recommended(DOWN_WINDOW_MS, bounds.now_ms).fold(proposed, i32::max),
         Some(behavior) => stabilized(behavior, history, bounds, proposed),
     };
     history.recommend(proposed, bounds.now_ms);
@@ -83,11 +73,7 @@ pub fn limit(
         None => limit_by_default_rate(bounds, stable),
         Some(behavior) => limit_by_policies(behavior, history, bounds, stable),
     };
-    Limited {
-        replicas,
-        able_to_scale,
-        limited: (replicas != stable, reason, message),
-    }
+    Limited { replicas, able_to_scale, limited: (replicas != stable, reason, message) }
 }
 
 /// Scales up to at most the lowest recommendation in the scale-up window, and down to at least the highest in the other.
@@ -98,12 +84,8 @@ fn stabilized(
     proposed: i32,
 ) -> i32 {
     let window_ms = |rules: &Option<HPAScalingRules>, default_ms: u64| {
-        let seconds = rules
-            .as_ref()
-            .and_then(|rules| rules.stabilization_window_seconds);
-        seconds.map_or(default_ms, |seconds| {
-            u64::from(seconds.unsigned_abs()) * 1000
-        })
+        let seconds = rules.as_ref().and_then(|rules| rules.stabilization_window_seconds);
+        seconds.map_or(default_ms, |seconds| u64::from(seconds.unsigned_abs()) * 1000)
     };
     let recent = |window_ms| history.recommended(window_ms, bounds.now_ms);
     let up = recent(window_ms(&behavior.scale_up, 0)).fold(proposed, i32::min);
@@ -116,11 +98,7 @@ fn limit_by_default_rate(bounds: Bounds, desired: i32) -> (i32, (&'static str, &
     if desired < bounds.min {
         (bounds.min, TOO_FEW)
     } else if desired > bounds.max.min(rate_limit) {
-        let cause = if bounds.max > rate_limit {
-            TOO_FAST_UP
-        } else {
-            TOO_MANY
-        };
+        let cause = if bounds.max > rate_limit { TOO_FAST_UP } else { TOO_MANY };
         (bounds.max.min(rate_limit), cause)
     } else {
         (desired, WITHIN)
@@ -138,22 +116,14 @@ fn limit_by_policies(
         let rate_limit = rate(behavior.scale_up.as_ref(), history, bounds, true).max(current);
         let max = bounds.max.min(rate_limit);
         if desired > max {
-            let cause = if bounds.max > rate_limit {
-                TOO_FAST_UP
-            } else {
-                TOO_MANY
-            };
+            let cause = if bounds.max > rate_limit { TOO_FAST_UP } else { TOO_MANY };
             return (max, cause);
         }
     } else if desired < current {
         let rate_limit = rate(behavior.scale_down.as_ref(), history, bounds, false).min(current);
         let min = bounds.min.max(rate_limit);
         if desired < min {
-            let cause = if bounds.min < rate_limit {
-                TOO_FAST_DOWN
-            } else {
-                TOO_FEW
-            };
+            let cause = if bounds.min < rate_limit { TOO_FAST_DOWN } else { TOO_FEW };
             return (min, cause);
         }
     }
@@ -166,9 +136,7 @@ fn rate(rules: Option<&HPAScalingRules>, history: &History, bounds: Bounds, up: 
     if select == Some("Disabled") {
         return bounds.current;
     }
-    let policies = rules
-        .iter()
-        .flat_map(|rules| rules.policies.iter().flatten());
+    let policies = rules.iter().flat_map(|rules| rules.policies.iter().flatten());
     let reach = policies.map(|policy| {
         let period_ms = u64::from(policy.period_seconds.unsigned_abs()) * 1000;
         let before = bounds.current - history.change_within(period_ms, bounds.now_ms);
@@ -183,11 +151,7 @@ fn rate(rules: Option<&HPAScalingRules>, history: &History, bounds: Bounds, up: 
         }
     });
     // `Min` selects the smallest change in either direction.
-    let furthest = if up == (select != Some("Min")) {
-        reach.max()
-    } else {
-        reach.min()
-    };
+    let furthest = if up == (select != Some("Min")) { reach.max() } else { reach.min() };
     furthest.unwrap_or(if up { i32::MAX } else { i32::MIN })
 }
 
@@ -198,12 +162,7 @@ mod tests {
     use super::*;
 
     fn bounds(current: i32, now_ms: u64) -> Bounds {
-        Bounds {
-            current,
-            min: 1,
-            max: 100,
-            now_ms,
-        }
+        Bounds { current, min: 1, max: 100, now_ms }
     }
 
     fn behavior(up: Value, down: Value) -> HorizontalPodAutoscalerBehavior {
@@ -218,19 +177,10 @@ mod tests {
         assert_eq!((up.replicas, up.limited.1), (6, "ScaleUpLimit"));
         assert_eq!(limit(None, &mut history, bounds(1, 16_000), 20).replicas, 4);
         let held = limit(None, &mut history, bounds(20, 30_000), 2);
-        assert_eq!(
-            (held.replicas, held.able_to_scale.0),
-            (20, "ScaleDownStabilized")
-        );
-        assert_eq!(
-            limit(None, &mut history, bounds(20, 329_000), 2).replicas,
-            20
-        );
+        assert_eq!((held.replicas, held.able_to_scale.0), (20, "ScaleDownStabilized"));
+        assert_eq!(limit(None, &mut history, bounds(20, 329_000), 2).replicas, 20);
         let down = limit(None, &mut history, bounds(20, 331_000), 2);
-        assert_eq!(
-            (down.replicas, down.able_to_scale.0),
-            (2, "ReadyForNewScale")
-        );
+        assert_eq!((down.replicas, down.able_to_scale.0), (2, "ReadyForNewScale"));
         let floor = limit(None, &mut history, bounds(2, 700_000), 0);
         assert_eq!(floor.replicas, 2, "the recommendation of 2 still holds");
     }
@@ -248,14 +198,8 @@ mod tests {
         let first = limit(Some(&rules), &mut history, bounds(10, 1_000_000), 20);
         assert_eq!((first.replicas, first.limited.1), (12, "ScaleUpLimit"));
         history.scaled(2, &rules, 1_000_000);
-        assert_eq!(
-            limit(Some(&rules), &mut history, bounds(12, 1_030_000), 20).replicas,
-            12
-        );
-        assert_eq!(
-            limit(Some(&rules), &mut history, bounds(12, 1_061_000), 20).replicas,
-            14
-        );
+        assert_eq!(limit(Some(&rules), &mut history, bounds(12, 1_030_000), 20).replicas, 12);
+        assert_eq!(limit(Some(&rules), &mut history, bounds(12, 1_061_000), 20).replicas, 14);
         let down = limit(Some(&rules), &mut history, bounds(20, 2_000_000), 1);
         assert_eq!((down.replicas, down.limited.1), (18, "ScaleDownLimit"));
     }
@@ -270,14 +214,8 @@ mod tests {
         let mut history = History::default();
         history.begin(3, 1_000_000);
         let held = limit(Some(&rules), &mut history, bounds(3, 1_015_000), 8);
-        assert_eq!(
-            (held.replicas, held.able_to_scale.0),
-            (3, "ScaleUpStabilized")
-        );
-        assert_eq!(
-            limit(Some(&rules), &mut history, bounds(3, 1_076_000), 8).replicas,
-            8
-        );
+        assert_eq!((held.replicas, held.able_to_scale.0), (3, "ScaleUpStabilized"));
+        assert_eq!(limit(Some(&rules), &mut history, bounds(3, 1_076_000), 8).replicas, 8);
         let closed = limit(Some(&rules), &mut history, bounds(8, 9_000_000), 1);
         assert_eq!(closed.replicas, 8);
     }

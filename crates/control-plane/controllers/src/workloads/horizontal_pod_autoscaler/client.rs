@@ -49,11 +49,7 @@ pub struct MetricsClient<'a> {
 
 impl<'a> MetricsClient<'a> {
     pub fn new(view: &'a View<'a>, namespace: &'a str) -> Self {
-        Self {
-            view,
-            namespace,
-            requests: RefCell::default(),
-        }
+        Self { view, namespace, requests: RefCell::default() }
     }
 
     /// The selected pods' usage of a resource, in the named container or, if the name is empty, in all.
@@ -63,22 +59,16 @@ impl<'a> MetricsClient<'a> {
         container: &str,
         selector: &str,
     ) -> Result<Samples, MetricError> {
-        let path = format!(
-            "/apis/metrics.k8s.io/v1beta1/namespaces/{}/pods",
-            self.namespace
-        );
+        let path = format!("/apis/metrics.k8s.io/v1beta1/namespaces/{}/pods", self.namespace);
         let query = vec![("labelSelector", selector.to_owned())];
         let items = self.items("resource", path, query);
         let items = items
             .map_err(|it| it.context(format!("unable to get metrics for resource {resource}")))?;
         let read = |pod: &Value| {
             let containers = pod["containers"].as_array()?.iter();
-            let selected: Vec<&Value> = containers
-                .filter(|it| container.is_empty() || it["name"] == container)
-                .collect();
-            let used = selected
-                .iter()
-                .map(|it| milli(it["usage"][resource].as_str()?));
+            let selected: Vec<&Value> =
+                containers.filter(|it| container.is_empty() || it["name"] == container).collect();
+            let used = selected.iter().map(|it| milli(it["usage"][resource].as_str()?));
             let value = used.sum::<Option<i64>>().filter(|_| !selected.is_empty())?;
             let window = pod["window"].as_str().and_then(duration_ms);
             Some((
@@ -91,12 +81,8 @@ impl<'a> MetricsClient<'a> {
 
     /// A metric of each of the selected pods.
     pub fn pods(&self, metric: &MetricIdentifier, selector: &str) -> Result<Samples, MetricError> {
-        let path = format!(
-            "{}/namespaces/{}/pods/*/{}",
-            self.custom(),
-            self.namespace,
-            metric.name
-        );
+        let path =
+            format!("{}/namespaces/{}/pods/*/{}", self.custom(), self.namespace, metric.name);
         let mut query = vec![("labelSelector", selector.to_owned())];
         query.extend(selector_param("metricLabelSelector", metric)?);
         let items = self.items("custom", path, query);
@@ -127,20 +113,11 @@ impl<'a> MetricsClient<'a> {
         };
         let version = object.api_version.as_deref().unwrap_or("v1");
         let path = if object.kind == "Namespace" && !version.contains('/') {
-            format!(
-                "{}/namespaces/{}/metrics/{}",
-                self.custom(),
-                object.name,
-                metric.name
-            )
+            format!("{}/namespaces/{}/metrics/{}", self.custom(), object.name, metric.name)
         } else {
             let kind = self.view.kinds.by_gvk(version, &object.kind);
-            let unknown = || {
-                format!(
-                    "no matches for kind {:?} in version {version:?}",
-                    object.kind
-                )
-            };
+            let unknown =
+                || format!("no matches for kind {:?} in version {version:?}", object.kind);
             let kind = kind.ok_or_else(|| add_context(unknown().into()))?;
             let context = if kind.namespaced() {
                 format!("/namespaces/{}", self.namespace)
@@ -148,19 +125,11 @@ impl<'a> MetricsClient<'a> {
                 String::new()
             };
             let (resource, name) = (kind.resource(), &object.name);
-            format!(
-                "{}{context}/{resource}/{name}/{}",
-                self.custom(),
-                metric.name
-            )
+            format!("{}{context}/{resource}/{name}/{}", self.custom(), metric.name)
         };
-        let query = selector_param("metricLabelSelector", metric)?
-            .into_iter()
-            .collect();
+        let query = selector_param("metricLabelSelector", metric)?.into_iter().collect();
         let items = self.items("custom", path, query).map_err(add_context)?;
-        let value = items
-            .first()
-            .and_then(|item| milli(item["value"].as_str()?));
+        let value = items.first().and_then(|item| milli(item["value"].as_str()?));
         value.ok_or_else(|| add_context("the metric has no value".to_owned().into()))
     }
 
@@ -169,19 +138,12 @@ impl<'a> MetricsClient<'a> {
         let (namespace, name) = (self.namespace, &metric.name);
         let path = format!("/apis/external.metrics.k8s.io/v1beta1/namespaces/{namespace}/{name}");
         let selector = selector_param("labelSelector", metric)?;
-        let selector_text = selector
-            .as_ref()
-            .map_or("", |(_, text)| text.as_str())
-            .to_owned();
+        let selector_text = selector.as_ref().map_or("", |(_, text)| text.as_str()).to_owned();
         let items = self.items("external", path, selector.into_iter().collect());
         let items = items.map_err(|it| {
-            it.context(format!(
-                "unable to get external metric {namespace}/{name}/{selector_text}"
-            ))
+            it.context(format!("unable to get external metric {namespace}/{name}/{selector_text}"))
         })?;
-        let values = items
-            .iter()
-            .filter_map(|item| milli(item["value"].as_str()?));
+        let values = items.iter().filter_map(|item| milli(item["value"].as_str()?));
         Ok(values.fold(0, i64::saturating_add))
     }
 
@@ -201,20 +163,14 @@ impl<'a> MetricsClient<'a> {
         path: String,
         query: Vec<(&'static str, String)>,
     ) -> Result<Vec<Value>, MetricError> {
-        let request = ApiRequest {
-            path,
-            query,
-            body: None,
-        };
+        let request = ApiRequest { path, query, body: None };
         let response = self.view.responses.get(&request);
         let Some(response) = response.filter(|it| it.at_ms + PERIOD_MS > self.view.now_ms) else {
             self.requests.borrow_mut().push(request);
             return Err(MetricError::Pending);
         };
         let list = response.body.as_ref().map_err(|cause| {
-            MetricError::Failed(format!(
-                "unable to fetch metrics from {api} metrics API: {cause}"
-            ))
+            MetricError::Failed(format!("unable to fetch metrics from {api} metrics API: {cause}"))
         })?;
         match list["items"].as_array() {
             Some(items) if !items.is_empty() => Ok(items.clone()),
@@ -226,10 +182,7 @@ impl<'a> MetricsClient<'a> {
 fn sample(value: i64, item: &Value, window_ms: u64) -> Sample {
     Sample {
         value,
-        at_ms: item["timestamp"]
-            .as_str()
-            .and_then(time::parse)
-            .unwrap_or(0),
+        at_ms: item["timestamp"].as_str().and_then(time::parse).unwrap_or(0),
         window_ms,
     }
 }
@@ -272,11 +225,7 @@ mod tests {
 
     #[test]
     fn parses_go_durations() {
-        for (text, ms) in [
-            ("10s", Some(10_000)),
-            ("1m0.5s", Some(60_500)),
-            ("250ms", Some(250)),
-        ] {
+        for (text, ms) in [("10s", Some(10_000)), ("1m0.5s", Some(60_500)), ("250ms", Some(250))] {
             assert_eq!(duration_ms(text), ms, "{text}");
         }
         assert_eq!(duration_ms("10"), None);

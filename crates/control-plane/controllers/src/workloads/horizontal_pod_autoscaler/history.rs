@@ -57,28 +57,18 @@ impl History {
         let ends = self.recommended.iter().skip(1).map(|(since, _)| *since);
         let ends = ends.chain([now_ms]);
         let held = self.recommended.iter().zip(ends);
-        held.filter(move |(_, end)| *end > cutoff)
-            .map(|((_, replicas), _)| *replicas)
+        held.filter(move |(_, end)| *end > cutoff).map(|((_, replicas), _)| *replicas)
     }
 
     pub fn recommend(&mut self, replicas: i32, now_ms: u64) {
-        if self
-            .recommended
-            .last()
-            .is_none_or(|(_, last)| *last != replicas)
-        {
+        if self.recommended.last().is_none_or(|(_, last)| *last != replicas) {
             self.recommended.push((now_ms, replicas));
         }
         // A recommendation applies until the next one begins.
         let cutoff = now_ms.saturating_sub(MAX_WINDOW_MS);
-        let num_expired = self
-            .recommended
-            .iter()
-            .skip(1)
-            .take_while(|(time, _)| *time <= cutoff);
-        let num_expired = num_expired
-            .count()
-            .max(self.recommended.len().saturating_sub(MAX_ENTRIES));
+        let num_expired = self.recommended.iter().skip(1).take_while(|(time, _)| *time <= cutoff);
+        let num_expired =
+            num_expired.count().max(self.recommended.len().saturating_sub(MAX_ENTRIES));
         self.recommended.drain(..num_expired);
     }
 
@@ -91,13 +81,8 @@ impl History {
 
     pub fn scaled(&mut self, change: i32, behavior: &HorizontalPodAutoscalerBehavior, now_ms: u64) {
         let longest = |rules: &Option<HPAScalingRules>| {
-            let policies = rules
-                .iter()
-                .flat_map(|rules| rules.policies.iter().flatten());
-            policies
-                .map(|policy| policy.period_seconds)
-                .max()
-                .unwrap_or(0)
+            let policies = rules.iter().flat_map(|rules| rules.policies.iter().flatten());
+            policies.map(|policy| policy.period_seconds).max().unwrap_or(0)
         };
         let longest = longest(&behavior.scale_up).max(longest(&behavior.scale_down));
         let cutoff = now_ms.saturating_sub(u64::from(longest.unsigned_abs()) * 1000);
@@ -128,10 +113,7 @@ mod tests {
 
     #[test]
     fn annotation_round_trips() {
-        let history = History {
-            recommended: vec![(1, 2)],
-            scaled: vec![(3, -4)],
-        };
+        let history = History { recommended: vec![(1, 2)], scaled: vec![(3, -4)] };
         let mut object = serde_json::json!({"metadata": {"name": "x"}, "spec": {
             "maxReplicas": 1, "scaleTargetRef": {"kind": "Deployment", "name": "x"},
         }});

@@ -101,11 +101,7 @@ impl<'a> Evaluator<'a> {
         look.selector_error = match LabelSelector::parse(&target.selector) {
             _ if target.selector.is_empty() => {
                 let message = "the HPA target's scale is missing a selector";
-                Some((
-                    "SelectorRequired",
-                    "selector is required".into(),
-                    message.into(),
-                ))
+                Some(("SelectorRequired", "selector is required".into(), message.into()))
             }
             Err(cause) => {
                 let message = format!(
@@ -143,10 +139,8 @@ impl<'a> Evaluator<'a> {
                 _ => "InvalidSelector",
             };
             all.active = (false, reason, message.clone());
-            all.warnings = vec![
-                (*event, cause.clone()),
-                ("FailedComputeMetricsReplicas", cause.clone()),
-            ];
+            all.warnings =
+                vec![(*event, cause.clone()), ("FailedComputeMetricsReplicas", cause.clone())];
             all.statuses = before.to_vec();
             return all;
         }
@@ -155,11 +149,7 @@ impl<'a> Evaluator<'a> {
         for spec in specs {
             match self.propose_one(spec) {
                 Ok(propose_one) => {
-                    if all
-                        .best
-                        .as_ref()
-                        .is_none_or(|(best, _)| propose_one.replicas > *best)
-                    {
+                    if all.best.as_ref().is_none_or(|(best, _)| propose_one.replicas > *best) {
                         all.best = Some((propose_one.replicas, propose_one.name));
                     }
                     all.statuses.push(propose_one.status);
@@ -178,10 +168,8 @@ impl<'a> Evaluator<'a> {
             // Scaling down is unsafe while some metrics are missing.
             Some((reason, cause, context)) if best.is_none_or(|it| it.0 < self.target.replicas) => {
                 all.best = None;
-                let count = format!(
-                    "invalid metrics ({num_failed} invalid out of {})",
-                    specs.len()
-                );
+                let count =
+                    format!("invalid metrics ({num_failed} invalid out of {})", specs.len());
                 let message = format!("{count}, first error is: {context}: {cause}");
                 all.warnings.push(("FailedComputeMetricsReplicas", message));
                 let message = format!("the HPA was unable to compute the replica count: {cause}");
@@ -197,10 +185,7 @@ impl<'a> Evaluator<'a> {
     }
 
     fn propose_one(&self, spec: &MetricSpec) -> Result<MetricProposal, Failed> {
-        let mut status = MetricStatus {
-            type_: spec.type_.clone(),
-            ..MetricStatus::default()
-        };
+        let mut status = MetricStatus { type_: spec.type_.clone(), ..MetricStatus::default() };
         let (replicas, name) = if let Some(source) = &spec.resource {
             self.resource_metric(source, &mut status)?
         } else if let Some(source) = &spec.container_resource {
@@ -213,17 +198,9 @@ impl<'a> Evaluator<'a> {
             self.external_metric(source, &mut status)?
         } else {
             let cause = format!("unknown metric source type {:?}", spec.type_);
-            return Err(Failed(
-                "InvalidMetricSourceType",
-                cause.into(),
-                String::new(),
-            ));
+            return Err(Failed("InvalidMetricSourceType", cause.into(), String::new()));
         };
-        Ok(MetricProposal {
-            replicas,
-            name,
-            status,
-        })
+        Ok(MetricProposal { replicas, name, status })
     }
 
     fn resource_metric(
@@ -236,10 +213,7 @@ impl<'a> Evaluator<'a> {
             let context = format!("failed to get {} resource metric value", source.name);
             Failed("FailedGetResourceMetric", cause, context)
         })?;
-        status.resource = Some(ResourceMetricStatus {
-            current,
-            name: source.name.clone(),
-        });
+        status.resource = Some(ResourceMetricStatus { current, name: source.name.clone() });
         Ok((replicas, name))
     }
 
@@ -312,10 +286,7 @@ impl<'a> Evaluator<'a> {
             let context = format!("failed to get {} external metric value", source.metric.name);
             Failed("FailedGetExternalMetric", cause, context)
         })?;
-        status.external = Some(ExternalMetricStatus {
-            current,
-            metric: source.metric.clone(),
-        });
+        status.external = Some(ExternalMetricStatus { current, metric: source.metric.clone() });
         Ok((replicas, format!("external metric {}", source.metric.name)))
     }
 
@@ -326,19 +297,12 @@ impl<'a> Evaluator<'a> {
         container: &str,
         target: &MetricTarget,
     ) -> Result<(i32, String, MetricValueStatus), MetricError> {
-        let samples = || {
-            self.client
-                .resource(resource, container, &self.target.selector)
-        };
+        let samples = || self.client.resource(resource, container, &self.target.selector);
         if let Some(goal) = thousandths(&target.average_value) {
             let found = samples().and_then(|samples| self.by_average(samples, goal, resource));
             let (replicas, usage) =
                 found.map_err(|cause| cause.context(format!("failed to get {resource} usage")))?;
-            return Ok((
-                replicas,
-                format!("{resource} resource"),
-                average_status(usage.average),
-            ));
+            return Ok((replicas, format!("{resource} resource"), average_status(usage.average)));
         }
         let Some(percent) = target.average_utilization else {
             let cause = "invalid resource metric source: neither an average utilization target nor an \
@@ -352,11 +316,7 @@ impl<'a> Evaluator<'a> {
         let found = samples().and_then(|samples| self.by_pods(samples, goal, resource));
         let (replicas, usage) = found
             .map_err(|cause| cause.context(format!("failed to get {resource} utilization")))?;
-        let scope = if container.is_empty() {
-            ""
-        } else {
-            "container "
-        };
+        let scope = if container.is_empty() { "" } else { "container " };
         let name = format!("{resource} {scope}resource utilization (percentage of request)");
         let current = MetricValueStatus {
             average_utilization: usage.utilization,
@@ -406,10 +366,8 @@ impl<'a> Evaluator<'a> {
         };
         let (ratio, current) = (value as f64 / goal as f64, self.target.replicas);
         let replicas = replicas::by_value(&self.pods, ratio, current, self.tolerance)?;
-        let current = MetricValueStatus {
-            value: Some(to_quantity(value)),
-            ..MetricValueStatus::default()
-        };
+        let current =
+            MetricValueStatus { value: Some(to_quantity(value)), ..MetricValueStatus::default() };
         Ok((replicas, current))
     }
 }

@@ -58,11 +58,7 @@ impl UsageTarget {
             Self::Average(goal) => {
                 let names: Vec<&str> = samples.keys().map(String::as_str).collect();
                 let average = saturate(total(&names) / names.len().max(1) as i128);
-                Ok(Usage {
-                    ratio: average as f64 / *goal as f64,
-                    utilization: None,
-                    average,
-                })
+                Ok(Usage { ratio: average as f64 / *goal as f64, utilization: None, average })
             }
             Self::Utilization(percent, requests) => {
                 let names = samples.keys().filter(|pod| requests.contains_key(*pod));
@@ -135,10 +131,7 @@ fn group<'a>(pods: &'a [Stored<Pod>], samples: &Samples, is_cpu: bool, now_ms: u
 
 /// Whether a pod's CPU sample reflects its workload rather than its startup.
 fn is_settled(pod: &Pod, sample: &Sample, now_ms: u64) -> bool {
-    let started = pod
-        .status
-        .as_ref()
-        .and_then(|status| status.start_time.as_ref());
+    let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
     let (Some(ready), Some(started)) = (condition(pod, "Ready"), started.map(to_ms)) else {
         return false;
     };
@@ -187,18 +180,12 @@ pub fn by_pods(
     if usage.ratio != 1.0 {
         for pod in &groups.missing {
             let value = if grows { 0 } else { goal.assumed_usage(pod) };
-            let sample = Sample {
-                value,
-                ..Sample::default()
-            };
+            let sample = Sample { value, ..Sample::default() };
             samples.insert((*pod).to_owned(), sample);
         }
     }
     if waits_for_unready {
-        let idle = groups
-            .unready
-            .iter()
-            .map(|pod| ((*pod).to_owned(), Sample::default()));
+        let idle = groups.unready.iter().map(|pod| ((*pod).to_owned(), Sample::default()));
         samples.extend(idle);
     }
     let ratio = goal.usage(&samples)?.ratio;
@@ -228,21 +215,16 @@ pub fn by_value(
         let cause = "no pods returned by selector while calculating replica count";
         return Err(format!("unable to calculate ready pods: {cause}"));
     }
-    let num_ready = pods
-        .iter()
-        .filter(|pod| pod.phase() == PodPhase::Running && is_ready(pod))
-        .count();
+    let num_ready =
+        pods.iter().filter(|pod| pod.phase() == PodPhase::Running && is_ready(pod)).count();
     Ok(ceil_count(ratio * num_ready as f64))
 }
 
 /// The replica count for an `AverageValue` target of an object or external metric, and the current value per replica.
 pub fn by_average_value(value: i64, goal: i64, running: i32, tolerance: Tolerance) -> (i32, i64) {
     let ratio = value as f64 / (goal as f64 * f64::from(running));
-    let replicas = if tolerance.covers(ratio) {
-        running
-    } else {
-        ceil_count(value as f64 / goal as f64)
-    };
+    let replicas =
+        if tolerance.covers(ratio) { running } else { ceil_count(value as f64 / goal as f64) };
     (replicas, (value as f64 / f64::from(running)).ceil() as i64)
 }
 
@@ -252,9 +234,8 @@ pub fn requests(
     resource: &str,
     container: &str,
 ) -> Result<BTreeMap<String, i64>, String> {
-    let requested = pods
-        .iter()
-        .map(|pod| Ok((pod.name().to_owned(), request(pod, resource, container)?)));
+    let requested =
+        pods.iter().map(|pod| Ok((pod.name().to_owned(), request(pod, resource, container)?)));
     requested.collect()
 }
 
@@ -273,18 +254,11 @@ fn request(pod: &Stored<Pod>, resource: &str, container: &str) -> Result<i64, St
         .filter(|it| container.is_empty() || it.name == container)
         .peekable();
     if selected.peek().is_none() {
-        return Err(format!(
-            "container {container} not found in Pod {}",
-            pod.name()
-        ));
+        return Err(format!("container {container} not found in Pod {}", pod.name()));
     }
     selected.try_fold(0_i64, |sum, it| {
         let missing = || {
-            format!(
-                "missing request for {resource} in container {} of Pod {}",
-                it.name,
-                pod.name()
-            )
+            format!("missing request for {resource} in container {} of Pod {}", it.name, pod.name())
         };
         Ok(sum.saturating_add(request_of(&it.resources).ok_or_else(missing)?))
     })

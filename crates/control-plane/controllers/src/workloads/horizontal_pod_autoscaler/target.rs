@@ -67,10 +67,7 @@ pub fn resolve(
     Ok(Target {
         replicas: number("spec"),
         running: number("status"),
-        selector: scale["status"]["selector"]
-            .as_str()
-            .unwrap_or_default()
-            .to_owned(),
+        selector: scale["status"]["selector"].as_str().unwrap_or_default().to_owned(),
         object,
         kind,
         scale,

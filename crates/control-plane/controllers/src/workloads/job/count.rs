@@ -14,11 +14,7 @@ const COUNTED_BYTES: usize = limits::PROPOSAL_BYTES / 4;
 
 /// Whether a pod still has the tracking finalizer.
 pub fn tracked(pod: &Pod) -> bool {
-    pod.metadata
-        .finalizers
-        .iter()
-        .flatten()
-        .any(|name| name == FINALIZER)
+    pod.metadata.finalizers.iter().flatten().any(|name| name == FINALIZER)
 }
 
 impl Reconciler<'_> {

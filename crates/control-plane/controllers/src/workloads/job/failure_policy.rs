@@ -19,10 +19,8 @@ pub enum Action {
 /// The action of the first matching rule.
 pub fn match_policy(policy: &PodFailurePolicy, pod: &Pod) -> Option<Action> {
     for (idx, rule) in policy.rules.iter().enumerate() {
-        let exit = rule
-            .on_exit_codes
-            .as_ref()
-            .and_then(|requirement| matching_exit(requirement, pod));
+        let exit =
+            rule.on_exit_codes.as_ref().and_then(|requirement| matching_exit(requirement, pod));
         let condition = rule.on_pod_conditions.iter().flatten().find(|pattern| {
             crate::framework::pods::condition(pod, &pattern.type_)
                 .is_some_and(|found| found.status == pattern.status.as_deref().unwrap_or("True"))
@@ -60,16 +58,9 @@ fn matching_exit(
     let mut containers = inits.chain(status.container_statuses.iter().flatten());
     containers.find_map(|container| {
         let code = container.state.as_ref()?.terminated.as_ref()?.exit_code;
-        let named = requirement
-            .container_name
-            .as_ref()
-            .is_none_or(|name| *name == container.name);
+        let named = requirement.container_name.as_ref().is_none_or(|name| *name == container.name);
         let listed = requirement.values.contains(&code);
-        let matches = if requirement.operator == "In" {
-            listed
-        } else {
-            !listed
-        };
+        let matches = if requirement.operator == "In" { listed } else { !listed };
         (named && code != 0 && matches).then(|| (container.name.clone(), code))
     })
 }

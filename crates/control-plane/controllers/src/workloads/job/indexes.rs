@@ -79,10 +79,8 @@ impl Indexes {
             Some(last) => last.checked_add(1),
             None => Some(index),
         };
-        std::iter::successors(absent_from(0), move |index| {
-            absent_from(index.checked_add(1)?)
-        })
-        .take_while(move |index| *index < limit)
+        std::iter::successors(absent_from(0), move |index| absent_from(index.checked_add(1)?))
+            .take_while(move |index| *index < limit)
     }
 }
 

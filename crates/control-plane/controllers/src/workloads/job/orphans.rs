@@ -59,10 +59,7 @@ fn if_orphan(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     }
     let pod = object.typed::<PartialPod>();
     let is_orphan = pod.is_ok_and(|pod| is_orphan(view, object, &pod).unwrap_or(false));
-    is_orphan
-        .then(|| WorkKey::for_object(object))
-        .into_iter()
-        .collect()
+    is_orphan.then(|| WorkKey::for_object(object)).into_iter().collect()
 }
 
 /// Maps a deleted Job to its pods.

@@ -30,19 +30,12 @@ impl Failures {
             let text = annotations.and_then(|annotations| annotations.get(name));
             text.and_then(|text| text.parse().ok()).unwrap_or(0)
         };
-        Self {
-            counted: number(FAILURES),
-            ignored: number(IGNORED),
-        }
+        Self { counted: number(FAILURES), ignored: number(IGNORED) }
     }
 
     /// Adds one failure.
     fn plus_one(mut self, ignored: bool) -> Self {
-        let count = if ignored {
-            &mut self.ignored
-        } else {
-            &mut self.counted
-        };
+        let count = if ignored { &mut self.ignored } else { &mut self.counted };
         *count = count.saturating_add(1);
         self
     }
@@ -65,10 +58,7 @@ impl Failures {
 impl Reconciler<'_> {
     /// `backoffLimitPerIndex`, if the Job is indexed and sets it.
     pub fn limit_per_index(&self) -> Option<u32> {
-        let limit = self
-            .spec
-            .backoff_limit_per_index
-            .filter(|_| self.indexed())?;
+        let limit = self.spec.backoff_limit_per_index.filter(|_| self.indexed())?;
         Some(u32::try_from(limit).unwrap_or(0))
     }
 

@@ -38,14 +38,10 @@ impl Reconciler<'_> {
 
     /// Adds the tracking finalizer to adopted active pods.
     pub fn track(&mut self) {
-        let adopted: Vec<Stored<Pod>> = self
-            .active()
-            .into_iter()
-            .filter(|it| !tracked(it))
-            .collect();
+        let adopted: Vec<Stored<Pod>> =
+            self.active().into_iter().filter(|it| !tracked(it)).collect();
         for pod in adopted {
-            self.plan
-                .edit(&pod.object, |value| add_finalizer(value, FINALIZER));
+            self.plan.edit(&pod.object, |value| add_finalizer(value, FINALIZER));
         }
     }
 
@@ -58,11 +54,7 @@ impl Reconciler<'_> {
 
     /// Removes a pod's tracking finalizer, and deletes the pod if it is active.
     pub fn release_or_delete(&mut self, pod: &Stored<Pod>) {
-        if is_active(pod) {
-            self.delete_uncounted(pod)
-        } else {
-            release(pod, &mut self.plan)
-        }
+        if is_active(pod) { self.delete_uncounted(pod) } else { release(pod, &mut self.plan) }
     }
 
     /// Creates or deletes pods to reach the desired number of active ones.
@@ -84,11 +76,7 @@ impl Reconciler<'_> {
             unwanted.iter().for_each(|pod| self.delete_uncounted(pod));
             return;
         }
-        let waiting = if self.replaces_only_failed() {
-            self.terminating()
-        } else {
-            0
-        };
+        let waiting = if self.replaces_only_failed() { self.terminating() } else { 0 };
         let limit = i32::try_from(burst(&self.job.object, BURST)).unwrap_or(i32::MAX);
         let missing = (desired - num_active - waiting).min(limit);
         if missing <= 0 {
@@ -122,26 +110,19 @@ impl Reconciler<'_> {
         let (needed, excess_pods): (Vec<_>, Vec<_>) =
             ranked.iter().rev().partition(|it| is_needed(it));
         let more = at_least.saturating_sub(excess_pods.len());
-        let chosen = excess_pods
-            .into_iter()
-            .chain(needed.into_iter().rev().take(more));
+        let chosen = excess_pods.into_iter().chain(needed.into_iter().rev().take(more));
         chosen.map(Stored::clone).collect()
     }
 
     fn create_indexed(&mut self, active: &[Stored<Pod>], missing: usize) {
         let mut taken: Indexes = active.iter().filter_map(|pod| index_of(pod)).collect();
-        taken.add_all(parse(
-            self.status.completed_indexes.as_deref().unwrap_or_default(),
-        ));
+        taken.add_all(parse(self.status.completed_indexes.as_deref().unwrap_or_default()));
         taken.add_all(self.failed_indexes());
         if self.replaces_only_failed() {
             let unfinished = self.pods.iter().filter(|pod| !is_finished(pod));
             taken.extend(unfinished.filter_map(|pod| index_of(pod)));
         }
-        for index in taken
-            .absent_below(self.spec.completions.unwrap_or(0))
-            .take(missing)
-        {
+        for index in taken.absent_below(self.spec.completions.unwrap_or(0)).take(missing) {
             let backoff = match self.limit_per_index() {
                 Some(_) => self.remaining_backoff_ms(Some(index)),
                 None => 0,
@@ -161,23 +142,14 @@ impl Reconciler<'_> {
             None => name_prefix(name),
         };
         let mut pod = from_template(&self.spec.template, self.job.namespace(), &prefix, owner);
-        pod.metadata
-            .finalizers
-            .get_or_insert_default()
-            .push(FINALIZER.into());
+        pod.metadata.finalizers.get_or_insert_default().push(FINALIZER.into());
         if let Some(index) = index {
             let text = index.to_string();
             if self.limit_per_index().is_some() {
                 self.failures(index).annotate(&mut pod);
             }
-            pod.metadata
-                .annotations
-                .get_or_insert_default()
-                .insert(INDEX.into(), text.clone());
-            pod.metadata
-                .labels
-                .get_or_insert_default()
-                .insert(INDEX.into(), text);
+            pod.metadata.annotations.get_or_insert_default().insert(INDEX.into(), text.clone());
+            pod.metadata.labels.get_or_insert_default().insert(INDEX.into(), text);
             if let Some(spec) = &mut pod.spec {
                 spec.hostname = Some(format!("{name}-{index}"));
                 let inits = spec.init_containers.iter_mut().flatten();
@@ -186,8 +158,7 @@ impl Reconciler<'_> {
                 }
             }
         }
-        self.plan
-            .create_for_owner(&pod, CreateReport::pod(&self.job));
+        self.plan.create_for_owner(&pod, CreateReport::pod(&self.job));
     }
 
     fn failures(&self, index: i32) -> Failures {
@@ -206,10 +177,8 @@ impl Reconciler<'_> {
             pods.map(|pod| finished_ms(pod)).collect::<Vec<_>>()
         };
         let last_success = ended(PodPhase::Succeeded).into_iter().max().unwrap_or(0);
-        let failures: Vec<u64> = ended(PodPhase::Failed)
-            .into_iter()
-            .filter(|at| *at > last_success)
-            .collect();
+        let failures: Vec<u64> =
+            ended(PodPhase::Failed).into_iter().filter(|at| *at > last_success).collect();
         let Some(last) = failures.iter().max() else {
             return 0;
         };
@@ -234,9 +203,6 @@ fn add_index(env: &mut Vec<EnvVar>) {
     env.push(EnvVar {
         name: NAME.into(),
         value: None,
-        value_from: Some(EnvVarSource {
-            field_ref: Some(field),
-            ..EnvVarSource::default()
-        }),
+        value_from: Some(EnvVarSource { field_ref: Some(field), ..EnvVarSource::default() }),
     });
 }

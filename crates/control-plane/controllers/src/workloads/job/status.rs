@@ -23,24 +23,17 @@ fn find<'a>(status: &'a JobStatus, type_: &str) -> Option<&'a JobCondition> {
 
 /// Whether the Job is `Complete` or `Failed`.
 pub fn is_finished(status: &JobStatus) -> bool {
-    find(status, "Complete")
-        .or(find(status, "Failed"))
-        .is_some()
+    find(status, "Complete").or(find(status, "Failed")).is_some()
 }
 
 /// Whether the Job's outcome is decided, although pods may still be running.
 pub fn is_ending(status: &JobStatus) -> bool {
-    find(status, "FailureTarget")
-        .or(find(status, "SuccessCriteriaMet"))
-        .is_some()
+    find(status, "FailureTarget").or(find(status, "SuccessCriteriaMet")).is_some()
 }
 
 impl Reconciler<'_> {
     fn set_condition(&mut self, type_: &str, status: bool, reason: &str, message: &str) {
-        let (now, conditions) = (
-            self.view.now(),
-            self.status.conditions.get_or_insert_default(),
-        );
+        let (now, conditions) = (self.view.now(), self.status.conditions.get_or_insert_default());
         let status = if status { "True" } else { "False" };
         let condition = JobCondition {
             type_: type_.into(),
@@ -72,31 +65,20 @@ impl Reconciler<'_> {
             return Some(ending);
         }
         let failure = |reason: &str, message: &str| {
-            Some(Ending {
-                success: false,
-                reason: reason.into(),
-                message: message.into(),
-            })
+            Some(Ending { success: false, reason: reason.into(), message: message.into() })
         };
         if let Some(message) = policy_failure {
             return failure("PodFailurePolicy", &message);
         }
         if self.past_backoff_limit() {
-            return failure(
-                "BackoffLimitExceeded",
-                "Job has reached the specified backoff limit",
-            );
+            return failure("BackoffLimitExceeded", "Job has reached the specified backoff limit");
         }
         if self.past_deadline() {
             let message = "Job was active longer than specified deadline";
             return failure("DeadlineExceeded", message);
         }
         let failed = i32::try_from(self.failed_indexes().count()).unwrap_or(i32::MAX);
-        if self
-            .spec
-            .max_failed_indexes
-            .is_some_and(|limit| failed > limit)
-        {
+        if self.spec.max_failed_indexes.is_some_and(|limit| failed > limit) {
             return failure(
                 "MaxFailedIndexesExceeded",
                 "Job has exceeded the specified maximal number of failed indexes",
@@ -110,11 +92,7 @@ impl Reconciler<'_> {
         let completed = parse(self.status.completed_indexes.as_deref().unwrap_or_default());
         let policy = self.spec.success_policy.as_ref().filter(|_| self.indexed());
         if let Some(message) = policy.and_then(|policy| success_policy::met(policy, &completed)) {
-            return Some(Ending {
-                success: true,
-                reason: "SuccessPolicy".into(),
-                message,
-            });
+            return Some(Ending { success: true, reason: "SuccessPolicy".into(), message });
         }
         let complete = match self.spec.completions {
             None => succeeded > 0 && self.active().is_empty(),
@@ -146,18 +124,13 @@ impl Reconciler<'_> {
         };
         let running = self.pods.iter().filter(|pod| !is_ended(pod));
         let total: i32 = running.map(|pod| restarts(pod)).sum();
-        if limit == 0 {
-            total > 0
-        } else {
-            total >= limit
-        }
+        if limit == 0 { total > 0 } else { total >= limit }
     }
 
     fn past_deadline(&mut self) -> bool {
-        let (Some(limit), Some(start)) = (
-            self.spec.active_deadline_seconds,
-            self.status.start_time.as_ref(),
-        ) else {
+        let (Some(limit), Some(start)) =
+            (self.spec.active_deadline_seconds, self.status.start_time.as_ref())
+        else {
             return false;
         };
         if self.suspended() {
@@ -187,8 +160,7 @@ impl Reconciler<'_> {
             self.status.completion_time = Some(self.view.now());
             self.plan.event(&self.job, "Completed", "Job completed");
         } else {
-            self.plan
-                .warn(&self.job, &ending.reason, ending.message.clone());
+            self.plan.warn(&self.job, &ending.reason, ending.message.clone());
         }
     }
 

@@ -12,9 +12,7 @@ pub fn met(policy: &SuccessPolicy, completed: &Indexes) -> Option<String> {
             Some(named) => (named.count_common(completed), named.count()),
             None => (completed.count(), usize::MAX),
         };
-        let desired = rule
-            .succeeded_count
-            .map(|count| usize::try_from(count).unwrap_or(0));
+        let desired = rule.succeeded_count.map(|count| usize::try_from(count).unwrap_or(0));
         done >= desired.unwrap_or(all)
     })?;
     Some(format!("Matched rules at index {rule}"))
@@ -37,10 +35,7 @@ mod tests {
         let message = |done: &[i32]| met(&policy, &done.iter().copied().collect());
         assert_eq!(message(&[0, 2]), None);
         for (done, rule) in [(&[0, 2, 3][..], 0), (&[5], 1), (&[1, 0, 2], 2)] {
-            assert_eq!(
-                message(done),
-                Some(format!("Matched rules at index {rule}"))
-            );
+            assert_eq!(message(done), Some(format!("Matched rules at index {rule}")));
         }
     }
 }

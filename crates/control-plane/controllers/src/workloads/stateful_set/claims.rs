@@ -43,24 +43,14 @@ impl Reconciler<'_> {
 
     fn owners(&self, ordinal: i32) -> Owners {
         let pod = self.deletes("scaled") && !self.in_range(ordinal);
-        Owners {
-            set: self.deletes("deleted") && !pod,
-            pod,
-        }
+        Owners { set: self.deletes("deleted") && !pod, pod }
     }
 
     /// The template name and the claim name of each claim of an ordinal.
     fn claim_names(&self, ordinal: i32) -> Vec<(String, String)> {
         let templates = self.spec.volume_claim_templates.iter().flatten();
         let names = templates.filter_map(|template| template.metadata.name.clone());
-        names
-            .map(|name| {
-                (
-                    name.clone(),
-                    format!("{name}-{}-{ordinal}", self.set.name()),
-                )
-            })
-            .collect()
+        names.map(|name| (name.clone(), format!("{name}-{}-{ordinal}", self.set.name()))).collect()
     }
 
     /// Adds a volume for each claim, replacing the template's volumes of the same names.
@@ -93,14 +83,11 @@ impl Reconciler<'_> {
             .filter_map(|it| Some((&it.name, &it.persistent_volume_claim.as_ref()?.claim_name)))
             .collect();
         let names = self.claim_names(ordinal);
-        names
-            .iter()
-            .all(|(template, claim)| mounted.contains(&(template, claim)))
+        names.iter().all(|(template, claim)| mounted.contains(&(template, claim)))
     }
 
     fn claim(&self, name: &str) -> Result<Option<Stored<PersistentVolumeClaim>>, Error> {
-        self.view
-            .get::<PersistentVolumeClaim>(self.set.namespace(), name)
+        self.view.get::<PersistentVolumeClaim>(self.set.namespace(), name)
     }
 
     /// Whether a claim is still owned by a previous pod of this ordinal, and so is about to be garbage collected.
@@ -143,12 +130,8 @@ impl Reconciler<'_> {
             let claim = self.new_claim(template, &name, ordinal);
             let description = format!("Claim {{}} Pod {pod} in StatefulSet {}", self.set.name());
             let success = format!("create {description} success");
-            let failure = format!(
-                "create {} failed error: ",
-                description.replacen("{}", &name, 1)
-            );
-            self.plan
-                .create_for_owner(&claim, CreateReport::new(&self.set, &success, &failure));
+            let failure = format!("create {} failed error: ", description.replacen("{}", &name, 1));
+            self.plan.create_for_owner(&claim, CreateReport::new(&self.set, &success, &failure));
         }
         Ok(true)
     }
@@ -183,10 +166,8 @@ impl Reconciler<'_> {
             let Some(claim) = self.claim(&name)? else {
                 continue;
             };
-            let (of_set, of_pod) = (
-                belongs_to::<StatefulSet>(&claim, &set_uid),
-                belongs_to::<Pod>(&claim, &pod_uid),
-            );
+            let (of_set, of_pod) =
+                (belongs_to::<StatefulSet>(&claim, &set_uid), belongs_to::<Pod>(&claim, &pod_uid));
             let foreign = controller_of(claim.metadata())
                 .is_some_and(|owner| owner.uid != set_uid && owner.uid != pod_uid);
             if foreign || (of_set == desired.set && of_pod == desired.pod) {

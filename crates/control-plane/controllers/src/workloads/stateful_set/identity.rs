@@ -28,9 +28,7 @@ pub fn ordinal(pod: &Pod) -> Option<i32> {
 /// The name of the revision that a pod was created from.
 pub fn revision_of(pod: &Pod) -> &str {
     let labels = pod.metadata.labels.as_ref();
-    labels
-        .and_then(|labels| labels.get(REVISION_LABEL))
-        .map_or("", String::as_str)
+    labels.and_then(|labels| labels.get(REVISION_LABEL)).map_or("", String::as_str)
 }
 
 /// Whether a pod has the labels with its name and ordinal.

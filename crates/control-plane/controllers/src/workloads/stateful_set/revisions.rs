@@ -67,23 +67,15 @@ pub fn choose(
             }
         },
     };
-    let update = Revision {
-        name,
-        template: spec.template.clone(),
-    };
+    let update = Revision { name, template: spec.template.clone() };
     let current = status.current_revision.as_deref().unwrap_or_default();
     let current = match revisions.iter().find(|it| it.name() == current) {
-        Some(found) if found.name() != update.name => Revision {
-            name: found.name().to_owned(),
-            template: history::template_of(found)?,
-        },
+        Some(found) if found.name() != update.name => {
+            Revision { name: found.name().to_owned(), template: history::template_of(found)? }
+        }
         _ => update.clone(),
     };
-    Ok(Revisions {
-        current,
-        update,
-        collisions,
-    })
+    Ok(Revisions { current, update, collisions })
 }
 
 impl Reconciler<'_> {

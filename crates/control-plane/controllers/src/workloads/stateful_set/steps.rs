@@ -189,11 +189,7 @@ impl Reconciler<'_> {
             unavailable += i32::from(is_unavailable);
             let is_due = |pod: &&Stored<Pod>| revision_of(pod) != update && !is_deleting(pod);
             let due = replica.filter(is_due).filter(|_| idx >= partition);
-            let side = if is_unavailable {
-                &mut broken
-            } else {
-                &mut serving
-            };
+            let side = if is_unavailable { &mut broken } else { &mut serving };
             side.extend(due);
         }
         let budget = usize::try_from(max_unavailable - unavailable).unwrap_or(0);
@@ -214,8 +210,7 @@ impl Reconciler<'_> {
         let name = pod.metadata.name.clone().unwrap_or_default();
         let success = format!("{} successful", description("{}"));
         let failure = format!("{} failed error: ", description(&name));
-        self.plan
-            .create_for_owner(&pod, CreateReport::new(&self.set, &success, &failure));
+        self.plan.create_for_owner(&pod, CreateReport::new(&self.set, &success, &failure));
         self.burst_left -= 1;
     }
 

@@ -19,10 +19,7 @@ fn claims_scenario(world: &mut World) {
     spec["volumes"] = json!([volume]);
     world.create_and_settle("pods", named("web", spec));
     let made = world.get("persistentvolumeclaims", "default", "web-scratch");
-    assert_eq!(
-        made.unwrap()["metadata"]["ownerReferences"][0]["kind"],
-        "Pod"
-    );
+    assert_eq!(made.unwrap()["metadata"]["ownerReferences"][0]["kind"], "Pod");
     world.delete_and_settle(CLASSES, "", "gold");
     assert!(world.get(CLASSES, "", "gold").is_some());
     world.delete_and_settle("pods", "default", "web");
@@ -34,10 +31,7 @@ fn devices_scenario(world: &mut World) {
     const CLAIMS: &str = "resourceclaims.resource.k8s.io";
     let request = json!({"name": "gpu", "exactly": {"deviceClassName": "gpu"}});
     let claim = json!({"spec": {"devices": {"requests": [request]}}});
-    world.create(
-        "resourceclaimtemplates.resource.k8s.io",
-        named("gpu", claim),
-    );
+    world.create("resourceclaimtemplates.resource.k8s.io", named("gpu", claim));
     let mut spec = template("sum", "v1")["spec"].clone();
     spec["resourceClaims"] = json!([{"name": "gpu", "resourceClaimTemplateName": "gpu"}]);
     spec["restartPolicy"] = json!("Never");

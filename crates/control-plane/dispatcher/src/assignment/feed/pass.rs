@@ -35,9 +35,7 @@ impl SharedPass {
             };
             last.extend(progress.encode_to_vec());
         }
-        let parts = updates
-            .into_iter()
-            .map(|update| carrying(UPDATE_RESOURCE, update.into()));
+        let parts = updates.into_iter().map(|update| carrying(UPDATE_RESOURCE, update.into()));
         Self::new(state, from, parts.collect())
     }
 
@@ -53,12 +51,7 @@ impl SharedPass {
 
     fn new(state: &State, from: Revision, parts: Vec<AssignmentChange>) -> Self {
         let last = state.entries.last_key_value();
-        Self {
-            from,
-            to: state.revision,
-            last_change: last.map_or(0, |(place, _)| place.0),
-            parts,
-        }
+        Self { from, to: state.revision, last_change: last.map_or(0, |(place, _)| place.0), parts }
     }
 }
 

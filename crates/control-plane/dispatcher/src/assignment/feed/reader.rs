@@ -80,10 +80,7 @@ impl Reader {
 
     /// Makes the next pass send everything.
     pub(crate) fn rewind(&mut self) {
-        let offer = Offer {
-            position: None,
-            accepts_compression: self.accepts_compression,
-        };
+        let offer = Offer { position: None, accepts_compression: self.accepts_compression };
         *self = Self::new(Arc::clone(&self.table), self.epoch, Some(offer));
     }
 
@@ -118,10 +115,7 @@ impl Reader {
             let has_news = round.last_change > self.known;
             self.advance_to(round.to.max(self.known));
             if !has_news {
-                return Ok(Part {
-                    changes: Vec::new(),
-                    is_last: true,
-                });
+                return Ok(Part { changes: Vec::new(), is_last: true });
             }
             self.shared = Some((round, 0));
         }
@@ -199,10 +193,7 @@ impl Reader {
         self.must_report = !is_last;
         let progress = FeedUpdate {
             reset: std::mem::take(&mut self.must_reset),
-            position: is_last.then_some(FeedPosition {
-                epoch: self.epoch,
-                revision: self.known,
-            }),
+            position: is_last.then_some(FeedPosition { epoch: self.epoch, revision: self.known }),
             ..FeedUpdate::default()
         };
         update.extend(progress.encode_to_vec());
@@ -213,10 +204,9 @@ impl Reader {
 /// A removal has no uid, because the node may have an earlier object of that name than the one that was deleted last.
 fn whole(entry: &Entry, revision: Revision) -> AssignmentChange {
     match entry.content.json() {
-        Some((uid, json)) => AssignmentChange {
-            object_json: json.clone(),
-            ..removal(&entry.key, uid, revision)
-        },
+        Some((uid, json)) => {
+            AssignmentChange { object_json: json.clone(), ..removal(&entry.key, uid, revision) }
+        }
         None => removal(&entry.key, "", revision),
     }
 }

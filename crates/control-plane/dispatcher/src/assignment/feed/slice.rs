@@ -106,14 +106,10 @@ impl Slice {
             endpoints.push(same.unwrap_or(endpoint));
         }
         let mut removed: Vec<_> = old.into_values().map(|it| it.removed(revision)).collect();
-        let has_changed = endpoints
-            .iter()
-            .chain(&removed)
-            .any(|endpoint| endpoint.revision == revision);
+        let has_changed =
+            endpoints.iter().chain(&removed).any(|endpoint| endpoint.revision == revision);
         removed.sort_by_key(|endpoint| endpoint.revision);
-        let n_forgotten = removed
-            .len()
-            .saturating_sub(endpoints.len().max(MIN_REMOVED));
+        let n_forgotten = removed.len().saturating_sub(endpoints.len().max(MIN_REMOVED));
         for forgotten in removed.drain(..n_forgotten) {
             self.floor = self.floor.max(forgotten.revision);
         }
@@ -128,11 +124,7 @@ impl Slice {
     pub(super) fn encode_since(&self, known: Revision, update: &mut Vec<u8>) {
         let is_whole = known < self.floor;
         let is_needed = |endpoint: &&SliceEndpoint| {
-            if is_whole {
-                !endpoint.is_removed
-            } else {
-                endpoint.revision > known
-            }
+            if is_whole { !endpoint.is_removed } else { endpoint.revision > known }
         };
         let endpoints = self.endpoints.iter().filter(is_needed);
         let pieces = [&self.name]
@@ -160,24 +152,12 @@ impl SliceEndpoint {
             removed: endpoint.is_none(),
             ..endpoint.map(details).unwrap_or_default()
         };
-        let slice = FeedSlice {
-            endpoints: vec![message],
-            ..FeedSlice::default()
-        };
-        Self {
-            id,
-            revision,
-            is_removed: endpoint.is_none(),
-            encoded: slice.encode_to_vec(),
-        }
+        let slice = FeedSlice { endpoints: vec![message], ..FeedSlice::default() };
+        Self { id, revision, is_removed: endpoint.is_none(), encoded: slice.encode_to_vec() }
     }
 
     fn removed(self, revision: Revision) -> Self {
-        if self.is_removed {
-            self
-        } else {
-            Self::new(self.id, revision, None)
-        }
+        if self.is_removed { self } else { Self::new(self.id, revision, None) }
     }
 }
 

@@ -144,9 +144,7 @@ impl Table {
         for resource in RESOURCES {
             let mut cursor = after;
             while cursor < through {
-                let batch = self
-                    .store
-                    .events_since(resource, cursor, limits::WATCH_BATCH)?;
+                let batch = self.store.events_since(resource, cursor, limits::WATCH_BATCH)?;
                 cursor = batch.last().map_or(through, |last| last.revision);
                 events.extend(batch.into_iter().filter(|it| it.revision <= through));
             }
@@ -175,8 +173,7 @@ impl Table {
 
 impl State {
     pub(super) fn entries_after(&self, place: Place) -> impl Iterator<Item = (&Place, &Entry)> {
-        self.entries
-            .range((Bound::Excluded(place), Bound::Unbounded))
+        self.entries.range((Bound::Excluded(place), Bound::Unbounded))
     }
 
     /// Stores an object. It keeps its place if nothing that nodes receive has changed.
@@ -184,10 +181,7 @@ impl State {
         let new = if form == Form::Compact && object.key.resource == ENDPOINT_SLICES {
             Content::Slice(Slice::new(object))
         } else {
-            Content::Json {
-                uid: Arc::clone(&object.header.uid),
-                json: form.json(object),
-            }
+            Content::Json { uid: Arc::clone(&object.header.uid), json: form.json(object) }
         };
         let place = self.places.get(&object.key).copied();
         let content = match place.and_then(|place| self.entries.get_mut(&place)) {

@@ -79,10 +79,7 @@ impl Node {
 }
 
 fn offer(position: Option<FeedPosition>, accepts_compression: bool) -> Offer {
-    Offer {
-        position,
-        accepts_compression,
-    }
+    Offer { position, accepts_compression }
 }
 
 /// A node that reads a table directly.
@@ -99,16 +96,9 @@ impl Receiver {
     }
 
     fn with_compression(table: &Arc<Table>, mut node: Node, accepts: bool) -> Self {
-        let offer = offer(
-            node.mirror.position(),
-            accepts && table.form == Form::Compact,
-        );
+        let offer = offer(node.mirror.position(), accepts && table.form == Form::Compact);
         node.parts = Some(Vec::new());
-        Self {
-            reader: Reader::new(Arc::clone(table), 1, Some(offer)),
-            node,
-            is_in_complete: true,
-        }
+        Self { reader: Reader::new(Arc::clone(table), 1, Some(offer)), node, is_in_complete: true }
     }
 
     /// Reads one part. Returns whether it was the last one.
@@ -315,14 +305,9 @@ fn position_of_another_history_or_out_of_reach_is_not_resumed() {
     let table = Arc::new(Table::new(cluster.store.clone(), Form::Compact));
     let resumes = |epoch, revision| {
         let offer = offer(Some(FeedPosition { epoch, revision }), true);
-        let part = Reader::new(Arc::clone(&table), 1, Some(offer))
-            .read()
-            .unwrap();
+        let part = Reader::new(Arc::clone(&table), 1, Some(offer)).read().unwrap();
         let mut tracker = Tracker::default();
-        let message = Assignment {
-            changes: part.changes,
-            ..Assignment::default()
-        };
+        let message = Assignment { changes: part.changes, ..Assignment::default() };
         tracker.observe(&message).unwrap();
         tracker.n_resets() == 0
     };
@@ -441,9 +426,7 @@ async fn changes_during_a_rest_are_merged_but_precede_a_new_pod() {
     let cluster = TestCluster::new();
     let dispatcher = cluster.replica(1);
     let (mut agent, _) = Agent::start(&dispatcher, "n1").await;
-    let mut rounds: Vec<_> = (0..2000)
-        .map(|_| dispatcher.replica.feed.rounds())
-        .collect();
+    let mut rounds: Vec<_> = (0..2000).map(|_| dispatcher.replica.feed.rounds()).collect();
     let put = |version: u32| {
         let service = json!({"spec": {"externalName": version.to_string()}});
         cluster.put(SERVICES, "default", "web", service);
@@ -475,22 +458,15 @@ async fn pod_takes_no_endpoints_ahead_of_their_round() {
     let cluster = TestCluster::new();
     let dispatcher = cluster.replica(1);
     let (mut agent, _) = Agent::start(&dispatcher, "n1").await;
-    let _rounds: Vec<_> = (0..2000)
-        .map(|_| dispatcher.replica.feed.rounds())
-        .collect();
+    let _rounds: Vec<_> = (0..2000).map(|_| dispatcher.replica.feed.rounds()).collect();
     cluster.put(SERVICES, "default", "web", json!({"spec": {}}));
     agent.expect(&["services/web"]).await;
 
     cluster.put(ENDPOINT_SLICES, "default", "web-1", rollout(1));
     let pod = json!({"spec": {"nodeName": "n1", "containers": [{"name": "c"}]}});
     cluster.put("pods", "default", "client", pod);
-    assert_eq!(
-        names(&agent.assignment().await),
-        ["namespaces/default", "pods/client"]
-    );
-    agent
-        .expect(&["endpointslices.discovery.k8s.io/web-1"])
-        .await;
+    assert_eq!(names(&agent.assignment().await), ["namespaces/default", "pods/client"]);
+    agent.expect(&["endpointslices.discovery.k8s.io/web-1"]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -498,9 +474,7 @@ async fn policy_that_was_created_just_before_a_pod_waits_for_no_round() {
     let cluster = TestCluster::new();
     let dispatcher = cluster.replica(1);
     let (mut agent, _) = Agent::start(&dispatcher, "n1").await;
-    let mut rounds: Vec<_> = (0..2000)
-        .map(|_| dispatcher.replica.feed.rounds())
-        .collect();
+    let mut rounds: Vec<_> = (0..2000).map(|_| dispatcher.replica.feed.rounds()).collect();
     let policy = json!({"spec": {"podSelector": {}}});
     cluster.put(NETWORK_POLICIES, "default", "first", policy.clone());
     rounds[0].changed().await.unwrap();

@@ -28,10 +28,7 @@ async fn nodes_get_routes_and_certificates_instead_of_objects() {
     cluster.put(INGRESSES, "default", "other", ingress("haproxy"));
     let dispatcher = cluster.replica(1);
     let (mut agent, complete) = Agent::start(&dispatcher, "n1").await;
-    assert_eq!(
-        names(&complete),
-        ["nodes.own/n1", "nodes/n1", "routes.ingress/Ingress/web"]
-    );
+    assert_eq!(names(&complete), ["nodes.own/n1", "nodes/n1", "routes.ingress/Ingress/web"]);
 
     // An unreferenced Secret is not sent.
     let data = json!({"data": {"tls.crt": "Y2VydA==", "tls.key": "a2V5"}});
@@ -44,9 +41,7 @@ async fn nodes_get_routes_and_certificates_instead_of_objects() {
     assert_eq!(json["keyPem"], "key");
 
     cluster.delete(INGRESSES, "default", "web");
-    agent
-        .expect(&["-certificates.ingress/tls", "-routes.ingress/Ingress/web"])
-        .await;
+    agent.expect(&["-certificates.ingress/tls", "-routes.ingress/Ingress/web"]).await;
 }
 
 #[tokio::test]

@@ -109,10 +109,7 @@ impl Builder<'_> {
         }
         if let Some(cause) = excess {
             // Without rules, the policy still isolates its pods.
-            for rules in [&mut policy.ingress, &mut policy.egress]
-                .into_iter()
-                .flatten()
-            {
+            for rules in [&mut policy.ingress, &mut policy.egress].into_iter().flatten() {
                 rules.clear();
             }
             let mut value = serde_json::to_value(&policy).ok()?;
@@ -132,21 +129,13 @@ impl Builder<'_> {
         let has = |policy_type: &str| types.iter().any(|it| it == policy_type);
         let ingress = (types.is_empty() || has("Ingress")).then(|| {
             let rules = spec.ingress.into_iter().flatten();
-            rules
-                .map(|rule| self.rule(rule.from, rule.ports, false))
-                .collect()
+            rules.map(|rule| self.rule(rule.from, rule.ports, false)).collect()
         });
         let egress = has("Egress").then(|| {
             let rules = spec.egress.into_iter().flatten();
-            rules
-                .map(|rule| self.rule(rule.to, rule.ports, true))
-                .collect()
+            rules.map(|rule| self.rule(rule.to, rule.ports, true)).collect()
         });
-        Policy {
-            pods: spec.pod_selector.unwrap_or_default(),
-            ingress,
-            egress,
-        }
+        Policy { pods: spec.pod_selector.unwrap_or_default(), ingress, egress }
     }
 
     fn rule(
@@ -165,10 +154,7 @@ impl Builder<'_> {
             let pods: Vec<Ipv4Addr> = endpoints.into_iter().map(|(ip, _)| ip).collect();
             let blocks = peers.iter().filter_map(|peer| peer.ip_block.clone());
             let blocks = blocks.map(|block| (block.cidr, block.except.unwrap_or_default()));
-            Peers {
-                pods,
-                blocks: blocks.collect(),
-            }
+            Peers { pods, blocks: blocks.collect() }
         });
         Rule { peers, ports }
     }

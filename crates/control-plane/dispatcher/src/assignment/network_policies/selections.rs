@@ -88,11 +88,7 @@ impl Selection {
                 .filter(|pod| query.pods.matches(&pod.header.labels))
                 .collect(),
         };
-        let mut selection = Self {
-            query,
-            endpoints: BTreeMap::new(),
-            users: BTreeSet::new(),
-        };
+        let mut selection = Self { query, endpoints: BTreeMap::new(), users: BTreeSet::new() };
         for pod in pods {
             selection.count(&pod, true);
         }
@@ -201,8 +197,7 @@ impl Selections {
         // Selectors have no order, and their usual text is ambiguous if a value is invalid.
         let id: SelectionId = format!("{query:?}").into();
         let selection = self.selections.entry(Arc::clone(&id)).or_insert_with(|| {
-            self.index
-                .insert(&query.scope.index_name(), &id, query.pods.clone());
+            self.index.insert(&query.scope.index_name(), &id, query.pods.clone());
             Selection::new(query, snapshot)
         });
         selection.users.insert(policy.clone());

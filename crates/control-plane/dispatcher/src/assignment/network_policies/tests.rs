@@ -39,23 +39,11 @@ async fn node_gets_the_policies_of_its_pods_with_peer_addresses() {
     let sent: Policy = serde_json::from_slice(&first.changes[0].object_json).unwrap();
     let web = Ipv4Addr::new(10, 244, 2, 2);
     let rule = |to| Rule {
-        peers: Some(Peers {
-            pods: vec![web],
-            blocks: Vec::new(),
-        }),
-        ports: Some(vec![Port {
-            protocol: "TCP".into(),
-            to,
-        }]),
+        peers: Some(Peers { pods: vec![web], blocks: Vec::new() }),
+        ports: Some(vec![Port { protocol: "TCP".into(), to }]),
     };
-    assert_eq!(
-        sent.ingress,
-        Some(vec![rule(PortNumbers::Named("http".into()))])
-    );
-    assert_eq!(
-        sent.egress,
-        Some(vec![rule(PortNumbers::At(vec![(web, 8080)]))])
-    );
+    assert_eq!(sent.ingress, Some(vec![rule(PortNumbers::Named("http".into()))]));
+    assert_eq!(sent.egress, Some(vec![rule(PortNumbers::At(vec![(web, 8080)]))]));
 
     // Policies and pods that don't affect this node are not sent, but a new peer is.
     cluster.put(RESOURCE, "default", "of-web", policy("web"));

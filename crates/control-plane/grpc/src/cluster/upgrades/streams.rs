@@ -39,13 +39,7 @@ impl Streams {
     ) -> BoxStream<'static, ProcessRequest> {
         let (calls, waiting) = mpsc::channel(1);
         let (requests, outgoing) = mpsc::channel(1);
-        self.0.lock().insert(
-            key.clone(),
-            Entry {
-                calls,
-                opened: Instant::now(),
-            },
-        );
+        self.0.lock().insert(key.clone(), Entry { calls, opened: Instant::now() });
         let streams = Arc::clone(self);
         spawn(TaskKind::Session, async move {
             tokio::select! {
@@ -53,16 +47,11 @@ impl Streams {
                 () = end => {}
             }
             let mut entries = streams.0.lock();
-            if entries
-                .get(&key)
-                .is_some_and(|entry| entry.calls.is_closed())
-            {
+            if entries.get(&key).is_some_and(|entry| entry.calls.is_closed()) {
                 entries.remove(&key);
             }
         });
-        ReceiverStream::new(outgoing)
-            .map(|request| *request)
-            .boxed()
+        ReceiverStream::new(outgoing).map(|request| *request).boxed()
     }
 
     pub fn list(&self) -> Vec<Process> {
@@ -116,33 +105,18 @@ mod tests {
 
     #[tokio::test]
     async fn newer_stream_replaces_the_older_and_is_forgotten_at_its_end() {
-        let (streams, key) = (
-            Arc::new(Streams::default()),
-            (ProcessRole::Node, "a".to_owned()),
-        );
+        let (streams, key) = (Arc::new(Streams::default()), (ProcessRole::Node, "a".to_owned()));
         let mut older = streams.open(key.clone(), futures::stream::pending().boxed(), pending());
         let (respond, responses) = mpsc::channel(1);
-        let mut newer = streams.open(
-            key.clone(),
-            ReceiverStream::new(responses).boxed(),
-            pending(),
-        );
+        let mut newer =
+            streams.open(key.clone(), ReceiverStream::new(responses).boxed(), pending());
         assert_eq!(older.next().await, None);
 
         let process = async {
             let note = newer.next().await.unwrap().user;
-            respond
-                .send(Ok(ProcessResponse {
-                    note,
-                    ..ProcessResponse::default()
-                }))
-                .await
-                .unwrap();
+            respond.send(Ok(ProcessResponse { note, ..ProcessResponse::default() })).await.unwrap();
         };
-        let request = ProcessRequest {
-            user: "anna".into(),
-            action: None,
-        };
+        let request = ProcessRequest { user: "anna".into(), action: None };
         let (response, ()) = tokio::join!(streams.call(key.clone(), request.clone()), process);
         assert_eq!(response.unwrap().note, "anna");
 

@@ -58,31 +58,27 @@ impl Message {
 
     /// `NamedX { name, value }`.
     fn named(self, field: u32, name: &str, value: &Message) -> Self {
-        let named = Message::default()
-            .bytes(1, name.as_bytes())
-            .message(2, value);
+        let named = Message::default().bytes(1, name.as_bytes()).message(2, value);
         self.message(field, &named)
     }
 
     /// Appends the `x-` extensions. gnostic expects YAML values, and JSON is valid YAML.
     fn extensions(self, field: u32, object: &Value) -> Self {
-        fields(object)
-            .filter(|(name, _)| name.starts_with("x-"))
-            .fold(self, |message, (name, value)| {
+        fields(object).filter(|(name, _)| name.starts_with("x-")).fold(
+            self,
+            |message, (name, value)| {
                 let any = Message::default().bytes(2, value.to_string().as_bytes());
                 message.named(field, name, &any)
-            })
+            },
+        )
     }
 }
 
 pub(super) fn encode(document: &Value) -> Vec<u8> {
     let info = &document["info"];
-    let info = Message::default()
-        .string(1, &info["title"])
-        .string(2, &info["version"]);
-    let paths = fields(&document["paths"]).fold(Message::default(), |message, (name, source)| {
-        message.named(2, name, &path(source))
-    });
+    let info = Message::default().string(1, &info["title"]).string(2, &info["version"]);
+    let paths = fields(&document["paths"])
+        .fold(Message::default(), |message, (name, source)| message.named(2, name, &path(source)));
     Message::default()
         .string(1, &document["swagger"])
         .message(2, &info)
@@ -93,12 +89,11 @@ pub(super) fn encode(document: &Value) -> Vec<u8> {
 
 fn path(source: &Value) -> Message {
     let operations = OPERATIONS.iter().zip(OPERATION_FIELDS);
-    let path = operations.fold(Message::default(), |message, (name, field)| {
-        match source.get(*name) {
+    let path =
+        operations.fold(Message::default(), |message, (name, field)| match source.get(*name) {
             Some(source) => message.message(field, &operation(source)),
             None => message,
-        }
-    });
+        });
     parameters(path, 9, source)
 }
 
@@ -109,20 +104,14 @@ fn operation(source: &Value) -> Message {
         .string(5, &source["operationId"])
         .strings(6, &source["produces"])
         .strings(7, &source["consumes"]);
-    parameters(operation, 8, source)
-        .strings(10, &source["schemes"])
-        .extensions(13, source)
+    parameters(operation, 8, source).strings(10, &source["schemes"]).extensions(13, source)
 }
 
 fn parameters(message: Message, field: u32, parent: &Value) -> Message {
-    parent["parameters"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .fold(message, |message, source| {
-            let item = Message::default().message(1, &parameter(source));
-            message.message(field, &item)
-        })
+    parent["parameters"].as_array().into_iter().flatten().fold(message, |message, source| {
+        let item = Message::default().message(1, &parameter(source));
+        message.message(field, &item)
+    })
 }
 
 fn parameter(source: &Value) -> Message {
@@ -142,17 +131,15 @@ fn parameter(source: &Value) -> Message {
         .string(4, &source["name"]);
     // Query and path parameters are different messages, whose field numbers differ after the name.
     let (variant_field, type_field, unique_field) = if is_query { (3, 6, 20) } else { (4, 5, 19) };
-    let common = common
-        .string(type_field, &source["type"])
-        .boolean(unique_field, &source["uniqueItems"]);
+    let common =
+        common.string(type_field, &source["type"]).boolean(unique_field, &source["uniqueItems"]);
     let other = Message::default().message(variant_field, &common);
     Message::default().message(2, &other)
 }
 
 fn schemas(named: &Value) -> Message {
-    fields(named).fold(Message::default(), |message, (name, source)| {
-        message.named(1, name, &schema(source))
-    })
+    fields(named)
+        .fold(Message::default(), |message, (name, source)| message.named(1, name, &schema(source)))
 }
 
 fn schema(source: &Value) -> Message {
@@ -195,18 +182,10 @@ mod tests {
             "definitions": {"A": {"type": "string", "x-y": "z"}}});
         let any = b"\x12\x03\"z\"";
         let extension = [b"\x0a\x03x-y\x12\x05".as_slice(), any].concat();
-        let schema = [
-            b"\xb2\x01\x08\x0a\x06string\xfa\x01\x0c".as_slice(),
-            &extension,
-        ]
-        .concat();
+        let schema = [b"\xb2\x01\x08\x0a\x06string\xfa\x01\x0c".as_slice(), &extension].concat();
         let named = [b"\x0a\x01A\x12\x1a".as_slice(), &schema].concat();
         let definitions = [b"\x4a\x21\x0a\x1f".as_slice(), &named].concat();
-        let whole = [
-            b"\x0a\x032.0\x12\x03\x0a\x01t\x42\x00".as_slice(),
-            &definitions,
-        ]
-        .concat();
+        let whole = [b"\x0a\x032.0\x12\x03\x0a\x01t\x42\x00".as_slice(), &definitions].concat();
         assert_eq!(encode(&document), whole);
     }
 }

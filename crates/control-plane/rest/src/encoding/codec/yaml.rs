@@ -40,17 +40,10 @@ mod tests {
         let mut bomb = "a0: &a0 [x,x,x,x,x,x,x,x,x,x]\n".to_owned();
         for level in 1..10 {
             let aliases = format!("*a{}", level - 1);
-            bomb += &format!(
-                "a{level}: &a{level} [{}]\n",
-                [aliases.as_str(); 10].join(",")
-            );
+            bomb += &format!("a{level}: &a{level} [{}]\n", [aliases.as_str(); 10].join(","));
         }
         assert!(is_rejected(bomb.as_bytes()));
-        let wide = format!(
-            "a: &a \"{}\"\nb: [{}]\n",
-            "x".repeat(1 << 20),
-            ["*a"; 90].join(",")
-        );
+        let wide = format!("a: &a \"{}\"\nb: [{}]\n", "x".repeat(1 << 20), ["*a"; 90].join(","));
         assert!(is_rejected(wide.as_bytes()), "1 MiB would expand to 90 MiB");
     }
 
@@ -67,10 +60,7 @@ spec:
   b: 3
 ";
         let body = read(text.as_bytes()).unwrap();
-        assert_eq!(
-            body.value["spec"],
-            serde_json::json!({"a": "z", "b": 3, "list": [{"x": 1.5}]})
-        );
+        assert_eq!(body.value["spec"], serde_json::json!({"a": "z", "b": 3, "list": [{"x": 1.5}]}));
         assert_eq!(
             body.repeated_keys,
             [

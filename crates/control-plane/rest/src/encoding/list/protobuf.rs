@@ -48,12 +48,7 @@ pub(super) async fn encode(
     if chunks.is_done && kept.len() == 1 {
         let message = [&head[..], &kept[0][..], &tail[..]].concat();
         let content_type = encoding.format.content_type();
-        return Ok(respond::buffered(
-            StatusCode::OK,
-            content_type,
-            message.into(),
-            encoding.gzip,
-        ));
+        return Ok(respond::buffered(StatusCode::OK, content_type, message.into(), encoding.gzip));
     }
     let ready = std::iter::once(head).chain(kept).map(Ok);
     let all = ready.chain(chunks).chain([Ok(tail)]);
@@ -78,11 +73,7 @@ struct ItemEncoder {
 
 impl ItemEncoder {
     fn new(item: Encoder, transformer: Transformer) -> Self {
-        Self {
-            item,
-            transformer,
-            json: Vec::new(),
-        }
+        Self { item, transformer, json: Vec::new() }
     }
 
     /// Whether the item is the whole object in its stored version. An object only remembers the length of that form.

@@ -75,20 +75,14 @@ impl Entries {
         if let Some(entry) = self.by_key.get(&key) {
             return Arc::clone(entry);
         }
-        let entry = Arc::new(Entry {
-            object: Arc::clone(object),
-            frame: OnceLock::new(),
-        });
+        let entry = Arc::new(Entry { object: Arc::clone(object), frame: OnceLock::new() });
         self.size_bytes += entry.size_bytes();
         self.by_key.insert(key, Arc::clone(&entry));
         self.oldest_first.push_back(key);
         while self.size_bytes > CAPACITY_BYTES
             && let Some(oldest) = self.oldest_first.pop_front()
         {
-            self.size_bytes -= self
-                .by_key
-                .remove(&oldest)
-                .map_or(0, |entry| entry.size_bytes());
+            self.size_bytes -= self.by_key.remove(&oldest).map_or(0, |entry| entry.size_bytes());
         }
         entry
     }
@@ -103,12 +97,8 @@ mod tests {
 
     use super::*;
 
-    const VARIANT: FrameVariant = FrameVariant {
-        event: "ADDED",
-        is_protobuf: false,
-        is_full_object: true,
-        meta_version: "",
-    };
+    const VARIANT: FrameVariant =
+        FrameVariant { event: "ADDED", is_protobuf: false, is_full_object: true, meta_version: "" };
 
     fn object(size_bytes: usize) -> Arc<Object> {
         let key = kontiki_state::Key::new(PODS, "default", "web");

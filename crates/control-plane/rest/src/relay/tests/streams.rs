@@ -39,9 +39,8 @@ async fn upgraded_connection_is_forwarded_with_half_close() {
         .header(CONNECTION, "Upgrade")
         .body(axum::body::Body::empty())
         .unwrap();
-    let mut response = crate::reverse_proxy::send_http1(client, request, TaskKind::Connection)
-        .await
-        .unwrap();
+    let mut response =
+        crate::reverse_proxy::send_http1(client, request, TaskKind::Connection).await.unwrap();
     assert_eq!(response.status(), StatusCode::SWITCHING_PROTOCOLS);
     assert_eq!(response.headers()[UPGRADE], "SPDY/3.1");
     assert_eq!(response.headers()[CONNECTION], "Upgrade");

@@ -20,15 +20,8 @@ impl Watch {
         if code != StatusCode::OK {
             panic!("{code}: {:?}", bytes(response).await);
         }
-        assert!(
-            !response
-                .headers()
-                .contains_key(crate::encoding::watch::RESUME_FROM)
-        );
-        Self {
-            body: response.into_body().into_data_stream(),
-            buffer: Vec::new(),
-        }
+        assert!(!response.headers().contains_key(crate::encoding::watch::RESUME_FROM));
+        Self { body: response.into_body().into_data_stream(), buffer: Vec::new() }
     }
 
     async fn next(&mut self) -> Value {
@@ -46,10 +39,7 @@ impl Watch {
     async fn next_type_and_name(&mut self) -> (String, String) {
         let event = self.next().await;
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        (
-            text(&event["type"]),
-            text(&event["object"]["metadata"]["name"]),
-        )
+        (text(&event["type"]), text(&event["object"]["metadata"]["name"]))
     }
 }
 
@@ -66,17 +56,12 @@ async fn label(gateway: &Gateway, name: &str, value: Value) {
     let target = testing::object("pods", "default", name);
     let options = WriteOptions::default();
     let (api, admin) = (&gateway.replicas.api, testing::admin());
-    api.patch(&admin, &target, PatchType::Merge, patch, &options)
-        .await
-        .unwrap();
+    api.patch(&admin, &target, PatchType::Merge, patch, &options).await.unwrap();
 }
 
 async fn delete(gateway: &Gateway, name: &str) {
     let target = testing::object("pods", "default", name);
-    let options = DeleteOptions {
-        grace_period_seconds: Some(0),
-        ..DeleteOptions::default()
-    };
+    let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::default() };
     let (api, admin) = (&gateway.replicas.api, testing::admin());
     api.delete(&admin, &target, &options).await.unwrap();
 }
@@ -148,9 +133,7 @@ async fn replica_serves_a_watch_whose_events_the_gateway_has_dropped() {
     let (api, path) = (&gateway.replicas.api, "/api/v1/secrets?watch=1");
     let from = api.store().revision();
     let mut current = Watch::open(&gateway, path, "*/*").await;
-    let names: Vec<_> = (0..2 * HISTORY_BYTES / SIZE)
-        .map(|n| format!("s{n}"))
-        .collect();
+    let names: Vec<_> = (0..2 * HISTORY_BYTES / SIZE).map(|n| format!("s{n}")).collect();
     for name in &names {
         let secret = json!({"metadata": {"name": name}, "data": {"x": "eHh4".repeat(SIZE / 4)}});
         testing::create(api, "secrets", "default", secret).await;
@@ -225,10 +208,7 @@ async fn protobuf_watches_are_framed_and_subresources_ignore_watch() {
     let pod = create(&gateway, "a").await;
     let target = testing::object("pods", "default", "a").with(Subresource::Status);
     let response = gateway
-        .get(
-            "/api/v1/pods?watch=1",
-            "application/vnd.kubernetes.protobuf;stream=watch",
-        )
+        .get("/api/v1/pods?watch=1", "application/vnd.kubernetes.protobuf;stream=watch")
         .await;
     assert_eq!(
         response.headers()["content-type"],
@@ -241,9 +221,7 @@ async fn protobuf_watches_are_framed_and_subresources_ignore_watch() {
     status["status"]["phase"] = json!("Running");
     let options = WriteOptions::default();
     let (api, admin) = (&gateway.replicas.api, testing::admin());
-    api.update(&admin, &target, Body::from(status), &options)
-        .await
-        .unwrap();
+    api.update(&admin, &target, Body::from(status), &options).await.unwrap();
     while n_frames < 2 {
         read.extend_from_slice(&body.next().await.unwrap().unwrap());
         while read.len() >= 4 {

@@ -70,12 +70,7 @@ impl Rewriter {
             "deflate" => Decoder::Deflate(ZlibDecoder::new(Vec::new())),
             _ => return None,
         };
-        Some(Self {
-            links,
-            decoder,
-            pending: Vec::new(),
-            raw: None,
-        })
+        Some(Self { links, decoder, pending: Vec::new(), raw: None })
     }
 
     /// Decompresses and rewrites a page as it arrives.
@@ -210,8 +205,7 @@ fn is_end_tag_prefix(text: &[u8], element: &str) -> bool {
 }
 
 fn find(text: &[u8], pattern: &[u8]) -> Option<usize> {
-    text.windows(pattern.len())
-        .position(|window| window == pattern)
+    text.windows(pattern.len()).position(|window| window == pattern)
 }
 
 /// The position of the `>` that ends a tag, which is not within quotes.
@@ -255,10 +249,7 @@ fn attribute_values(tag: &[u8], mut pos: usize) -> Vec<(String, std::ops::Range<
                 let length = tag[from..].iter().position(|byte| byte == quote);
                 (from, length.map_or(tag.len(), |length| from + length))
             }
-            _ => (
-                pos,
-                skip(pos, |byte| !byte.is_ascii_whitespace() && byte != b'>'),
-            ),
+            _ => (pos, skip(pos, |byte| !byte.is_ascii_whitespace() && byte != b'>')),
         };
         let name = String::from_utf8_lossy(&tag[start..end]).to_ascii_lowercase();
         found.push((name, from..to));
@@ -313,10 +304,9 @@ mod tests {
         gzip.write_all(page.as_bytes()).unwrap();
         let mut deflate = flate2::write::ZlibEncoder::new(Vec::new(), level);
         deflate.write_all(page.as_bytes()).unwrap();
-        for (encoding, compressed) in [
-            ("gzip", gzip.finish().unwrap()),
-            ("deflate", deflate.finish().unwrap()),
-        ] {
+        for (encoding, compressed) in
+            [("gzip", gzip.finish().unwrap()), ("deflate", deflate.finish().unwrap())]
+        {
             for step in [11, 4096] {
                 let actual = rewritten(&compressed, encoding, step);
                 assert_eq!(actual, expected, "{encoding}");
@@ -326,16 +316,9 @@ mod tests {
 
     #[test]
     fn malformed_html_passes_through_with_bounded_buffering() {
-        for page in [
-            "<",
-            "<a",
-            "<a href",
-            "<a href=",
-            "<a href=\"",
-            "<<>><= ='>",
-            "</script",
-            "<!--",
-        ] {
+        for page in
+            ["<", "<a", "<a href", "<a href=", "<a href=\"", "<<>><= ='>", "</script", "<!--"]
+        {
             assert_eq!(rewritten(page.as_bytes(), "", 1), page);
         }
         let mut rewriter = Rewriter::new(links(), "").unwrap();

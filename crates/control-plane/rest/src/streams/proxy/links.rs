@@ -103,11 +103,7 @@ mod tests {
         }
         let relative = ["a/b", "../a", "#top", ""];
         let other_schemes = ["mailto:a@b", "javascript:void(0)", "data:text/plain,/a"];
-        let absolute = [
-            "https://elsewhere/a",
-            "//elsewhere/a",
-            &format!("{prefix}/a"),
-        ];
+        let absolute = ["https://elsewhere/a", "//elsewhere/a", &format!("{prefix}/a")];
         for link in [&relative[..], &other_schemes, &absolute].concat() {
             assert_eq!(links().rewrite(link), link);
         }

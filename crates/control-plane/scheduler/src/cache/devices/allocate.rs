@@ -59,12 +59,8 @@ pub fn allocate(
     node: NodeRef<'_>,
 ) -> Result<Option<Vec<AllocationResult>>, Error> {
     let extended = extended.map(|it| Claim::new(it.object.clone()));
-    let claims: Vec<&Claim> = pod_claims
-        .pending
-        .iter()
-        .map(|claim| &**claim)
-        .chain(&extended)
-        .collect();
+    let claims: Vec<&Claim> =
+        pod_claims.pending.iter().map(|claim| &**claim).chain(&extended).collect();
     let mut requests = Vec::new();
     for (idx, claim) in claims.iter().enumerate() {
         requests.extend(claim.requests.iter().map(|it| (idx, it.as_slice())));
@@ -112,11 +108,7 @@ fn candidates<'a>(devices: &'a Devices, node: NodeRef<'_>) -> (Vec<Candidate<'a>
         let slice = &pool_slice.slice.spec;
         let devices = slice.devices.iter().flatten();
         devices.map(move |device| Candidate {
-            id: (
-                slice.driver.clone(),
-                slice.pool.name.clone(),
-                device.name.clone(),
-            ),
+            id: (slice.driver.clone(), slice.pool.name.clone(), device.name.clone()),
             device,
             slice,
         })
@@ -176,11 +168,7 @@ impl<'a> Search<'a> {
             if self.n_steps > MAX_SEARCH_STEPS {
                 return Ok(false);
             }
-            let new = Selection {
-                request,
-                alternative_idx,
-                candidate,
-            };
+            let new = Selection { request, alternative_idx, candidate };
             if !self.is_free(new)
                 || self.is_tainted(new)
                 || !self.matches(request, alternative_idx, candidate)?
@@ -215,11 +203,8 @@ impl<'a> Search<'a> {
     /// Whether a device has a taint that the request does not tolerate.
     fn is_tainted(&self, new: Selection) -> bool {
         let Candidate { id, device, .. } = &self.candidates[new.candidate];
-        let mut taints = device
-            .taints
-            .iter()
-            .flatten()
-            .chain(self.devices.rule_taints([&id.0, &id.1, &id.2]));
+        let mut taints =
+            device.taints.iter().flatten().chain(self.devices.rule_taints([&id.0, &id.1, &id.2]));
         taints.any(|taint| blocks(taint, &self.alternative(new).tolerations))
     }
 
@@ -272,11 +257,8 @@ impl<'a> Search<'a> {
 
     /// Builds a claim's allocation from the selected devices.
     fn result(&self, claim: usize) -> AllocationResult {
-        let selected: Vec<&Selection> = self
-            .chosen
-            .iter()
-            .filter(|it| self.requests[it.request].0 == claim)
-            .collect();
+        let selected: Vec<&Selection> =
+            self.chosen.iter().filter(|it| self.requests[it.request].0 == claim).collect();
         let results = selected.iter().map(|it| {
             let (alternative, id) = (self.alternative(**it), &self.candidates[it.candidate].id);
             DeviceRequestAllocationResult {
@@ -289,9 +271,7 @@ impl<'a> Search<'a> {
                 ..DeviceRequestAllocationResult::default()
             }
         });
-        let slices = selected
-            .iter()
-            .map(|it| self.candidates[it.candidate].slice);
+        let slices = selected.iter().map(|it| self.candidates[it.candidate].slice);
         let config = self.config(claim, &selected);
         AllocationResult {
             devices: Some(DeviceAllocationResult {
@@ -310,10 +290,8 @@ impl<'a> Search<'a> {
             let requests = by_class.entry(&alternative.class).or_default();
             requests.insert(&alternative.name);
         }
-        let names: BTreeSet<&str> = selected
-            .iter()
-            .map(|it| self.alternative(**it).name.as_str())
-            .collect();
+        let names: BTreeSet<&str> =
+            selected.iter().map(|it| self.alternative(**it).name.as_str()).collect();
         // An empty list of requests means all requests.
         let listed = |requests: Vec<String>| {
             let all = names.iter().all(|name| lists_request(&requests, name));
@@ -322,11 +300,8 @@ impl<'a> Search<'a> {
         let mut config = Vec::new();
         for (name, requests) in by_class {
             let class = self.devices.classes.get(name);
-            let class_configs = class
-                .iter()
-                .flat_map(|it| &it.object.spec)
-                .flat_map(|spec| &spec.config)
-                .flatten();
+            let class_configs =
+                class.iter().flat_map(|it| &it.object.spec).flat_map(|spec| &spec.config).flatten();
             config.extend(class_configs.map(|found| DeviceAllocationConfiguration {
                 source: "FromClass".to_owned(),
                 requests: listed(requests.iter().map(|it| (*it).to_owned()).collect()),
@@ -358,9 +333,7 @@ fn lists_request(requests: &[String], name: &str) -> bool {
 /// Looks up an attribute by its qualified name. Attributes without a domain belong to the driver's domain.
 fn attribute_of<'a>(candidate: &Candidate<'a>, name: &str) -> Option<&'a DeviceAttribute> {
     let attributes = candidate.device.attributes.as_ref()?;
-    let short = name
-        .split_once('/')
-        .filter(|(domain, _)| *domain == candidate.slice.driver);
+    let short = name.split_once('/').filter(|(domain, _)| *domain == candidate.slice.driver);
     let short = short.and_then(|(_, name)| attributes.get(name));
     attributes.get(name).or(short)
 }
@@ -384,10 +357,7 @@ fn node_selector<'a>(slices: impl Iterator<Item = &'a ResourceSliceSpec>) -> Opt
                 operator: "In".to_owned(),
                 values: Some(vec![node.clone()]),
             };
-            all = NodeSelectorTerm {
-                match_fields: Some(vec![named]),
-                match_expressions: None,
-            };
+            all = NodeSelectorTerm { match_fields: Some(vec![named]), match_expressions: None };
             break;
         }
         let terms = slice.node_selector.iter();
@@ -397,7 +367,5 @@ fn node_selector<'a>(slices: impl Iterator<Item = &'a ResourceSliceSpec>) -> Opt
         }
     }
     let is_restricted = all.match_expressions.is_some() || all.match_fields.is_some();
-    is_restricted.then(|| NodeSelector {
-        node_selector_terms: vec![all],
-    })
+    is_restricted.then(|| NodeSelector { node_selector_terms: vec![all] })
 }

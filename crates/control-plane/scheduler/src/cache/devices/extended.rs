@@ -40,14 +40,8 @@ pub(super) fn classes_by_resource(
     let mut by_age: Vec<_> = classes.iter().rev().collect();
     by_age.sort_by_key(|(_, class)| class.object.metadata.creation_timestamp.clone());
     let resources = by_age.into_iter().flat_map(|(name, class)| {
-        let explicit = class
-            .object
-            .spec
-            .as_ref()
-            .and_then(|it| it.extended_resource_name.clone());
-        let all = explicit
-            .into_iter()
-            .chain([format!("{CLASS_PREFIX}{name}")]);
+        let explicit = class.object.spec.as_ref().and_then(|it| it.extended_resource_name.clone());
+        let all = explicit.into_iter().chain([format!("{CLASS_PREFIX}{name}")]);
         all.map(move |resource| (resource, name.clone()))
     });
     resources.collect()
@@ -64,19 +58,13 @@ impl Devices {
         let class = self.classes_by_resource.get(resource)?;
         let info = node.and_then(|node| node.status.as_ref()?.node_info.as_ref());
         let is_too_old = info.is_some_and(|info| is_agent_of_1_35(&info.kubelet_version));
-        let is_own = allocatable
-            .other
-            .get(resource)
-            .is_some_and(|count| *count > 0);
+        let is_own = allocatable.other.get(resource).is_some_and(|count| *count > 0);
         (!is_own && !is_too_old).then_some(class.as_str())
     }
 
     /// Whether a pod may need a claim for its extended resources on some node.
     pub fn backs_a_request_of(&self, pod: &DecodedPod) -> bool {
-        pod.requests
-            .other
-            .keys()
-            .any(|resource| self.classes_by_resource.contains_key(&**resource))
+        pod.requests.other.keys().any(|resource| self.classes_by_resource.contains_key(&**resource))
     }
 
     fn extended_claim(
@@ -86,12 +74,8 @@ impl Devices {
         allocatable: &Resources,
     ) -> Option<ExtendedClaim> {
         let spec = pod.spec().filter(|_| self.backs_a_request_of(pod))?;
-        let mut containers: Vec<_> = spec
-            .init_containers
-            .or_empty()
-            .iter()
-            .map(|it| (it, !is_sidecar(it)))
-            .collect();
+        let mut containers: Vec<_> =
+            spec.init_containers.or_empty().iter().map(|it| (it, !is_sidecar(it))).collect();
         containers.extend(spec.containers.iter().map(|it| (it, false)));
         let mut containers: Vec<_> = containers.into_iter().enumerate().collect();
         containers.sort_by_key(|(_, (_, runs_alone))| *runs_alone);
@@ -99,23 +83,15 @@ impl Devices {
         // Init containers that run alone can use the devices of regular containers and of each other: (resource, count, request).
         let mut reusable: Vec<(&str, i64, String)> = Vec::new();
         for (idx, (container, runs_alone)) in containers {
-            let amounts = container
-                .resources
-                .iter()
-                .flat_map(|it| it.requests.iter().flatten());
+            let amounts = container.resources.iter().flat_map(|it| it.requests.iter().flatten());
             let wanted = amounts.filter_map(|(resource, amount)| {
                 let count = i64::try_from(amount.0.parse::<Quantity>().ok()?.value()).ok()?;
-                Some((
-                    resource,
-                    count,
-                    self.class_for(resource, node, allocatable)?,
-                ))
-                .filter(|_| count > 0)
+                Some((resource, count, self.class_for(resource, node, allocatable)?))
+                    .filter(|_| count > 0)
             });
             for (n, (resource, count, class)) in wanted.enumerate() {
-                let enough = reusable
-                    .iter()
-                    .filter(|it| runs_alone && it.0 == resource && it.1 >= count);
+                let enough =
+                    reusable.iter().filter(|it| runs_alone && it.0 == resource && it.1 >= count);
                 let reused = enough.min_by_key(|it| it.1).map(|it| it.2.clone());
                 let request_name = reused.unwrap_or_else(|| {
                     let name = format!("container-{idx}-request-{n}");
@@ -135,9 +111,7 @@ impl Devices {
         (!requests.is_empty()).then(|| ExtendedClaim {
             object: Arc::new(claim(pod, requests)),
             mappings,
-            node: node
-                .and_then(|it| it.metadata.name.clone())
-                .unwrap_or_default(),
+            node: node.and_then(|it| it.metadata.name.clone()).unwrap_or_default(),
         })
     }
 }
@@ -168,12 +142,8 @@ fn request(name: &str, class: &str, count: i64) -> DeviceRequest {
 
 fn claim(pod: &DecodedPod, requests: Vec<DeviceRequest>) -> ResourceClaim {
     let stem: String = pod.name().chars().take(MAX_POD_NAME_CHARS).collect();
-    let suffix: String = pod
-        .uid
-        .chars()
-        .filter(char::is_ascii_alphanumeric)
-        .take(UID_CHARS)
-        .collect();
+    let suffix: String =
+        pod.uid.chars().filter(char::is_ascii_alphanumeric).take(UID_CHARS).collect();
     let owner = OwnerReference {
         api_version: "v1".to_owned(),
         kind: "Pod".to_owned(),
@@ -184,20 +154,14 @@ fn claim(pod: &DecodedPod, requests: Vec<DeviceRequest>) -> ResourceClaim {
     };
     ResourceClaim {
         metadata: ObjectMeta {
-            name: Some(format!(
-                "{}-extended-resources-{suffix}",
-                stem.trim_end_matches('.')
-            )),
+            name: Some(format!("{}-extended-resources-{suffix}", stem.trim_end_matches('.'))),
             namespace: Some(pod.namespace().to_owned()),
             annotations: Some([(CLAIM_ANNOTATION.to_owned(), "true".to_owned())].into()),
             owner_references: Some(vec![owner]),
             ..ObjectMeta::default()
         },
         spec: Some(ResourceClaimSpec {
-            devices: Some(DeviceClaim {
-                requests: Some(requests),
-                ..DeviceClaim::default()
-            }),
+            devices: Some(DeviceClaim { requests: Some(requests), ..DeviceClaim::default() }),
         }),
         status: None,
     }

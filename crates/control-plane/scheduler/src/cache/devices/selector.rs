@@ -82,9 +82,8 @@ impl Selector {
             let domain = domains.entry(domain.to_owned()).or_default();
             domain.push((Value::string(name.to_owned()), value));
         }
-        let domains = domains
-            .into_iter()
-            .map(|(domain, values)| (Value::string(domain), Value::map(values)));
+        let domains =
+            domains.into_iter().map(|(domain, values)| (Value::string(domain), Value::map(values)));
         Value::map(domains.collect())
     }
 }

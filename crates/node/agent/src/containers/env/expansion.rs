@@ -123,11 +123,7 @@ mod tests {
             ("$()$(VAR_A)$($$", "$()A$($"),
             ("cost $", "cost $"),
         ] {
-            assert_eq!(
-                expand(text, lookup, expected.len()).unwrap(),
-                expected,
-                "{text}"
-            );
+            assert_eq!(expand(text, lookup, expected.len()).unwrap(), expected, "{text}");
             assert_eq!(expand(text, lookup, expected.len() - 1), None, "{text}");
         }
     }

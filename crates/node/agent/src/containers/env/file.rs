@@ -61,10 +61,7 @@ fn find(text: &str, key: &str) -> Result<Option<String>, SyntaxError> {
     while !rest.is_empty() {
         let before = &text[..text.len() - rest.len()];
         // Line numbers are only computed for errors, because there may be a million lines.
-        let to_error = |reason| SyntaxError {
-            line: before.matches('\n').count() + 1,
-            reason,
-        };
+        let to_error = |reason| SyntaxError { line: before.matches('\n').count() + 1, reason };
         let line = rest.split('\n').next().unwrap_or_default();
         let after_line = rest.get(line.len() + 1..).unwrap_or_default();
         let content = line.trim_start_matches([' ', '\t']).trim_end_matches('\r');
@@ -72,9 +69,7 @@ fn find(text: &str, key: &str) -> Result<Option<String>, SyntaxError> {
             rest = after_line;
             continue;
         }
-        let (name, value) = content
-            .split_once('=')
-            .ok_or_else(|| to_error("expected '='"))?;
+        let (name, value) = content.split_once('=').ok_or_else(|| to_error("expected '='"))?;
         if name.is_empty() || name.contains([' ', '\t']) {
             return Err(to_error("expected a name directly before '='"));
         }
@@ -128,13 +123,9 @@ mod tests {
         let text = "A='a'\n".to_owned() + &"#".repeat(FILE_BYTES as usize);
         std::fs::write(root.join("env"), text).unwrap();
         let reference = serde_json::json!({"volumeName": "v", "path": "env", "key": "A"});
-        let (reference, mut files) = (
-            serde_json::from_value(reference).unwrap(),
-            EnvFiles::default(),
-        );
-        let n_read = (0..100)
-            .map_while(|_| files.value(&node, &pod, &reference).ok())
-            .count();
+        let (reference, mut files) =
+            (serde_json::from_value(reference).unwrap(), EnvFiles::default());
+        let n_read = (0..100).map_while(|_| files.value(&node, &pod, &reference).ok()).count();
         assert_eq!(n_read, MAX_READ_BYTES / FILE_BYTES as usize);
     }
 
@@ -159,9 +150,9 @@ mod tests {
 
     #[test]
     fn rejects_ambiguous_shell_syntax() {
-        for text in [
-            "A=plain", "A=\"x\"", "A = 'x'", "A= 'x'", "A='x'y", "A='x", "='x'", "word", "A='x'#",
-        ] {
+        for text in
+            ["A=plain", "A=\"x\"", "A = 'x'", "A= 'x'", "A='x'y", "A='x", "='x'", "word", "A='x'#"]
+        {
             assert!(find(text, "B").is_err(), "{text}");
         }
     }

@@ -124,12 +124,7 @@ fn for_own_network(
 
 /// Removes duplicates and entries beyond the resolver's limits. Returns warnings about what is omitted.
 fn apply_limits(config: &mut ResolvConf) -> Vec<String> {
-    let ResolvConf {
-        servers,
-        searches,
-        invalid_servers,
-        ..
-    } = config;
+    let ResolvConf { servers, searches, invalid_servers, .. } = config;
     let mut warnings = Vec::new();
     if !invalid_servers.is_empty() {
         warnings.push(format!(
@@ -188,10 +183,7 @@ mod tests {
         };
         let read = |path: &Path| match files.iter().find(|it| Path::new(it.0) == path) {
             Some((_, text)) => Ok(ResolvConf::parse(text)),
-            None => Err(Error {
-                path: path.to_owned(),
-                cause: io::ErrorKind::NotFound.into(),
-            }),
+            None => Err(Error { path: path.to_owned(), cause: io::ErrorKind::NotFound.into() }),
         };
         let pod = serde_json::from_value(pod).unwrap();
         compose(&pod, &settings, configured.map(Path::new), read)
@@ -254,13 +246,7 @@ mod tests {
     fn entries_beyond_resolver_limits_are_omitted_with_a_warning() {
         let machine = format!("nameserver router\nsearch {}", "x".repeat(DOMAIN_BYTES + 1));
         let names: Vec<_> = (0..SEARCHES).map(|idx| format!("s{idx}.corp")).collect();
-        let servers = [
-            "192.0.2.1",
-            "192.0.2.1",
-            "192.0.2.2",
-            "192.0.2.3",
-            "192.0.2.4",
-        ];
+        let servers = ["192.0.2.1", "192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4"];
         let spec =
             json!({"hostNetwork": true, "dnsConfig": {"nameservers": servers, "searches": names}});
         let (text, warnings) = with_files(spec, None, &[(DEFAULT_PATH, &machine)]).unwrap();

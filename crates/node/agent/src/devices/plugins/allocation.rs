@@ -96,11 +96,7 @@ impl Pool<'_> {
         }
         let mut ids: Vec<String> = self.reusable.iter().take(size).cloned().collect();
         if size - ids.len() > self.free.len() {
-            return Err(unavailable(
-                self.resource,
-                size - ids.len(),
-                self.free.len(),
-            ));
+            return Err(unavailable(self.resource, size - ids.len(), self.free.len()));
         }
         if ids.len() < size {
             // A preference is only advice: it may be too short or too long, or name devices that are not free.
@@ -134,18 +130,16 @@ impl Pool<'_> {
             size: i32::try_from(size).unwrap_or(i32::MAX),
         }];
         let request = PreferredAllocationRequest { containers };
-        let response: IdsByContainer = self
-            .call(messages::GET_PREFERRED_ALLOCATION, request)
-            .await?;
+        let response: IdsByContainer =
+            self.call(messages::GET_PREFERRED_ALLOCATION, request).await?;
         let first = response.containers.into_iter().next();
         Ok(first.unwrap_or_default().ids)
     }
 
     async fn edits(&self, ids: Vec<String>) -> Result<ContainerEdits, Error> {
         let containers = vec![DeviceIds { ids }];
-        let response: AllocateResponse = self
-            .call(messages::ALLOCATE, IdsByContainer { containers })
-            .await?;
+        let response: AllocateResponse =
+            self.call(messages::ALLOCATE, IdsByContainer { containers }).await?;
         let first = response.containers.into_iter().next();
         first.ok_or_else(|| Error::NoResponse(self.resource.to_owned()))
     }
@@ -163,11 +157,7 @@ impl Pool<'_> {
 }
 
 fn unavailable(resource: &str, requested: usize, available: usize) -> Error {
-    Error::Unavailable {
-        resource: resource.to_owned(),
-        requested,
-        available,
-    }
+    Error::Unavailable { resource: resource.to_owned(), requested, available }
 }
 
 /// The containers of a pod in the order of their starts, and whether each one ends before the next one starts.
@@ -178,10 +168,7 @@ fn containers(pod: &Pod) -> impl Iterator<Item = (&Container, bool)> {
 
 /// A container's limits, which equal its requests for extended resources.
 fn limits(container: &Container) -> impl Iterator<Item = (&str, usize)> {
-    let limits = container
-        .resources
-        .as_ref()
-        .and_then(|it| it.limits.as_ref());
+    let limits = container.resources.as_ref().and_then(|it| it.limits.as_ref());
     let count = |amount| usize::try_from(units(amount)).unwrap_or(usize::MAX);
     entries(limits).map(move |(name, amount)| (name.as_str(), count(amount)))
 }

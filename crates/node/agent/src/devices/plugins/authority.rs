@@ -32,9 +32,7 @@ pub async fn replace_headers(
         if kind == HEADERS {
             let block = header_block("localhost");
             let flags = flags & END_STREAM | END_HEADERS;
-            server
-                .write_all(&frame(HEADERS, flags, stream, &block))
-                .await?;
+            server.write_all(&frame(HEADERS, flags, stream, &block)).await?;
         }
         if matches!(kind, HEADERS | CONTINUATION) {
             tokio::io::copy(&mut payload, &mut tokio::io::sink()).await?;

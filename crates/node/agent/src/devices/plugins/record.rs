@@ -50,10 +50,7 @@ fn read<T: DeserializeOwned>(path: &Path) -> Option<Vec<T>> {
 
 fn write<T: Serialize>(path: &Path, items: Vec<T>) -> Result<(), PathError> {
     let written = || -> io::Result<()> {
-        let json = serde_json::to_vec(&Versioned {
-            version: VERSION,
-            items,
-        })?;
+        let json = serde_json::to_vec(&Versioned { version: VERSION, items })?;
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
         let temporary = path.with_extension("tmp");
         let mut file = fs::File::create(&temporary)?;
@@ -149,11 +146,7 @@ impl ContainerDevices {
             }
         }
         for device in self.edits().flat_map(|edits| &edits.devices) {
-            if spec
-                .devices
-                .iter()
-                .all(|it| it.target != device.container_path)
-            {
+            if spec.devices.iter().all(|it| it.target != device.container_path) {
                 spec.devices.push(Device {
                     source: device.host_path.clone(),
                     target: device.container_path.clone(),
@@ -167,9 +160,7 @@ impl ContainerDevices {
             if key.starts_with(CDI_ANNOTATION) {
                 cdi_names.extend(value.split(',').filter(|name| !name.is_empty()));
             } else {
-                spec.annotations
-                    .entry(key.clone())
-                    .or_insert_with(|| value.clone());
+                spec.annotations.entry(key.clone()).or_insert_with(|| value.clone());
             }
         }
         for name in cdi_names {
@@ -222,17 +213,11 @@ mod tests {
         assert_eq!(json!(env), json!({"GPUS": "a", "OWN": "pod"}));
         let mut spec = ContainerSpec::default();
         devices.apply(&mut spec);
-        let mounts: Vec<_> = spec
-            .mounts
-            .iter()
-            .map(|it| (&*it.source, &*it.target, it.read_only))
-            .collect();
+        let mounts: Vec<_> =
+            spec.mounts.iter().map(|it| (&*it.source, &*it.target, it.read_only)).collect();
         assert_eq!(mounts, [("/opt/gpu", "/lib/gpu", true)]);
-        let nodes: Vec<_> = spec
-            .devices
-            .iter()
-            .map(|it| (&*it.source, &*it.target, it.read_only))
-            .collect();
+        let nodes: Vec<_> =
+            spec.devices.iter().map(|it| (&*it.source, &*it.target, it.read_only)).collect();
         assert_eq!(nodes, [("/dev/gpu0", "/dev/gpu", true)]);
         assert_eq!(json!(spec.annotations), json!({"acme.com/mode": "fast"}));
         assert_eq!(spec.cdi_devices, ["acme.com/gpu=a", "acme.com/gpu=ctl"]);

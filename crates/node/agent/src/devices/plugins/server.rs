@@ -81,9 +81,7 @@ impl DevicePlugins {
         match owner.filter(|owner| *owner != self.own_record()) {
             Some(owner) if !is_locked || owner.exists() => {
                 let data_dir = owner.parent().unwrap_or(&owner).display();
-                Err(Error::Taken(format!(
-                    "the agent with the data directory {data_dir}"
-                )))
+                Err(Error::Taken(format!("the agent with the data directory {data_dir}")))
             }
             None if !is_locked => Err(Error::Taken("another agent".to_owned())),
             _ => Ok(lock),
@@ -152,33 +150,24 @@ impl DevicePlugins {
         self: Arc<Self>,
         request: Request<RegisterRequest>,
     ) -> Result<Response<Empty>, Status> {
-        let RegisterRequest {
-            version,
-            endpoint,
-            resource_name,
-        } = request.into_inner();
+        let RegisterRequest { version, endpoint, resource_name } = request.into_inner();
         let mut parts = Path::new(&endpoint).components();
         let is_below = parts.all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
         let registered = if is_below && !["", SOCKET].contains(&endpoint.as_str()) {
-            self.register(&resource_name, &[version], &self.dir.join(endpoint))
-                .await
+            self.register(&resource_name, &[version], &self.dir.join(endpoint)).await
         } else {
             Err(Error::InvalidEndpoint(endpoint))
         };
-        registered
-            .map(|()| Response::new(Empty {}))
-            .map_err(|error| {
-                tracing::warn!(%error, resource = resource_name, "rejected a device plugin");
-                Status::invalid_argument(error.to_string())
-            })
+        registered.map(|()| Response::new(Empty {})).map_err(|error| {
+            tracing::warn!(%error, resource = resource_name, "rejected a device plugin");
+            Status::invalid_argument(error.to_string())
+        })
     }
 }
 
 fn remove_sockets(dir: &Path) {
-    let is_socket = |path: &PathBuf| {
-        path.symlink_metadata()
-            .is_ok_and(|it| it.file_type().is_socket())
-    };
+    let is_socket =
+        |path: &PathBuf| path.symlink_metadata().is_ok_and(|it| it.file_type().is_socket());
     for socket in files::list(dir).filter(is_socket) {
         if let Err(error) = fs::remove_file(&socket) {
             tracing::warn!(%error, socket = %socket.display(), "failed to remove a socket");

@@ -40,10 +40,7 @@ struct FakePlugin {
 
 impl FakePlugin {
     fn start(socket: &Path, healthy: &[&str]) -> (Self, AbortOnDrop) {
-        let plugin = Self {
-            devices: watch::Sender::default(),
-            pre_started: Arc::default(),
-        };
+        let plugin = Self { devices: watch::Sender::default(), pre_started: Arc::default() };
         plugin.set_devices(healthy, &[]);
         let _ = fs::remove_file(socket);
         let (listener, served) = (UnixListener::bind(socket).unwrap(), plugin.clone());
@@ -63,10 +60,7 @@ impl FakePlugin {
     fn set_devices(&self, healthy: &[&str], unhealthy: &[&str]) {
         let mut devices = Vec::new();
         for (ids, health) in [(healthy, "Healthy"), (unhealthy, "Unhealthy")] {
-            devices.extend(ids.iter().map(|id| Device {
-                id: (*id).into(),
-                health: health.into(),
-            }));
+            devices.extend(ids.iter().map(|id| Device { id: (*id).into(), health: health.into() }));
         }
         self.devices.send_replace(Some(devices));
     }
@@ -77,10 +71,8 @@ impl FakePlugin {
     ) -> Result<http::Response<tonic::body::Body>, Infallible> {
         Ok(match request.uri().path() {
             messages::GET_OPTIONS => {
-                let options = Options {
-                    pre_start_required: true,
-                    get_preferred_allocation_available: true,
-                };
+                let options =
+                    Options { pre_start_required: true, get_preferred_allocation_available: true };
                 unary(request, |_: Empty| Ok(options)).await
             }
             messages::LIST_AND_WATCH => {
@@ -98,9 +90,7 @@ impl FakePlugin {
                     let mut ids = request.containers.remove(0).available;
                     ids.push("unknown".into());
                     ids.sort_by(|a, b| b.cmp(a));
-                    Ok(IdsByContainer {
-                        containers: vec![DeviceIds { ids }],
-                    })
+                    Ok(IdsByContainer { containers: vec![DeviceIds { ids }] })
                 })
                 .await
             }
@@ -112,10 +102,7 @@ impl FakePlugin {
                     }
                     let envs = [("GPUS".to_owned(), ids)].into();
                     Ok(AllocateResponse {
-                        containers: vec![ContainerEdits {
-                            envs,
-                            ..ContainerEdits::default()
-                        }],
+                        containers: vec![ContainerEdits { envs, ..ContainerEdits::default() }],
                     })
                 })
                 .await
@@ -165,11 +152,7 @@ impl Node {
         let watcher = AbortOnDrop(spawn(TaskKind::Agent, agent.plugin_watcher().run()));
         let plugins = Arc::clone(&agent.device_plugins);
         eventually(|| plugins.is_serving()).await;
-        Self {
-            agent,
-            plugins,
-            watcher,
-        }
+        Self { agent, plugins, watcher }
     }
 
     async fn stop(mut self) {
@@ -183,9 +166,7 @@ impl Node {
             endpoint: endpoint.into(),
             resource_name: name.into(),
         };
-        let channel = connect(&self.plugins.dir.join(server::SOCKET))
-            .await
-            .unwrap();
+        let channel = connect(&self.plugins.dir.join(server::SOCKET)).await.unwrap();
         call(channel, messages::REGISTER, request).await
     }
 
@@ -208,10 +189,7 @@ impl Node {
     /// The devices of a container, as its plugin names them.
     fn gpus(&self, pod: &Pod, container: &str) -> String {
         let devices = ContainerDevices::read(&self.agent.node, pod, container);
-        devices
-            .with_env(BTreeMap::new())
-            .remove("GPUS")
-            .unwrap_or_default()
+        devices.with_env(BTreeMap::new()).remove("GPUS").unwrap_or_default()
     }
 }
 
@@ -243,10 +221,7 @@ async fn node_status_follows_the_devices_and_their_health() {
     let (plugin, _served) = node.add_plugin(&["a", "b"]).await;
     plugin.set_devices(&["a"], &["b", "c"]);
     node.wait_for_counts(3, 1).await;
-    let status = node
-        .plugins
-        .counts()
-        .added_to(json!({"capacity": {"cpu": "2"}}));
+    let status = node.plugins.counts().added_to(json!({"capacity": {"cpu": "2"}}));
     let expected = json!({"capacity": {"cpu": "2", GPU: "3"}, "allocatable": {GPU: "1"}});
     assert_eq!(status, expected);
 
@@ -271,19 +246,9 @@ async fn pods_get_preferred_healthy_devices_that_no_other_pod_holds() {
     let (first, second) = (pod("first", 2), pod("second", 2));
     node.plugins.allocate(&first).await.unwrap();
     assert_eq!(node.gpus(&first, "main"), "c,b");
-    let error = node
-        .plugins
-        .allocate(&second)
-        .await
-        .unwrap_err()
-        .to_string();
-    assert!(
-        error.ends_with("unavailable for acme.com/gpu. Requested: 2, Available: 1"),
-        "{error}"
-    );
-    crate::devices::unprepare(&node.agent.node, &node.agent.devices, "first")
-        .await
-        .unwrap();
+    let error = node.plugins.allocate(&second).await.unwrap_err().to_string();
+    assert!(error.ends_with("unavailable for acme.com/gpu. Requested: 2, Available: 1"), "{error}");
+    crate::devices::unprepare(&node.agent.node, &node.agent.devices, "first").await.unwrap();
     node.plugins.allocate(&second).await.unwrap();
     node.plugins.pre_start(&second, "main").await.unwrap();
     assert_eq!(*plugin.pre_started.lock(), ["c", "b"]);
@@ -311,15 +276,9 @@ async fn failed_allocation_leaves_the_pod_without_any_device() {
     let dir = TempDir::new();
     let node = Node::start(&dir).await;
     let _plugin = node.add_plugin(&["broken", "c"]).await;
-    let failing = pod_with(
-        "p",
-        &json!({"containers": [container("a", 1), container("b", 1)]}),
-    );
+    let failing = pod_with("p", &json!({"containers": [container("a", 1), container("b", 1)]}));
     let error = node.plugins.allocate(&failing).await.unwrap_err();
-    assert!(
-        !error.is_temporary() && error.to_string().ends_with("it fell off the bus"),
-        "{error}"
-    );
+    assert!(!error.is_temporary() && error.to_string().ends_with("it fell off the bus"), "{error}");
     let other = pod("other", 1);
     node.plugins.allocate(&other).await.unwrap();
     assert_eq!(node.gpus(&other, "main"), "c");
@@ -335,28 +294,16 @@ async fn allocations_survive_restarts_of_the_agent_and_the_plugin() {
     node.stop().await;
 
     let node = Node::start(&dir).await;
-    assert!(
-        !node.plugins.dir.join(ENDPOINT).exists(),
-        "plugins notice the restart by this"
-    );
+    assert!(!node.plugins.dir.join(ENDPOINT).exists(), "plugins notice the restart by this");
     node.wait_for_counts(0, 0).await;
     node.plugins.allocate(&running).await.unwrap();
-    assert!(
-        node.plugins
-            .allocate(&new)
-            .await
-            .unwrap_err()
-            .is_temporary()
-    );
+    assert!(node.plugins.allocate(&new).await.unwrap_err().is_temporary());
     assert!(node.plugins.pre_start(&running, "main").await.is_err());
 
     let _replaced_plugin = node.add_plugin(&["b"]).await;
     let _plugin = node.add_plugin(&["a", "b"]).await;
     node.plugins.allocate(&new).await.unwrap();
-    assert_eq!(
-        [&running, &new].map(|pod| node.gpus(pod, "main")),
-        ["b", "a"]
-    );
+    assert_eq!([&running, &new].map(|pod| node.gpus(pod, "main")), ["b", "a"]);
 }
 
 #[tokio::test]
@@ -366,12 +313,7 @@ async fn invalid_registrations_are_rejected() {
     for (version, endpoint, name, cause) in [
         ("v1alpha", ENDPOINT, GPU, "is not supported"),
         (VERSION, ENDPOINT, "cpu", "invalid resource name"),
-        (
-            VERSION,
-            ENDPOINT,
-            "kubernetes.io/gpu",
-            "invalid resource name",
-        ),
+        (VERSION, ENDPOINT, "kubernetes.io/gpu", "invalid resource name"),
         (VERSION, ENDPOINT, "acme.com/g p u", "invalid resource name"),
         (VERSION, "../gpu.sock", GPU, "invalid endpoint"),
         (VERSION, "", GPU, "invalid endpoint"),
@@ -404,9 +346,7 @@ async fn plugin_may_send_the_path_of_the_socket_as_authority() {
         authority::frame(0x9, 0x4, stream, &headers[20..]),
         authority::frame(0x0, 0x1, stream, &data),
     ];
-    let mut connection = UnixStream::connect(node.plugins.dir.join(server::SOCKET))
-        .await
-        .unwrap();
+    let mut connection = UnixStream::connect(node.plugins.dir.join(server::SOCKET)).await.unwrap();
     connection.write_all(&bytes.concat()).await.unwrap();
     node.wait_for_counts(1, 1).await;
 }
@@ -427,20 +367,14 @@ async fn plugin_registers_through_the_plugins_registry() {
 async fn only_one_agent_of_a_machine_serves_device_plugins() {
     let dir = TempDir::new();
     let first = Node::start(&dir).await;
-    let second = DevicePlugins::new(
-        &agent_in(Some(dir.join("second"))).node,
-        &dir.join("kubelet"),
-    );
+    let second = DevicePlugins::new(&agent_in(Some(dir.join("second"))).node, &dir.join("kubelet"));
     let is_taken = async || matches!(second.listen().await, Err(Error::Taken(_)));
     assert!(is_taken().await);
     let _plugin = first.add_plugin(&["a"]).await;
     let plugins = Arc::clone(&first.plugins);
     first.stop().await;
     second.clean_up();
-    assert!(
-        is_taken().await,
-        "the pods of the stopped agent may have devices"
-    );
+    assert!(is_taken().await, "the pods of the stopped agent may have devices");
     plugins.clean_up();
     assert_eq!(crate::files::list(&plugins.dir).count(), 0);
     let kubelet = UnixListener::bind(plugins.dir.join(server::SOCKET)).unwrap();

@@ -70,10 +70,7 @@ pub async fn get(
     if secret.is_empty() {
         return Ok(None);
     }
-    let mut credentials = Credentials {
-        registry: address.to_owned(),
-        ..Credentials::default()
-    };
+    let mut credentials = Credentials { registry: address.to_owned(), ..Credentials::default() };
     if username == TOKEN_USER {
         credentials.identity_token = secret;
     } else {

@@ -29,11 +29,7 @@ impl CredentialSources {
     pub fn from_environment(providers: Vec<CredentialProvider>) -> Self {
         let dir = std::env::var_os("DOCKER_CONFIG").filter(|dir| !dir.is_empty());
         let dir = dir.map_or_else(|| home().join(".docker"), PathBuf::from);
-        Self {
-            docker_config: Some(dir.join("config.json")),
-            helper_path: None,
-            providers,
-        }
+        Self { docker_config: Some(dir.join("config.json")), helper_path: None, providers }
     }
 }
 

@@ -102,11 +102,7 @@ pub async fn run(mut command: Command, input: &[u8]) -> Result<Output, Error> {
     };
     let finish = async {
         let ((), stdout, stderr) = tokio::try_join!(write, read(stdout), read(stderr))?;
-        Ok::<_, Error>(Output {
-            status: child.wait().await?,
-            stdout,
-            stderr,
-        })
+        Ok::<_, Error>(Output { status: child.wait().await?, stdout, stderr })
     };
     let output = tokio::time::timeout(TIMEOUT, finish).await;
     let output = output.map_err(|_| Error::Timeout)??;

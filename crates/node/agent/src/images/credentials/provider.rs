@@ -53,11 +53,7 @@ impl CacheKey {
             Scope::Registry => registry_of(repository),
             Scope::Global => "",
         };
-        Self {
-            provider: provider.name.clone(),
-            scope,
-            name: name.to_owned(),
-        }
+        Self { provider: provider.name.clone(), scope, name: name.to_owned() }
     }
 }
 
@@ -131,11 +127,7 @@ impl ProviderClient {
         let mut cache = self.cache.lock();
         if !lifetime.is_zero() && cache.len() < MAX_CACHED {
             let key = CacheKey::new(provider, response.cache_key_type, repository);
-            let cached = Cached {
-                auths: auths.clone(),
-                since: Instant::now(),
-                lifetime,
-            };
+            let cached = Cached { auths: auths.clone(), since: Instant::now(), lifetime };
             cache.insert(key, cached);
         }
         Ok(auths)

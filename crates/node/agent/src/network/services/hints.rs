@@ -32,11 +32,7 @@ impl Hint {
         if names.peek().is_none() {
             return Self::Absent;
         }
-        if names.any(|name| name == own) {
-            Self::Here
-        } else {
-            Self::Elsewhere
-        }
+        if names.any(|name| name == own) { Self::Here } else { Self::Elsewhere }
     }
 }
 
@@ -45,14 +41,8 @@ impl Hints {
         let nodes = hints.and_then(|hints| hints.for_nodes.as_ref());
         let zones = hints.and_then(|hints| hints.for_zones.as_ref());
         Self {
-            node: Hint::new(
-                nodes.into_iter().flatten().map(|it| &it.name),
-                &topology.node,
-            ),
-            zone: Hint::new(
-                zones.into_iter().flatten().map(|it| &it.name),
-                &topology.zone,
-            ),
+            node: Hint::new(nodes.into_iter().flatten().map(|it| &it.name), &topology.node),
+            zone: Hint::new(zones.into_iter().flatten().map(|it| &it.name), &topology.zone),
         }
     }
 }
@@ -86,10 +76,7 @@ mod tests {
     use super::*;
 
     fn near(endpoints: &[(bool, Value)]) -> Vec<bool> {
-        let topology = Topology {
-            node: "n1".into(),
-            zone: "a".into(),
-        };
+        let topology = Topology { node: "n1".into(), zone: "a".into() };
         let endpoint = |(ready, hints): &(bool, Value)| {
             let hints: EndpointHints = serde_json::from_value(hints.clone()).unwrap();
             let endpoint: Endpoint = Endpoint {
@@ -112,14 +99,8 @@ mod tests {
         let hints = |node: &str, zone: &str| json!({"forNodes": [{"name": node}], "forZones": [{"name": zone}]});
         let zone = |zone: &str| json!({"forZones": [{"name": zone}]});
         let cases = [
-            (
-                vec![(true, hints("n1", "a")), (true, hints("n2", "a"))],
-                [true, false],
-            ),
-            (
-                vec![(false, hints("n1", "b")), (true, hints("n2", "a"))],
-                [false, true],
-            ),
+            (vec![(true, hints("n1", "a")), (true, hints("n2", "a"))], [true, false]),
+            (vec![(false, hints("n1", "b")), (true, hints("n2", "a"))], [false, true]),
             (vec![(true, zone("a")), (true, zone("b"))], [true, false]),
             (vec![(true, zone("b")), (true, zone("c"))], [true, true]),
             (vec![(true, zone("a")), (true, json!({}))], [true, true]),

@@ -37,9 +37,7 @@ impl Nodes {
 
     /// The nodes that have a pod CIDR, with their names.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &NodeAddresses)> {
-        self.0
-            .iter()
-            .filter_map(|(name, (_, node))| Some((name.as_str(), node.as_ref()?)))
+        self.0.iter().filter_map(|(name, (_, node))| Some((name.as_str(), node.as_ref()?)))
     }
 }
 
@@ -57,9 +55,7 @@ fn addresses(object: &NodeObject, announcements: &Announcements) -> Option<NodeA
 
 /// The first text that parses as `T`, which selects an address family.
 fn first<T: std::str::FromStr>(texts: impl IntoIterator<Item: AsRef<str>>) -> Option<T> {
-    texts
-        .into_iter()
-        .find_map(|text| text.as_ref().trim().parse().ok())
+    texts.into_iter().find_map(|text| text.as_ref().trim().parse().ok())
 }
 
 fn internal_ip<A: Address>(object: &NodeObject) -> Option<A> {
@@ -90,9 +86,7 @@ mod tests {
             cache.apply(true, changes.collect());
             nodes.update(&cache, &Announcements::default());
             let found: Vec<_> = nodes.iter().map(|(name, it)| (name, it.pod_cidr)).collect();
-            let expected = assigned
-                .iter()
-                .map(|(name, it)| (*name, it.parse().unwrap()));
+            let expected = assigned.iter().map(|(name, it)| (*name, it.parse().unwrap()));
             assert_eq!(found, expected.collect::<Vec<(&str, Cidr)>>());
         }
     }

@@ -93,10 +93,7 @@ pub fn pods_to_preempt(
         others
             .iter()
             .filter(|pod| is_preemptable(pod, critical) && qos_class(pod) == class)
-            .map(|pod| Candidate {
-                pod: Arc::clone(pod),
-                requests: pod_requests(pod).0,
-            })
+            .map(|pod| Candidate { pod: Arc::clone(pod), requests: pod_requests(pod).0 })
             .collect()
     };
     let [best_effort, burstable, guaranteed] =

@@ -43,10 +43,7 @@ pub(super) async fn used(node: &NodeInfo, runtime: &dyn Runtime, pod: &Arc<Pod>)
             disk.root_bytes + disk.log_bytes;
     }
     let volumes = volumes(node, pod).await;
-    DiskUsage {
-        volumes,
-        containers,
-    }
+    DiskUsage { volumes, containers }
 }
 
 async fn volumes(node: &NodeInfo, pod: &Arc<Pod>) -> BTreeMap<String, u64> {
@@ -121,10 +118,7 @@ pub(super) async fn over_limit(
         return None;
     }
     let usage = if container_limits.is_empty() {
-        DiskUsage {
-            volumes: volumes(node, pod).await,
-            ..DiskUsage::default()
-        }
+        DiskUsage { volumes: volumes(node, pod).await, ..DiskUsage::default() }
     } else {
         used(node, runtime, pod).await
     };
@@ -133,9 +127,7 @@ pub(super) async fn over_limit(
     };
     if let Some((name, limit)) = volume_limits.iter().find(|it| is_over(&usage.volumes, it)) {
         let limit = &limit.0;
-        return Some(format!(
-            "Usage of EmptyDir volume {name:?} exceeds the limit {limit:?}. "
-        ));
+        return Some(format!("Usage of EmptyDir volume {name:?} exceeds the limit {limit:?}. "));
     }
     let all_limited = container_limits.len() == pod.spec().containers.len();
     let pod_limit: u64 = container_limits.iter().map(|(_, limit)| bytes(limit)).sum();
@@ -147,9 +139,7 @@ pub(super) async fn over_limit(
     let mut over = container_limits.iter();
     let (name, limit) = over.find(|it| is_over(&usage.containers, it))?;
     let limit = &limit.0;
-    Some(format!(
-        "Container {name} exceeded its local ephemeral storage limit {limit:?}. "
-    ))
+    Some(format!("Container {name} exceeded its local ephemeral storage limit {limit:?}. "))
 }
 
 #[cfg(test)]

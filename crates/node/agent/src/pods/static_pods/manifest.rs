@@ -45,10 +45,8 @@ pub(super) fn read(
     logged_errors: &mut BTreeMap<PathBuf, String>,
 ) -> BTreeMap<String, Arc<Pod>> {
     let mut paths: Vec<PathBuf> = crate::files::list(dir).collect();
-    let is_hidden = |path: &Path| {
-        path.file_name()
-            .is_some_and(|name| name.as_encoded_bytes()[0] == b'.')
-    };
+    let is_hidden =
+        |path: &Path| path.file_name().is_some_and(|name| name.as_encoded_bytes()[0] == b'.');
     paths.retain(|path| path.is_file() && !is_hidden(path));
     paths.sort();
     paths.truncate(MAX_MANIFESTS);
@@ -102,10 +100,7 @@ fn pod(node_name: &str, path: &str, text: impl AsRef<[u8]>) -> Result<Pod, Error
     let name = value["metadata"]["name"].as_str().unwrap_or_default();
     value["metadata"]["name"] = format!("{name}-{}", node_name.to_lowercase()).into();
     value["metadata"]["uid"] = uid.as_str().into();
-    if value["metadata"]["namespace"]
-        .as_str()
-        .is_none_or(str::is_empty)
-    {
+    if value["metadata"]["namespace"].as_str().is_none_or(str::is_empty) {
         value["metadata"]["namespace"] = "default".into();
     }
     value["metadata"]["annotations"][SOURCE] = "file".into();

@@ -70,16 +70,8 @@ pub(super) struct Attempt {
 #[serde(remote = "ContainerState", rename_all = "lowercase")]
 enum State {
     Created,
-    Running {
-        started_ms: u64,
-    },
-    Exited {
-        code: i32,
-        oom: bool,
-        started_ms: u64,
-        finished_ms: u64,
-        error: String,
-    },
+    Running { started_ms: u64 },
+    Exited { code: i32, oom: bool, started_ms: u64, finished_ms: u64, error: String },
 }
 
 /// Whether a write has to survive a loss of power. Every write survives the agent.
@@ -103,9 +95,7 @@ impl Attempt {
         Container {
             id: self.id.clone(),
             name: String::new(),
-            labels: known
-                .filter_map(|(key, value)| Some((key.to_owned(), value?)))
-                .collect(),
+            labels: known.filter_map(|(key, value)| Some((key.to_owned(), value?))).collect(),
             state: self.state.clone(),
             pid: self.pid,
             image: String::new(),
@@ -154,9 +144,7 @@ impl Checkpoint {
     /// By container id.
     pub fn termination_messages(&self) -> BTreeMap<String, String> {
         let attempts = self.attempts.iter();
-        attempts
-            .filter_map(|it| Some((it.id.clone(), it.termination_message.clone()?)))
-            .collect()
+        attempts.filter_map(|it| Some((it.id.clone(), it.termination_message.clone()?))).collect()
     }
 
     /// The ids of containers that were about to start when the machine went down. They may have run even if the engine lists

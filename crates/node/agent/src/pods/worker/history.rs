@@ -84,10 +84,7 @@ impl PodContainers {
     pub fn superseded(&self) -> Vec<String> {
         let has_successor = |it: &&Container| it.attempt() + 1 < self.next_attempt(it.container());
         let running = self.0.iter().filter(|it| it.state.is_running());
-        running
-            .filter(has_successor)
-            .map(|it| it.id.clone())
-            .collect()
+        running.filter(has_successor).map(|it| it.id.clone()).collect()
     }
 
     /// Adds what a pod's status knows beyond the record, which is everything if there is no checkpoint.

@@ -87,9 +87,7 @@ impl Mailbox {
 
     pub fn verdict(&self, verdict: ProbeResult) {
         self.change(|inbox| {
-            inbox
-                .probe_results
-                .insert((verdict.container_id, verdict.kind), verdict.is_success);
+            inbox.probe_results.insert((verdict.container_id, verdict.kind), verdict.is_success);
         });
     }
 

@@ -117,13 +117,7 @@ pub struct Plan {
 }
 
 pub fn plan(pod: &Pod, containers: &PodContainers, state: &WorkerState, now_ms: u64) -> Plan {
-    let mut planner = Planner {
-        pod,
-        containers,
-        state,
-        now_ms,
-        plan: Plan::default(),
-    };
+    let mut planner = Planner { pod, containers, state, now_ms, plan: Plan::default() };
     planner.run();
     planner.plan
 }
@@ -219,9 +213,7 @@ impl Planner<'_> {
         if self.plan.steps.is_empty()
             && let Some(sandbox) = self.containers.running_sandbox()
         {
-            self.plan.steps.push(Step::StopSandbox {
-                id: sandbox.id.clone(),
-            });
+            self.plan.steps.push(Step::StopSandbox { id: sandbox.id.clone() });
         }
     }
 
@@ -357,10 +349,7 @@ impl Planner<'_> {
             Some(found) if found.state == ContainerState::Created => found.attempt(),
             _ => self.containers.next_attempt(&spec.name),
         };
-        self.plan.steps.push(Step::Start {
-            name: spec.name.clone(),
-            attempt,
-        });
+        self.plan.steps.push(Step::Start { name: spec.name.clone(), attempt });
     }
 
     fn wait(&mut self, spec: &Spec, waiting: Waiting, until_ms: u64) {
@@ -384,8 +373,7 @@ pub fn is_started(spec: &Spec, running: &Container, state: &WorkerState) -> bool
 
 impl WorkerState {
     pub fn delay_start(&mut self, spec: &Spec, waiting: Waiting, retry_ms: u64) {
-        self.failed_starts
-            .insert(spec.name.clone(), (waiting, retry_ms));
+        self.failed_starts.insert(spec.name.clone(), (waiting, retry_ms));
     }
 }
 
@@ -406,10 +394,7 @@ impl RestartBackoff {
             }
             _ => INITIAL_BACKOFF_MS,
         };
-        Self {
-            delay_ms,
-            updated_ms: now_ms,
-        }
+        Self { delay_ms, updated_ms: now_ms }
     }
 }
 

@@ -29,16 +29,11 @@ pub trait ContainerExt {
 
 impl ContainerExt for Container {
     fn container(&self) -> &str {
-        self.labels
-            .get(labels::CONTAINER)
-            .map_or("", String::as_str)
+        self.labels.get(labels::CONTAINER).map_or("", String::as_str)
     }
 
     fn attempt(&self) -> u32 {
-        self.labels
-            .get(labels::ATTEMPT)
-            .and_then(|text| text.parse().ok())
-            .unwrap_or(0)
+        self.labels.get(labels::ATTEMPT).and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
     fn is_pause(&self) -> bool {
@@ -108,21 +103,17 @@ impl PodContainers {
 
     fn in_newest_sandbox(&self, name: &str) -> Option<&Container> {
         let sandbox = self.sandbox()?.id.as_str();
-        self.newest(name)
-            .filter(|found| found.sandbox_id() == Some(sandbox))
+        self.newest(name).filter(|found| found.sandbox_id() == Some(sandbox))
     }
 
     /// Whether any attempt of a container has been started.
     pub fn has_run(&self, name: &str) -> bool {
-        self.attempts_of(name)
-            .any(|found| found.state != ContainerState::Created)
+        self.attempts_of(name).any(|found| found.state != ContainerState::Created)
     }
 
     /// Running containers, except for the pause container.
     pub fn running(&self) -> impl Iterator<Item = &Container> {
-        self.0
-            .iter()
-            .filter(|found| found.state.is_running() && !found.is_pause())
+        self.0.iter().filter(|found| found.state.is_running() && !found.is_pause())
     }
 
     pub fn next_attempt(&self, name: &str) -> u32 {

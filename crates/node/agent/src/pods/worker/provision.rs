@@ -61,10 +61,7 @@ impl Worker {
         kubelet_dir::share_for(deps.volumes.csi.root(), &spec.mounts).map_err(|error| {
             RuntimeError::Refused(format!("failed to enable mount propagation for {error}"))
         })?;
-        let name = spec
-            .labels
-            .get(labels::CONTAINER)
-            .map_or("", String::as_str);
+        let name = spec.labels.get(labels::CONTAINER).map_or("", String::as_str);
         let prepared = deps.device_plugins.pre_start(&self.pod, name).await;
         prepared.map_err(|error| {
             RuntimeError::Refused(format!("failed to prepare devices: {error}"))
@@ -77,9 +74,8 @@ impl Worker {
 
     async fn warn_of_ignored_annotations(&self, container: &str) -> Result<(), RuntimeError> {
         let version = self.deps.runtime.info().await?.version;
-        let major = version
-            .strip_prefix("docker://")
-            .and_then(|it| it.split('.').next()?.parse().ok());
+        let major =
+            version.strip_prefix("docker://").and_then(|it| it.split('.').next()?.parse().ok());
         if major.is_some_and(|major: u32| major < ANNOTATIONS_SINCE) {
             let message = format!(
                 "The annotations of a device plugin are ignored by {version}: upgrade to Docker {ANNOTATIONS_SINCE} or newer"

@@ -16,11 +16,8 @@ impl Worker {
         if !self.state.is_terminal || self.is_reclaimed {
             return Ok(());
         }
-        let reclaimed = if is_evicted(&self.last) {
-            self.remove_all().await
-        } else {
-            self.remove_volumes()
-        };
+        let reclaimed =
+            if is_evicted(&self.last) { self.remove_all().await } else { self.remove_volumes() };
         // Also after a failure: the node must be able to evict further pods.
         self.mailbox.set_settled();
         self.is_reclaimed = reclaimed.is_ok();

@@ -48,9 +48,8 @@ impl Worker {
         let selector = self.deps.node.pod_label_selector(self.pod.uid());
         let mut listed = self.deps.runtime.list(selector).await?;
         let recorded = self.containers.0.iter().map(|it| it.id.clone());
-        let missing: Vec<String> = recorded
-            .filter(|id| listed.iter().all(|summary| summary.id != *id))
-            .collect();
+        let missing: Vec<String> =
+            recorded.filter(|id| listed.iter().all(|summary| summary.id != *id)).collect();
         missing.iter().for_each(|id| self.vanished(id));
         // Recorded containers go first, so that no copy takes the place of one.
         listed.sort_by_key(|summary| self.containers.get(&summary.id).is_none());

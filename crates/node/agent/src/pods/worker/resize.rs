@@ -144,21 +144,14 @@ pub(super) fn allocated(pod: &Arc<Pod>) -> Arc<Pod> {
     let Some(status) = &pod.status else {
         return Arc::clone(pod);
     };
-    let statuses = status
-        .container_statuses
-        .iter()
-        .chain(&status.init_container_statuses);
+    let statuses = status.container_statuses.iter().chain(&status.init_container_statuses);
     let mut old = Pod::clone(pod);
     for status in statuses.flatten().filter(|it| it.resources.is_some()) {
         if let Some(container) = containers(&mut old).find(|it| it.name == status.name) {
             container.resources = status.resources.clone();
         }
     }
-    if has_same_resources(&old, pod) {
-        Arc::clone(pod)
-    } else {
-        Arc::new(old)
-    }
+    if has_same_resources(&old, pod) { Arc::clone(pod) } else { Arc::new(old) }
 }
 
 fn containers(pod: &mut Pod) -> impl Iterator<Item = &mut Container> {

@@ -282,10 +282,7 @@ fn disables_ipv6(pod: &Pod) -> bool {
     let mut sysctls = context.flat_map(|it| it.sysctls.iter().flatten());
     sysctls.any(|sysctl| {
         let parts: Vec<&str> = sysctl.name.split(['.', '/']).collect();
-        let is_switch = matches!(
-            parts[..],
-            ["net", "ipv6", "conf", "all" | "lo", "disable_ipv6"]
-        );
+        let is_switch = matches!(parts[..], ["net", "ipv6", "conf", "all" | "lo", "disable_ipv6"]);
         is_switch && sysctl.value != "0"
     })
 }

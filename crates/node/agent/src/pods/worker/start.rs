@@ -121,17 +121,12 @@ impl Worker {
         let image = deps.images.ensure(&pod, spec);
         let image = self.while_reconciling(spec, image).await?;
         // The sandbox may have ended while the image was pulled.
-        self.containers
-            .running_sandbox()
-            .filter(|current| current.id == sandbox)?;
+        self.containers.running_sandbox().filter(|current| current.id == sandbox)?;
         image.map_err(|error| self.wait_for_image(spec, error)).ok()
     }
 
     pub(super) fn wait_for_image(&mut self, spec: &Spec, error: ImageError) {
-        let waiting = Waiting {
-            reason: error.reason,
-            message: error.message,
-        };
+        let waiting = Waiting { reason: error.reason, message: error.message };
         let at_ms = error.retry_ms.unwrap_or(u64::MAX);
         self.state.delay_start(spec, waiting, at_ms);
     }
@@ -304,10 +299,7 @@ impl Worker {
         let Some(hook) = lifecycle.and_then(|lifecycle| lifecycle.post_start.as_ref()) else {
             return;
         };
-        let waiting = Waiting {
-            reason: "ContainerCreating",
-            message: String::new(),
-        };
+        let waiting = Waiting { reason: "ContainerCreating", message: String::new() };
         self.waiting.insert(spec.name.clone(), waiting);
         self.state.in_post_start = Some(id.to_owned());
         let (deps, pod_ip) = (Arc::clone(&self.deps), self.addresses.pod_ip_text());
@@ -318,10 +310,7 @@ impl Worker {
         if let Some(Err(error)) = result {
             let text = format!("PostStartHook failed: {error}");
             self.record_warning(Some(&spec.name), "FailedPostStartHook", &text);
-            let cause = KillRequest {
-                message: "FailedPostStartHook".to_owned(),
-                grace_s: None,
-            };
+            let cause = KillRequest { message: "FailedPostStartHook".to_owned(), grace_s: None };
             self.state.kill_requests.insert(id.to_owned(), cause);
         }
     }
@@ -329,10 +318,7 @@ impl Worker {
     fn failed_start(&mut self, spec: &Spec, reason: &'static str, message: &str) {
         let text = format!("Error: {message}");
         self.record_warning(Some(&spec.name), "Failed", &text);
-        let waiting = Waiting {
-            reason,
-            message: message.to_owned(),
-        };
+        let waiting = Waiting { reason, message: message.to_owned() };
         let at_ms = self.now_ms() + RETRY_MS;
         self.state.delay_start(spec, waiting, at_ms);
     }

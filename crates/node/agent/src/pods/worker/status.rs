@@ -69,9 +69,7 @@ pub fn status(inputs: &StatusInputs<'_>) -> PodStatus {
     }
     let mut status = inputs.last.clone();
     status.start_time.get_or_insert_with(|| time(inputs.now_ms));
-    status
-        .qos_class
-        .get_or_insert_with(|| qos_class(pod).to_owned());
+    status.qos_class.get_or_insert_with(|| qos_class(pod).to_owned());
     status.host_ip = Some(inputs.addresses.host_ip.to_string());
     let host_ips = inputs.addresses.host_ips();
     status.host_ips = Some(host_ips.map(|ip| HostIP { ip: ip.to_string() }).collect());
@@ -178,11 +176,8 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
     // `lastState` is the latest attempt that is not shown as the current state.
     let current = newest.filter(|_| waiting.is_none()).map(|it| &*it.id);
     let last = inputs.containers.last_exited(&spec.name, current);
-    let statuses = if init {
-        &inputs.last.init_container_statuses
-    } else {
-        &inputs.last.container_statuses
-    };
+    let statuses =
+        if init { &inputs.last.init_container_statuses } else { &inputs.last.container_statuses };
     let before = statuses.iter().flatten().find(|it| it.name == spec.name);
     if state.terminated.is_none()
         && let Some(before) = before.filter(|before| has_final_result(inputs.pod, spec, before))
@@ -198,9 +193,7 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
     // The container's actual resources. Until a resize is complete, these are the previously reported ones.
     let is_resizing_container =
         running.is_some_and(|found| desired_resources(inputs.pod, found).is_some());
-    let reported = before
-        .filter(|_| is_resizing_container)
-        .and_then(|it| it.resources.clone());
+    let reported = before.filter(|_| is_resizing_container).and_then(|it| it.resources.clone());
     let allocated = newest.map(|_| spec.resources.clone().unwrap_or_default());
     ContainerStatus {
         allocated_resources: allocated.as_ref().and_then(|it| it.requests.clone()),
@@ -242,18 +235,10 @@ fn state_of(inputs: &StatusInputs<'_>, found: &Container) -> ContainerState {
     match &found.state {
         RuntimeState::Created => wait("ContainerCreating", None),
         RuntimeState::Running { started_ms } => ContainerState {
-            running: Some(ContainerStateRunning {
-                started_at: Some(time(*started_ms)),
-            }),
+            running: Some(ContainerStateRunning { started_at: Some(time(*started_ms)) }),
             ..ContainerState::default()
         },
-        RuntimeState::Exited {
-            code,
-            oom,
-            started_ms,
-            finished_ms,
-            error,
-        } => {
+        RuntimeState::Exited { code, oom, started_ms, finished_ms, error } => {
             let reason = match (oom, code) {
                 _ if found.is_lost() => STATUS_UNKNOWN,
                 (true, _) => "OOMKilled",
@@ -266,11 +251,7 @@ fn state_of(inputs: &StatusInputs<'_>, found: &Container) -> ContainerState {
             let message = messages.find(|text| !text.is_empty());
             let message = message.map(|text| shorten(text, MESSAGE_BYTES));
             // A container that never started gets its creation time as start time.
-            let started_ms = if *started_ms == 0 {
-                found.created_ms
-            } else {
-                *started_ms
-            };
+            let started_ms = if *started_ms == 0 { found.created_ms } else { *started_ms };
             ContainerState {
                 terminated: Some(ContainerStateTerminated {
                     container_id: Some(format!("docker://{}", found.id)),
@@ -312,11 +293,7 @@ fn phase(
         && (inputs.is_terminating || is_finished(inputs.pod, inputs.containers, inputs.state))
     {
         // A pod that is terminated before its containers ran has failed too.
-        return if all_succeeded {
-            PodPhase::Succeeded
-        } else {
-            PodPhase::Failed
-        };
+        return if all_succeeded { PodPhase::Succeeded } else { PodPhase::Failed };
     }
     let never_started = |status: &ContainerStatus| !is_running(status) && code(status).is_none();
     let pending_init = !inits.is_empty() && !initialized(inputs.pod, inputs.containers);
@@ -339,10 +316,7 @@ fn conditions(
     inits: &[ContainerStatus],
     containers: &[ContainerStatus],
 ) -> Vec<PodCondition> {
-    let mut list = Conditions {
-        inputs,
-        ours: Vec::new(),
-    };
+    let mut list = Conditions { inputs, ours: Vec::new() };
     list.set("PodReadyToStartContainers", inputs.connected, None);
 
     let waiting_inits = incomplete(inits, inputs.pod);

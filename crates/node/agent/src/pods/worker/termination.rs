@@ -79,14 +79,7 @@ impl Worker {
         // Readiness probes continue, because a terminating endpoint that still serves may be the only one (KEP-1669).
         self.probes
             .retain(|(container_id, kind), _| container_id != id || *kind == ProbeKind::Readiness);
-        self.terminations.insert(
-            id.to_owned(),
-            Termination {
-                task,
-                deadline: sender,
-                may_signal,
-            },
-        );
+        self.terminations.insert(id.to_owned(), Termination { task, deadline: sender, may_signal });
     }
 
     /// Whether a container may be signalled. In a terminating pod, a sidecar waits for all containers that started after it.
@@ -139,11 +132,7 @@ impl Worker {
         let running = self.stop_running();
         self.interrupted.extend(running.iter().cloned());
         let policy = self.pod.restart_policy();
-        for found in self
-            .interrupted
-            .iter()
-            .filter_map(|id| self.containers.get(id))
-        {
+        for found in self.interrupted.iter().filter_map(|id| self.containers.get(id)) {
             let spec = self.pod.container(found.container());
             let would_complete = found.exit_code() == Some(0)
                 && spec.is_some_and(|spec| !should_restart(spec, policy, 0));

@@ -34,19 +34,14 @@ impl Worker {
         let policy = spec.termination_message_policy.as_deref();
         let failed = found.exit_code() != Some(0);
         if message.is_empty() && failed && policy == Some("FallbackToLogsOnError") {
-            return self
-                .last_lines(&found.id, LAST_LINES_BYTES.min(max_bytes))
-                .await;
+            return self.last_lines(&found.id, LAST_LINES_BYTES.min(max_bytes)).await;
         }
         String::from_utf8_lossy(&message).into_owned()
     }
 
     async fn last_lines(&self, id: &str, max_bytes: usize) -> String {
         use futures::StreamExt as _;
-        let options = LogOptions {
-            tail_lines: Some(LAST_LINES),
-            ..LogOptions::default()
-        };
+        let options = LogOptions { tail_lines: Some(LAST_LINES), ..LogOptions::default() };
         let Ok(mut lines) = self.deps.runtime.logs(id, &options).await else {
             return String::new();
         };

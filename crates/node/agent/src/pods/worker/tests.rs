@@ -104,16 +104,7 @@ impl Rig {
         let agent = testing::components(testing::node_info(clock, data_dir), &fake, network);
         let mailbox = Arc::new(Mailbox::default());
         let worker = start_worker(&agent, &mailbox, &pod);
-        Self {
-            agent,
-            wall_clock,
-            fake,
-            mailbox,
-            worker,
-            pod,
-            last: None,
-            events: Vec::new(),
-        }
+        Self { agent, wall_clock, fake, mailbox, worker, pod, last: None, events: Vec::new() }
     }
 
     /// Lets time pass, delivering the engine's events as the pod manager would.
@@ -165,11 +156,7 @@ impl Rig {
 
     fn evict(&self, resource: &str) {
         let message = format!("The node was low on resource: {resource}.");
-        self.mailbox.evict(mailbox::Eviction {
-            reason: "Evicted",
-            message,
-            grace_s: 1,
-        });
+        self.mailbox.evict(mailbox::Eviction { reason: "Evicted", message, grace_s: 1 });
     }
 
     fn container_status(&self, idx: usize) -> ContainerStatus {
@@ -273,10 +260,7 @@ async fn crashed_container_restarts_with_exponential_back_off() {
     let mut rig = Rig::running().await;
     rig.fake.finish("kontiki_main", 1);
     rig.advance(SECOND).await;
-    assert!(
-        rig.fake.running("kontiki_main").is_some(),
-        "the first restart is immediate"
-    );
+    assert!(rig.fake.running("kontiki_main").is_some(), "the first restart is immediate");
     rig.fake.finish("kontiki_main", 1);
     rig.advance(SECOND).await;
     assert_eq!(rig.waiting_reason(0).unwrap(), "CrashLoopBackOff");
@@ -348,11 +332,7 @@ async fn restarted_agent_adopts_running_containers() {
     rig.worker = start_worker(&rig.agent, &rig.mailbox, &assigned);
     rig.advance(SECOND).await;
     assert_eq!(rig.fake.running("kontiki_main").unwrap(), before);
-    assert_eq!(
-        rig.fake.calls().len(),
-        n_calls,
-        "nothing was started, ended or removed"
-    );
+    assert_eq!(rig.fake.calls().len(), n_calls, "nothing was started, ended or removed");
     assert!(rig.last.is_none(), "an unchanged status is not reported");
     let network = &rig.agent.network.pod_network;
     let other = network.allocate("other").unwrap().unwrap();

@@ -83,10 +83,7 @@ impl Worker {
     }
 
     fn wait_for_volumes(&mut self, spec: &Spec) {
-        let waiting = Waiting {
-            reason: "ContainerCreating",
-            message: String::new(),
-        };
+        let waiting = Waiting { reason: "ContainerCreating", message: String::new() };
         self.state.delay_start(spec, waiting, self.volumes.retry_ms);
     }
 
@@ -98,8 +95,7 @@ impl Worker {
         if !deps.node.writes_files || !used.any(|volume| nfs::is_nfs(&deps.cache, &pod, volume)) {
             return Some(Ok(()));
         }
-        self.while_reconciling(spec, nfs::ensure(&deps.node, &deps.cache, &pod))
-            .await
+        self.while_reconciling(spec, nfs::ensure(&deps.node, &deps.cache, &pod)).await
     }
 
     /// Mounts the image volumes of a container. A missing image is reported like the container's own, and does not block
@@ -113,9 +109,7 @@ impl Worker {
         let Some(mounted) = self.while_reconciling(spec, mounted).await else {
             return false;
         };
-        mounted
-            .map_err(|error| self.wait_for_image(spec, error))
-            .is_ok()
+        mounted.map_err(|error| self.wait_for_image(spec, error)).is_ok()
     }
 
     /// Prepares devices and volumes before the pod's first container.
@@ -152,9 +146,7 @@ impl Worker {
             return RESYNC_PERIOD;
         }
         let until = |at_ms: Option<u64>, now_ms: u64| {
-            at_ms.map_or(RESYNC_PERIOD, |at_ms| {
-                Duration::from_millis(at_ms.saturating_sub(now_ms))
-            })
+            at_ms.map_or(RESYNC_PERIOD, |at_ms| Duration::from_millis(at_ms.saturating_sub(now_ms)))
         };
         until(self.volumes.due_ms, self.now_ms())
             .min(until(self.volumes.renewal_ms, self.unix_ms()))

@@ -157,11 +157,7 @@ mod tests {
         let found = hooks(&[("container", "tools"), ("volume", "data")]);
         assert_eq!(found.unwrap().unwrap().container_id.unwrap(), "id");
         assert!(hooks(&[]).unwrap().is_none());
-        assert!(
-            hooks(&[("before", "sync"), ("volume", "logs")])
-                .unwrap()
-                .is_none()
-        );
+        assert!(hooks(&[("before", "sync"), ("volume", "logs")]).unwrap().is_none());
     }
 
     #[test]

@@ -79,19 +79,10 @@ impl EmptyVolume {
 
     fn write(&self, stage: &Path, found: &Metadata) -> io::Result<()> {
         let top = create_dir(&self.root, &self.own)?;
-        let mut copier = Copier {
-            stage,
-            top: &top,
-            linked: BTreeMap::new(),
-        };
+        let mut copier = Copier { stage, top: &top, linked: BTreeMap::new() };
         copier.directory(Path::new("."), &top, 0)?;
         set_access(&self.root, found)?;
-        Ok(renameat(
-            &self.root,
-            self.own.as_os_str(),
-            &self.root,
-            COMPLETE,
-        )?)
+        Ok(renameat(&self.root, self.own.as_os_str(), &self.root, COMPLETE)?)
     }
 }
 
@@ -123,8 +114,7 @@ impl Copier<'_> {
             } else if found.is_file() {
                 copy_file(&entry.path(), &found, to, name)?;
                 if found.nlink() > 1 {
-                    self.linked
-                        .insert(found.ino(), (within.to_owned(), name.to_owned()));
+                    self.linked.insert(found.ino(), (within.to_owned(), name.to_owned()));
                 }
             }
         }
@@ -147,21 +137,9 @@ fn copy_file(from: &Path, found: &Metadata, to: &File, name: &OsStr) -> io::Resu
 fn copy_link(from: &Path, found: &Metadata, to: &File, name: &OsStr) -> io::Result<()> {
     symlinkat(fs::read_link(from)?.as_path(), to, name)?;
     let (user, group) = (Uid::from_raw(found.uid()), Gid::from_raw(found.gid()));
-    fchownat(
-        to,
-        name,
-        Some(user),
-        Some(group),
-        AtFlags::AT_SYMLINK_NOFOLLOW,
-    )?;
+    fchownat(to, name, Some(user), Some(group), AtFlags::AT_SYMLINK_NOFOLLOW)?;
     let (accessed, modified) = times(found);
-    Ok(utimensat(
-        to,
-        name,
-        &accessed,
-        &modified,
-        UtimensatFlags::NoFollowSymlink,
-    )?)
+    Ok(utimensat(to, name, &accessed, &modified, UtimensatFlags::NoFollowSymlink)?)
 }
 
 /// Changes only what differs, because a file server may refuse any change.
@@ -251,8 +229,7 @@ mod tests {
         let dir = TempDir::new();
         let (stage, volume) = directories(&dir);
         let file = File::open(stage.join("sub/file")).unwrap();
-        file.set_permissions(fs::Permissions::from_mode(0o751))
-            .unwrap();
+        file.set_permissions(fs::Permissions::from_mode(0o751)).unwrap();
         file.set_modified(std::time::UNIX_EPOCH).unwrap();
         fs::hard_link(stage.join("sub/file"), stage.join("same")).unwrap();
         symlink("../missing", stage.join("link")).unwrap();
@@ -263,10 +240,7 @@ mod tests {
         let found = fs::metadata(volume.join("sub/file")).unwrap();
         assert_eq!((found.mode() & 0o7777, found.mtime()), (0o751, 0));
         assert_eq!((found.nlink(), found.len()), (2, 1));
-        assert_eq!(
-            fs::read_link(volume.join("link")).unwrap(),
-            Path::new("../missing")
-        );
+        assert_eq!(fs::read_link(volume.join("link")).unwrap(), Path::new("../missing"));
         assert_eq!(fs::metadata(&volume).unwrap().mode() & 0o777, 0o710);
         assert!(opened(&volume).is_none());
     }

@@ -18,13 +18,7 @@ pub fn hold(record_path: &Path, pid: u32) -> io::Result<PathBuf> {
     fs::write(&name, b"")?;
     let namespace = format!("/proc/{pid}/ns/net");
     let none = None::<&str>;
-    mount(
-        Some(namespace.as_str()),
-        &name,
-        none,
-        MsFlags::MS_BIND,
-        none,
-    )?;
+    mount(Some(namespace.as_str()), &name, none, MsFlags::MS_BIND, none)?;
     Ok(name)
 }
 

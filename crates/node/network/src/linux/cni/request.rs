@@ -22,9 +22,8 @@ pub fn network(dir: &Path) -> Result<Value> {
     };
     let mut found: Vec<PathBuf> = entries.map(|it| it.path()).filter(is_config).collect();
     found.sort();
-    let path = found
-        .first()
-        .ok_or_else(|| failed(format!("no configuration in {}", dir.display())))?;
+    let path =
+        found.first().ok_or_else(|| failed(format!("no configuration in {}", dir.display())))?;
     let text = fs::read(path).map_err(failed)?;
     let network: Value = serde_json::from_slice(&text)
         .map_err(|error| failed(format!("{}: {error}", path.display())))?;
@@ -79,9 +78,7 @@ pub fn request(plugin: &Value, record: &Value) -> Value {
         input["prevResult"] = record["result"].clone();
     }
     // A plugin only gets the runtime settings for which it declares a capability.
-    let capabilities = input
-        .as_object_mut()
-        .and_then(|it| it.remove("capabilities"));
+    let capabilities = input.as_object_mut().and_then(|it| it.remove("capabilities"));
     if capabilities.is_some_and(|capabilities| capabilities["portMappings"] == true)
         && record["ports"].is_array()
     {

@@ -11,9 +11,8 @@ const LOST_POLLS: u32 = 3;
 /// The beginnings of the names of Kontiki's own interfaces, whose addresses belong to the pod network.
 const OWN_INTERFACES: [&str; 4] = ["ktk", "ktp", "ktv", "ktw"];
 /// The beginnings of the names of interfaces that only lead to containers and virtual machines.
-const INTERNAL_INTERFACES: [&str; 9] = [
-    "cali", "cilium", "cni", "docker", "flannel", "lxcbr", "lxdbr", "podman", "virbr",
-];
+const INTERNAL_INTERFACES: [&str; 9] =
+    ["cali", "cilium", "cni", "docker", "flannel", "lxcbr", "lxdbr", "podman", "virbr"];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InterfaceAddress {

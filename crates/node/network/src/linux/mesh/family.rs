@@ -38,11 +38,7 @@ pub struct Family<'a, A> {
 
 impl<'a, A: Address> Family<'a, A> {
     pub fn new(routes: Routes<A>) -> Self {
-        Self {
-            routes,
-            tunnelled: Vec::new(),
-            settled: Vec::new(),
-        }
+        Self { routes, tunnelled: Vec::new(), settled: Vec::new() }
     }
 
     /// Service addresses are always translated before a packet leaves, but a machine without a default route could not even
@@ -53,10 +49,7 @@ impl<'a, A: Address> Family<'a, A> {
         bridge: u32,
         pod_cidr: Cidr<A>,
     ) -> Result<()> {
-        let hop = Hop::Bridge {
-            index: bridge,
-            source: Ipam::gateway(pod_cidr),
-        };
+        let hop = Hop::Bridge { index: bridge, source: Ipam::gateway(pod_cidr) };
         self.routes.set(services, hop).await
     }
 
@@ -68,11 +61,7 @@ impl<'a, A: Address> Family<'a, A> {
     pub async fn add(&mut self, target: Target<'a, A>, choice: Choice) -> Result<()> {
         // The kernel rejects a gateway that is not on a directly attached link.
         if choice.prefers_route
-            && self
-                .routes
-                .set_peer(target.pods, Hop::Machine(target.node))
-                .await
-                .is_ok()
+            && self.routes.set_peer(target.pods, Hop::Machine(target.node)).await.is_ok()
         {
             self.settled.push((target.peer, Path::Route));
             return Ok(());
@@ -111,9 +100,7 @@ impl<'a, A: Address> Family<'a, A> {
     ) -> Result<()> {
         for (target, tunnel) in std::mem::take(&mut self.tunnelled) {
             let is_unchanged = unchanged.contains(target.peer);
-            let entered = self
-                .enter(handle, devices, target, tunnel, is_unchanged)
-                .await;
+            let entered = self.enter(handle, devices, target, tunnel, is_unchanged).await;
             // One unreachable node must not affect the others.
             let path = entered.unwrap_or_else(|error| {
                 tracing::warn!(%error, node = %target.node, "failed to add a tunnel route to the pods of a node");
@@ -123,10 +110,8 @@ impl<'a, A: Address> Family<'a, A> {
                 (Some(path), _) => self.settled.push((target.peer, path)),
                 (None, Tunnel::WireGuard(_)) => self.block(target, Obstacle::TunnelFailed).await?,
                 (None, Tunnel::Vxlan(_)) => {
-                    let fallback = Choice {
-                        prefers_route: true,
-                        tunnel: Err(Obstacle::TunnelFailed),
-                    };
+                    let fallback =
+                        Choice { prefers_route: true, tunnel: Err(Obstacle::TunnelFailed) };
                     self.add(target, fallback).await?;
                 }
             }
@@ -143,20 +128,13 @@ impl<'a, A: Address> Family<'a, A> {
         tunnel: Tunnel,
         is_unchanged: bool,
     ) -> Result<Option<Path>> {
-        let Target {
-            peer,
-            pods,
-            gateway,
-            ..
-        } = target;
+        let Target { peer, pods, gateway, .. } = target;
         match (tunnel, devices.vxlan, devices.wireguard) {
             (Tunnel::Vxlan(end), Some(index), _) => {
                 if !(is_unchanged && self.routes.keep(pods, index)) {
                     tunnel::add_peer(handle, index, peer, end, gateway.into()).await?;
                     let gateway = Some(gateway);
-                    self.routes
-                        .set_peer(pods, Hop::Tunnel { index, gateway })
-                        .await?;
+                    self.routes.set_peer(pods, Hop::Tunnel { index, gateway }).await?;
                 }
                 Ok(Some(Path::Vxlan))
             }
@@ -164,9 +142,7 @@ impl<'a, A: Address> Family<'a, A> {
                 if !(is_unchanged && self.routes.keep(pods, index)) {
                     wireguard.add_peer(peer, end)?;
                     let gateway = None;
-                    self.routes
-                        .set_peer(pods, Hop::Tunnel { index, gateway })
-                        .await?;
+                    self.routes.set_peer(pods, Hop::Tunnel { index, gateway }).await?;
                 }
                 Ok(Some(Path::WireGuard { port: end.port }))
             }

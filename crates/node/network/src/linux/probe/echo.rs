@@ -51,10 +51,7 @@ pub struct EchoSocket {
 
 impl EchoSocket {
     pub fn new(raw: OwnedFd) -> io::Result<Self> {
-        Ok(Self {
-            socket: UdpSocket::from_std(raw.into())?,
-            waiting: Mutex::default(),
-        })
+        Ok(Self { socket: UdpSocket::from_std(raw.into())?, waiting: Mutex::default() })
     }
 
     /// Whether each target answers IP packets of the size that `size_bytes` gives for it.
@@ -123,9 +120,7 @@ fn request(token: Token, size_bytes: u16) -> Vec<u8> {
 /// The token of an IP packet, if it is an echo reply.
 fn reply_token(packet: &[u8]) -> Option<Token> {
     let header_bytes = usize::from(packet.first()? & 0x0f) * 4;
-    let (header, payload) = packet
-        .get(header_bytes..)?
-        .split_first_chunk::<ICMP_HEADER_BYTES>()?;
+    let (header, payload) = packet.get(header_bytes..)?.split_first_chunk::<ICMP_HEADER_BYTES>()?;
     let token = payload.first_chunk().copied();
     token.filter(|_| header[0] == ECHO_REPLY)
 }

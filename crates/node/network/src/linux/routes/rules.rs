@@ -30,9 +30,7 @@ impl Rule {
     fn is(&self, found: &RuleMessage) -> bool {
         let has = |attribute| found.attributes.contains(attribute);
         self.attributes.iter().all(has)
-            && found
-                .attributes
-                .contains(&RuleAttribute::Priority(self.priority))
+            && found.attributes.contains(&RuleAttribute::Priority(self.priority))
     }
 }
 

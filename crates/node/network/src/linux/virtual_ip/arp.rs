@@ -70,16 +70,7 @@ impl Arp {
         let own = &ip.hardware_address.0;
         let (sender, target) = (&sender.octets(), &ip.address.octets());
         let ethernet = [&[0xff; 6][..], own, &ETHERTYPE_ARP].concat();
-        let frame = [
-            &ethernet[..],
-            &FORMAT,
-            &REQUEST,
-            own,
-            sender,
-            &[0; 6],
-            target,
-        ]
-        .concat();
+        let frame = [&ethernet[..], &FORMAT, &REQUEST, own, sender, &[0; 6], target].concat();
         sendto(self.0.as_raw_fd(), &frame, &ip.broadcast, MsgFlags::empty())
             .map(drop)
             .map_err(|error| kernel(format!("send ARP for {}", ip.address), &error))

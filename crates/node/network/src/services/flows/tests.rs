@@ -10,10 +10,7 @@ use crate::services::table::Table;
 
 /// The translation of the node 192.0.2.1. A host port leads to port 80 of the pod 10.244.1.9.
 fn translation(services: &[Service], host_port: Option<u16>) -> Translation {
-    let server = SocketAddress {
-        ip: [10, 244, 1, 1].into(),
-        port: 4053,
-    };
+    let server = SocketAddress { ip: [10, 244, 1, 1].into(), port: 4053 };
     let (mut table, _) = Table::new(Frame {
         table: "t".into(),
         bridge: "ktk0".into(),
@@ -24,21 +21,11 @@ fn translation(services: &[Service], host_port: Option<u16>) -> Translation {
         dns: Some(([10, 96, 0, 10].into(), server)),
     });
     let mut catalog = Catalog::default();
-    let changes = services
-        .iter()
-        .map(|it| (it.name.clone(), Some(it.clone())));
+    let changes = services.iter().map(|it| (it.name.clone(), Some(it.clone())));
     catalog.apply(changes);
-    table.update(
-        &catalog,
-        &Default::default(),
-        services.iter().map(|it| it.name.clone()),
-    );
-    let ports = host_port.into_iter().map(|port| HostPort {
-        ip: None,
-        protocol: Udp,
-        port,
-        pod_port: 80,
-    });
+    table.update(&catalog, &Default::default(), services.iter().map(|it| it.name.clone()));
+    let ports =
+        host_port.into_iter().map(|port| HostPort { ip: None, protocol: Udp, port, pod_port: 80 });
     let mut rules = Rules::default();
     let pod = Ipv4Addr::new(10, 244, 1, 9);
     rules.add_host_ports(&[("pod".into(), ports.collect())].into(), |_| Some(pod));
@@ -59,12 +46,7 @@ fn service(protocol: Protocol, hosts: &[u8]) -> Service {
     service
 }
 
-const FRONTS: [&str; 4] = [
-    "10.96.0.7:53",
-    "203.0.113.1:53",
-    "203.0.113.2:53",
-    "192.0.2.1:30053",
-];
+const FRONTS: [&str; 4] = ["10.96.0.7:53", "203.0.113.1:53", "203.0.113.2:53", "192.0.2.1:30053"];
 
 fn flow(protocol: Protocol, destination: &str, endpoint: &str) -> Flow {
     Flow {
@@ -170,14 +152,8 @@ fn dns_flows_move_between_the_node_and_the_endpoints_of_kube_dns() {
 fn sweeps_after_a_restart_find_what_has_changed_meanwhile() {
     let now = translation(&[service(Udp, &[1])], None);
     let udp = |destination, endpoint| flow(Udp, destination, endpoint);
-    let unanswered = |protocol, to| Flow {
-        has_reply: false,
-        ..flow(protocol, to, to)
-    };
-    let masqueraded = Flow {
-        is_masqueraded: true,
-        ..unanswered(Udp, "198.51.100.1:123")
-    };
+    let unanswered = |protocol, to| Flow { has_reply: false, ..flow(protocol, to, to) };
+    let masqueraded = Flow { is_masqueraded: true, ..unanswered(Udp, "198.51.100.1:123") };
     let [fronts, services, ports] = [Scope::Fronts, Scope::Services, Scope::Ports].map(Some);
     for (flow, first_scope) in [
         (udp("10.96.0.10:53", "10.244.1.1:53"), fronts),

@@ -17,19 +17,13 @@ fn frame() -> Frame {
         n_pods: 256,
         dns: Some((
             Ipv4Addr::new(10, 96, 0, 10),
-            SocketAddress {
-                ip: Ipv4Addr::new(10, 244, 1, 1),
-                port: 53,
-            },
+            SocketAddress { ip: Ipv4Addr::new(10, 244, 1, 1), port: 53 },
         )),
     }
 }
 
 fn endpoint(node: u8, host: u8) -> Endpoint {
-    Endpoint {
-        local: node == 1,
-        ..Endpoint::for_test(Ipv4Addr::new(10, 244, node, host), 80)
-    }
+    Endpoint { local: node == 1, ..Endpoint::for_test(Ipv4Addr::new(10, 244, node, host), 80) }
 }
 
 fn service(endpoints: Vec<Endpoint>) -> Service {
@@ -157,10 +151,7 @@ fn source_ranges_are_written_once_for_all_addresses() {
 
 #[test]
 fn cni_pod_gets_a_hairpin_element() {
-    let (mut table, text) = Table::new(Frame {
-        n_pods: 0,
-        ..frame()
-    });
+    let (mut table, text) = Table::new(Frame { n_pods: 0, ..frame() });
     assert!(!text.contains("elements"), "{text}");
     let mut rules = Rules::default();
     rules.add_hairpins([Ipv4Addr::new(10, 9, 8, 7)]);

@@ -22,12 +22,7 @@ impl LogFiles {
             Some(rotated) => rotated.metadata()?.len(),
             None => 0,
         };
-        Ok(Self {
-            path: path.to_owned(),
-            rotated,
-            current,
-            current_start,
-        })
+        Ok(Self { path: path.to_owned(), rotated, current, current_start })
     }
 
     /// The position after the last byte of the current file.

@@ -52,10 +52,7 @@ impl Lines {
     }
 
     fn begin(&self, time: &str) -> Line {
-        let mut line = Line {
-            is_wanted: true,
-            held: Vec::new(),
-        };
+        let mut line = Line { is_wanted: true, held: Vec::new() };
         if self.timestamps || self.since_unix_ms.is_some() {
             let time = DateTime::parse_from_rfc3339(time).unwrap_or_default();
             let since = self.since_unix_ms.unwrap_or(i64::MIN);

@@ -11,11 +11,7 @@ const MAX_GAP_BYTES: u64 = 1024 * 1024;
 
 /// For each stream, the position of its first record that belongs to the last `n_lines` lines before `end`.
 pub(super) fn starts(files: &LogFiles, end: u64, n_lines: u64) -> io::Result<[u64; 2]> {
-    let mut search = Search {
-        n_missing: n_lines,
-        starts: [end; 2],
-        is_in_wanted_line: [None; 2],
-    };
+    let mut search = Search { n_missing: n_lines, starts: [end; 2], is_in_wanted_line: [None; 2] };
     let (mut position, mut unparsed) = (end, Vec::new());
     while position > 0 && !search.is_done(position + unparsed.len() as u64) {
         let n_bytes = position.min(READ_BYTES as u64);

@@ -51,10 +51,7 @@ impl LogDir {
     }
 
     async fn tail(&self, n_lines: i64) -> String {
-        let options = LogOptions {
-            tail_lines: Some(n_lines),
-            ..LogOptions::default()
-        };
+        let options = LogOptions { tail_lines: Some(n_lines), ..LogOptions::default() };
         self.text(options).await
     }
 }
@@ -65,10 +62,7 @@ async fn collect(log: Log) -> String {
 }
 
 fn with_timestamps() -> LogOptions {
-    LogOptions {
-        timestamps: true,
-        ..LogOptions::default()
-    }
+    LogOptions { timestamps: true, ..LogOptions::default() }
 }
 
 fn stamp(second: u8) -> String {
@@ -93,10 +87,8 @@ async fn long_line_is_one_line_despite_rotation_and_the_other_stream() {
     let stamped = [1, 3, 2, 4].into_iter().zip(lines);
     let stamped = stamped.map(|(second, line)| format!("{} {line}", stamp(second)));
     assert!(dir.text(with_timestamps()).await == stamped.collect::<String>());
-    let since = |since_unix_ms| LogOptions {
-        since_unix_ms: Some(since_unix_ms),
-        ..LogOptions::default()
-    };
+    let since =
+        |since_unix_ms| LogOptions { since_unix_ms: Some(since_unix_ms), ..LogOptions::default() };
     assert_eq!(dir.text(since(3500)).await, "warning\nno line feed");
     assert_eq!(dir.text(since(3501)).await, "no line feed");
 }
@@ -106,10 +98,7 @@ async fn line_too_long_to_hold_back_has_one_timestamp() {
     let (dir, line) = (LogDir::new(), "x".repeat(3 * MAX_HELD_BYTES) + "\n");
     dir.write("stdout", 1, "first\n");
     dir.write("stdout", 2, &line);
-    let options = LogOptions {
-        tail_lines: Some(1),
-        ..with_timestamps()
-    };
+    let options = LogOptions { tail_lines: Some(1), ..with_timestamps() };
     assert!(dir.text(options).await == format!("{} {line}", stamp(2)));
 }
 
@@ -131,11 +120,7 @@ async fn damaged_records_are_skipped() {
 async fn followed_log_survives_rotation_and_truncation_and_ends_with_the_container() {
     let dir = LogDir::new();
     dir.write("stdout", 1, "old\n");
-    let options = LogOptions {
-        follow: true,
-        tail_lines: Some(0),
-        ..LogOptions::default()
-    };
+    let options = LogOptions { follow: true, tail_lines: Some(0), ..LogOptions::default() };
     let (end, ended) = tokio::sync::oneshot::channel::<()>();
     let reader = Reader::open(&dir.path(), &options).unwrap();
     let mut log = read(reader, Some(ended.map(drop).boxed()));

@@ -75,10 +75,7 @@ fn objects_are_migrated_after_every_change_of_key_or_resources() {
     reencrypt_all(&store);
     store.compact_encrypted().unwrap();
     store.flush();
-    assert!(
-        !dir_contains(temp.path(), b"\"metadata\":{}"),
-        "found plaintext on disk"
-    );
+    assert!(!dir_contains(temp.path(), b"\"metadata\":{}"), "found plaintext on disk");
     let usage = store.key_usage().unwrap();
     assert_eq!(usage.encrypted, [(encryptor.keys()[0].id, 210)].into());
     assert!(encryptor.finish_migration(encryptor.epoch()).unwrap());
@@ -89,10 +86,7 @@ fn objects_are_migrated_after_every_change_of_key_or_resources() {
     reencrypt_all(&store);
     store.flush();
     assert!(encryptor.finish_migration(encryptor.epoch()).unwrap());
-    assert_eq!(
-        store.key_usage().unwrap().encrypted,
-        [(encryptor.keys()[0].id, 215)].into()
-    );
+    assert_eq!(store.key_usage().unwrap().encrypted, [(encryptor.keys()[0].id, 215)].into());
     let meta = store.meta();
     store.close();
     assert!(matches!(store.reencrypt(None), Err(Error::Closed(_))));
@@ -105,11 +99,7 @@ fn objects_are_migrated_after_every_change_of_key_or_resources() {
     assert!(!off.encryptor().is_migrated());
     reencrypt_all(&store);
     assert_eq!(store.key_usage().unwrap(), KeyUsage::default());
-    assert_eq!(
-        store.meta(),
-        meta,
-        "a migration must not change the metadata"
-    );
+    assert_eq!(store.meta(), meta, "a migration must not change the metadata");
 }
 
 #[test]
@@ -121,32 +111,22 @@ fn missing_key_and_corrupt_record_are_rejected() {
     fill(&mut state, &store, 1);
     store.close();
     drop(store);
-    let other = dir
-        .clone()
-        .with_encryptor(Encryptor::in_memory(configmaps()));
+    let other = dir.clone().with_encryptor(Encryptor::in_memory(configmaps()));
     let error = StateStore::open(&other).unwrap().objects().unwrap_err();
     let key = dir.encryptor().keys()[0].id.to_string();
     let error = error.to_string();
-    assert!(
-        error.contains(&key) && error.contains("configmaps/default/canary-1"),
-        "{error}"
-    );
+    assert!(error.contains(&key) && error.contains("configmaps/default/canary-1"), "{error}");
     let store = StateStore::open(&dir).unwrap();
     {
         let db = store.shared_db().unwrap();
-        let (key, mut value) = range::read(&db, record::START, record::END)
-            .next()
-            .unwrap()
-            .unwrap();
+        let (key, mut value) =
+            range::read(&db, record::START, record::END).next().unwrap().unwrap();
         let last = value.len() - 1;
         value[last] ^= 1;
         db.put(key, value).unwrap();
     }
     let error = store.objects().unwrap_err().to_string();
-    assert!(
-        error.contains("cannot be decrypted with its key"),
-        "{error}"
-    );
+    assert!(error.contains("cannot be decrypted with its key"), "{error}");
 }
 
 #[test]
@@ -159,22 +139,14 @@ fn received_snapshot_is_reencrypted_with_the_local_key() {
     fill(&mut state, &source, 3);
     let snapshot = SnapshotDir::build(&one, &source, "raft", None).unwrap();
     let target = StateStore::open(&two).unwrap();
-    assert!(matches!(
-        target.install(&snapshot),
-        Err(Error::KeyMissing { .. })
-    ));
+    assert!(matches!(target.install(&snapshot), Err(Error::KeyMissing { .. })));
     let encryptor = two.encryptor();
-    let incoming = encryptor
-        .add_incoming_keys(one.encryptor().export().as_bytes())
-        .unwrap();
+    let incoming = encryptor.add_incoming_keys(one.encryptor().export().as_bytes()).unwrap();
     target.install(&snapshot).unwrap();
     drop(incoming);
     reencrypt_all(&target);
     target.flush();
     assert!(encryptor.finish_migration(encryptor.epoch()).unwrap());
-    assert_eq!(
-        target.key_usage().unwrap().encrypted,
-        [(encryptor.keys()[0].id, 3)].into()
-    );
+    assert_eq!(target.key_usage().unwrap().encrypted, [(encryptor.keys()[0].id, 3)].into());
     assert_eq!(target.objects().unwrap().len(), 3);
 }

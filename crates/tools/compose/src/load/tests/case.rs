@@ -38,12 +38,8 @@ impl Folder {
 
     /// Replaces the folder's random path in an answer with `/ROOT`.
     pub fn anonymize(&self, answer: &Value) -> Value {
-        serde_json::from_str(
-            &answer
-                .to_string()
-                .replace(self.root().to_str().unwrap(), "/ROOT"),
-        )
-        .unwrap()
+        serde_json::from_str(&answer.to_string().replace(self.root().to_str().unwrap(), "/ROOT"))
+            .unwrap()
     }
 }
 
@@ -61,10 +57,7 @@ impl Case {
         let mut cases = Vec::<Self>::new();
         for line in text.lines() {
             if let Some(name) = line.strip_prefix("=== ") {
-                cases.push(Self {
-                    name: name.to_owned(),
-                    ..Self::default()
-                });
+                cases.push(Self { name: name.to_owned(), ..Self::default() });
                 continue;
             }
             let case = cases.last_mut().unwrap();
@@ -104,11 +97,7 @@ impl Case {
     pub fn options(&self, folder: &Folder) -> Options {
         let start = folder.root().join("project").join(&self.start);
         let mut options = isolated(start.components().collect());
-        options
-            .environment
-            .as_mut()
-            .unwrap()
-            .extend(self.environment.clone());
+        options.environment.as_mut().unwrap().extend(self.environment.clone());
         for pair in self.flags.chunks(2) {
             let value = pair[1].clone();
             match pair[0].as_str() {

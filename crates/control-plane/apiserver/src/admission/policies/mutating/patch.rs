@@ -96,10 +96,7 @@ fn decode(request: &Request<'_>, kind: &Kind, object: &mut Value) -> Result<(), 
     let unknown = strict_errors(kind, object).map_err(internal)?;
     // The unknown fields of a custom resource are pruned.
     if !unknown.is_empty() && kind.definition().is_none() {
-        return Err(internal(format!(
-            "strict decoding error: {}",
-            unknown.join(", ")
-        )));
+        return Err(internal(format!("strict decoding error: {}", unknown.join(", "))));
     }
     match_namespace(target, object)?;
     server.apply_defaults(target, kind, object)?;

@@ -29,13 +29,7 @@ async fn bind(server: &ApiServer, name: &str, mut policy: Value, mut binding: Va
     }
     binding["policyName"] = json!(name);
     for (resource, spec) in [(POLICIES, policy), (BINDINGS, binding)] {
-        create(
-            server,
-            resource,
-            "",
-            json!({"metadata": {"name": name}, "spec": spec}),
-        )
-        .await;
+        create(server, resource, "", json!({"metadata": {"name": name}, "spec": spec})).await;
     }
 }
 
@@ -48,9 +42,7 @@ fn template() -> Value {
 async fn write(server: &ApiServer) -> Result<Value, Status> {
     let target = collection("podtemplates", "default");
     let options = WriteOptions::default();
-    server
-        .create(&admin(), &target, Body::from(template()), &options)
-        .await?;
+    server.create(&admin(), &target, Body::from(template()), &options).await?;
     let snapshot = server.store().snapshot();
     let stored = snapshot.find(target.kind.resource(), "default", "t");
     Ok(stored.expect("is stored").value())
@@ -71,10 +63,7 @@ async fn mutations_merge_by_key_and_see_earlier_changes_with_defaults() {
     bind(&server, "p", policy, json!({})).await;
     let stored = write(&server).await.expect("is admitted");
     let containers = &stored["template"]["spec"]["containers"];
-    assert_eq!(
-        [&containers[0]["image"], &containers[1]["image"]],
-        ["app:1", "proxy:t"]
-    );
+    assert_eq!([&containers[0]["image"], &containers[1]["image"]], ["app:1", "proxy:t"]);
     assert_eq!(
         stored["metadata"]["labels"],
         json!({"app": "a", "example.com/pull": "IfNotPresent"})
@@ -97,10 +86,7 @@ async fn policy_runs_for_each_parameter_whose_conditions_hold() {
     let binding = json!({"paramRef": {"selector": selector, "parameterNotFoundAction": "Deny"}});
     bind(&server, "p", policy, binding).await;
     let stored = write(&server).await.expect("is admitted");
-    assert_eq!(
-        stored["metadata"]["labels"],
-        json!({"app": "a", "one": "x", "two": "x"})
-    );
+    assert_eq!(stored["metadata"]["labels"], json!({"app": "a", "one": "x", "two": "x"}));
 }
 
 #[tokio::test]
@@ -139,10 +125,7 @@ async fn failure_denies_unless_it_is_ignored() {
         let ignoring = server().await;
         bind(&ignoring, "p", policy, json!({})).await;
         let stored = write(&ignoring).await.expect("is admitted");
-        assert_eq!(
-            stored["metadata"]["labels"],
-            json!({"app": "a", "later": "x"})
-        );
+        assert_eq!(stored["metadata"]["labels"], json!({"app": "a", "later": "x"}));
     }
 }
 
@@ -158,10 +141,7 @@ async fn json_patch_whose_test_fails_changes_nothing() {
     let policy = json!({"mutations": [conditional("skipped", "b"), conditional("added", "a")]});
     bind(&server, "p", policy, json!({})).await;
     let stored = write(&server).await.expect("is admitted");
-    assert_eq!(
-        stored["metadata"]["labels"],
-        json!({"app": "a", "added": "x"})
-    );
+    assert_eq!(stored["metadata"]["labels"], json!({"app": "a", "added": "x"}));
 }
 
 #[tokio::test]

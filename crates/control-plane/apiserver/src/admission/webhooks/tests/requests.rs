@@ -31,11 +31,7 @@ async fn scale_review_contains_scale_object() {
     create(&server, "deployments.apps", "default", deployment("web", 2)).await;
     let hooks = ["deployments", "deployments/scale", "*/scale"];
     let hooks = hooks.into_iter().enumerate().map(|(i, resource)| {
-        hook(
-            &extension,
-            &format!("/h{i}"),
-            rules("UPDATE", "apps", resource),
-        )
+        hook(&extension, &format!("/h{i}"), rules("UPDATE", "apps", resource))
     });
     validating(&server, hooks.collect()).await;
     let target = object("deployments.apps", "default", "web").with(Subresource::Scale);
@@ -45,18 +41,13 @@ async fn scale_review_contains_scale_object() {
         field_validation: FieldValidation::Strict,
         ..WriteOptions::default()
     };
-    let patched = server
-        .patch(&admin(), &target, PatchType::Merge, patch, &options)
-        .await;
+    let patched = server.patch(&admin(), &target, PatchType::Merge, patch, &options).await;
     patched.expect("allowed");
     let seen = std::mem::take(&mut *seen.lock());
     assert_eq!(seen.len(), 2, "not the rule for deployments: {seen:?}");
     for request in seen {
         let scale = json!({"group": "autoscaling", "version": "v1", "kind": "Scale"});
-        assert_eq!(
-            (&request["kind"], &request["requestKind"]),
-            (&scale, &scale)
-        );
+        assert_eq!((&request["kind"], &request["requestKind"]), (&scale, &scale));
         assert_eq!(
             request["resource"],
             json!({"group": "apps", "version": "v1", "resource": "deployments"})
@@ -74,10 +65,7 @@ async fn scale_review_contains_scale_object() {
 #[tokio::test]
 async fn mutated_scale_changes_workload() {
     let extension = Extension::start(&[NAME], |_, review| {
-        patched(
-            &review,
-            &json!([{"op": "replace", "path": "/spec/replicas", "value": 3}]),
-        )
+        patched(&review, &json!([{"op": "replace", "path": "/spec/replicas", "value": 3}]))
     })
     .await;
     let server = extension.server().await;
@@ -87,14 +75,9 @@ async fn mutated_scale_changes_workload() {
     let target = object("deployments.apps", "default", "web").with(Subresource::Scale);
     let scale = json!({"metadata": {"name": "web"}, "spec": {"replicas": 9}});
     let options = WriteOptions::default();
-    let written = server
-        .update(&admin(), &target, Body::from(scale), &options)
-        .await;
+    let written = server.update(&admin(), &target, Body::from(scale), &options).await;
     let written = written.expect("changed").object.value();
-    assert_eq!(
-        (&written["kind"], &written["spec"]["replicas"]),
-        (&json!("Scale"), &json!(3))
-    );
+    assert_eq!((&written["kind"], &written["spec"]["replicas"]), (&json!("Scale"), &json!(3)));
 }
 
 #[tokio::test]
@@ -115,19 +98,10 @@ async fn connect_review_contains_exec_options() {
         panic!("expected one matching rule: {seen:?}");
     };
     assert_eq!(request["operation"], "CONNECT");
-    assert_eq!(
-        request["kind"],
-        json!({"group": "", "version": "v1", "kind": "PodExecOptions"})
-    );
+    assert_eq!(request["kind"], json!({"group": "", "version": "v1", "kind": "PodExecOptions"}));
     assert_eq!(request["object"], exec);
-    assert_eq!(
-        (&request["oldObject"], &request["options"]),
-        (&Value::Null, &Value::Null)
-    );
-    assert_eq!(
-        (&request["name"], &request["namespace"]),
-        (&json!("a"), &json!("default"))
-    );
+    assert_eq!((&request["oldObject"], &request["options"]), (&Value::Null, &Value::Null));
+    assert_eq!((&request["name"], &request["namespace"]), (&json!("a"), &json!("default")));
 }
 
 #[tokio::test]
@@ -168,14 +142,9 @@ async fn denial_keeps_code_reason_and_details() {
     // Use an apply, which would retry if it mistook this `AlreadyExists` for the store's.
     let target = object("configmaps", "default", "a");
     let config = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}});
-    let options = WriteOptions {
-        field_manager: Some("tester".into()),
-        ..WriteOptions::default()
-    };
+    let options = WriteOptions { field_manager: Some("tester".into()), ..WriteOptions::default() };
     let patch = PatchType::Apply { force: false };
-    let applied = server
-        .patch(&admin(), &target, patch, Body::from(config), &options)
-        .await;
+    let applied = server.patch(&admin(), &target, patch, Body::from(config), &options).await;
     let error = applied.expect_err("refused");
     assert_eq!(error.http_code(), 451);
     let expected = json!({

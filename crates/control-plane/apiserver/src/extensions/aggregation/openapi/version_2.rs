@@ -11,12 +11,9 @@ const JSON: &str = "application/json";
 /// Converts the paths below `prefix`, and all definitions.
 pub(super) fn to_v3(document: &Value, prefix: &str) -> Value {
     let paths = fields(&document["paths"]).filter(|(path, _)| path.starts_with(prefix));
-    let paths: Map<String, Value> = paths
-        .map(|(path, v2)| (path.clone(), path_item(v2)))
-        .collect();
-    let schemas: Map<String, Value> = fields(&document["definitions"])
-        .map(|(name, v2)| (name.clone(), schema(v2)))
-        .collect();
+    let paths: Map<String, Value> = paths.map(|(path, v2)| (path.clone(), path_item(v2))).collect();
+    let schemas: Map<String, Value> =
+        fields(&document["definitions"]).map(|(name, v2)| (name.clone(), schema(v2))).collect();
     json!({
         "openapi": "3.0.0", "info": document["info"], "paths": paths,
         "components": {"schemas": schemas},
@@ -78,16 +75,13 @@ fn operation(v2: &Value) -> Value {
 
 /// The same schema in each media type.
 fn content(media_types: &Value, value_schema: &Value) -> Value {
-    let mut named: Vec<&str> = items(media_types)
-        .filter_map(Value::as_str)
-        .filter(|name| *name != "*/*")
-        .collect();
+    let mut named: Vec<&str> =
+        items(media_types).filter_map(Value::as_str).filter(|name| *name != "*/*").collect();
     if named.is_empty() {
         named.push(JSON);
     }
-    let each = named
-        .into_iter()
-        .map(|name| (name.to_owned(), json!({"schema": schema(value_schema)})));
+    let each =
+        named.into_iter().map(|name| (name.to_owned(), json!({"schema": schema(value_schema)})));
     Value::Object(each.collect())
 }
 

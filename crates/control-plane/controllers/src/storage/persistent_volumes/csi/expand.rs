@@ -34,13 +34,7 @@ pub fn expand(
     let Some(source) = source.filter(|source| source.driver != LOCAL_PATH) else {
         return Ok(());
     };
-    let mut work = Reconciler {
-        view,
-        claim,
-        volume,
-        source,
-        plan,
-    };
+    let mut work = Reconciler { view, claim, volume, source, plan };
     if requested_storage(claim) > capacity(volume) {
         work.volume()
     } else if is_pending(claim) {
@@ -133,13 +127,9 @@ impl Reconciler<'_> {
 
     /// Expands the file system on a node where a running pod uses the volume, or waits until there is one.
     fn file_system(&mut self) -> Result<(), Error> {
-        let pods = self
-            .view
-            .list_decodable::<Pod>(Some(self.claim.namespace()));
+        let pods = self.view.list_decodable::<Pod>(Some(self.claim.namespace()));
         let node = pods.iter().find_map(|pod| {
-            let uses = pod_claim_names(pod)
-                .iter()
-                .any(|name| name == self.claim.name());
+            let uses = pod_claim_names(pod).iter().any(|name| name == self.claim.name());
             let is_running = pod.phase() == PodPhase::Running;
             let node = pod.spec.as_ref()?.node_name.clone();
             node.filter(|_| uses && is_running)
@@ -159,8 +149,7 @@ impl Reconciler<'_> {
                 self.finish();
                 let message = "MountVolume.NodeExpandVolume succeeded for volume";
                 let message = format!("{message} {:?}", self.volume.name());
-                self.plan
-                    .event(self.claim, "FileSystemResizeSuccessful", message);
+                self.plan.event(self.claim, "FileSystemResizeSuccessful", message);
             }
             Call::Failed { message, .. } => self.fail(&message),
         }

@@ -63,9 +63,7 @@ pub fn provision(
     let order = VolumeRequest::new(claim, class);
     if view.get::<PersistentVolume>("", &order.name)?.is_some() {
         // The PersistentVolume now represents the storage, so the claim need not be kept for it.
-        plan.edit(&claim.object, |value| {
-            remove_finalizer(value, PROVISIONING_FINALIZER)
-        });
+        plan.edit(&claim.object, |value| remove_finalizer(value, PROVISIONING_FINALIZER));
         return Ok(());
     }
     let mut nodes = driver.nodes(None);
@@ -105,13 +103,7 @@ pub fn provision(
         topologies.extend(topology.filter(|topology| !topologies.contains(topology)));
     }
     let request = order.request(&secrets, &topologies);
-    let call = driver.call(
-        plan,
-        chosen_node.name(),
-        "CreateVolume",
-        claim.uid(),
-        &request,
-    );
+    let call = driver.call(plan, chosen_node.name(), "CreateVolume", claim.uid(), &request);
     order.handle(call, view.now_ms, plan)
 }
 
@@ -159,9 +151,7 @@ impl<'a> VolumeRequest<'a> {
             Call::Pending if !is_provisioning(self.claim) => {
                 // The finalizer must be stored before the call, which is left to the next reconcile.
                 plan.requests.clear();
-                plan.edit(&self.claim.object, |value| {
-                    add_finalizer(value, PROVISIONING_FINALIZER)
-                });
+                plan.edit(&self.claim.object, |value| add_finalizer(value, PROVISIONING_FINALIZER));
             }
             Call::Pending => {}
             Call::Done(created) => {
@@ -202,19 +192,14 @@ impl<'a> VolumeRequest<'a> {
     /// The secret that the class names for a purpose, with the names of claim and volume filled in.
     fn secret(&self, purpose: &str) -> Option<SecretReference> {
         let resolve = |what: &str| {
-            let text = self
-                .parameters
-                .get(&format!("{RESERVED_PREFIX}{purpose}-secret-{what}"))?;
+            let text = self.parameters.get(&format!("{RESERVED_PREFIX}{purpose}-secret-{what}"))?;
             let text = text
                 .replace("${pv.name}", &self.name)
                 .replace("${pvc.name}", self.claim.name())
                 .replace("${pvc.namespace}", self.claim.namespace());
             Some(text)
         };
-        Some(SecretReference {
-            name: Some(resolve("name")?),
-            namespace: resolve("namespace"),
-        })
+        Some(SecretReference { name: Some(resolve("name")?), namespace: resolve("namespace") })
     }
 
     fn request(&self, secrets: &Value, topologies: &[Value]) -> Value {
@@ -262,10 +247,7 @@ impl<'a> VolumeRequest<'a> {
             "controllerExpandSecretRef": self.secret("controller-expand"),
             "nodeExpandSecretRef": self.secret("node-expand"),
         });
-        let topologies = created["accessible_topology"]
-            .as_array()
-            .into_iter()
-            .flatten();
+        let topologies = created["accessible_topology"].as_array().into_iter().flatten();
         let terms: Vec<Value> = topologies.filter_map(term).collect();
         if !terms.is_empty() {
             spec["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": terms}});

@@ -30,10 +30,7 @@ fn resolve_policy(snapshot: &Snapshot, object: &Object) -> Option<Bytes> {
     let spec = policy.spec.clone().unwrap_or_default();
     let selector = spec.pod_selector.clone().unwrap_or_default();
     LabelSelector::from_object(&selector).ok()?;
-    let resolver = Resolver {
-        snapshot,
-        namespace: &object.key.namespace,
-    };
+    let resolver = Resolver { snapshot, namespace: &object.key.namespace };
     let mut resolved = resolver.policy(spec);
     resolved.pods = selector;
     Some(serde_json::to_vec(&resolved).ok()?.into())
@@ -52,21 +49,13 @@ impl Resolver<'_> {
         let has = |policy_type: &str| types.iter().any(|it| it == policy_type);
         let ingress = (types.is_empty() || has("Ingress")).then(|| {
             let rules = spec.ingress.into_iter().flatten();
-            rules
-                .map(|rule| self.rule(rule.from, rule.ports, false))
-                .collect()
+            rules.map(|rule| self.rule(rule.from, rule.ports, false)).collect()
         });
         let egress = has("Egress").then(|| {
             let rules = spec.egress.into_iter().flatten();
-            rules
-                .map(|rule| self.rule(rule.to, rule.ports, true))
-                .collect()
+            rules.map(|rule| self.rule(rule.to, rule.ports, true)).collect()
         });
-        Policy {
-            ingress,
-            egress,
-            ..Policy::default()
-        }
+        Policy { ingress, egress, ..Policy::default() }
     }
 
     fn rule(
@@ -113,10 +102,7 @@ impl Resolver<'_> {
             pods.dedup();
             let blocks = peers.iter().filter_map(|peer| peer.ip_block.clone());
             let blocks = blocks.map(|block| (block.cidr, block.except.unwrap_or_default()));
-            Peers {
-                pods,
-                blocks: blocks.collect(),
-            }
+            Peers { pods, blocks: blocks.collect() }
         });
         Rule { peers, ports }
     }
@@ -164,10 +150,7 @@ struct PodEndpoint {
 
 impl PodEndpoint {
     fn port(&self, protocol: &str, name: &str) -> Option<u16> {
-        self.ports
-            .iter()
-            .find(|port| port.0 == protocol && port.1 == name)
-            .map(|port| port.2)
+        self.ports.iter().find(|port| port.0 == protocol && port.1 == name).map(|port| port.2)
     }
 }
 
@@ -180,13 +163,8 @@ fn address(pod: &Object) -> Arc<PodEndpoint> {
             });
         let is_terminal = pod.phase().is_terminal();
         let (spec, status) = (pod.spec.unwrap_or_default(), pod.status.unwrap_or_default());
-        let ip = status
-            .pod_ip
-            .filter(|_| !is_terminal && spec.host_network != Some(true));
-        let ports = spec
-            .containers
-            .into_iter()
-            .flat_map(|it| it.ports.unwrap_or_default());
+        let ip = status.pod_ip.filter(|_| !is_terminal && spec.host_network != Some(true));
+        let ports = spec.containers.into_iter().flat_map(|it| it.ports.unwrap_or_default());
         let named = ports.filter_map(|port| {
             let protocol = port.protocol.unwrap_or_else(|| "TCP".to_owned());
             let number = u16::try_from(port.container_port).ok()?;

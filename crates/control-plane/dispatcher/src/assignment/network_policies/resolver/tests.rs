@@ -66,9 +66,7 @@ impl Generator {
 
     /// Pods have few addresses, so that some share one. Only a new pod gets a spec.
     fn pod(&self, is_new: bool) -> Value {
-        let ip = self.pick([
-            "", "10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5",
-        ]);
+        let ip = self.pick(["", "10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5"]);
         let phase = self.pick(["Pending", "Running", "Running", "Failed"]);
         let mut pod = self.pick([
             json!({"metadata": {"labels": self.labels()}}),
@@ -89,11 +87,8 @@ impl Generator {
         let namespace = self.pick(["one", "two", "three"]);
         let name = self.pick(["p", "q", "r"]);
         let resource = self.pick([PODS, PODS, PODS, PODS, NAMESPACES, RESOURCE]);
-        let (namespace, name) = if resource == NAMESPACES {
-            ("", namespace)
-        } else {
-            (namespace, name)
-        };
+        let (namespace, name) =
+            if resource == NAMESPACES { ("", namespace) } else { (namespace, name) };
         let exists = cluster.get(resource, namespace, name).is_some();
         if exists && self.0.below(6) == 0 {
             return cluster.delete(resource, namespace, name);
@@ -120,9 +115,7 @@ fn resolved_policies_match_the_reference_implementation() {
             let has_changed = resolver.update(&snapshot);
             let contents = |policies: &PolicySet| -> BTreeMap<Key, bytes::Bytes> {
                 let policies = policies.iter();
-                policies
-                    .map(|it| (it.0.clone(), it.1.json.clone()))
-                    .collect()
+                policies.map(|it| (it.0.clone(), it.1.json.clone())).collect()
             };
             let expected = reference::resolve(&snapshot);
             assert_eq!(contents(&resolver.resolved), expected, "{seed} {step}");
@@ -132,10 +125,7 @@ fn resolved_policies_match_the_reference_implementation() {
             cluster.delete(RESOURCE, &policy.key.namespace, &policy.key.name);
         }
         resolver.update(&cluster.store.snapshot());
-        assert_eq!(
-            (resolver.selections.count(), resolver.acquired.len()),
-            (0, 0)
-        );
+        assert_eq!((resolver.selections.count(), resolver.acquired.len()), (0, 0));
     }
 }
 
@@ -180,9 +170,6 @@ fn stored_policy_beyond_the_limits_isolates_its_pods_and_allows_nothing() {
     resolver.update(&cluster.store.snapshot());
     let sent = &resolver.resolved.values().next().unwrap().json;
     let sent: Value = serde_json::from_slice(sent).unwrap();
-    assert_eq!(
-        (&sent["ingress"], &sent["egress"]),
-        (&Value::Null, &json!([]))
-    );
+    assert_eq!((&sent["ingress"], &sent["egress"]), (&Value::Null, &json!([])));
     assert!(sent[SET_ASIDE_FIELD].is_string());
 }

@@ -72,10 +72,7 @@ pub(super) struct Variable {
 impl CredentialProvider {
     /// Reads the providers of a file, or of a directory's files in the order of their names. Their programs are in `bin_dir`.
     pub fn load(path: &Path, bin_dir: &Path) -> Result<Vec<Self>, Error> {
-        let error = |path: &Path, cause| Error {
-            path: path.to_owned(),
-            cause,
-        };
+        let error = |path: &Path, cause| Error { path: path.to_owned(), cause };
         let mut providers = Vec::new();
         for file in files(path).map_err(|cause| error(path, cause.into()))? {
             read(&file, bin_dir, &mut providers).map_err(|cause| error(&file, cause))?;
@@ -241,11 +238,7 @@ providers:
             ("name: cloud", "name: absent", "not an executable file"),
             ("12h", "-1h", "invalid duration"),
             ("kubelet.k8s.io/v1", "kubelet.k8s.io/v2", "the apiVersion"),
-            (
-                "  env:",
-                "  tokenAttributes: {a: b}\n  env:",
-                "not supported",
-            ),
+            ("  env:", "  tokenAttributes: {a: b}\n  env:", "not supported"),
             ("  env:", "  envs:", "envs"),
         ] {
             let error = load(&[("a.yaml", &CONFIG.replace(from, to))]).err();

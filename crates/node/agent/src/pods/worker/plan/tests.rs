@@ -37,13 +37,7 @@ fn instance(name: &str, attempt: u32, created_ms: u64, state: ContainerState) ->
 }
 
 fn exited(code: i32, finished_ms: u64) -> ContainerState {
-    ContainerState::Exited {
-        code,
-        oom: false,
-        started_ms: 1,
-        finished_ms,
-        error: String::new(),
-    }
+    ContainerState::Exited { code, oom: false, started_ms: 1, finished_ms, error: String::new() }
 }
 
 const RUNNING: ContainerState = ContainerState::Running { started_ms: 1 };
@@ -169,16 +163,10 @@ fn created_containers_are_started_and_kill_requests_are_executed() {
     let mut state = WorkerState::default();
     let existing = vec![sandbox(0), instance("a", 3, 20, ContainerState::Created)];
     assert_eq!(steps(&pod, existing, &state, 20), [start("a", 3)]);
-    let reason = KillRequest {
-        message: "unhealthy".into(),
-        grace_s: Some(3),
-    };
+    let reason = KillRequest { message: "unhealthy".into(), grace_s: Some(3) };
     state.kill_requests.insert("a-0".into(), reason.clone());
     let existing = vec![sandbox(0), instance("a", 0, 20, RUNNING)];
-    let end = Step::Stop {
-        id: "a-0".into(),
-        reason,
-    };
+    let end = Step::Stop { id: "a-0".into(), reason };
     assert_eq!(steps(&pod, existing, &state, 20), [end]);
 }
 

@@ -98,15 +98,9 @@ async fn pull_back_off_ignores_the_wall_clock() {
 
 #[tokio::test(start_paused = true)]
 async fn memory_pressure_ends_on_time_after_the_clock_is_set_back() {
-    let (rig, dir) = (
-        Rig::new(pod_of("Always", &[], &["main"])).await,
-        TempDir::new(),
-    );
+    let (rig, dir) = (Rig::new(pod_of("Always", &[], &["main"])).await, TempDir::new());
     let mut node = node_info(rig.wall_clock.clone(), Some(dir.to_path_buf()));
-    node.thresholds = Thresholds {
-        memory: Threshold::Bytes(1),
-        ..Thresholds::default()
-    };
+    node.thresholds = Thresholds { memory: Threshold::Bytes(1), ..Thresholds::default() };
     let pressure = NodePressure::default();
     let has_pressure = || node_pressure::check(&node, &pressure).0;
     pressure.set_free_pod_memory(Some(0));
@@ -125,10 +119,7 @@ async fn disks_are_measured_on_time_after_the_clock_is_set_back() {
     let disks = Disks::default();
     let is_measured = async |id: &str| {
         let mut usage = Usage::default();
-        usage.containers.push(ContainerUsage {
-            id: id.to_owned(),
-            ..ContainerUsage::default()
-        });
+        usage.containers.push(ContainerUsage { id: id.to_owned(), ..ContainerUsage::default() });
         let volumes = &rig.agent.workers.volumes;
         disks.fill(&rig.fake, volumes, &mut usage).await.unwrap();
         usage.containers[0].disk.is_some()

@@ -24,10 +24,7 @@ async fn halted_pod_gets_its_hook_and_grace_period_and_runs_again() {
     assert_eq!(rig.count("SIGTERM"), 0, "the hook still runs");
     rig.advance(90 * SECOND).await;
     assert_eq!(rig.count("SIGTERM kontiki_main"), 1);
-    assert_eq!(
-        rig.count("SIGKILL") + rig.count("SIGTERM kontiki_beside"),
-        0
-    );
+    assert_eq!(rig.count("SIGKILL") + rig.count("SIGTERM kontiki_beside"), 0);
     rig.advance(5 * SECOND).await;
     assert!(rig.worker.is_finished());
     assert_eq!(rig.count("start kontiki_main"), 1);
@@ -69,10 +66,7 @@ async fn critical_pods_halt_last_and_no_new_pod_starts() {
     };
     let (driver, user) = (named("driver", 2_000_000_000), named("user", 0));
     let pods = PodManager::new(Arc::clone(&rig.agent.workers));
-    let _events = AbortOnDrop(spawn(
-        TaskKind::Agent,
-        Arc::clone(&pods).forward_engine_events(),
-    ));
+    let _events = AbortOnDrop(spawn(TaskKind::Agent, Arc::clone(&pods).forward_engine_events()));
     assign(&rig, &pods, &[&driver, &user]);
     rig.advance(SECOND).await;
     rig.fake.set_ignores_sigterm(true);

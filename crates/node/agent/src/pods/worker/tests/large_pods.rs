@@ -54,39 +54,23 @@ const SHAPES: [(&str, Shape); 14] = [
     }),
     ("items of a volume", |spec, size| {
         let mut source = json!({"name": "data"});
-        append(
-            &mut source["items"],
-            size,
-            |idx| json!({"key": "large", "path": format!("{idx}")}),
-        );
+        append(&mut source["items"], size, |idx| json!({"key": "large", "path": format!("{idx}")}));
         add_volume(spec, "items", json!({"configMap": source}));
     }),
     ("the downward API", |spec, size| {
         let field = json!({"apiVersion": "v1", "fieldPath": "metadata.annotations['note']"});
         let mut items = Value::Null;
-        append(
-            &mut items,
-            size,
-            |idx| json!({"path": format!("{idx}"), "fieldRef": field}),
-        );
+        append(&mut items, size, |idx| json!({"path": format!("{idx}"), "fieldRef": field}));
         add_volume(spec, "fields", json!({"downwardAPI": {"items": items}}));
     }),
     ("projected sources", |spec, size| {
         let mut sources = Value::Null;
-        append(
-            &mut sources,
-            size.min(25_000),
-            |_| json!({"configMap": {"name": "data"}}),
-        );
+        append(&mut sources, size.min(25_000), |_| json!({"configMap": {"name": "data"}}));
         add_volume(spec, "sources", json!({"projected": {"sources": sources}}));
     }),
     ("volumes", |spec, size| {
         for idx in 0..size / 130 {
-            add_volume(
-                spec,
-                &format!("v{idx}"),
-                json!({"configMap": {"name": "data"}}),
-            );
+            add_volume(spec, &format!("v{idx}"), json!({"configMap": {"name": "data"}}));
         }
     }),
     ("containers", |spec, size| {
@@ -96,16 +80,10 @@ const SHAPES: [(&str, Shape); 14] = [
     }),
     ("text in events", |spec, size| {
         let names = &mut spec["containers"][0]["securityContext"]["capabilities"]["add"];
-        append(names, size, |idx| {
-            json!(format!("NOT_A_CAPABILITY_OF_THIS_KERNEL_{idx}"))
-        });
+        append(names, size, |idx| json!(format!("NOT_A_CAPABILITY_OF_THIS_KERNEL_{idx}")));
     }),
     ("DNS options", |spec, size| {
-        append(
-            &mut spec["dnsConfig"]["options"],
-            size,
-            |idx| json!({"name": format!("o{idx}")}),
-        );
+        append(&mut spec["dnsConfig"]["options"], size, |idx| json!({"name": format!("o{idx}")}));
     }),
 ];
 
@@ -122,9 +100,7 @@ fn append(list: &mut Value, size: usize, item: impl Fn(usize) -> Value) {
 fn add_volume<'a>(spec: &'a mut Value, name: &str, mut volume: Value) -> &'a mut Value {
     volume["name"] = name.into();
     spec["volumes"].as_array_mut().unwrap().push(volume);
-    let mounts = spec["containers"][0]["volumeMounts"]
-        .as_array_mut()
-        .unwrap();
+    let mounts = spec["containers"][0]["volumeMounts"].as_array_mut().unwrap();
     mounts.push(json!({"name": name, "mountPath": format!("/{name}")}));
     mounts.last_mut().unwrap()
 }
@@ -148,10 +124,7 @@ fn valid_pod(shapes: &[(usize, usize)]) -> Value {
 
 /// Runs a pod next to a new one of another team, and checks what the agent allocates and reports.
 fn check(shapes: &[(usize, usize)]) {
-    let names: Vec<_> = shapes
-        .iter()
-        .map(|(shape, size)| (SHAPES[*shape].0, size))
-        .collect();
+    let names: Vec<_> = shapes.iter().map(|(shape, size)| (SHAPES[*shape].0, size)).collect();
     let data = json!({"data": {"small": "x", "large": "x".repeat(100_000)}});
     let mut neighbour = one_container(json!({}));
     neighbour["metadata"] = json!({"name": "late", "namespace": "blue", "uid": "late"});
@@ -179,18 +152,9 @@ fn check(shapes: &[(usize, usize)]) {
     dirs::remove(&dir).unwrap();
 
     let (peak, total) = (allocated.bytes_max as usize, allocated.bytes_total as usize);
-    assert!(
-        peak <= 40 * size + EXPANSION_BYTES,
-        "{names:?}: a peak of {peak} bytes"
-    );
-    assert!(
-        total <= 100 * size + EXPANSION_BYTES,
-        "{names:?}: {total} bytes in all"
-    );
-    assert!(
-        n_written <= 2 * size + EXPANSION_BYTES,
-        "{names:?}: files of {n_written} bytes"
-    );
+    assert!(peak <= 40 * size + EXPANSION_BYTES, "{names:?}: a peak of {peak} bytes");
+    assert!(total <= 100 * size + EXPANSION_BYTES, "{names:?}: {total} bytes in all");
+    assert!(n_written <= 2 * size + EXPANSION_BYTES, "{names:?}: files of {n_written} bytes");
 
     let (mut phases, mut has_warning) = (BTreeMap::new(), false);
     while let Some(batch) = rig.agent.outbox.take() {
@@ -208,10 +172,7 @@ fn check(shapes: &[(usize, usize)]) {
     }
     assert_eq!(phases["late"], PodPhase::Running, "{names:?}");
     let runs = phases.get("large") == Some(&PodPhase::Running);
-    assert!(
-        runs || has_warning,
-        "{names:?}: the pod neither runs nor says why"
-    );
+    assert!(runs || has_warning, "{names:?}: the pod neither runs nor says why");
 }
 
 fn size_of_files(dir: &std::path::Path) -> usize {
@@ -239,9 +200,7 @@ fn random_pods_cost_linear_work_and_hold_up_no_neighbour() {
         let below = |bound: usize| random.below(bound as u64) as usize;
         let chosen: BTreeSet<usize> = (0..3).map(|_| below(SHAPES.len())).collect();
         // Sizes are spread over all orders of magnitude, because small pods pass the limits.
-        let shapes = chosen
-            .into_iter()
-            .map(|shape| (shape, (MAX_SIZE / 3) >> below(12)));
+        let shapes = chosen.into_iter().map(|shape| (shape, (MAX_SIZE / 3) >> below(12)));
         check(&shapes.collect::<Vec<_>>());
     }
 }

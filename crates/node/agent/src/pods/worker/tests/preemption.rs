@@ -17,10 +17,7 @@ fn assign(rig: &Rig, pods: &PodManager, name: &str, cpu: &str, priority: i32) {
         json!({"metadata": {"name": name, "namespace": "default", "uid": name}, "spec": spec});
     let change = testing::change(resources::PODS, "default", name, name, &pod);
     rig.agent.cache.apply(false, vec![change]);
-    pods.assigned(ChangedResources {
-        pods: true,
-        ..ChangedResources::default()
-    });
+    pods.assigned(ChangedResources { pods: true, ..ChangedResources::default() });
 }
 
 #[tokio::test(start_paused = true)]
@@ -36,11 +33,7 @@ async fn critical_pod_starts_after_the_preempted_pod_has_terminated() {
     assign(&rig, &pods, "late", "1", 0);
     assign(&rig, &pods, "critical", "1", 2_000_000_000);
     rig.advance(3 * SECOND).await;
-    assert_eq!(
-        rig.messages("OutOfcpu").len(),
-        1,
-        "only the non-critical pod is rejected"
-    );
+    assert_eq!(rig.messages("OutOfcpu").len(), 1, "only the non-critical pod is rejected");
     let reason = "Preempted in order to admit critical pod";
     assert_eq!(rig.messages("Preempting"), [reason]);
     assert!(rig.fake.running("kontiki_main_greedy").is_some());

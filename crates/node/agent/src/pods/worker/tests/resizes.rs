@@ -23,10 +23,7 @@ fn reported(rig: &Rig) -> Value {
 fn condition(rig: &Rig) -> Option<(String, String)> {
     let mut all = rig.status().conditions.unwrap().into_iter();
     let found = all.find(|it| it.type_.starts_with("PodResize"))?;
-    Some((
-        found.reason.unwrap_or_default(),
-        found.message.unwrap_or_default(),
-    ))
+    Some((found.reason.unwrap_or_default(), found.message.unwrap_or_default()))
 }
 
 #[tokio::test(start_paused = true)]
@@ -70,11 +67,7 @@ async fn memory_limit_below_current_usage_is_rejected() {
     let (reason, message) = condition(&rig).unwrap();
     assert_eq!(reason, "Error");
     assert!(message.contains("memory limit (16777216) below current usage (33554432)"));
-    assert_eq!(
-        reported(&rig),
-        memory("64Mi"),
-        "the actual resources are reported"
-    );
+    assert_eq!(reported(&rig), memory("64Mi"), "the actual resources are reported");
 
     resize(&mut rig, memory("48Mi"));
     rig.advance(SECOND).await;

@@ -28,10 +28,7 @@ pub(super) fn assign(rig: &Rig, pods: &PodManager, assigned: &[&Value]) {
     };
     let changes = assigned.iter().map(change).collect();
     rig.agent.cache.apply(true, changes);
-    pods.assigned(ChangedResources {
-        pods: true,
-        ..ChangedResources::default()
-    });
+    pods.assigned(ChangedResources { pods: true, ..ChangedResources::default() });
 }
 
 #[tokio::test(start_paused = true)]
@@ -53,10 +50,7 @@ async fn checkpoint_or_status_alone_keeps_a_container_from_running_twice() {
         let after = rig.status();
         assert_eq!(after.phase.as_deref(), Some("Failed"));
         assert_eq!(after.start_time, before.start_time);
-        assert_eq!(
-            after.init_container_statuses,
-            before.init_container_statuses
-        );
+        assert_eq!(after.init_container_statuses, before.init_container_statuses);
         let finished = &before.container_statuses.unwrap()[0];
         assert_eq!(rig.container_status(0), *finished);
         assert_eq!(rig.ended(0)["message"], "no space");
@@ -87,9 +81,7 @@ async fn removing_all_containers_records_the_latest_exits() {
     let (mut rig, _dir) = with_files(pod_of("OnFailure", &[], &["main"])).await;
     rig.stop_agent(true);
     rig.fake.finish("kontiki_main", 0);
-    remove_everything(&rig.agent.workers, Grace::Honour)
-        .await
-        .unwrap();
+    remove_everything(&rig.agent.workers, Grace::Honour).await.unwrap();
     rig.start_agent().await;
     assert_eq!(rig.phase(), "Succeeded");
     assert_eq!(rig.count("start kontiki_main"), 1);
@@ -163,10 +155,7 @@ async fn admission_is_decided_once_and_checkpoints_go_with_their_pods() {
 
     // No status has reached the API, and the node has room for the rejected pod now.
     let pods = PodManager::new(Arc::clone(&rig.agent.workers));
-    let _events = AbortOnDrop(spawn(
-        TaskKind::Agent,
-        Arc::clone(&pods).forward_engine_events(),
-    ));
+    let _events = AbortOnDrop(spawn(TaskKind::Agent, Arc::clone(&pods).forward_engine_events()));
     rig.last = None;
     assign(&rig, &pods, &[&rejected]);
     rig.advance(SECOND).await;

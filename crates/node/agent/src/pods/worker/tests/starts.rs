@@ -45,10 +45,7 @@ async fn slow_pull_does_not_block_other_containers() {
     }
     rig.delete(1);
     rig.advance(2 * SECOND).await;
-    assert!(
-        rig.worker.is_finished(),
-        "deletion does not wait for the pull"
-    );
+    assert!(rig.worker.is_finished(), "deletion does not wait for the pull");
 }
 
 #[tokio::test(start_paused = true)]
@@ -158,8 +155,5 @@ async fn running_init_container_is_neither_ready_nor_complete() {
     assert_eq!([inits[0].ready, inits[1].ready], [true, false]);
     let mut conditions = status.conditions.into_iter().flatten();
     let initialized = conditions.find(|it| it.type_ == "Initialized").unwrap();
-    assert_eq!(
-        initialized.message.unwrap(),
-        "containers with incomplete status: [busy beside]"
-    );
+    assert_eq!(initialized.message.unwrap(), "containers with incomplete status: [busy beside]");
 }

@@ -168,11 +168,8 @@ async fn recursive_read_only_depends_on_the_runtime() {
     rig.advance(6 * SECOND).await;
     let made = rig.fake.spec("kontiki_main").unwrap().mounts;
     let modes: Vec<RecursiveReadOnly> = made.iter().take(3).map(|mount| mount.recursion).collect();
-    let expected = [
-        RecursiveReadOnly::Enabled,
-        RecursiveReadOnly::IfPossible,
-        RecursiveReadOnly::Disabled,
-    ];
+    let expected =
+        [RecursiveReadOnly::Enabled, RecursiveReadOnly::IfPossible, RecursiveReadOnly::Disabled];
     assert_eq!(modes, expected);
     let reported = rig.container_status(0);
     let reported = reported.volume_mounts.unwrap().into_iter();
