@@ -1,16 +1,28 @@
 //! Scheduling rules that the scheduler, controllers and agents share: taints and tolerations, and node selectors.
 //!
-//! Not here: placement decisions. These functions only report whether a rule matches.
+//! Not here: placement decisions.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
-    NodeSelectorRequirement, NodeSelectorTerm, Pod, Taint, Toleration,
+    NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Taint, Toleration,
 };
 use kontiki_base::resources::ResourceId;
 
 /// The id under which a node receives its own labels and taints, as a Node object without other fields.
 pub const OWN_NODE_RESOURCE: &ResourceId = kontiki_base::resources::OWN_NODE;
+
+/// The taints that every DaemonSet pod tolerates.
+const TOLERATED: &[(&str, &str)] = &[
+    ("node.kubernetes.io/not-ready", "NoExecute"),
+    ("node.kubernetes.io/unreachable", "NoExecute"),
+    ("node.kubernetes.io/disk-pressure", "NoSchedule"),
+    ("node.kubernetes.io/memory-pressure", "NoSchedule"),
+    ("node.kubernetes.io/pid-pressure", "NoSchedule"),
+    ("node.kubernetes.io/unschedulable", "NoSchedule"),
+];
+/// The additional taint that pods with `hostNetwork` tolerate.
+const TOLERATED_ON_HOST: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
 
 /// Whether `toleration` covers `taint`, as `v1helper.Toleration.ToleratesTaint`.
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
@@ -37,6 +49,32 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
 /// Whether some toleration of `tolerations` covers `taint`.
 pub fn any_tolerates(tolerations: &[Toleration], taint: &Taint) -> bool {
     tolerations.iter().any(|toleration| tolerates(toleration, taint))
+}
+
+/// Adds the standard tolerations of DaemonSet pods.
+pub fn add_daemon_set_tolerations(spec: &mut PodSpec) {
+    let host = spec.host_network == Some(true);
+    let host = host.then_some(&TOLERATED_ON_HOST);
+    let tolerations = spec.tolerations.get_or_insert_default();
+    for (key, effect) in TOLERATED.iter().chain(host) {
+        let desired = Toleration {
+            key: Some((*key).into()),
+            operator: Some("Exists".into()),
+            effect: Some((*effect).into()),
+            ..Toleration::default()
+        };
+        // A toleration that only differs in `tolerationSeconds` is replaced, so that the pod is never evicted.
+        let same = |it: &Toleration| {
+            let (mut it, value) = (it.clone(), it.value.clone());
+            it.toleration_seconds = None;
+            it.value = value.filter(|value| !value.is_empty());
+            it == desired
+        };
+        match tolerations.iter_mut().find(|it| same(it)) {
+            Some(it) => *it = desired,
+            None => tolerations.push(desired),
+        }
+    }
 }
 
 /// Whether a node with these labels and name meets one of `terms`.
@@ -131,6 +169,26 @@ mod tests {
         ] {
             assert_eq!(tolerates(&toleration, &taint), covers, "{toleration:?}");
         }
+    }
+
+    #[test]
+    fn daemon_set_pods_get_each_standard_toleration_once() {
+        let mut spec = PodSpec {
+            host_network: Some(true),
+            tolerations: Some(vec![Toleration {
+                key: Some("node.kubernetes.io/not-ready".into()),
+                operator: Some("Exists".into()),
+                effect: Some("NoExecute".into()),
+                toleration_seconds: Some(5),
+                value: None,
+            }]),
+            ..PodSpec::default()
+        };
+        add_daemon_set_tolerations(&mut spec);
+        add_daemon_set_tolerations(&mut spec);
+        let tolerations = spec.tolerations.as_ref().unwrap();
+        assert_eq!(tolerations.len(), 7);
+        assert_eq!(tolerations[0].toleration_seconds, None);
     }
 
     #[test]

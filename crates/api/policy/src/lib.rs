@@ -5,6 +5,7 @@
 
 pub mod audit;
 pub mod limit_ranger;
+pub mod network_policy;
 pub mod node_restriction;
 pub mod pod_security;
 pub mod quota;

@@ -9,8 +9,6 @@ pub(crate) mod partial_pod;
 pub(crate) mod plan;
 pub(crate) mod pods;
 pub(crate) mod prelude;
-pub(crate) mod selector;
-pub(crate) mod selector_index;
 #[cfg(test)]
 pub(crate) mod testing;
 pub(crate) mod view;

@@ -27,14 +27,9 @@ pub use framework::api_request::{ApiRequest, ApiResponse, ApiResponses};
 pub use framework::indexes::Indexes;
 pub use framework::partial_pod::PartialPod;
 pub use framework::plan::{CreateReport, EventRecord, Plan, Propagation, Write};
-pub use framework::selector_index::{SelectorIndex, select};
 pub use framework::view::{Settings, Stored, View, served_kinds, typed, with_metadata};
 use kontiki_base::resources::{NAMESPACES, PODS, ResourceId};
 use kontiki_state::{Event, Object};
-pub use network::gateway_api::SnapshotResolver;
-pub use network::policy_limits::policy_excess;
-pub use network::route_problems::{route_excess, route_warnings};
-pub use workloads::daemon_set::tolerate;
 
 use crate::framework::pods::may_have_address;
 

@@ -7,7 +7,6 @@ pub(crate) mod endpoints;
 pub(crate) mod gateway_api;
 pub(crate) mod ingress;
 pub(crate) mod load_balancer;
-pub(crate) mod policy_limits;
 pub(crate) mod route_problems;
 pub(crate) mod service_cidrs;
 pub(crate) mod service_endpoints;

@@ -5,7 +5,8 @@
 use k8s_openapi::api::networking::v1::NetworkPolicySpec;
 use kontiki_base::resources::{HTTP_ROUTES, INGRESSES, NETWORK_POLICIES, SERVICES};
 use kontiki_base::status::Status;
-use kontiki_controllers::{policy_excess, route_excess};
+use kontiki_policy::network_policy::policy_excess;
+use kontiki_queries::route_excess;
 use serde::Deserialize as _;
 use serde_json::Value;
 

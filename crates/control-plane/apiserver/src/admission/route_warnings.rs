@@ -5,7 +5,7 @@
 use futures::future::BoxFuture;
 use kontiki_base::resources::{GATEWAYS, HTTP_ROUTES, INGRESSES};
 use kontiki_base::status::Status;
-use kontiki_controllers::route_warnings;
+use kontiki_queries::route_warnings;
 use serde_json::Value;
 
 use super::{Effects, OperationMatcher, Plugin, Request};

@@ -13,11 +13,11 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{ReplicationController, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kontiki_apimachinery::selector::LabelSelector;
+use kontiki_queries::SelectorIndex;
 use kontiki_state::{Collection, Difference, Object, Revision};
 use serde::de::DeserializeOwned;
 
 use crate::WorkKey;
-use crate::framework::selector_index::SelectorIndex;
 use crate::framework::view::{View, resource_of};
 use crate::node::lifecycle::Zones;
 

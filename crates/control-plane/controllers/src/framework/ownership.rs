@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::ReplicationController;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::{Metadata, Resource};
 use kontiki_base::resources::REPLICA_SETS;
+use kontiki_queries::selector::{selected, selects};
 use kontiki_registry::pod_header::sole_controller;
 use kontiki_state::Object;
 use serde::de::DeserializeOwned;
@@ -17,7 +18,6 @@ use serde_json::{Value, json};
 use crate::framework::indexes::Selects;
 use crate::framework::plan::{Plan, to_value};
 use crate::framework::pods::controller_ref;
-use crate::framework::selector::{selected, selects};
 use crate::framework::view::{Stored, View, controller_of, resource_of, typed, with_metadata};
 use crate::{Error, WorkKey};
 

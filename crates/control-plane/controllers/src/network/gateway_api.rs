@@ -3,11 +3,9 @@
 //! Statuses are computed by `kontiki_routes::gateway`, which the dispatcher also uses to configure the nodes' proxies.
 
 mod definitions;
-mod resolver;
 mod status;
 
 pub use definitions::Definitions;
-pub use resolver::SnapshotResolver;
 use serde_json::{Value, json};
 pub use status::{ClassStatus, GatewayStatus, RouteStatus};
 

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, IngressClassSpec};
 use kontiki_base::resources::{INGRESS_CLASSES, INGRESSES, NODES};
+use kontiki_queries::SnapshotResolver;
 use kontiki_routes::ingress::{CLASS, CONTROLLER, claim};
 use kontiki_routes::{NODE_CONDITION, NODE_LABEL};
 use serde_json::json;
 
-use crate::SnapshotResolver;
 use crate::framework::nodes::{changes_reachability, has_condition, is_ready};
 use crate::framework::prelude::*;
 

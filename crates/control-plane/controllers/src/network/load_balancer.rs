@@ -13,11 +13,11 @@ use k8s_openapi::api::networking::v1::Ingress;
 use kontiki_base::resources::{
     ENDPOINT_SLICES, INGRESS_CLASSES, INGRESSES, NODE_PORT_CLAIMS, NODES, SERVICES,
 };
+use kontiki_queries::SnapshotResolver;
 use kontiki_routes::gateway::{CLASSES, GATEWAYS, Gateway};
 use kontiki_routes::ingress;
 use serde_json::{Value, json};
 
-use crate::SnapshotResolver;
 use crate::framework::nodes::{changes_reachability, is_ready};
 use crate::framework::prelude::*;
 use crate::network::service_endpoints::SERVICE_NAME;

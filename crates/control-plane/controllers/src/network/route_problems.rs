@@ -1,18 +1,14 @@
-//! Reports what Ingresses, Gateways and HTTPRoutes ask for and do not get: as events, and as warnings when they are written.
+//! Reports what Ingresses, Gateways and HTTPRoutes ask for and do not get, as events.
 
 use k8s_openapi::api::networking::v1::Ingress;
 use kontiki_base::resources::{INGRESS_CLASSES, INGRESSES, SECRETS, SERVICES};
-use kontiki_routes::gateway::{self, CLASSES, GATEWAYS, GRANTS, Gateway, HTTP_ROUTES};
-use kontiki_routes::{Problem, ProblemKind, ingress};
-use kontiki_state::Snapshot;
+use kontiki_queries::route_problems;
+use kontiki_routes::gateway::{CLASSES, GATEWAYS, GRANTS, HTTP_ROUTES};
+use kontiki_routes::{ProblemKind, ingress};
 use serde::Deserialize;
-use serde_json::Value;
 
-use crate::SnapshotResolver;
 use crate::framework::prelude::*;
 
-/// The maximum number of problems that are reported for one object.
-const MAX_PROBLEMS: usize = 32;
 /// Events are repeated at this interval, so that they do not expire while the problem lasts.
 const REPEAT_MS: u64 = 30 * 60_000;
 /// A new object may refer to a missing Service for this long, because the next manifest probably creates it.
@@ -45,7 +41,7 @@ impl Controller for RouteProblems {
             let Some(object) = view.snapshot.find(resource, &key.namespace, &key.name) else {
                 continue;
             };
-            let problems = problems(view.snapshot, &object.value());
+            let problems = route_problems(view.snapshot, &object.value());
             let stored = typed::<WithMetadata>(object)?;
             let grace_end_ms = created_ms(&stored.metadata) + MISSING_GRACE_MS;
             for problem in problems {
@@ -64,43 +60,6 @@ impl Controller for RouteProblems {
 #[derive(Deserialize)]
 struct WithMetadata {
     metadata: ObjectMeta,
-}
-
-/// The warnings for an Ingress, a Gateway or an HTTPRoute that is being written.
-pub fn route_warnings(snapshot: &Snapshot, object: &Value) -> impl Iterator<Item = String> + use<> {
-    let problems = problems(snapshot, object).into_iter();
-    let lasting = problems.filter(|problem| problem.kind != ProblemKind::Missing);
-    lasting.map(|problem| problem.message)
-}
-
-/// Why an Ingress or an HTTPRoute is too large for the nodes, if it is.
-pub fn route_excess(snapshot: &Snapshot, object: &Value) -> Option<String> {
-    let mut problems = problems(snapshot, object).into_iter();
-    let found = problems.find(|problem| problem.kind == ProblemKind::TooLarge);
-    found.map(|problem| problem.message)
-}
-
-fn problems(snapshot: &Snapshot, object: &Value) -> Vec<Problem> {
-    let resolver = SnapshotResolver(snapshot);
-    let found = match object["kind"].as_str() {
-        Some("Gateway") => Gateway::deserialize(object).map(|gateway| {
-            if resolver.is_built_in_class(&gateway.spec.gateway_class_name) {
-                gateway::gateway_problems(&gateway, &resolver)
-            } else {
-                Vec::new()
-            }
-        }),
-        Some("HTTPRoute") => gateway::HttpRoute::deserialize(object)
-            .map(|route| gateway::route_problems(&route, &resolver)),
-        _ => Ingress::deserialize(object).map(|ingress| ingress::problems(&ingress, &resolver)),
-    };
-    let mut problems = found.unwrap_or_default();
-    if problems.len() > MAX_PROBLEMS {
-        let n_hidden = problems.len() - MAX_PROBLEMS;
-        problems.truncate(MAX_PROBLEMS + 1);
-        problems[MAX_PROBLEMS].message = format!("{n_hidden} more problems are not shown");
-    }
-    problems
 }
 
 /// The keys of the Ingresses that refer to a Secret. The status of a Gateway follows its Secrets already.

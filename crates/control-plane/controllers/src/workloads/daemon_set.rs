@@ -14,14 +14,13 @@ mod template;
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetSpec, DaemonSetStatus};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kontiki_base::resources::{CONTROLLER_REVISIONS, DAEMON_SETS, NODES, PODS};
+use kontiki_queries::selector;
 use node_pods::{Fit, NodePods};
-pub use template::tolerate;
 
 use crate::framework::nodes::changes_eligibility;
 use crate::framework::ownership::{claim, to_daemon_sets};
 use crate::framework::pods::burst;
 use crate::framework::prelude::*;
-use crate::framework::selector;
 use crate::workloads::history;
 use crate::workloads::int_or_percent::IntOrPercent;
 

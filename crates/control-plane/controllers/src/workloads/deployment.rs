@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, DeploymentStatus, ReplicaSet};
 use kontiki_base::resources::{DEPLOYMENTS, PODS, REPLICA_SETS};
+use kontiki_queries::selector;
 use kontiki_scheme::kind::Subresource;
 use replica_sets::WorkingSet;
 use serde_json::json;
@@ -20,7 +21,6 @@ use serde_json::json;
 use crate::framework::ownership::{claim, pod_to_deployments, replica_set_to_deployments};
 use crate::framework::pods::header_phase;
 use crate::framework::prelude::*;
-use crate::framework::selector;
 use crate::workloads::int_or_percent::IntOrPercent;
 
 /// Which rollout a ReplicaSet belongs to; `kubectl rollout history` reads it.

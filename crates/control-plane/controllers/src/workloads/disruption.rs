@@ -15,12 +15,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kontiki_apimachinery::time::rfc3339;
 use kontiki_base::resources::{POD_DISRUPTION_BUDGETS, PODS};
 use kontiki_kinds::cluster::pod_disruption_budget::{set_condition, update_condition};
+use kontiki_queries::selector::selected;
 use serde_json::json;
 
 pub use self::stale::StaleTargets;
 use crate::framework::pods::is_ready;
 use crate::framework::prelude::*;
-use crate::framework::selector::selected;
 
 /// How long an evicted pod that has not been deleted yet counts as disrupted.
 const DELETION_TIMEOUT_MS: u64 = 120_000;

@@ -11,12 +11,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 use k8s_openapi::{Metadata, Resource};
 use kontiki_base::resources::{CONTROLLER_REVISIONS, ResourceId};
+use kontiki_queries::selector::selected;
 use serde_json::{Value, json};
 
 use crate::framework::ownership::{adopt, is_orphan};
 use crate::framework::pods::controller_ref;
 use crate::framework::prelude::*;
-use crate::framework::selector::selected;
 use crate::workloads::hash::template_hash;
 
 /// The maximum length of the owner's name within a revision's name, which leaves room for the hash.

@@ -66,7 +66,7 @@ impl Controller for JobController {
         }
         let mut plan = Plan::default();
         let selector: LabelSelector = spec.selector.clone().unwrap_or_default();
-        if crate::framework::selector::is_empty(&selector) {
+        if kontiki_queries::selector::is_empty(&selector) {
             return Err(Error::Invalid(format!("job {} selects all pods", job.name())));
         }
         let pods = claim::<Job, Pod>(view, &job, &selector, &mut plan)?;

@@ -8,6 +8,8 @@ use k8s_openapi::api::apps::v1::ReplicaSetStatus;
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::{Metadata, Resource};
+use kontiki_queries::selector;
+use kontiki_queries::selector::selects;
 use kontiki_scheme::kind::Subresource;
 use serde::de::DeserializeOwned;
 
@@ -17,8 +19,6 @@ use crate::framework::pods::{
     Readiness, burst, controller_ref, deletion_rank, from_template, header_phase, name_prefix,
 };
 use crate::framework::prelude::*;
-use crate::framework::selector;
-use crate::framework::selector::selects;
 
 /// The maximum number of pods created or deleted in one reconcile (upstream's `BurstReplicas`).
 const BURST: usize = 500;

@@ -16,12 +16,12 @@ use k8s_openapi::api::core::v1::Pod;
 use kontiki_base::resources::{
     CONTROLLER_REVISIONS, PERSISTENT_VOLUME_CLAIMS, PODS, STATEFUL_SETS,
 };
+use kontiki_queries::selector;
 use revisions::Revision;
 
 use crate::framework::ownership::{claim_named, to_stateful_sets};
 use crate::framework::pods::burst;
 use crate::framework::prelude::*;
-use crate::framework::selector;
 use crate::workloads::history;
 
 /// The maximum number of pods created or deleted in one reconcile with the `Parallel` policy.

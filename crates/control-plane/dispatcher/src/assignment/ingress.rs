@@ -17,8 +17,8 @@ use k8s_openapi::api::networking::v1::Ingress;
 use kontiki_base::limits;
 use kontiki_base::resources::{INGRESS_CLASSES, INGRESSES, NAMESPACES, NODES, ResourceId, SECRETS};
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_controllers::SnapshotResolver;
 use kontiki_proto::node::AssignmentChange;
+use kontiki_queries::SnapshotResolver;
 use kontiki_routes::ingress::Claim;
 use kontiki_routes::{
     CERTIFICATES, Certificate, Host, NODE_LABEL, ROUTES, created, gateway, ingress,

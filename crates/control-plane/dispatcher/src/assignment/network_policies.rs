@@ -15,8 +15,8 @@ use kontiki_apimachinery::network_policy::RESOURCE;
 use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_base::resources::{NAMESPACES, PODS, ResourceId};
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_controllers::SelectorIndex;
 use kontiki_proto::node::AssignmentChange;
+use kontiki_queries::SelectorIndex;
 use kontiki_state::{Key, Object, Revision, Store, Subscription};
 use tokio::sync::{Notify, watch};
 

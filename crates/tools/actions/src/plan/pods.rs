@@ -2,9 +2,9 @@
 
 use anyhow::Result;
 use k8s_openapi::api::core::v1::{PodSpec, PodTemplateSpec};
+use kontiki_apimachinery::scheduling::add_daemon_set_tolerations;
 use kontiki_client::json::items;
 use kontiki_client::objects::ObjectClient;
-use kontiki_controllers::tolerate;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
@@ -98,7 +98,7 @@ impl Batch {
         if count.is_none()
             && let Ok(mut spec) = serde_json::from_value::<PodSpec>(pod["spec"].clone())
         {
-            tolerate(&mut spec);
+            add_daemon_set_tolerations(&mut spec);
             pod["spec"] = json!(spec);
         }
         // A dry run applies admission: priority, LimitRanges and the ServiceAccount.

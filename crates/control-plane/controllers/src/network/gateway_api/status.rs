@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kontiki_base::resources::{NAMESPACES, NODES, SECRETS, SERVICES};
+use kontiki_queries::SnapshotResolver;
 use kontiki_routes::gateway::{
     CLASSES, CONTROLLER, GATEWAYS, GRANTS, GROUP, Gateway, GatewayClass, HTTP_ROUTES, HttpRoute,
     ListenerState, ParentStatus, evaluate, listeners,
 };
 use serde_json::{Value, json};
 
-use super::{Condition, SnapshotResolver, conditions};
+use super::{Condition, conditions};
 use crate::framework::nodes::changes_reachability;
 use crate::framework::prelude::*;
 use crate::network::ingress::addresses;

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{
     NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, PodTemplateSpec,
-    Toleration,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kontiki_apimachinery::scheduling::add_daemon_set_tolerations;
 
 use super::Reconciler;
 use crate::framework::pods::{controller_ref, from_template, name_prefix};
@@ -23,18 +23,6 @@ const FAILURES: &str = "daemonset.kontiki.io/failures-before";
 /// The field by which a pod's node affinity selects its node.
 pub const NODE_FIELD: &str = "metadata.name";
 
-/// The taints that every DaemonSet pod tolerates.
-const TOLERATED: &[(&str, &str)] = &[
-    ("node.kubernetes.io/not-ready", "NoExecute"),
-    ("node.kubernetes.io/unreachable", "NoExecute"),
-    ("node.kubernetes.io/disk-pressure", "NoSchedule"),
-    ("node.kubernetes.io/memory-pressure", "NoSchedule"),
-    ("node.kubernetes.io/pid-pressure", "NoSchedule"),
-    ("node.kubernetes.io/unschedulable", "NoSchedule"),
-];
-/// The additional taint that pods with `hostNetwork` tolerate.
-const TOLERATED_ON_HOST: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
-
 pub fn generation(set: &DaemonSet) -> Option<String> {
     let text = set.metadata.annotations.as_ref()?.get(GENERATION)?;
     text.parse::<i64>().ok().map(|number| number.to_string())
@@ -49,34 +37,8 @@ pub fn failures_before(pod: &Pod) -> u32 {
 /// A pod with the spec that determines which nodes are eligible.
 pub fn scheduling_pod(template: &PodTemplateSpec) -> Pod {
     let mut spec = template.spec.clone();
-    spec.iter_mut().for_each(tolerate);
+    spec.iter_mut().for_each(add_daemon_set_tolerations);
     Pod { metadata: ObjectMeta::default(), spec, status: None }
-}
-
-/// Adds the standard tolerations of DaemonSet pods.
-pub fn tolerate(spec: &mut PodSpec) {
-    let host = spec.host_network == Some(true);
-    let host = host.then_some(&TOLERATED_ON_HOST);
-    let tolerations = spec.tolerations.get_or_insert_default();
-    for (key, effect) in TOLERATED.iter().chain(host) {
-        let desired = Toleration {
-            key: Some((*key).into()),
-            operator: Some("Exists".into()),
-            effect: Some((*effect).into()),
-            ..Toleration::default()
-        };
-        // A toleration that only differs in `tolerationSeconds` is replaced, so that the pod is never evicted.
-        let same = |it: &Toleration| {
-            let (mut it, value) = (it.clone(), it.value.clone());
-            it.toleration_seconds = None;
-            it.value = value.filter(|value| !value.is_empty());
-            it == desired
-        };
-        match tolerations.iter_mut().find(|it| same(it)) {
-            Some(it) => *it = desired,
-            None => tolerations.push(desired),
-        }
-    }
 }
 
 /// Pins a pod to a node. This replaces the template's required node affinity, which has already been checked.
@@ -112,7 +74,7 @@ impl Reconciler<'_> {
             annotations.insert(FAILURES.into(), num_failures.to_string());
         }
         if let Some(spec) = &mut pod.spec {
-            tolerate(spec);
+            add_daemon_set_tolerations(spec);
             pin(spec, node);
         }
         pod
@@ -132,23 +94,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_get_standard_tolerations_and_node_affinity() {
-        let mut spec = PodSpec {
-            host_network: Some(true),
-            tolerations: Some(vec![Toleration {
-                key: Some("node.kubernetes.io/not-ready".into()),
-                operator: Some("Exists".into()),
-                effect: Some("NoExecute".into()),
-                toleration_seconds: Some(5),
-                value: None,
-            }]),
-            ..PodSpec::default()
-        };
-        tolerate(&mut spec);
-        tolerate(&mut spec);
-        let tolerations = spec.tolerations.as_ref().unwrap();
-        assert_eq!(tolerations.len(), 7);
-        assert_eq!(tolerations[0].toleration_seconds, None);
+    fn pinned_pod_gets_an_affinity_to_its_node() {
+        let mut spec = PodSpec::default();
         pin(&mut spec, "n1");
         let required = spec.affinity.unwrap().node_affinity.unwrap();
         let terms = required

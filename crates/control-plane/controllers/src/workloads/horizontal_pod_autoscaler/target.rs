@@ -6,11 +6,11 @@ use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAu
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_base::resources::PODS;
+use kontiki_queries::select;
 use kontiki_scheme::kind::{Kind, Subresource};
 use serde_json::{Value, json};
 
 use crate::framework::prelude::*;
-use crate::framework::selector_index::select;
 
 /// The scaled object and its scale subresource.
 pub struct Target {

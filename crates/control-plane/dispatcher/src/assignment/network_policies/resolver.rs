@@ -10,8 +10,8 @@ use k8s_openapi::api::networking::v1::{
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::network_policy::{Peers, Policy, Port, PortNumbers, RESOURCE, Rule};
 use kontiki_apimachinery::selector::LabelSelector;
-use kontiki_controllers::policy_excess;
 use kontiki_feed::SET_ASIDE_FIELD;
+use kontiki_policy::network_policy::policy_excess;
 use kontiki_state::{Collection, Key, Object, Snapshot};
 
 use super::selections::{Endpoint, Query, Scope, SelectionId, Selections};

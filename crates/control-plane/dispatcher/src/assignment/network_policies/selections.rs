@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kontiki_apimachinery::pod::PodPhase;
 use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_base::resources::{NAMESPACES, PODS};
-use kontiki_controllers::{SelectorIndex, select};
+use kontiki_queries::{SelectorIndex, select};
 use kontiki_state::{Collection, Difference, Key, Object, Snapshot};
 
 /// Identifies the selection of a query.

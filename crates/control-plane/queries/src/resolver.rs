@@ -12,7 +12,7 @@ use kontiki_routes::gateway::{
 use kontiki_routes::ingress;
 use kontiki_state::Snapshot;
 
-use crate::framework::selector::selects;
+use crate::selector::selects;
 
 pub struct SnapshotResolver<'a>(pub &'a Snapshot);
 

@@ -8,7 +8,7 @@ use kontiki_apimachinery::selector::{self, Lookup};
 use kontiki_base::resources::ResourceId;
 use kontiki_state::{Object, Snapshot};
 
-use crate::framework::selector_index::select;
+use crate::selector_index::select;
 
 /// The objects of a namespace that a selector selects, sorted by name.
 pub fn selected(

@@ -1,0 +1,14 @@
+//! Queries of a snapshot that the API server, the dispatcher and the controllers share: the objects
+//! that a label selector selects, and the references and problems of Ingresses and Gateway API
+//! objects.
+//!
+//! Not here: writes, I/O, a clock.
+
+mod resolver;
+mod route_problems;
+pub mod selector;
+mod selector_index;
+
+pub use resolver::SnapshotResolver;
+pub use route_problems::{route_excess, route_problems, route_warnings};
+pub use selector_index::{SelectorIndex, select};
