@@ -7,6 +7,7 @@
 //!
 //! Not here: defaulting and validation of individual kinds (`kontiki-kinds`), I/O, clocks, the store.
 
+pub mod certificates;
 pub mod cluster_network;
 pub mod conditions;
 pub mod field_error;

@@ -1,7 +1,8 @@
 //! A replica's view of the cluster's certificate authorities, and the certificates that it issues to itself.
 
 mod joins;
-mod rotation;
+pub(crate) mod rotation;
+mod signer;
 mod upkeep;
 
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ use kontiki_pki::{
 use kontiki_rest::tls::ClientCerts;
 use kontiki_state::command::CONFIGURATION;
 use kontiki_state::{Interest, Revision, Snapshot, Store, Subscription};
+pub(crate) use signer::RevisionSigner;
 
 use super::directory::Addresses;
 
@@ -101,10 +103,10 @@ impl Authorities {
     /// Updates the key directory to the latest step of a rotation, and applies it. This is cheap if nothing has changed, so
     /// callers that need the authorities for a given state call it first.
     pub fn follow(&self, snapshot: &Snapshot) -> Result<()> {
-        let revision = Rotation::revision(snapshot);
+        let revision = rotation::revision(snapshot);
         let mut followed = lock(&self.followed);
         if *followed != revision
-            && let Some(rotation) = Rotation::from_snapshot(snapshot)
+            && let Some(rotation) = rotation::latest(snapshot)
         {
             self.adopt(&rotation)?;
             *followed = revision;
@@ -119,9 +121,9 @@ impl Authorities {
         let update = Arc::new(move || {
             let mut followed = lock(&followed);
             let snapshot = followed_store.snapshot();
-            let revision = Rotation::revision(&snapshot);
+            let revision = rotation::revision(&snapshot);
             if std::mem::replace(&mut *followed, revision) != revision
-                && let Some(rotation) = Rotation::from_snapshot(&snapshot)
+                && let Some(rotation) = rotation::latest(&snapshot)
                 && let Some((signing, others)) = rotation.token_keys()
                 && let Err(error) = issuer.set_keys(signing, &others)
             {
@@ -248,5 +250,19 @@ impl Signers {
             front_proxy: Authority::load_or_generate(dir, "front-proxy-ca", FRONT_PROXY_CA_NAME)?,
             token_key_pem: kontiki_pki::token_key(dir)?,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn token_issuer_accepts_the_generated_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let pem = Signers::load(dir.path()).unwrap().token_key_pem;
+        let issuer = |pem: &str| TokenIssuer::from_pem(pem);
+        assert_eq!(issuer(&pem).unwrap().jwks(), issuer(&pem).unwrap().jwks());
+        assert!(issuer("-----BEGIN PRIVATE KEY-----\nAA==\n").is_err());
     }
 }

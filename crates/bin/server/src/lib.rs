@@ -427,7 +427,7 @@ fn manager_options(
             let signers = authorities.current();
             let root_ca_pem = signers.api.cert_pem().to_owned();
             kontiki_controllers::Settings {
-                rotated_ca_digest: match kontiki_pki::rotation::Rotation::revision(&snapshot) {
+                rotated_ca_digest: match authority::rotation::revision(&snapshot) {
                     0 => String::new(),
                     _ => kontiki_pki::bundle_digest(&root_ca_pem),
                 },
@@ -435,7 +435,7 @@ fn manager_options(
                 api_endpoints: directory::api_endpoints(&consensus, pod_listen),
                 root_ca_pem,
                 front_proxy_ca_pem: signers.front_proxy.cert_pem().to_owned(),
-                signer: Some(Arc::new(kontiki_pki::RevisionSigner {
+                signer: Some(Arc::new(authority::RevisionSigner {
                     authority: signers.api.clone(),
                     store: consensus.store().clone(),
                 })),

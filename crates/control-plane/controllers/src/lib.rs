@@ -20,8 +20,7 @@ mod workloads;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use auth::ca_publisher::FRONT_PROXY_NAME;
-pub use auth::certificates::{Certificate, CertificateSigner};
+pub use auth::certificates::CertificateSigner;
 pub use controllers::{CONTROLLERS, map_object, map_update};
 pub use framework::api_request::{ApiRequest, ApiResponse, ApiResponses};
 pub use framework::indexes::Indexes;

@@ -20,11 +20,11 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use kontiki_apiserver::authn::revocation;
-use kontiki_apiserver::watch::relay::{GATEWAY_PREFIX, GATEWAYS};
+use kontiki_apimachinery::certificates::{
+    FRONT_PROXY_NAME, GATEWAY_PREFIX, GATEWAYS, revision_of_serial, serial_number,
+};
 use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_io::files;
-use kontiki_state::Revision;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
     DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType,
@@ -33,7 +33,6 @@ use time::OffsetDateTime;
 use x509_parser::extensions::GeneralName;
 
 pub use self::request::{Request, certificate_request, request_for, request_for_hosts};
-pub use self::sign::RevisionSigner;
 pub use self::token::{Token, random_hex};
 pub use self::validity::{ClockSteps, check_dates, check_kubeconfig_dates, date};
 use self::validity::{RENEW_BEFORE, now};
@@ -94,12 +93,12 @@ pub struct Subject {
     /// Valid as a client.
     pub client: bool,
     /// The revision of the store at which the certificate is issued. A later revocation of the name voids it.
-    pub revision: Revision,
+    pub revision: u64,
 }
 
 impl Subject {
     /// The same subject for a certificate that is issued at `revision`.
-    pub fn issued_at(self, revision: Revision) -> Self {
+    pub fn issued_at(self, revision: u64) -> Self {
         Self { revision, ..self }
     }
 
@@ -124,7 +123,7 @@ impl Subject {
 
     /// A replica as a client of aggregated API servers.
     pub fn front_proxy() -> Self {
-        Self { name: kontiki_controllers::FRONT_PROXY_NAME.into(), client: true, ..Self::default() }
+        Self { name: FRONT_PROXY_NAME.into(), client: true, ..Self::default() }
     }
 
     /// A node's agent.
@@ -388,9 +387,9 @@ pub fn expires_unix_s(cert_pem: &str) -> Result<i64> {
 }
 
 /// The revision at which a certificate in DER was issued; `None` if its serial number does not record one.
-pub fn issued_revision(der: &[u8]) -> Option<Revision> {
+pub fn issued_revision(der: &[u8]) -> Option<u64> {
     let (_, cert) = x509_parser::parse_x509_certificate(der).ok()?;
-    revocation::revision_of_serial(cert.raw_serial())
+    revision_of_serial(cert.raw_serial())
 }
 
 fn authority_params(name: &str) -> CertificateParams {
@@ -412,7 +411,7 @@ fn leaf_params(subject: &Subject) -> Result<CertificateParams> {
     name.push(DnType::CommonName, subject.name.as_str());
     params.distinguished_name = name;
     (params.not_before, params.not_after) = validity::leaf_period();
-    let serial = revocation::serial_number(subject.revision, SystemRandom.bits());
+    let serial = serial_number(subject.revision, SystemRandom.bits());
     params.serial_number = Some(serial.into());
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     let usages = &mut params.extended_key_usages;

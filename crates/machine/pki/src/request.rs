@@ -1,7 +1,7 @@
 //! Private keys and certificate requests (PKCS#10).
 
 use anyhow::{Context as _, Result};
-use kontiki_apiserver::authn::revocation::key_fingerprint;
+use kontiki_apimachinery::certificates::key_fingerprint;
 use rcgen::{
     CertificateParams, CertificateSigningRequestParams, DistinguishedName, KeyPair,
     PublicKeyData as _, SanType,

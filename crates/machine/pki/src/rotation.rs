@@ -17,16 +17,12 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, ensure};
-use kontiki_state::command::CONFIGURATION;
-use kontiki_state::{Revision, Snapshot};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     API_CA_NAME, Authority, CertKeyPair, FRONT_PROXY_CA_NAME, PEER_CA_NAME, TOKEN_KEY, first_pem,
 };
 
-/// The name of the cluster setting.
-pub const NAME: &str = "authorities";
 /// The entry of `Rotation::files` with the token key that is being replaced. Replicas do not write it to their key folders.
 const OLD_TOKEN_KEY: &str = "sa-old.key";
 /// The file stem and the common name of each authority.
@@ -65,18 +61,6 @@ pub struct Rotation {
 }
 
 impl Rotation {
-    /// `None` if the cluster has never been rotated.
-    pub fn from_snapshot(snapshot: &Snapshot) -> Option<Self> {
-        serde_json::from_slice(&snapshot.find(CONFIGURATION, "", NAME)?.bytes())
-        .inspect_err(|error| tracing::error!(%error, "failed to decode the stored certificate authorities")).ok()
-    }
-
-    /// The revision at which the latest step was stored; 0 if there is none.
-    pub fn revision(snapshot: &Snapshot) -> Revision {
-        let stored = snapshot.find(CONFIGURATION, "", NAME);
-        stored.map_or(0, |stored| stored.revision)
-    }
-
     /// The key that signs ServiceAccount tokens, and the others that verify them.
     pub fn token_keys(&self) -> Option<(&str, Vec<&str>)> {
         let signing = self.files.get(TOKEN_KEY)?;
@@ -133,10 +117,11 @@ impl Rotation {
             Step::Retire => Self::begin(files, replaces_token_key),
         }
     }
+
     /// Signs the authorities in `files` again with valid dates. Machines adopt the result like the last step of a rotation.
-    pub fn redate(snapshot: &Snapshot, mut files: BTreeMap<String, String>) -> Result<Self> {
+    pub fn redate(last: Option<&Self>, mut files: BTreeMap<String, String>) -> Result<Self> {
         ensure!(
-            Self::from_snapshot(snapshot).is_none_or(|last| last.step == Step::Retire),
+            last.is_none_or(|last| last.step == Step::Retire),
             "a rotation is in progress; finish it with `kontiki certificates rotate`"
         );
         for (file, _) in AUTHORITIES {

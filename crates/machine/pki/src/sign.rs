@@ -7,13 +7,10 @@
 pub(super) mod der;
 
 use std::fmt;
-use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use kontiki_apiserver::authn::revocation::serial_number;
+use kontiki_apimachinery::certificates::{Certificate, serial_number};
 use kontiki_base::random::{Random as _, SystemRandom};
-use kontiki_controllers::{Certificate, CertificateSigner};
-use kontiki_state::{Revision, Store};
 use rcgen::{KeyPair, SigningKey as _};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
@@ -59,23 +56,6 @@ const EXTENDED_USAGES: &[(&str, &[u8])] = &[
     ("netscape sgc", &[0x06, 9, 0x60, 0x86, 0x48, 1, 0x86, 0xf8, 0x42, 4, 1]),
 ];
 
-/// Signs CertificateSigningRequests, and records the store's revision in each certificate for later revocations.
-#[derive(Debug)]
-pub struct RevisionSigner {
-    /// The API authority.
-    pub authority: Arc<Authority>,
-    /// The store of this replica.
-    pub store: Store,
-}
-
-impl CertificateSigner for RevisionSigner {
-    fn sign(&self, certificate: &Certificate<'_>) -> Result<String, String> {
-        self.authority
-            .sign_certificate(certificate, self.store.revision())
-            .map_err(|error| format!("{error:#}"))
-    }
-}
-
 impl fmt::Debug for Authority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Authority").finish_non_exhaustive()
@@ -83,7 +63,8 @@ impl fmt::Debug for Authority {
 }
 
 impl Authority {
-    fn sign_certificate(&self, spec: &Certificate<'_>, revision: Revision) -> Result<String> {
+    /// Signs a request at a revision of the store, and returns the certificate in PEM.
+    pub fn sign_certificate(&self, spec: &Certificate<'_>, revision: u64) -> Result<String> {
         let (_, block) = x509_parser::pem::parse_x509_pem(spec.request_pem)
             .map_err(|error| anyhow!("malformed request: {error}"))?;
         let (_, request) = X509CertificationRequest::from_der(&block.contents)

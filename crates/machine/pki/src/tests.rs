@@ -28,9 +28,6 @@ fn token_key_is_generated_once() {
     let dir = tempfile::tempdir().unwrap();
     let pem = token_key(dir.path()).unwrap();
     assert_eq!(token_key(dir.path()).unwrap(), pem);
-    let issuer = |pem: &str| kontiki_apiserver::TokenIssuer::from_pem(pem);
-    assert_eq!(issuer(&pem).unwrap().jwks(), issuer(&pem).unwrap().jwks());
-    assert!(issuer("-----BEGIN PRIVATE KEY-----\nAA==\n").is_err());
 }
 
 #[test]

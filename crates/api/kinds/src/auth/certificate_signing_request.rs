@@ -9,6 +9,7 @@ mod validate;
 use std::collections::HashMap;
 
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
+use kontiki_apimachinery::certificates::GATEWAYS;
 use kontiki_apimachinery::json::{Fields, ensure_object, is_unset, list, object_mut, text};
 use kontiki_apimachinery::{names, time};
 use kontiki_scheme::admission::{AdmissionContext, Denied};
@@ -21,9 +22,6 @@ pub(crate) use validate::validate_signer_name;
 pub const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
 /// The superuser group.
 const MASTERS: &str = "system:masters";
-/// The group of separate gateway processes, which forward the identities of their clients to replicas. Certificates with this
-/// group are only issued for join tokens.
-pub const GATEWAYS: &str = "system:kontiki:gateways";
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "certificatesigningrequest",

@@ -31,7 +31,6 @@ use kontiki_grpc::{
     RotationStep, ServerIdentity, TokenInfo,
 };
 use kontiki_kinds::built_in::by_resource;
-use kontiki_pki::rotation::Rotation;
 use kontiki_pki::{ADMIN_GROUP, Subject, Token};
 use kontiki_proto::cluster as proto;
 use kontiki_replication::Member;
@@ -294,7 +293,7 @@ impl JoinAuthority for JoinService {
     }
 
     fn rotation_step(&self) -> Option<RotationStep> {
-        let rotation = Rotation::from_snapshot(&self.consensus.store().snapshot())?;
+        let rotation = super::rotation::latest(&self.consensus.store().snapshot())?;
         Some(RotationStep {
             name: rotation.step.as_str().to_owned(),
             ca_digest: kontiki_pki::bundle_digest(rotation.files.get("api-ca.crt")?),

@@ -4,12 +4,29 @@ use std::collections::BTreeMap;
 
 use kontiki_base::status::{Reason, Status};
 use kontiki_consensus::Consensus;
-use kontiki_pki::rotation::{NAME, Rotation, Step};
+use kontiki_pki::rotation::{Rotation, Step};
 use kontiki_replication::Lane;
 use kontiki_state::command::CONFIGURATION;
-use kontiki_state::{Header, OpResult, Snapshot};
+use kontiki_state::{Header, OpResult, Revision, Snapshot};
 
 use crate::setting;
+
+/// The name of the cluster setting.
+const NAME: &str = "authorities";
+
+/// The latest step; `None` if the cluster has never been rotated.
+pub fn latest(snapshot: &Snapshot) -> Option<Rotation> {
+    serde_json::from_slice(&snapshot.find(CONFIGURATION, "", NAME)?.bytes())
+        .inspect_err(|error| {
+            tracing::error!(%error, "failed to decode the stored certificate authorities");
+        })
+        .ok()
+}
+
+/// The revision at which the latest step was stored; 0 if there is none.
+pub fn revision(snapshot: &Snapshot) -> Revision {
+    snapshot.find(CONFIGURATION, "", NAME).map_or(0, |stored| stored.revision)
+}
 
 /// Proposes the next step. If it begins a rotation, `replaces_token_key` decides whether that includes the token key.
 pub async fn advance(
@@ -18,7 +35,7 @@ pub async fn advance(
     replaces_token_key: bool,
 ) -> Result<Step, Status> {
     let snapshot = consensus.store().snapshot();
-    let next = match Rotation::from_snapshot(&snapshot) {
+    let next = match latest(&snapshot) {
         None => Rotation::begin(files, replaces_token_key),
         Some(last) => last.next(files, replaces_token_key),
     }

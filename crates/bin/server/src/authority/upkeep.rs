@@ -8,6 +8,7 @@ use kontiki_apiserver::authn::PeerCert;
 use kontiki_apiserver::authn::revocation::{RESOURCE, voiding_record};
 use kontiki_base::clock::SystemClock;
 use kontiki_consensus::Consensus;
+use kontiki_pki::rotation::Rotation;
 use kontiki_pki::{CertKeyPair, Subject};
 use kontiki_state::Snapshot;
 use tokio::time::{Instant, timeout};
@@ -99,7 +100,7 @@ impl Authorities {
             return Ok(());
         };
         tracing::warn!("a certificate authority {problem}; signing it again with the same key");
-        let redated = kontiki_pki::rotation::Rotation::redate(&snapshot, self.files())?;
+        let redated = Rotation::redate(rotation::latest(&snapshot).as_ref(), self.files())?;
         Ok(rotation::propose(consensus, &snapshot, &redated).await?)
     }
 }

@@ -12,22 +12,19 @@ mod tests;
 
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD_NO_PAD;
 use bytes::Bytes;
+use kontiki_apimachinery::certificates::{GATEWAY_PREFIX, key_fingerprint, revision_of_serial};
 use kontiki_apimachinery::time;
 use kontiki_base::resources::ResourceId;
 use kontiki_base::status::{Reason, Status};
 use kontiki_state::{Header, Key, Object, Op, Precondition, Revision, Snapshot};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::X509Certificate;
 
 pub use self::connections::{OpenConnections, TrackedIo};
 use crate::authn::{ClientCert, user_of_cert};
 use crate::request::User;
 use crate::server::ApiServer;
-use crate::watch::relay::GATEWAY_PREFIX;
 
 /// The resource under which records are stored. The API does not serve it.
 pub const RESOURCE: &ResourceId = kontiki_base::resources::REVOCATIONS;
@@ -38,28 +35,8 @@ pub const CHANGES_PATH: &str = "/kontiki/revocations";
 
 /// Maximum number of records in one [`Changes`].
 const CHANGES_PER_PAGE: usize = 1000;
-/// Marks the serial numbers that contain a revision. Unstamped ones have 16 or 20 bytes.
-const SERIAL_PREFIX: [u8; 4] = *b"KREV";
-const SERIAL_RANDOM_BYTES: usize = 6;
 /// The validity of a certificate without a revision starts this many seconds before it was issued.
 const UNSTAMPED_BACKDATE_S: i64 = 300;
-
-/// The serial number for a certificate that is issued at `revision`.
-pub fn serial_number(revision: Revision, random: u64) -> Vec<u8> {
-    let random = &random.to_be_bytes()[..SERIAL_RANDOM_BYTES];
-    [&SERIAL_PREFIX[..], &revision.to_be_bytes(), random].concat()
-}
-
-/// The revision in a serial number; `None` for an unstamped certificate.
-pub fn revision_of_serial(serial: &[u8]) -> Option<Revision> {
-    let (revision, random) = serial.strip_prefix(&SERIAL_PREFIX)?.split_first_chunk()?;
-    (random.len() == SERIAL_RANDOM_BYTES).then(|| Revision::from_be_bytes(*revision))
-}
-
-/// Identifies a public key, given as the bit string of its SubjectPublicKeyInfo.
-pub fn key_fingerprint(public_key: &[u8]) -> String {
-    STANDARD_NO_PAD.encode(Sha256::digest(public_key))
-}
 
 /// When and for which key a certificate was issued.
 #[derive(Debug, PartialEq, Eq)]

@@ -11,8 +11,6 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use kontiki_base::concurrency::ConcurrencyLimiter;
 use kontiki_base::status::Status;
-/// The group of gateways. Only a certificate in this group can use the calls that are reserved for them.
-pub use kontiki_kinds::auth::certificate_signing_request::GATEWAYS;
 use kontiki_scheme::kind::Kind;
 use kontiki_state::{RemoteHistory, Revision};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -21,9 +19,6 @@ use crate::authn::PeerCert;
 use crate::request::{Target, WatchOptions};
 use crate::verbs::watch::{WatchStream, follow_relay};
 use crate::watch::feed::{Feed, Start};
-
-/// The prefix of a gateway's user name.
-pub const GATEWAY_PREFIX: &str = "system:kontiki:gateway:";
 
 /// Extension of a request from a gateway that continues watches itself, from its own ring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

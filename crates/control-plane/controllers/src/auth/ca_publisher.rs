@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::ConfigMap;
+use kontiki_apimachinery::certificates::FRONT_PROXY_NAME;
 use kontiki_base::resources::{CONFIG_MAPS, NAMESPACES};
 use kontiki_state::command::CONFIGURATION;
 use serde_json::json;
@@ -22,8 +23,6 @@ const ROOT_CA_DESCRIPTION: &str = "Contains a CA bundle that can be used to veri
 const EXTENSIONS: &str = "extension-apiserver-authentication";
 /// The namespace of the ConfigMap for aggregated API servers.
 const EXTENSIONS_NAMESPACE: &str = "kube-system";
-/// The common name of the client certificate that this server presents to aggregated API servers.
-pub const FRONT_PROXY_NAME: &str = "front-proxy-client";
 
 pub struct CaPublisher;
 

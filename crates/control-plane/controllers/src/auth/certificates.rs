@@ -12,7 +12,7 @@ use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use kontiki_base::resources::{CERTIFICATE_SIGNING_REQUESTS, CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES};
 use serde_json::{Value, json};
 
-pub use self::sign::{Certificate, CertificateSigner};
+pub use self::sign::CertificateSigner;
 use crate::framework::prelude::*;
 
 /// The signer name of nodes' client certificates.

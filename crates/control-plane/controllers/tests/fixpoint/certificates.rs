@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kontiki_controllers::{Certificate, CertificateSigner};
+use kontiki_apimachinery::certificates::Certificate;
+use kontiki_controllers::CertificateSigner;
 use serde_json::{Value, json};
 
 use crate::world::World;

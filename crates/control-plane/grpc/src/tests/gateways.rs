@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Bytes;
+use kontiki_apimachinery::certificates::{GATEWAY_PREFIX, GATEWAYS};
 use kontiki_apiserver::authn::PeerCert;
 use kontiki_apiserver::testing::{self, NOW_UNIX_MS};
-use kontiki_apiserver::watch::relay::{GATEWAY_PREFIX, GATEWAYS};
 use kontiki_proto::api as proto;
 use kontiki_proto::api::feed_event::Type;
 use kontiki_proto::api::feed_request::Start;

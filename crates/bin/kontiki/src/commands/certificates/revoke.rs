@@ -1,9 +1,9 @@
 //! `kontiki certificates revoke` and `kontiki certificates revocations`.
 
 use anyhow::{Context as _, Result, bail};
+use kontiki_apimachinery::certificates::GATEWAY_PREFIX;
 use kontiki_apimachinery::names;
 use kontiki_apiserver::authn::revocation::NODE_PREFIX;
-use kontiki_apiserver::watch::relay::GATEWAY_PREFIX;
 use kontiki_client::grpc;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_io::output;

@@ -1,9 +1,9 @@
 //! Renews the certificates of nodes, gateways and administrators, who authenticate with their current one.
 
+use kontiki_apimachinery::certificates::{GATEWAY_PREFIX, GATEWAYS};
 use kontiki_apimachinery::meta::AUTHORITIES_ANNOTATION;
 use kontiki_apiserver::authn::PeerCert;
 use kontiki_apiserver::authn::revocation::{NODE_PREFIX, voiding_record};
-use kontiki_apiserver::watch::relay::{GATEWAY_PREFIX, GATEWAYS};
 use kontiki_apiserver::{PatchType, Target, WriteOptions};
 use kontiki_base::resources::NODES;
 use kontiki_base::status::{Reason, Status};

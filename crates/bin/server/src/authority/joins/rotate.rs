@@ -3,14 +3,14 @@
 use kontiki_apiserver::{PatchType, Target, WriteOptions};
 use kontiki_base::resources::SECRETS;
 use kontiki_base::status::{Reason, Status};
-use kontiki_pki::rotation::{Rotation, Step};
+use kontiki_pki::rotation::Step;
 
 use super::super::rotation;
 use super::{JoinService, context, internal, target};
 
 impl JoinService {
     pub(super) async fn advance_rotation(&self) -> Result<Step, Status> {
-        let last = Rotation::from_snapshot(&self.consensus.store().snapshot()).map(|it| it.step);
+        let last = rotation::latest(&self.consensus.store().snapshot()).map(|it| it.step);
         let mut replaces_token_key = true;
         match last {
             // The next step retires the old keys. This comes first, so that repeating a step that failed completes it.

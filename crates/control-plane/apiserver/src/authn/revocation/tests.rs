@@ -1,6 +1,7 @@
 //! Tests of which certificates a record voids, and of what happens to their requests and connections.
 
 use futures::FutureExt as _;
+use kontiki_apimachinery::certificates::serial_number;
 use kontiki_state::{Command, Proposal};
 use rcgen::{CertificateParams, DnType, KeyPair};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

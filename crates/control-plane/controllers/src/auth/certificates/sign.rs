@@ -5,6 +5,7 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kontiki_apimachinery::certificates::Certificate;
 use kontiki_kinds::auth::certificate_signing_request::{CLIENT_SIGNER, pem};
 
 use super::{NODE_CLIENT_SIGNER, Request, add_condition, has_condition, is_issued};
@@ -19,19 +20,6 @@ const BACKDATE_MS: u64 = 300_000;
 const SHORT_LIVED_MS: u64 = 8 * 3_600_000;
 const SERVING_SIGNER: &str = "kubernetes.io/kubelet-serving";
 const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";
-
-/// The parameters of a certificate to sign.
-#[derive(Debug, Clone, Copy)]
-pub struct Certificate<'a> {
-    /// The request in PEM, which supplies the subject, the alternative names and the public key.
-    pub request_pem: &'a [u8],
-    /// Key usages, as in `spec.usages`.
-    pub usages: &'a [String],
-    /// The start of the validity period, in Unix milliseconds.
-    pub not_before_ms: u64,
-    /// The end of the validity period, unless the CA expires earlier.
-    pub not_after_ms: u64,
-}
 
 /// Signs certificates with the cluster's CA.
 pub trait CertificateSigner: fmt::Debug + Send + Sync {
