@@ -1,5 +1,5 @@
 //! Shared by all other crates: limits, client-facing errors, resource names, clock, randomness, back-off, background tasks,
-//! tracing, metrics, concurrency limits and connection time-outs.
+//! tracing, metrics, concurrency limits, connection time-outs, and the frames of tunnels.
 //!
 //! Not here: Kubernetes kinds (`kontiki-kinds`), disk and network access.
 
@@ -14,3 +14,4 @@ pub mod resources;
 pub mod status;
 pub mod task;
 pub mod trace;
+pub mod tunnel;

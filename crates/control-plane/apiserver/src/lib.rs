@@ -34,8 +34,8 @@ pub use components::{Component, Components, NoComponents};
 pub use flow_control::{Classification, Seat};
 pub use nodes::leases::includes_node_leases;
 pub use nodes::tunnel::{
-    Frame, LogOptions, LogRequest, LogStream, NoNodes, NodeLiveness, NodeRequest, NodeTunnel,
-    PodPort, RemoteCommand, Tunnel, TunnelIo, channel,
+    LogOptions, LogRequest, LogStream, NoNodes, NodeLiveness, NodeRequest, NodeTunnel, PodPort,
+    RemoteCommand, TunnelIo,
 };
 pub use request::body::Body;
 pub use request::decode::missing_name;

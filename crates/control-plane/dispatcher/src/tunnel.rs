@@ -18,12 +18,12 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
-use kontiki_apiserver::{Frame, Tunnel};
 use kontiki_base::concurrency::{ConcurrencyLimiter, Permit};
 use kontiki_base::limits::{self, TUNNEL_CHUNKS};
 use kontiki_base::metrics::METRICS;
 use kontiki_base::status::{Reason, Status};
 use kontiki_base::trace;
+use kontiki_base::tunnel::{Frame, Tunnel};
 use kontiki_proto::node::open_tunnel::Request as Open;
 use kontiki_proto::node::session_response::Message as ToAgent;
 use kontiki_proto::node::tunnel_request::Message;

@@ -9,8 +9,8 @@ pub mod over_websocket;
 #[cfg(test)]
 mod tests;
 
-use kontiki_apiserver::Tunnel;
 use kontiki_base::status::Status;
+use kontiki_base::tunnel::Tunnel;
 
 /// Opens connections to the ports of a pod.
 pub trait Dial: Clone + Send + Sync + 'static {

@@ -1,12 +1,13 @@
 //! Connect: exec, attach and port-forward, through the tunnel to the pod's node.
 
 use kontiki_base::status::Status;
+use kontiki_base::tunnel::Tunnel;
 use kontiki_state::Object;
 use serde_json::{Value, json};
 
 use super::logs::container_of;
 use crate::authn::service_accounts::limit_key;
-use crate::nodes::tunnel::{NodeRequest, PodPort, RemoteCommand, Tunnel};
+use crate::nodes::tunnel::{NodeRequest, PodPort, RemoteCommand};
 use crate::request::{Context, Target};
 use crate::server::ApiServer;
 

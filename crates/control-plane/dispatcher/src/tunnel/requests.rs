@@ -5,8 +5,9 @@ use std::sync::Arc;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use kontiki_apimachinery::time;
-use kontiki_apiserver::{LogRequest, LogStream, NodeRequest, NodeTunnel, Tunnel};
+use kontiki_apiserver::{LogRequest, LogStream, NodeRequest, NodeTunnel};
 use kontiki_base::status::Status;
+use kontiki_base::tunnel::Tunnel;
 use kontiki_proto::node;
 use kontiki_proto::node::open_tunnel::Request as Open;
 

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use axum::extract::Request;
 use bytes::Bytes;
 use http::StatusCode;
-use kontiki_apiserver::{
-    ApiServer, Context, NodeRequest, NodeStreamRequest, PodPort, Target, Tunnel,
-};
+use kontiki_apiserver::{ApiServer, Context, NodeRequest, NodeStreamRequest, PodPort, Target};
 use kontiki_base::status::Status;
+use kontiki_base::tunnel::Tunnel;
 use kontiki_streaming::port_forward::{Dial, over_spdy, over_websocket};
 use kontiki_streaming::websocket;
 

@@ -5,9 +5,9 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use kontiki_apiserver::{Frame, Tunnel};
 use kontiki_base::limits::TUNNEL_CHUNKS;
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_base::tunnel::{Frame, Tunnel};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use kontiki_apiserver::Frame;
 use kontiki_base::limits::TUNNEL_CHUNKS;
+use kontiki_base::tunnel::Frame;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 

@@ -1,8 +1,8 @@
 //! Port-forward to a fake pod whose ports echo, except for one that is closed.
 
-use kontiki_apiserver::Frame;
 use kontiki_base::status::Reason;
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_base::tunnel::Frame;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 

@@ -2,8 +2,8 @@
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use kontiki_apiserver::{Frame, Tunnel, channel};
 use kontiki_base::status::Status;
+use kontiki_base::tunnel::{Frame, Tunnel, channel};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;

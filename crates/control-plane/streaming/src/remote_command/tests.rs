@@ -1,8 +1,8 @@
 //! exec against a fake process that echoes its input, over both protocols and several versions.
 
 use futures::StreamExt as _;
-use kontiki_apiserver::{Frame, Tunnel, channel};
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_base::tunnel::{Frame, Tunnel, channel};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 

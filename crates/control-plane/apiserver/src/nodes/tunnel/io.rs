@@ -9,10 +9,9 @@ use futures::Stream as _;
 use futures::stream::BoxStream;
 use kontiki_base::limits::TUNNEL_CHUNK_BYTES;
 use kontiki_base::status::Status;
+use kontiki_base::tunnel::{Frame, Tunnel};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::PollSender;
-
-use super::{Frame, Tunnel};
 
 pub struct TunnelIo {
     to_node: PollSender<Frame>,
