@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use kontiki_agent::hollow::{self, Host, Unconnected};
-use kontiki_agent::{AgentConfig, Assignments, Capacity, TlsConfig};
+use kontiki_agent::{AgentConfig, Assignments, Capacity};
 use kontiki_base::random::SeededRandom;
 use kontiki_base::resources::PODS;
 use kontiki_dispatcher::SessionResponses;
+use kontiki_pki::TlsConfig;
 use kontiki_proto::node::session_request::Message as Request;
 use kontiki_proto::node::session_response::Message as Response;
 use kontiki_proto::node::{Heartbeat, Hello, SessionRequest, StatusBatch};

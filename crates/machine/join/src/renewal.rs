@@ -9,12 +9,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::OptionFuture;
-use kontiki_agent::{Identity, TlsConfig};
 use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_client::grpc;
 use kontiki_failover::ReplicaPicker;
 use kontiki_io::files;
-use kontiki_pki::{CertKeyPair, ClockSteps};
+use kontiki_pki::{CertKeyPair, ClockSteps, Identity, TlsConfig};
 use kontiki_proto::cluster::join_service_client::JoinServiceClient;
 use kontiki_proto::cluster::{RenewCertificateRequest, RenewCertificateResponse};
 use tokio::time::{sleep, timeout};

@@ -8,6 +8,7 @@
 //! those of Docker Swarm), and are renewed by the holder of the authority's key when a third of that remains.
 
 pub mod elliptic;
+mod identity;
 mod request;
 pub mod rotation;
 mod sign;
@@ -32,6 +33,7 @@ use rcgen::{
 use time::OffsetDateTime;
 use x509_parser::extensions::GeneralName;
 
+pub use self::identity::{Identity, TlsConfig};
 pub use self::request::{Request, certificate_request, request_for, request_for_hosts};
 pub use self::token::{Token, random_hex};
 pub use self::validity::{ClockSteps, check_dates, check_kubeconfig_dates, date};

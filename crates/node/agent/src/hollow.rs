@@ -12,12 +12,13 @@ use std::time::Duration;
 use kontiki_base::clock::SystemClock;
 use kontiki_failover::ReplicaPicker;
 use kontiki_network::Cidr;
+use kontiki_pki::TlsConfig;
 use kontiki_runtime::fake::{Fake, Latency, exit_if_once};
 use parking_lot::Mutex;
 use tonic::transport::Channel;
 pub use unconnected::Unconnected;
 
-use crate::config::{AgentConfig, Capacity, DEFAULT_PODS, NetworkConfig, Thresholds, TlsConfig};
+use crate::config::{AgentConfig, Capacity, DEFAULT_PODS, NetworkConfig, Thresholds};
 
 /// A server accepts 256 streams per connection, and token requests need some of them.
 pub const SESSIONS_PER_CONNECTION: usize = 200;

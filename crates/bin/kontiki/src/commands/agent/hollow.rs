@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use kontiki_agent::Agent;
 use kontiki_agent::hollow::{Host, config as node};
-use kontiki_agent::{Agent, TlsConfig};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_client::grpc;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_config::AgentConfig;
 use kontiki_failover::ReplicaPicker;
+use kontiki_pki::TlsConfig;
 use kontiki_proto::cluster::GetStatusRequest;
 use tokio::sync::watch;
 use tokio::time::sleep;

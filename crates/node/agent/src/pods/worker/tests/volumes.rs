@@ -98,7 +98,7 @@ async fn key_rotation_replaces_tokens_early() {
     rig.advance(6 * SECOND).await;
     assert_eq!(token(), "t1");
 
-    let tls = crate::Identity::from(crate::TlsConfig {
+    let tls = kontiki_pki::Identity::from(kontiki_pki::TlsConfig {
         ca_pem: "".into(),
         cert_pem: "".into(),
         key_pem: "".into(),
