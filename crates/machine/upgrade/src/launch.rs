@@ -5,7 +5,6 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kontiki_network::handover;
 use nix::sys::signal::Signal;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 
@@ -87,7 +86,7 @@ pub async fn launch(data_dir: &Path) -> Result<(), Error> {
             .map_err(|errno| Error::Restart(errno.into()))?,
         Some(Role::Permanent | Role::Rehearsal) => {}
     }
-    handover::inherit();
+    kontiki_handover::inherit();
     Ok(())
 }
 

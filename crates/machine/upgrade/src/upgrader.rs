@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kontiki_base::random::{Random as _, SystemRandom};
-use kontiki_network::handover::{self, Sockets};
+use kontiki_handover::Sockets;
 use kontiki_proto::cluster::process_request::Action;
 use kontiki_proto::cluster::{BeginTrial, ProcessRequest, ProcessResponse, ProcessStatus};
 use nix::sys::signal::{Signal, kill};
@@ -93,7 +93,7 @@ impl Upgrader {
                 upgrader.prevent_downgrade(None).await;
                 // The supervisor holds the sockets, and the previous binary continues with them.
                 if upgrader.is_on_trial {
-                    handover::drain().await;
+                    kontiki_handover::drain().await;
                 }
                 return result;
             }
@@ -108,7 +108,7 @@ impl Upgrader {
             _ = &mut work => {}
             () = sleep(STOP_TIMEOUT) => tracing::warn!("this process is slow to stop; restarting anyway"),
         }
-        handover::drain().await;
+        kontiki_handover::drain().await;
         // After a confirmed trial, the supervisor takes the next step. A second signal is one from outside.
         if upgrader.is_on_trial || signals.has_arrived().await {
             std::process::exit(0);

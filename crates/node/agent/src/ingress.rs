@@ -17,8 +17,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use ipnet::IpNet;
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_handover::Registration;
 use kontiki_ingress::{Proxy, serve};
-use kontiki_network::handover::{self, Registration};
 use kontiki_routes::{Backend, CERTIFICATES, Certificate, CompiledRoutes, ROUTES, Routes, Table};
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpSocket};
@@ -185,7 +185,7 @@ fn open(
 /// Listens on all addresses, dual-stack if the machine supports IPv6.
 fn listen(port: u16) -> io::Result<TcpListener> {
     let is_wanted = |it: SocketAddr| it.ip().is_unspecified() && it.port() == port;
-    if let Some(inherited) = handover::claim_listener(is_wanted) {
+    if let Some(inherited) = kontiki_handover::claim_listener(is_wanted) {
         return Ok(inherited);
     }
     let on = |socket: TcpSocket, address: SocketAddr| {

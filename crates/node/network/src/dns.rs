@@ -22,6 +22,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_handover::{Listener, Registration};
 use simple_dns::{QTYPE, TYPE};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
@@ -33,7 +34,6 @@ use self::message::{Message, flag, rcode};
 use self::names::{Answer, Zone};
 use self::upstream::{Source, Upstream};
 use self::wire::{Received, Reply, Request};
-use crate::handover::{self, Listener, Registration};
 
 const CONNECTIONS: usize = 256;
 /// The maximum number of queries of one connection that are resolved at the same time.
@@ -83,9 +83,9 @@ impl Server {
 
 /// Binds UDP and TCP on the same free port, unless the previous binary has handed over its sockets.
 async fn listen(ip: Ipv4Addr) -> io::Result<(UdpSocket, TcpListener)> {
-    if let Some(datagrams) = handover::claim_datagrams(|it| it.ip() == ip)
+    if let Some(datagrams) = kontiki_handover::claim_datagrams(|it| it.ip() == ip)
         && let Ok(address) = datagrams.local_addr()
-        && let Some(streams) = handover::claim_listener(|it| it == address)
+        && let Some(streams) = kontiki_handover::claim_listener(|it| it == address)
     {
         return Ok((datagrams, streams));
     }
@@ -104,7 +104,7 @@ async fn serve_datagrams(socket: UdpSocket, responder: Arc<Responder>) {
     let socket = Arc::new(socket);
     let mut buffer = vec![0; usize::from(message::PAYLOAD_BYTES)];
     loop {
-        let received = handover::next_client(socket.recv_from(&mut buffer)).await;
+        let received = kontiki_handover::next_client(socket.recv_from(&mut buffer)).await;
         let ((length, client), busy) = match received {
             Ok(received) => received,
             // This may be the error of an earlier answer that could not be delivered, which does not affect the next query.

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_handover::Listener;
 use parking_lot::RwLock;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
-use crate::handover::{self, Listener};
 use crate::services::ServiceName;
 use crate::services::catalog::Catalog;
 
@@ -47,7 +47,7 @@ impl HealthChecks {
             if self.0.contains_key(&address) {
                 continue;
             }
-            let listener = match handover::claim_listener(|it| it == address.into()) {
+            let listener = match kontiki_handover::claim_listener(|it| it == address.into()) {
                 Some(inherited) => Ok(inherited),
                 None => TcpListener::bind(address).await,
             };

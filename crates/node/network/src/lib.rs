@@ -14,7 +14,6 @@ mod address;
 mod cidr;
 pub mod container;
 mod dns;
-pub mod handover;
 mod health;
 pub mod hollow;
 mod ipam;

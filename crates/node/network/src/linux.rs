@@ -180,7 +180,7 @@ impl Linux {
         }
         *self.network.lock() = Some(network);
         self.update_rules().await?;
-        crate::handover::set_serving();
+        kontiki_handover::set_serving();
         // Check this last, because the plugins may be installed by a pod that needs Services.
         match &self.plugins {
             Some(plugins) => plugins.ready().await,

@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_handover::Listener;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
-use crate::handover::{self, Listener};
 use crate::services::Protocol;
 use crate::services::catalog::Catalog;
 use crate::{HostPort, container};
@@ -117,7 +117,8 @@ pub fn relayed<'a>(host_ports: impl Iterator<Item = &'a HostPort>) -> Vec<u16> {
 
 /// Agents on one machine share the port, so that it stays open when one of them ends.
 fn listen(port: u16) -> io::Result<TcpListener> {
-    if let Some(inherited) = handover::claim_listener(|it| it == (Ipv4Addr::LOCALHOST, port).into())
+    if let Some(inherited) =
+        kontiki_handover::claim_listener(|it| it == (Ipv4Addr::LOCALHOST, port).into())
     {
         return Ok(inherited);
     }

@@ -21,7 +21,6 @@ use kontiki_config::AgentConfig;
 use kontiki_join::renewal::{self, CertificateFiles};
 use kontiki_local::docker;
 use kontiki_local::process::{KILL_PODS, halt_signal};
-use kontiki_network::handover;
 use kontiki_network::linux::cni::Cni;
 use kontiki_runtime::images::{OLD_PAUSE_IMAGES, PAUSE_IMAGE};
 use kontiki_server::process;
@@ -158,7 +157,7 @@ async fn serve(config: &AgentConfig, node: Node) -> Result<()> {
     let upgrades = kontiki_upgrade::serve_requests(
         node.replicas.clone(),
         certificate_files(config),
-        handover::is_serving,
+        kontiki_handover::is_serving,
     );
     let upgrade_task = spawn(TaskKind::Housekeeping, upgrades);
     let result = Agent::run_with_halt(node, shutdown_flag()?, halt_signal()?).await;

@@ -8,8 +8,8 @@ use std::net::IpAddr;
 use nix::ifaddrs::getifaddrs;
 
 use super::sweep::ip_of;
+use crate::Protocol;
 use crate::services::ownership::Socket;
-use crate::{Protocol, handover};
 
 /// The states of a listening TCP socket and of an unconnected UDP socket, as `/proc` writes them.
 const TCP_LISTEN: &str = "0A";
@@ -33,7 +33,9 @@ impl Listeners {
             return Self::default();
         }
         let is_proxy = |protocol, port| {
-            protocol == Protocol::Tcp && PROXY_PORTS.contains(&port) && handover::listens_at(port)
+            protocol == Protocol::Tcp
+                && PROXY_PORTS.contains(&port)
+                && kontiki_handover::listens_at(port)
         };
         let sockets = [Protocol::Tcp, Protocol::Udp]
             .into_iter()

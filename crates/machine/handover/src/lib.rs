@@ -66,7 +66,7 @@ pub fn claim_listener(is_wanted: impl Fn(SocketAddr) -> bool) -> Option<TcpListe
 }
 
 /// The same for a UDP socket.
-pub(crate) fn claim_datagrams(is_wanted: impl Fn(SocketAddr) -> bool) -> Option<UdpSocket> {
+pub fn claim_datagrams(is_wanted: impl Fn(SocketAddr) -> bool) -> Option<UdpSocket> {
     let mut inherited = STATE.inherited_datagrams.lock();
     let idx = inherited.iter().position(|it| it.local_addr().is_ok_and(&is_wanted))?;
     let socket = inherited.swap_remove(idx);
@@ -75,7 +75,7 @@ pub(crate) fn claim_datagrams(is_wanted: impl Fn(SocketAddr) -> bool) -> Option<
 }
 
 /// Records that the node's network is configured. Inherited sockets that nothing claims soon afterwards are closed.
-pub(crate) fn set_serving() {
+pub fn set_serving() {
     if !STATE.is_serving.swap(true, Ordering::Relaxed) {
         spawn(TaskKind::Network, async {
             sleep(CLAIM_TIMEOUT).await;
@@ -91,7 +91,7 @@ pub fn is_serving() -> bool {
 }
 
 /// Whether this process listens at a port of all addresses.
-pub(crate) fn listens_at(port: u16) -> bool {
+pub fn listens_at(port: u16) -> bool {
     let is_wanted = |it: SocketAddr| it.ip().is_unspecified() && it.port() == port;
     let is_listener = |socket: &OwnedFd| {
         let duplicate = socket.try_clone().map(std::net::TcpListener::from);
@@ -123,14 +123,12 @@ impl Drop for Registration {
 }
 
 /// A client that is being served, which [`drain`] waits for.
-pub(crate) struct Busy {
+pub struct Busy {
     _receiver: watch::Receiver<()>,
 }
 
 /// Waits for the next client, or forever once a handover has begun: then the next binary serves it.
-pub(crate) async fn next_client<T>(
-    client: impl Future<Output = io::Result<T>>,
-) -> io::Result<(T, Busy)> {
+pub async fn next_client<T>(client: impl Future<Output = io::Result<T>>) -> io::Result<(T, Busy)> {
     let mut is_draining = STATE.is_draining.subscribe();
     let draining = async move { drop(is_draining.wait_for(|it| *it).await) };
     tokio::select! {
@@ -141,7 +139,7 @@ pub(crate) async fn next_client<T>(
 }
 
 /// A listener that is part of a handover.
-pub(crate) struct Listener {
+pub struct Listener {
     socket: TcpListener,
     _registration: Registration,
 }
@@ -154,7 +152,7 @@ impl From<TcpListener> for Listener {
 }
 
 impl Listener {
-    pub(crate) async fn accept(&self) -> io::Result<(TcpStream, Busy)> {
+    pub async fn accept(&self) -> io::Result<(TcpStream, Busy)> {
         let ((stream, _), busy) = next_client(self.socket.accept()).await?;
         Ok((stream, busy))
     }
