@@ -25,7 +25,7 @@ struct User {
 
 impl User {
     fn new() -> Self {
-        let socket = kontiki_local::docker::host().replace("unix://", "");
+        let socket = kontiki_local_engine::docker::host().replace("unix://", "");
         let group = fs::metadata(socket).unwrap().gid();
         let home = tempfile::tempdir().unwrap();
         chown(&home, Some(UID), Some(group)).unwrap();
@@ -42,7 +42,7 @@ impl User {
         let mut command = Command::new(home.join("kontiki"));
         command.args(line.split(' ')).uid(UID).gid(self.group);
         command.current_dir(home).env("HOME", home).env_remove("KUBECONFIG");
-        command.env("DOCKER_HOST", kontiki_local::docker::host());
+        command.env("DOCKER_HOST", kontiki_local_engine::docker::host());
         command.output().unwrap()
     }
 

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_local::docker;
+use kontiki_local_engine::docker;
 use kontiki_tests::{eventually_within, kontiki_binary, run_checked};
 
 use super::logs::Logs;

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use kontiki_client::https::Lines;
-use kontiki_local::docker;
+use kontiki_local_engine::docker;
 use kontiki_runtime::docker::Docker;
 use kontiki_runtime::images::{PAUSE_IMAGE, SAMPLE_REPOSITORY, archive_stream, build_pause};
 use kontiki_runtime::{ContainerSpec, Namespace, Runtime as _};

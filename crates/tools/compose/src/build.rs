@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail};
 use futures::StreamExt as _;
 use kontiki_client::api::ApiClient;
 use kontiki_client::json::{items, text};
-use kontiki_local::images::{self, LocalImage};
+use kontiki_local_engine::images::{self, LocalImage};
 use serde_json::Value;
 
 use crate::mapping::Mapping;

@@ -9,11 +9,12 @@ use anyhow::{Context, Result, bail};
 use kontiki_client::kubeconfig;
 use kontiki_config::{AgentConfig, MemberConfig, STORE, ServerConfig};
 use kontiki_io::files;
+use kontiki_local_engine::docker;
 use kontiki_pki::{API_CA_NAME, Authority, FRONT_PROXY_CA_NAME, PEER_CA_NAME, Subject};
 
+use super::clusters;
 use super::layout::Layout;
 use super::settings::{Settings, loopback};
-use super::{clusters, docker};
 
 /// Deletes the files of a start that was interrupted before it wrote the settings. An incomplete key pair would block the next.
 pub fn remove_unfinished(layout: &Layout) -> Result<()> {

@@ -1,10 +1,8 @@
-//! This machine: the local clusters that `kontiki up` creates and `kontiki down` removes, and the local Docker Engine.
+//! This machine: the local clusters that `kontiki up` creates and `kontiki down` removes.
 
 pub mod clusters;
 pub mod configs;
 pub mod containers;
-pub mod docker;
-pub mod images;
 pub mod kubeconfigs;
 pub mod layout;
 pub mod logs;

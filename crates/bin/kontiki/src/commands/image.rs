@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use clap::Subcommand;
 use futures::TryStreamExt as _;
 use kontiki_client::kubeconfig::KubeconfigArgs;
-use kontiki_local::images::{LocalImage, copy_to_nodes, engine, node_names};
+use kontiki_local_engine::images::{LocalImage, copy_to_nodes, engine, node_names};
 use kontiki_runtime::Runtime as _;
 use kontiki_runtime::images::{SAMPLE_REPOSITORY, archive_stream, build_sample};
 

@@ -14,7 +14,8 @@ use kontiki_local::layout::Layout;
 use kontiki_local::networks::UsedNetworks;
 use kontiki_local::process::Process;
 use kontiki_local::settings::{Settings, check_free};
-use kontiki_local::{clusters, configs, docker, kubeconfigs};
+use kontiki_local::{clusters, configs, kubeconfigs};
+use kontiki_local_engine::docker;
 use kontiki_server::process::shutdown_signal;
 
 use self::containers::ContainerArgs;

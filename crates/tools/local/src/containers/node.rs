@@ -10,13 +10,13 @@ use bytes::Bytes;
 use futures::TryStreamExt as _;
 use kontiki_config::{AgentConfig, PKI};
 use kontiki_io::files;
+use kontiki_local_engine::docker;
 use kontiki_runtime::docker::SystemMount;
 use kontiki_runtime::{LogOptions, Runtime as _};
 use serde_json::json;
 
 use super::inside::{self, Placement};
 use super::{Containers, image};
-use crate::docker;
 use crate::process::halt_signal;
 
 /// The volume in a container.

@@ -9,9 +9,9 @@ use kontiki_client::json::text;
 use kontiki_config::{AgentConfig, ServerConfig};
 use kontiki_io::files;
 use kontiki_io::output::size;
-use kontiki_local::docker;
 use kontiki_local::layout::Layout;
 use kontiki_local::settings::{check_free, loopback};
+use kontiki_local_engine::docker;
 use serde_json::Value;
 
 use super::report::{Report, in_time};

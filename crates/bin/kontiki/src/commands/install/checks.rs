@@ -6,8 +6,8 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
 use kontiki_config::{AgentConfig, GatewayConfig, ServerConfig};
-use kontiki_local::docker;
 use kontiki_local::networks::UsedNetworks;
+use kontiki_local_engine::docker;
 use kontiki_pki::Token;
 use kontiki_server::{IDENTITY, Identity, cluster_settings, generation, successor};
 use tokio::net::TcpStream;

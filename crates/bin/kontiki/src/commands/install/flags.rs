@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use kontiki_config::{AgentConfig, ServerConfig};
-use kontiki_local::docker;
+use kontiki_local_engine::docker;
 use kontiki_runtime::docker::DEFAULT_HOST;
 
 use crate::commands::server;

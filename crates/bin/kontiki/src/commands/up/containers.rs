@@ -3,10 +3,11 @@
 use std::path::{Component, Path};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use kontiki_local::clusters;
 use kontiki_local::containers::image;
 use kontiki_local::layout::Layout;
 use kontiki_local::settings::{ContainerSettings, Folder, Settings};
-use kontiki_local::{clusters, docker};
+use kontiki_local_engine::docker;
 
 use crate::commands::agent::check_root;
 

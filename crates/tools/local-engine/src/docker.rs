@@ -28,12 +28,13 @@ fn variable(name: &str) -> Option<String> {
 }
 
 /// The directory of the `docker` command's settings.
-pub(crate) fn config_dir() -> PathBuf {
+pub fn config_dir() -> PathBuf {
     let default = || files::default_data_dir().with_file_name(".docker");
     variable("DOCKER_CONFIG").map_or_else(default, PathBuf::from)
 }
 
-pub(crate) fn read_json(path: &Path) -> Option<Value> {
+/// `None` if the file is missing or malformed.
+pub fn read_json(path: &Path) -> Option<Value> {
     serde_json::from_str(&files::read(path).ok()?).ok()
 }
 
