@@ -149,6 +149,7 @@ pub fn by_gvk(api_version: &str, kind: &str) -> Option<&'static Kind> {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::resources::CORE_RESOURCES;
     use serde_json::json;
 
     use super::*;
@@ -178,6 +179,12 @@ mod tests {
             let kind = by_resource(&ResourceId::new(name));
             assert_eq!(kind.map(|kind| kind.resource().as_str()), Some(name));
         }
+    }
+
+    #[test]
+    fn core_resources_are_those_of_the_core_kinds() {
+        let core = stored().filter(|kind| kind.group().is_empty());
+        assert_eq!(core.map(|kind| kind.plural()).collect::<Vec<_>>(), CORE_RESOURCES);
     }
 
     #[test]

@@ -10,6 +10,7 @@ pub mod guarded_io;
 pub mod limits;
 pub mod metrics;
 pub mod random;
+pub mod resource_pattern;
 pub mod resources;
 pub mod status;
 pub mod task;

@@ -28,6 +28,10 @@ pub const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 pub const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// Resources with recent events for watches. If there are more, the ones without recent changes lose theirs.
 pub const RINGS: usize = 1024;
+/// The default budget for the recent events of all resources.
+pub const WATCH_HISTORY_BYTES: usize = 256 * MIB;
+/// The size of the store's history of changes.
+pub const CHANGE_HISTORY_BYTES: usize = 128 * MIB;
 /// Watches open on one replica.
 pub const WATCHES: usize = 10_000;
 /// Watches that a single user may have, so that some remain for others.

@@ -215,6 +215,27 @@ known_resources! {
     INGRESS_CERTIFICATES = "certificates.ingress";
 }
 
+/// All resources of the core group, in discovery order. A test compares them with the kinds.
+pub const CORE_RESOURCES: &[&str] = &[
+    "bindings",
+    "componentstatuses",
+    "configmaps",
+    "endpoints",
+    "events",
+    "limitranges",
+    "namespaces",
+    "nodes",
+    "persistentvolumeclaims",
+    "persistentvolumes",
+    "pods",
+    "podtemplates",
+    "replicationcontrollers",
+    "resourcequotas",
+    "secrets",
+    "serviceaccounts",
+    "services",
+];
+
 #[cfg(test)]
 mod tests {
     use std::hash::{BuildHasher, RandomState};

@@ -7,6 +7,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
+/// The usual socket of Docker Engine.
+pub const DEFAULT_DOCKER_HOST: &str = "unix:///var/run/docker.sock";
+
 /// Reads a text file, without the byte order mark that some editors put at its start.
 pub fn read(path: &Path) -> Result<String> {
     let text = read_verbatim(path)?;

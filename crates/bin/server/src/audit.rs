@@ -11,6 +11,7 @@ use kontiki_base::task::{TaskKind, spawn};
 use kontiki_config::ServerConfig;
 use kontiki_io::files;
 use kontiki_policy::audit::Policy;
+use kontiki_state::resource_set::ResourceSet;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -39,7 +40,8 @@ impl AuditLog {
             max_age_days: config.audit_log_max_age,
         };
         let log = LogFile::open(path, rotation, clock.clone())?;
-        let (auditor, entries) = Auditor::new(policy, clock, config.encrypted_resources()?);
+        let (auditor, entries) =
+            Auditor::new(policy, clock, ResourceSet::new(config.encrypted_resources()?));
         let (stop, stopping) = oneshot::channel();
         let writer = spawn(TaskKind::Housekeeping, write(entries, log, stopping));
         Ok(Some(Self { auditor, stop, writer }))

@@ -21,6 +21,7 @@ mod promotion;
 mod readiness;
 mod renew;
 mod runtime;
+mod scheduling;
 mod setting;
 pub mod successor;
 mod upgrades;
@@ -46,6 +47,7 @@ use kontiki_consensus::{Config, Consensus, Contact, EncryptionConfig};
 use kontiki_dispatcher::Dispatcher;
 use kontiki_io::files;
 use kontiki_rest::{BuildInfo, ListenerState, OpenConnections, RestOptions, Routers, tls};
+use kontiki_state::resource_set::ResourceSet;
 use runtime::DedicatedRuntime;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -348,7 +350,7 @@ pub fn encryption_config(config: &ServerConfig) -> Result<EncryptionConfig> {
     let keyring = config.encryption_keyring_file.clone();
     Ok(EncryptionConfig {
         keyring: keyring.unwrap_or_else(default),
-        resources: config.encrypted_resources()?,
+        resources: ResourceSet::new(config.encrypted_resources()?),
     })
 }
 
@@ -445,7 +447,7 @@ fn manager_options(
         heartbeats: Arc::new(move |node| dispatcher.last_heartbeat_unix_ms(node)),
         admission: Arc::new(api.clone()),
         service_ranges: api.options().service_ranges.clone(),
-        profiles: profiles.map(|it| it.profile()).collect::<Result<_>>()?,
+        profiles: profiles.map(scheduling::profile).collect::<Result<_>>()?,
         api_client: local_requests::handler(rest.clone()),
         only: None,
     })

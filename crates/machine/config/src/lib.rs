@@ -19,10 +19,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 pub use gateway::GatewayConfig;
 use kontiki_apimachinery::cluster_network::ClusterNetwork;
-use kontiki_base::resources::ResourceId;
-use kontiki_io::files;
-use kontiki_runtime::docker::DEFAULT_HOST;
-use kontiki_state::resource_set::ResourceSet;
+use kontiki_base::resource_pattern::ResourcePattern;
+use kontiki_base::resources::CORE_RESOURCES;
+use kontiki_io::files::{self, DEFAULT_DOCKER_HOST};
 pub use scheduling::ProfileConfig;
 use serde::{Deserialize, Serialize};
 
@@ -286,7 +285,7 @@ impl Default for AgentConfig {
             node_name: String::new(),
             servers: Vec::new(),
             data_dir: PathBuf::from("/var/lib/kontiki/agent"),
-            docker_host: DEFAULT_HOST.into(),
+            docker_host: DEFAULT_DOCKER_HOST.into(),
             image_pull_progress_timeout: None,
             image_credential_provider_config: None,
             image_credential_provider_bin_dir: None,
@@ -394,10 +393,10 @@ impl ServerConfig {
     }
 
     /// The resources that are encrypted on disk. Names without a group must be known resources of the core group.
-    pub fn encrypted_resources(&self) -> Result<ResourceSet> {
+    pub fn encrypted_resources(&self) -> Result<Vec<ResourcePattern>> {
         let unknown = self.encryption_resources.iter().find(|name| {
             let core = !name.contains(['.', '*']);
-            core && kontiki_kinds::by_resource(&ResourceId::new(name)).is_none()
+            core && !CORE_RESOURCES.contains(&name.as_str())
         });
         if let Some(name) = unknown {
             bail!(
@@ -405,7 +404,10 @@ impl ServerConfig {
                  qualify other resources with their group, as in deployments.apps"
             );
         }
-        ResourceSet::parse(&self.encryption_resources)
+        self.encryption_resources
+            .iter()
+            .map(|name| name.parse::<ResourcePattern>())
+            .collect::<Result<Vec<_>, _>>()
             .map_err(|reason| anyhow::anyhow!("encryption-resources: {reason}"))
     }
 

@@ -5,7 +5,7 @@ mod machine;
 use std::ops::RangeInclusive;
 
 use anyhow::{Result, bail};
-use kontiki_state::history;
+use kontiki_base::limits::CHANGE_HISTORY_BYTES;
 
 pub use self::machine::{of_replica, reserved_for_replicas};
 use crate::{ServerConfig, watch_history};
@@ -47,8 +47,7 @@ impl ServerConfig {
                 )
             }
             None => {
-                let other_bytes =
-                    PROCESS_BYTES + history::BUDGET_BYTES as u64 + watch_history_bytes;
+                let other_bytes = PROCESS_BYTES + CHANGE_HISTORY_BYTES as u64 + watch_history_bytes;
                 ((memory_bytes.saturating_sub(other_bytes) / QUOTA_DIVISOR) >> 20).clamp(min, max)
             }
         };

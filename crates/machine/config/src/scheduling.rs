@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Result, anyhow};
-use kontiki_scheduler::{Profile, ScoringStrategy};
 use serde::{Deserialize, Serialize};
 
 /// One `[[scheduler-profiles]]` of a server's config; the same on all replicas.
@@ -21,16 +19,4 @@ pub struct ProfileConfig {
     /// Weights of scores, by plugin.
     #[serde(default)]
     pub weights: BTreeMap<String, i64>,
-}
-
-impl ProfileConfig {
-    pub fn profile(&self) -> Result<Profile> {
-        let strategy = if self.pack {
-            ScoringStrategy::MostAllocated
-        } else {
-            ScoringStrategy::LeastAllocated
-        };
-        let profile = Profile::new(&self.name, strategy, &self.disable, &self.weights);
-        profile.map_err(|reason| anyhow!("[[scheduler-profiles]] {:?}: {reason}", self.name))
-    }
 }

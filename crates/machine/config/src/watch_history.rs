@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use anyhow::{Result, bail};
-use kontiki_state::WATCH_HISTORY_BYTES;
+use kontiki_base::limits::WATCH_HISTORY_BYTES;
 
 use crate::{GatewayConfig, ServerConfig};
 

@@ -50,7 +50,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const PULL_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Streams live as long as their container.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
-pub const DEFAULT_HOST: &str = "unix:///var/run/docker.sock";
 
 pub struct Docker {
     socket: String,

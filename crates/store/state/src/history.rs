@@ -21,8 +21,6 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::ledger::Ledger;
 use crate::{DecodeError, Header, Key, Object, Op, Revision, Snapshot, strings, wire};
 
-/// The size of all changes together.
-pub const BUDGET_BYTES: usize = 128 << 20;
 /// The size of the objects that are recorded with the deletion of their container. It also limits how long that entry takes.
 pub const CONTENTS_BYTES: usize = 32 << 20;
 /// What a change costs besides its record: its keys and its entries in indexes.
@@ -197,7 +195,7 @@ impl Change {
         )
     }
 
-    /// The size that counts against [`BUDGET_BYTES`].
+    /// The size that counts against `CHANGE_HISTORY_BYTES`.
     pub fn size_bytes(&self) -> usize {
         self.record.size_bytes() + OVERHEAD_BYTES
     }

@@ -41,7 +41,7 @@ pub use machine::{Applied, State, StatePosition};
 pub use object::{JsonMembers, Object, find_member};
 pub use outcome::OpResult;
 pub use relay::{History, RemoteHistories, RemoteHistory};
-pub use ring::{Event, EventKind, Hold, TRIM_INTERVAL, TooOld, WATCH_HISTORY, WATCH_HISTORY_BYTES};
+pub use ring::{Event, EventKind, Hold, TRIM_INTERVAL, TooOld, WATCH_HISTORY};
 pub use snapshot::Snapshot;
 pub use store::Store;
 pub use wire::DecodeError;

@@ -231,10 +231,11 @@ impl History for RemoteHistory {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use kontiki_base::limits::WATCH_HISTORY_BYTES;
     use kontiki_base::resources::PODS;
 
     use super::*;
-    use crate::{EventKind, FanOut, Header, Key, Object, WATCH_HISTORY_BYTES};
+    use crate::{EventKind, FanOut, Header, Key, Object};
 
     const MIB: usize = 1 << 20;
 

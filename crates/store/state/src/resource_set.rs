@@ -1,29 +1,35 @@
-//! The resources to encrypt: names with their group as `kubectl api-resources` shows them, and upstream's wildcards (`*.apps`
-//! for a group, `*.` for the core group, `*.*` for everything).
+//! The resources to encrypt, and how to find their objects in log entries.
 
 use std::fmt;
 
+use kontiki_base::resource_pattern::ResourcePattern;
 use memchr::memmem;
 
 /// A set of resources, given by names and wildcards.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ResourceSet(Vec<Pattern>);
+pub struct ResourceSet(Vec<Member>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Pattern {
-    /// A resource, and how its name is encoded in log entries.
-    Name(String, Vec<u8>),
-    /// All resources of a group, `.apps`.
-    Group(String),
-    Core,
-    Everything,
+struct Member {
+    pattern: ResourcePattern,
+    /// Bytes that a log entry contains if it has an object that the pattern matches.
+    needle: Vec<u8>,
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "invalid resource {0:?}: expected a form such as `secrets`, `widgets.example.com`, `*.apps`, `*.` or `*.*`"
-)]
-pub struct InvalidResource(String);
+impl Member {
+    fn new(pattern: ResourcePattern) -> Self {
+        let needle = match &pattern {
+            // As postcard writes a string: its length, then its bytes.
+            ResourcePattern::Name(name) => {
+                postcard::to_stdvec(name).expect("writing to memory cannot fail")
+            }
+            ResourcePattern::Group(suffix) => suffix.as_bytes().to_vec(),
+            // Every entry contains the empty needle.
+            ResourcePattern::Core | ResourcePattern::Everything => Vec::new(),
+        };
+        Self { pattern, needle }
+    }
+}
 
 impl Default for ResourceSet {
     /// Secrets.
@@ -36,44 +42,32 @@ impl ResourceSet {
     /// The empty set. Encrypting it is what upstream calls the `identity` provider.
     pub const NONE: Self = Self(Vec::new());
 
-    /// A set of names without wildcards.
-    pub fn from_names<'a>(names: impl IntoIterator<Item = &'a str>) -> Self {
-        Self(names.into_iter().map(exactly).collect())
+    pub fn new(patterns: impl IntoIterator<Item = ResourcePattern>) -> Self {
+        Self(patterns.into_iter().map(Member::new).collect())
     }
 
-    /// Parses names and wildcards.
-    pub fn parse(names: &[String]) -> Result<Self, InvalidResource> {
-        names.iter().map(|name| pattern(name)).collect::<Result<_, _>>().map(Self)
+    /// A set of names without wildcards.
+    pub fn from_names<'a>(names: impl IntoIterator<Item = &'a str>) -> Self {
+        Self::new(names.into_iter().map(|name| ResourcePattern::Name(name.to_owned())))
     }
 
     pub fn contains(&self, resource: &str) -> bool {
-        self.0.iter().any(|pattern| match pattern {
-            Pattern::Name(name, _) => name == resource,
-            Pattern::Group(suffix) => {
-                resource.find('.').is_some_and(|dot| resource[dot..] == **suffix)
-            }
-            Pattern::Core => !resource.contains('.'),
-            Pattern::Everything => true,
-        })
+        self.0.iter().any(|member| member.pattern.matches(resource))
     }
 
     /// Whether a log entry may contain an object that must be encrypted. The name of an object's resource appears literally in
     /// the entry, even in a compressed one, so no such object is ever missed. An entry may be encrypted unnecessarily if it
     /// happens to contain these bytes.
     pub fn may_appear_in(&self, payload: &[u8]) -> bool {
-        self.0.iter().any(|pattern| match pattern {
-            Pattern::Name(_, needle) => memmem::find(payload, needle).is_some(),
-            Pattern::Group(suffix) => memmem::find(payload, suffix.as_bytes()).is_some(),
-            Pattern::Core | Pattern::Everything => true,
-        })
+        self.0.iter().any(|member| memmem::find(payload, &member.needle).is_some())
     }
 
     /// The names; `None` if there are wildcards.
     pub fn names(&self) -> Option<Vec<&str>> {
         self.0
             .iter()
-            .map(|pattern| match pattern {
-                Pattern::Name(name, _) => Some(name.as_str()),
+            .map(|member| match &member.pattern {
+                ResourcePattern::Name(name) => Some(name.as_str()),
                 _ => None,
             })
             .collect()
@@ -82,42 +76,8 @@ impl ResourceSet {
 
 impl fmt::Display for ResourceSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names = self.0.iter().map(|pattern| match pattern {
-            Pattern::Name(name, _) => name.clone(),
-            Pattern::Group(suffix) => format!("*{suffix}"),
-            Pattern::Core => "*.".to_owned(),
-            Pattern::Everything => "*.*".to_owned(),
-        });
-        f.write_str(&names.collect::<Vec<_>>().join(","))
-    }
-}
-
-fn exactly(name: &str) -> Pattern {
-    // As postcard writes a string: its length, then its bytes.
-    let needle = postcard::to_stdvec(name).expect("writing to memory cannot fail");
-    Pattern::Name(name.to_owned(), needle)
-}
-
-fn pattern(text: &str) -> Result<Pattern, InvalidResource> {
-    let is_label = |part: &str| {
-        let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-        !part.is_empty() && part.len() <= 63 && part.bytes().all(plain)
-    };
-    let invalid = || InvalidResource(text.to_owned());
-    match text {
-        "*.*" => return Ok(Pattern::Everything),
-        "*." => return Ok(Pattern::Core),
-        _ => {}
-    }
-    let (resource, group) = match text.split_once('.') {
-        Some((resource, group)) if group.split('.').all(is_label) => (resource, Some(group)),
-        None => (text, None),
-        Some(_) => return Err(invalid()),
-    };
-    match (resource, group) {
-        ("*", Some(group)) => Ok(Pattern::Group(format!(".{group}"))),
-        (resource, _) if is_label(resource) => Ok(exactly(text)),
-        _ => Err(invalid()),
+        let patterns: Vec<_> = self.0.iter().map(|member| member.pattern.to_string()).collect();
+        f.write_str(&patterns.join(","))
     }
 }
 
@@ -130,8 +90,7 @@ mod tests {
     use crate::{Command, Header, Key, Op, Proposal};
 
     fn parse(names: &[&str]) -> ResourceSet {
-        let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-        ResourceSet::parse(&names).unwrap()
+        ResourceSet::new(names.iter().map(|name| name.parse().unwrap()))
     }
 
     fn entry(resource: &str) -> Vec<u8> {
@@ -165,14 +124,5 @@ mod tests {
             assert_eq!(resources.to_string(), names.join(","));
         }
         assert!(!parse(&["secrets"]).may_appear_in(&entry("pods")));
-    }
-
-    #[test]
-    fn invalid_names_are_rejected_and_quoted() {
-        for bad in ["", "Secrets", "secrets.", ".apps", "*", "a..b", "*.*.*", "se crets", "**.apps"]
-        {
-            let error = ResourceSet::parse(&[bad.to_owned()]).unwrap_err().to_string();
-            assert!(error.contains(&format!("{bad:?}")), "{error}");
-        }
     }
 }

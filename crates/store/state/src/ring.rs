@@ -22,8 +22,6 @@ use crate::{Object, Revision};
 
 /// Events are kept at least this long, unless the limits of size are reached. kube-apiserver's watch cache aims at the same.
 pub const WATCH_HISTORY: Duration = Duration::from_secs(75);
-/// The default budget for the events of all resources.
-pub const WATCH_HISTORY_BYTES: usize = 256 << 20;
 /// How often the owner of rings should trim them.
 pub const TRIM_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use kontiki_io::files;
-use kontiki_runtime::docker::DEFAULT_HOST;
+use kontiki_io::files::{self, DEFAULT_DOCKER_HOST};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
@@ -20,7 +19,7 @@ const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 pub fn host() -> String {
     variable("DOCKER_HOST")
         .or_else(|| context_host(&config_dir(), variable("DOCKER_CONTEXT")))
-        .unwrap_or_else(|| DEFAULT_HOST.into())
+        .unwrap_or_else(|| DEFAULT_DOCKER_HOST.into())
 }
 
 fn variable(name: &str) -> Option<String> {

@@ -113,7 +113,7 @@ mod tests {
     }
 
     fn parse(name: &str) -> ResourceSet {
-        ResourceSet::parse(&[name.to_owned()]).unwrap()
+        ResourceSet::new([name.parse().unwrap()])
     }
 
     fn resources(command: &Command) -> BTreeSet<ResourceId> {

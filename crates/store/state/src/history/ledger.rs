@@ -9,9 +9,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kontiki_base::limits::CHANGE_HISTORY_BYTES;
 use kontiki_base::resources::ResourceId;
 
-use super::{Attribution, BUDGET_BYTES, CONTENTS_BYTES, Change, ChangeKind};
+use super::{Attribution, CONTENTS_BYTES, Change, ChangeKind};
 use crate::{Event, EventKind, Key, Object, Revision, Snapshot};
 
 /// A resource and a user.
@@ -77,7 +78,7 @@ impl Ledger {
             (ChangeKind::Updated, Some(&*event.object))
         };
         self.add(snapshot, Change::new(by, event.revision, kind, before, after));
-        while self.size_bytes > BUDGET_BYTES {
+        while self.size_bytes > CHANGE_HISTORY_BYTES {
             let id = self.next_to_evict().expect("all bytes belong to changes");
             self.remove(snapshot, &id);
         }

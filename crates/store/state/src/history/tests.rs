@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_base::limits::OBJECT_BYTES;
+use kontiki_base::limits::{CHANGE_HISTORY_BYTES, OBJECT_BYTES};
 use kontiki_base::random::{Random as _, SeededRandom};
 use kontiki_base::resources::{CONFIG_MAPS, NAMESPACES, PODS, SECRETS};
 
@@ -179,7 +179,7 @@ fn flood_of_changes_only_displaces_itself() {
     }
     replica.write("robot", create(&flooded, ""));
     let large = ["a", "b"].map(|text| text.repeat(OBJECT_BYTES));
-    let n_fitting = BUDGET_BYTES / (2 * OBJECT_BYTES);
+    let n_fitting = CHANGE_HISTORY_BYTES / (2 * OBJECT_BYTES);
     for n in 0..n_fitting + 2 {
         replica.write("robot", update(&flooded, &large[n % 2]));
     }

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_base::limits;
+use kontiki_base::limits::{self, WATCH_HISTORY_BYTES};
 use kontiki_base::resources::ResourceId;
 
-use super::{EVENT_BYTES, Event, EventKind, Ring, TooOld, WATCH_HISTORY, WATCH_HISTORY_BYTES};
+use super::{EVENT_BYTES, Event, EventKind, Ring, TooOld, WATCH_HISTORY};
 use crate::{Revision, Snapshot};
 
 /// A hold only exists on the replica that serves the list, but the watch may go to another. So every replica keeps events longer

@@ -6,7 +6,8 @@ use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail};
-use kontiki_runtime::docker::{DEFAULT_HOST, Docker};
+use kontiki_io::files::DEFAULT_DOCKER_HOST;
+use kontiki_runtime::docker::Docker;
 use kontiki_runtime::node_container::NodeContainer;
 use nix::sched::{CloneFlags, setns, unshare};
 use serde::{Deserialize, Serialize};
@@ -63,7 +64,7 @@ impl Placement {
     /// Tells the agent's parts about the container, and returns the engine's socket.
     pub async fn apply(&self) -> Result<String> {
         // An engine in a virtual machine has its socket at the usual path there. The right one knows this container.
-        for host in [self.docker_host.as_str(), DEFAULT_HOST] {
+        for host in [self.docker_host.as_str(), DEFAULT_DOCKER_HOST] {
             let Ok(mounts) = Docker::new(host).mounts(&self.container).await else {
                 continue;
             };
@@ -77,7 +78,7 @@ impl Placement {
             return Ok(host.to_owned());
         }
         bail!(
-            "on its own machine, the Docker Engine responds neither at {} nor at {DEFAULT_HOST}",
+            "on its own machine, the Docker Engine responds neither at {} nor at {DEFAULT_DOCKER_HOST}",
             self.docker_host
         )
     }

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use kontiki_config::{AgentConfig, ServerConfig};
+use kontiki_io::files::DEFAULT_DOCKER_HOST;
 use kontiki_local_engine::docker;
-use kontiki_runtime::docker::DEFAULT_HOST;
 
 use crate::commands::server;
 use crate::daemon::JoinArgs;
@@ -119,7 +119,7 @@ impl NodeFlags {
         let is_new = config.join.is_none() && config.servers.is_empty();
         match self.docker_host {
             Some(host) => config.docker_host = host,
-            None if is_new && config.docker_host == DEFAULT_HOST => {
+            None if is_new && config.docker_host == DEFAULT_DOCKER_HOST => {
                 config.docker_host = docker::host();
             }
             None => {}

@@ -1,0 +1,12 @@
+//! Builds the scheduler's profiles from a replica's config.
+
+use anyhow::{Result, anyhow};
+use kontiki_config::ProfileConfig;
+use kontiki_scheduler::{Profile, ScoringStrategy};
+
+pub fn profile(config: &ProfileConfig) -> Result<Profile> {
+    let strategy =
+        if config.pack { ScoringStrategy::MostAllocated } else { ScoringStrategy::LeastAllocated };
+    Profile::new(&config.name, strategy, &config.disable, &config.weights)
+        .map_err(|reason| anyhow!("[[scheduler-profiles]] {:?}: {reason}", config.name))
+}
