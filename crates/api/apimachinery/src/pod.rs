@@ -6,6 +6,7 @@
 pub mod host_ports;
 pub mod image;
 mod phase;
+pub mod qos;
 pub mod requests;
 pub mod resources;
 pub mod restart;

@@ -27,6 +27,8 @@ use crate::{label_selector, time};
 pub const LOCAL_PATH: &str = "local-path.kontiki.io";
 /// The volume attribute that names the node of a local-path volume.
 pub const NODE_ATTRIBUTE: &str = "node";
+/// The deprecated predecessor of `spec.storageClassName`.
+pub const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 /// Annotation of a claim with the node that the scheduler chose for its first consumer.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 /// Claim annotation with the nodes that recently failed to provision its volume: the time of the last failure and then the node
@@ -64,8 +66,7 @@ pub fn pod_claim_names(pod: &Pod) -> Vec<String> {
 /// The storage class that a claim requests; empty if it has none.
 pub fn claim_class_name(claim: &PersistentVolumeClaim) -> &str {
     let annotations = claim.metadata.annotations.as_ref();
-    let beta = annotations
-        .and_then(|annotations| annotations.get("volume.beta.kubernetes.io/storage-class"));
+    let beta = annotations.and_then(|annotations| annotations.get(CLASS_ANNOTATION));
     let spec = claim.spec.as_ref();
     beta.or_else(|| spec.and_then(|spec| spec.storage_class_name.as_ref()))
         .map_or("", String::as_str)

@@ -15,6 +15,7 @@ mod authorizer;
 mod budget;
 mod check;
 mod cost;
+pub mod device_selector;
 mod environment;
 mod error;
 mod eval;

@@ -3,7 +3,6 @@
 pub mod certificate_signing_request;
 pub mod cluster_trust_bundle;
 pub mod local_subject_access_review;
-pub mod pem_blocks;
 pub mod pod_certificate_request;
 pub mod self_subject_access_review;
 pub mod self_subject_review;

@@ -35,7 +35,6 @@ pub(crate) mod testing;
 mod tests;
 
 mod validation;
-pub mod version;
 
 pub use built_in::{KINDS, by_gvk, by_path, by_resource};
 pub use served::Kinds;

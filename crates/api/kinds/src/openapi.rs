@@ -3,6 +3,7 @@
 //! Documents are built on demand and not kept, because their descriptions alone outweigh all other data about the kinds. Serving,
 //! hashing and caching them is up to the HTTP layer.
 
+use kontiki_apimachinery::version::VERSION;
 use serde_json::{Map, Value, json};
 
 use crate::discovery::kinds_of;
@@ -13,8 +14,6 @@ mod operations;
 mod paths;
 mod schemas;
 mod values;
-
-pub use crate::version::VERSION;
 
 /// The document of one group version. It has no paths if the version is not served.
 pub fn openapi_v3(kinds: &Kinds, group: &str, version: &str) -> Value {

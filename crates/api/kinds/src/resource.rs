@@ -3,9 +3,7 @@
 pub(crate) mod common;
 pub mod device_class;
 pub mod device_taint_rule;
-pub mod devices;
-pub mod extended;
 pub mod resource_claim;
 pub mod resource_claim_template;
 pub mod resource_slice;
-pub mod taints;
+mod taints;

@@ -20,10 +20,9 @@ use std::path::PathBuf;
 pub use drivers::DraDrivers;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::api::resource::v1::ResourceClaim;
-use kontiki_kinds::resource::devices::{
-    CLAIMS, ResolvedClaim, is_reserved_for, pod_claims, resolve_claim,
+use kontiki_apimachinery::devices::{
+    CLAIMS, ResolvedClaim, extended, is_reserved_for, pod_claims, resolve_claim,
 };
-use kontiki_kinds::resource::extended;
 use serde::{Deserialize, Serialize};
 
 use crate::cache::ObjectCache;

@@ -119,7 +119,7 @@ pub fn log_name(pod: &Pod) -> String {
 
 /// `Guaranteed`, `Burstable` or `BestEffort`.
 pub fn qos_class(pod: &Pod) -> &'static str {
-    kontiki_kinds::core::pod::qos_class(pod.spec())
+    kontiki_apimachinery::pod::qos::qos_class(pod.spec())
 }
 
 /// Iterates over an optional map.

@@ -8,12 +8,12 @@ use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::json::text;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::names;
+use kontiki_apimachinery::pem_blocks::{self, Block, CERTIFICATE};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::Value;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::certificate_signing_request::validate_signer_name;
-use super::pem_blocks::{self, Block, CERTIFICATE};
 use crate::validation::SPEC;
 
 const MAX_BUNDLE_BYTES: usize = 1 << 20;

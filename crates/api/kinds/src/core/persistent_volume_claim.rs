@@ -10,6 +10,7 @@ use kontiki_apimachinery::json::{
 };
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::quantity::Quantity;
+use kontiki_apimachinery::volumes::CLASS_ANNOTATION;
 use kontiki_scheme::admission::{AdmissionContext, Denied};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
@@ -18,9 +19,6 @@ pub(crate) use validate::{VOLUME_MODES, validate_access_modes, validate_spec};
 
 use crate::pod_spec::warnings;
 use crate::storage::storage_class;
-
-/// The deprecated predecessor of `spec.storageClassName`.
-pub const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "persistentvolumeclaim",

@@ -19,7 +19,6 @@ use kontiki_scheme::admission::{AdmissionContext, Denied};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use serde_json::Value;
 
-pub use self::strategy::qos_class;
 pub use self::update::validate_binding;
 use crate::pod_spec::warnings;
 

@@ -2,8 +2,9 @@
 
 use k8s_openapi::api::resource::v1::{DeviceClass, DeviceClassSpec};
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, OrEmpty};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::json::semantic_eq;
+use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Hooks, Kind};
 use serde_json::Value;
 
@@ -34,7 +35,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         claim::validate_selectors(&mut errors, &SPEC.child("selectors"), spec.selectors.or_empty());
     }
     if let Some(name) = &spec.extended_resource_name {
-        super::extended::validate_name(&mut errors, SPEC.child("extendedResourceName"), name);
+        validate_extended_resource_name(&mut errors, SPEC.child("extendedResourceName"), name);
     }
     let is_stored = is_unchanged("config");
     let list_path = SPEC.child("config");
@@ -45,6 +46,14 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         }
     }
     errors.0
+}
+
+fn validate_extended_resource_name(errors: &mut Errors, path: Path<'_>, name: &str) {
+    if !name.contains('/') || name.contains("kubernetes.io/") || name.starts_with("requests.") {
+        errors.invalid(path, name, "must be a valid extended resource name");
+    } else {
+        names::validate_label_key(errors, path, name);
+    }
 }
 
 #[cfg(test)]

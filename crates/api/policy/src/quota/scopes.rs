@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, Pod, PodAffinityTerm, PodSpec, ResourceQuota,
 };
 use kontiki_apimachinery::field_path::OrEmpty;
-use kontiki_kinds::core::pod::qos_class;
+use kontiki_apimachinery::pod::qos::qos_class;
 
 use super::Subject;
 

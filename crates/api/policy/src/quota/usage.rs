@@ -8,8 +8,8 @@ use kontiki_apimachinery::pod::resources::is_hugepages;
 use kontiki_apimachinery::pod::totals::{Amounts, limits, parse_list, requests};
 use kontiki_apimachinery::quantity::{Format, Quantity};
 use kontiki_apimachinery::time;
+use kontiki_apimachinery::volumes::CLASS_ANNOTATION;
 use kontiki_base::resources::ResourceId;
-use kontiki_kinds::core::persistent_volume_claim::CLASS_ANNOTATION;
 
 use super::names::{self, STORAGE_CLASS, count_of};
 

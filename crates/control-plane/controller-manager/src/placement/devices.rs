@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kontiki_apimachinery::devices::{CLAIMS, FINALIZER, MAX_CONSUMERS};
 use kontiki_apimachinery::meta::add_finalizer;
-use kontiki_kinds::resource::devices::{CLAIMS, FINALIZER, MAX_CONSUMERS};
 use kontiki_kinds::resource::resource_claim;
 use kontiki_registry::Component;
 use kontiki_scheduler::{ClaimUpdate, PodRef};

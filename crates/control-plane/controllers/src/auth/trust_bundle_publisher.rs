@@ -2,9 +2,9 @@
 //! of their signer.
 
 use k8s_openapi::api::certificates::v1::{ClusterTrustBundle, ClusterTrustBundleSpec};
+use kontiki_apimachinery::pem_blocks;
 use kontiki_base::resources::{CLUSTER_ROLE_BINDINGS, CLUSTER_TRUST_BUNDLES};
 use kontiki_kinds::auth::cluster_trust_bundle::name_prefix;
-use kontiki_kinds::auth::pem_blocks;
 use kontiki_state::command::CONFIGURATION;
 
 use crate::framework::prelude::*;

@@ -8,9 +8,9 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::{
     DeviceRequestAllocationResult, DeviceTaint, DeviceTaintRule, ResourceClaim, ResourceSlice,
 };
+use kontiki_apimachinery::devices::taints::{NO_EXECUTE, selects, tolerated_seconds};
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_base::resources::{DEVICE_TAINT_RULES, RESOURCE_CLAIMS, RESOURCE_SLICES};
-use kontiki_kinds::resource::taints::{NO_EXECUTE, selects, tolerated_seconds};
 
 use crate::framework::conditions::set_condition;
 use crate::framework::pods::{condition, is_finished, mark_disrupted};

@@ -3,12 +3,11 @@
 
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate};
+use kontiki_apimachinery::devices::{
+    CLAIMS, FINALIZER, POD_CLAIM_ANNOTATION, ResolvedClaim, extended, pod_claims, resolve_claim,
+};
 use kontiki_apimachinery::meta::remove_finalizer;
 use kontiki_base::resources::{PODS, RESOURCE_CLAIM_TEMPLATES};
-use kontiki_kinds::resource::devices::{
-    CLAIMS, FINALIZER, POD_CLAIM_ANNOTATION, ResolvedClaim, pod_claims, resolve_claim,
-};
-use kontiki_kinds::resource::extended;
 use serde_json::{Value, json};
 
 use crate::framework::ownership::controller_keys;

@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use kontiki_apimachinery::json::{child_mut, items_mut, object_mut};
+use kontiki_apimachinery::version::is_agent_of_1_35;
 use kontiki_base::resources::PODS;
-use kontiki_kinds::version::is_agent_of_1_35;
 use kontiki_proto::node::{AssignmentChange, Hello};
 use serde_json::{Value, json};
 

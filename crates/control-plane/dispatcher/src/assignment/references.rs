@@ -8,10 +8,9 @@ use k8s_openapi::api::core::v1::{
     PodResourceClaim, PodResourceClaimStatus, PodSpec, PodStatus, Volume,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kontiki_apimachinery::devices::{self, ResolvedClaim, extended, pod_claims, resolve_claim};
 use kontiki_apimachinery::volumes::pod_claim_names;
 use kontiki_base::resources::{CONFIG_MAPS, PERSISTENT_VOLUME_CLAIMS, ResourceId, SECRETS};
-use kontiki_kinds::resource::devices::{ResolvedClaim, pod_claims, resolve_claim};
-use kontiki_kinds::resource::{devices, extended};
 use kontiki_state::Key;
 use serde::Deserialize;
 use serde::de::IgnoredAny;

@@ -1,8 +1,8 @@
 //! `/version`: the Kubernetes release whose API is served, with Kontiki's version as build metadata.
 
 use http::{HeaderMap, StatusCode};
+use kontiki_apimachinery::version::{MINOR, VERSION};
 use kontiki_base::status::Status;
-use kontiki_kinds::version::{MINOR, VERSION};
 use serde_json::json;
 
 use crate::encoding::accept;

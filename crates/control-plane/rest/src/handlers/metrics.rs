@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{Method, StatusCode};
+use kontiki_apimachinery::version::{MINOR, VERSION};
 use kontiki_apiserver::metric_labels;
 use kontiki_base::metrics::{METRICS, Request};
-use kontiki_kinds::version::{MINOR, VERSION};
 
 use crate::encoding::respond::{self, Response};
 use crate::health::Check;

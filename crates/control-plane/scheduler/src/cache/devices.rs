@@ -17,12 +17,12 @@ use k8s_openapi::api::resource::v1::{
     AllocationResult, DeviceClass, DeviceRequest, DeviceSubRequest, DeviceTaint, DeviceTaintRule,
     DeviceToleration, ResourceClaim, ResourceSlice,
 };
+use kontiki_apimachinery::devices::taints::{NO_EXECUTE, selects, tolerated_seconds};
+use kontiki_apimachinery::devices::{
+    MAX_CONSUMERS, ResolvedClaim, is_reserved_for, pod_claims, resolve_claim,
+};
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::volumes::NodeRef;
-use kontiki_kinds::resource::devices::{
-    MAX_CONSUMERS, ResolvedClaim, is_reserved_for, resolve_claim,
-};
-use kontiki_kinds::resource::taints::{NO_EXECUTE, selects, tolerated_seconds};
 use selector::Selector;
 
 use crate::cache::set_or_remove;
@@ -264,7 +264,7 @@ impl Devices {
     pub fn pod_claims(&self, pod: &DecodedPod) -> Result<PodResourceClaims, String> {
         let mut pod_claims = PodResourceClaims::default();
         let namespace = pod.namespace();
-        for entry in kontiki_kinds::resource::devices::pod_claims(&pod.pod) {
+        for entry in pod_claims(&pod.pod) {
             let name = match resolve_claim(&pod.pod, entry) {
                 ResolvedClaim::Claim(name) => name,
                 ResolvedClaim::NotNeeded => continue,

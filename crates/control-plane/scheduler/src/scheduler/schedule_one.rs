@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kontiki_kinds::resource::devices::pod_claims;
+use kontiki_apimachinery::devices::pod_claims;
 
 use crate::framework::evaluate::{NominatedRejections, evaluate};
 use crate::framework::fit_error::FitError;

@@ -1,5 +1,6 @@
 //! gRPC probes, which call the standard health service of a container (`grpc.health.v1.Health`).
 
+use kontiki_apimachinery::version::PROBE_USER_AGENT;
 use tonic::Code;
 use tonic::transport::Endpoint;
 use tonic_health::pb::HealthCheckRequest;
@@ -13,7 +14,7 @@ pub(super) async fn probe(ip: &str, port: u16, service: &str) -> Result<(), Erro
     let address = format!("{ip}:{port}");
     let failed = |error| Error::GrpcConnect(address.clone(), error);
     let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(failed)?;
-    let endpoint = endpoint.user_agent(kontiki_kinds::version::PROBE_USER_AGENT).map_err(failed)?;
+    let endpoint = endpoint.user_agent(PROBE_USER_AGENT).map_err(failed)?;
     let channel = endpoint.connect().await.map_err(failed)?;
     let request = HealthCheckRequest { service: service.to_owned() };
     match HealthClient::new(channel).check(request).await {

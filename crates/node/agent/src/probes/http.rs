@@ -4,6 +4,7 @@
 //! followed within the same host. One to another host is a success with a warning.
 
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction};
+use kontiki_apimachinery::version::PROBE_USER_AGENT;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use url::Url;
 
@@ -86,11 +87,7 @@ fn request(url: &Url, action: &HTTPGetAction) -> String {
     let mut request = format!("GET {path} HTTP/1.1\r\n");
     let headers = action.http_headers.as_deref().unwrap_or_default();
     let is_given = |name: &str| headers.iter().any(|it| it.name.eq_ignore_ascii_case(name));
-    for (name, value) in [
-        ("Host", host),
-        ("User-Agent", kontiki_kinds::version::PROBE_USER_AGENT),
-        ("Accept", "*/*"),
-    ] {
+    for (name, value) in [("Host", host), ("User-Agent", PROBE_USER_AGENT), ("Accept", "*/*")] {
         if !is_given(name) {
             request.push_str(&format!("{name}: {value}\r\n"));
         }

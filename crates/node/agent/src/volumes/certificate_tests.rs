@@ -2,8 +2,8 @@
 
 use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::{Pod, VolumeProjection};
+use kontiki_apimachinery::pem_blocks::{CERTIFICATE, format};
 use kontiki_apimachinery::time::rfc3339;
-use kontiki_kinds::auth::pem_blocks::{CERTIFICATE, format};
 use kontiki_kinds::auth::pod_certificate_request;
 use parking_lot::Mutex;
 use serde::Serialize;

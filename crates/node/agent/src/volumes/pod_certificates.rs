@@ -12,8 +12,8 @@ use k8s_openapi::api::certificates::v1::{PodCertificateRequest, PodCertificateRe
 use k8s_openapi::api::core::v1::{Node, Pod, PodCertificateProjection, ServiceAccount};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_apimachinery::pem_blocks::{self, CERTIFICATE};
 use kontiki_apimachinery::time::unix_ms;
-use kontiki_kinds::auth::pem_blocks::{self, CERTIFICATE};
 use parking_lot::Mutex;
 
 use super::projected::sources;

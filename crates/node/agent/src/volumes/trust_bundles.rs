@@ -9,7 +9,7 @@ use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
 use k8s_openapi::api::core::v1::{ClusterTrustBundleProjection, Pod};
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::label_selector;
-use kontiki_kinds::auth::pem_blocks::{self, CERTIFICATE};
+use kontiki_apimachinery::pem_blocks::{self, CERTIFICATE};
 use parking_lot::Mutex;
 
 use super::projected::sources;

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use kontiki_kinds::version::VERSION;
+use kontiki_apimachinery::version::VERSION;
 use serde_json::{Value, json};
 
 use crate::load::OWNER_LABEL;

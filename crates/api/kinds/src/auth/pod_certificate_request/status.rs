@@ -4,6 +4,7 @@
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::json::{int, list, semantic_eq, text};
+use kontiki_apimachinery::pem_blocks::{self, CERTIFICATE};
 use kontiki_apimachinery::{conditions, time};
 use kontiki_scheme::admission::{AdmissionContext, Denied};
 use serde_json::{Value, json};
@@ -12,7 +13,6 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::{MIN_LIFETIME_S, stub};
-use crate::auth::pem_blocks::{self, CERTIFICATE};
 
 const STATUS: Path<'static> = Path::root("status");
 const CHAIN: Path<'static> = Path::root("status.certificateChain");

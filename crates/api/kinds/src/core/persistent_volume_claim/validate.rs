@@ -8,10 +8,10 @@ use kontiki_apimachinery::json::{diff, list, object_mut, text};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::pod::resources::parse;
 use kontiki_apimachinery::quantity::Quantity;
+use kontiki_apimachinery::volumes::CLASS_ANNOTATION;
 use kontiki_apimachinery::{label_selector, names};
 use serde_json::Value;
 
-use super::CLASS_ANNOTATION;
 use crate::validation::{SPEC, decode_new, deep_equal, validate_immutable};
 
 const ACCESS_MODES: &[&str] =

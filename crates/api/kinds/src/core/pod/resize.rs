@@ -8,10 +8,10 @@ use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty};
 use kontiki_apimachinery::json::{list, semantic_eq, text};
 use kontiki_apimachinery::meta::Meta;
+use kontiki_apimachinery::pod::qos::qos_class;
 use kontiki_apimachinery::pod::sidecars::is_sidecar;
 use serde_json::Value;
 
-use super::strategy::qos_class;
 use super::update::validate_metadata_and_spec;
 use crate::pod_spec::annotations::MIRROR_ANNOTATION;
 use crate::validation::{OBJECT, SPEC, decode_new, decode_old};

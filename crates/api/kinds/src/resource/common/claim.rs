@@ -8,12 +8,12 @@ use k8s_openapi::api::resource::v1::{
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::json::{Fields, child_mut, default_if_empty, default_if_zero, items_mut};
 use kontiki_apimachinery::names;
+use kontiki_cel::device_selector::check_selector;
 use serde_json::Value;
 
 use super::config;
 use super::names::{check_len, validate_fully_qualified_name};
 use crate::disabled;
-use crate::resource::devices::check_selector;
 use crate::resource::taints;
 
 const MAX_REQUESTS: usize = 32;

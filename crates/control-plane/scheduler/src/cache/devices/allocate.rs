@@ -8,9 +8,9 @@ use k8s_openapi::api::resource::v1::{
     AllocationResult, Device, DeviceAllocationConfiguration, DeviceAllocationResult,
     DeviceAttribute, DeviceRequestAllocationResult, ResourceSliceSpec,
 };
+use kontiki_apimachinery::devices::taints::blocks;
 use kontiki_apimachinery::scheduling::node_terms_match;
 use kontiki_apimachinery::volumes::NodeRef;
-use kontiki_kinds::resource::taints::blocks;
 
 use super::selector::Error;
 use super::{Alternative, Claim, DeviceId, Devices, ExtendedClaim, PodResourceClaims, PoolSlice};

@@ -9,12 +9,12 @@ use k8s_openapi::api::resource::v1::{
     DeviceClaim, DeviceRequest, ExactDeviceRequest, ResourceClaim, ResourceClaimSpec,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use kontiki_apimachinery::devices::extended::{CLAIM_ANNOTATION, CLASS_PREFIX};
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::pod::requests::Resources;
 use kontiki_apimachinery::pod::sidecars::is_sidecar;
 use kontiki_apimachinery::quantity::Quantity;
-use kontiki_kinds::resource::extended::{CLAIM_ANNOTATION, CLASS_PREFIX};
-use kontiki_kinds::version::is_agent_of_1_35;
+use kontiki_apimachinery::version::is_agent_of_1_35;
 
 use super::{Devices, ParsedClass};
 use crate::cache::Cache;

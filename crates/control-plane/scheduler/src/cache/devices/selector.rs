@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::resource::v1::{Device, DeviceAttribute, DeviceSelector};
 use kontiki_apimachinery::semver::Version;
+use kontiki_cel::device_selector::{DEVICE_VARIABLE, compile_selector};
 use kontiki_cel::{Budget, Program, Value, Variables};
-use kontiki_kinds::resource::devices::{DEVICE_VARIABLE, compile_selector};
 
 /// The reason why a selector cannot be evaluated.
 #[derive(Debug, Clone, thiserror::Error)]

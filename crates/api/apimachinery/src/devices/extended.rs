@@ -2,8 +2,6 @@
 //! with that `extendedResourceName`. The scheduler creates one ResourceClaim for all such requests of a pod.
 
 use k8s_openapi::api::core::v1::{Pod, PodExtendedResourceClaimStatus};
-use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::names;
 
 /// Every DeviceClass provides the resource that consists of this prefix and the name of the class.
 pub const CLASS_PREFIX: &str = "deviceclass.resource.kubernetes.io/";
@@ -17,12 +15,4 @@ pub fn claim_status(pod: &Pod) -> Option<&PodExtendedResourceClaimStatus> {
 
 pub fn claim_name(pod: &Pod) -> Option<&str> {
     claim_status(pod).map(|status| status.resource_claim_name.as_str())
-}
-
-pub(super) fn validate_name(errors: &mut Errors, path: Path<'_>, name: &str) {
-    if !name.contains('/') || name.contains("kubernetes.io/") || name.starts_with("requests.") {
-        errors.invalid(path, name, "must be a valid extended resource name");
-    } else {
-        names::validate_label_key(errors, path, name);
-    }
 }

@@ -1,18 +1,6 @@
-//! Helpers for dynamic resource allocation: resolving a pod's `resourceClaims` (upstream's `resourceclaim` package), and
-//! compiling device selectors.
+//! Compiles the expressions that select devices in DeviceClasses and ResourceClaims.
 
-use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
-use k8s_openapi::api::resource::v1::ResourceClaim;
-use kontiki_base::resources::ResourceId;
-use kontiki_cel::{CompileError, Environment, Program, Type};
-
-pub const CLAIMS: &ResourceId = kontiki_base::resources::RESOURCE_CLAIMS;
-/// The finalizer of an allocated claim.
-pub const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
-/// The annotation of a claim created from a template, with the claim's name in the pod's `resourceClaims`.
-pub const POD_CLAIM_ANNOTATION: &str = "resource.kubernetes.io/pod-claim-name";
-/// The maximum number of pods that a claim can be reserved for.
-pub const MAX_CONSUMERS: usize = 256;
+use crate::{CompileError, Environment, Program, Type};
 
 /// The CEL variable that holds the device in a selector.
 pub const DEVICE_VARIABLE: &str = "device";
@@ -23,7 +11,7 @@ pub fn compile_selector(expression: &str) -> Result<Program, CompileError> {
 }
 
 /// Checks a new device selector. Unlike a stored one, it may only name fields that a device has.
-pub(crate) fn check_selector(expression: &str) -> Result<(), CompileError> {
+pub fn check_selector(expression: &str) -> Result<(), CompileError> {
     let by_domain = || Type::map(Type::String, Type::map(Type::String, Type::Dyn));
     let fields = [("driver", Type::String), ("attributes", by_domain()), ("capacity", by_domain())];
     let device =
@@ -36,51 +24,12 @@ fn compile_with(expression: &str, device: Type) -> Result<Program, CompileError>
     Program::compile_expecting(expression, &environment, &[Type::Bool])
 }
 
-/// The ResourceClaim that an entry of a pod's `resourceClaims` resolves to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ResolvedClaim<'a> {
-    /// The name of the claim.
-    Claim(&'a str),
-    /// The claim has not been created from its template yet.
-    Pending,
-    /// The pod's status records that no claim is needed.
-    NotNeeded,
-}
-
-pub fn resolve_claim<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> ResolvedClaim<'a> {
-    if let Some(name) = &entry.resource_claim_name {
-        return ResolvedClaim::Claim(name);
-    }
-    let status = pod.status.as_ref();
-    let mut statuses =
-        status.into_iter().flat_map(|status| status.resource_claim_statuses.iter().flatten());
-    match statuses.find(|statuses| statuses.name == entry.name) {
-        Some(statuses) => match &statuses.resource_claim_name {
-            Some(name) => ResolvedClaim::Claim(name),
-            None => ResolvedClaim::NotNeeded,
-        },
-        None => ResolvedClaim::Pending,
-    }
-}
-
-/// The entries of a pod's `spec.resourceClaims`.
-pub fn pod_claims(pod: &Pod) -> &[PodResourceClaim] {
-    let spec = pod.spec.as_ref();
-    spec.and_then(|spec| spec.resource_claims.as_deref()).unwrap_or_default()
-}
-
-pub fn is_reserved_for(claim: &ResourceClaim, pod_uid: &str) -> bool {
-    let status = claim.status.as_ref();
-    let mut consumers = status.into_iter().flat_map(|status| status.reserved_for.iter().flatten());
-    consumers.any(|consumer| consumer.uid == pod_uid)
-}
-
 #[cfg(test)]
 mod tests {
-    use kontiki_cel::{Budget, Value, Variables};
     use serde_json::json;
 
     use super::*;
+    use crate::{Budget, EvalError, Value, Variables};
 
     fn evaluate(source: &str) -> Result<bool, String> {
         let program = compile_selector(source).map_err(|error| error.to_string())?;
@@ -132,7 +81,7 @@ mod tests {
             evaluate(&format!("cel.bind(a, 'long', {begins}a == a{ends})"))
         };
         assert_eq!(doubled(3), Ok(true));
-        let exceeded = kontiki_cel::EvalError::CostExceeded.to_string();
+        let exceeded = EvalError::CostExceeded.to_string();
         assert_eq!(doubled(40), Err(exceeded));
         assert!(doubled(100).is_err_and(|error| error.contains("max recursion depth exceeded")));
     }
