@@ -10,6 +10,7 @@ use kontiki_network::Backend;
 use kontiki_network::linux::cni::Cni;
 use kontiki_pki::Identity;
 use kontiki_runtime::Runtime;
+use kontiki_scheme::kind::Kind;
 
 use crate::hollow;
 
@@ -33,7 +34,7 @@ pub struct AgentConfig {
     /// Total resources of the node; read from the machine if absent.
     pub capacity: Option<Capacity>,
     pub reserved: Capacity,
-    pub static_pods: Option<PathBuf>,
+    pub static_pods: Option<StaticPodConfig>,
     /// How long pods get to terminate when the machine shuts down. 0 disables graceful node shutdown.
     pub shutdown_grace_s: u64,
     pub thresholds: Thresholds,
@@ -47,6 +48,15 @@ pub struct AgentConfig {
     pub version: String,
     /// State shared by the hollow nodes of this process. `None` for a real node.
     pub host: Option<Arc<hollow::Host>>,
+}
+
+#[derive(Clone)]
+pub struct StaticPodConfig {
+    /// The directory of the manifests.
+    pub dir: PathBuf,
+    /// The kind Pod, which defaults and validates the manifests. The caller supplies it, so that a
+    /// change of a kind does not recompile the agent.
+    pub pod_kind: &'static Kind,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -45,7 +45,9 @@ use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 
-pub use config::{AgentConfig, Capacity, IngressPorts, NetworkConfig, Threshold, Thresholds};
+pub use config::{
+    AgentConfig, Capacity, IngressPorts, NetworkConfig, StaticPodConfig, Threshold, Thresholds,
+};
 pub use error::Error;
 pub use images::credentials::machine::CredentialSources;
 pub use images::credentials::provider::config::{CredentialProvider, Error as ProviderConfigError};

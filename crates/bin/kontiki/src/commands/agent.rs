@@ -12,7 +12,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use kontiki_agent::{
-    Agent, AgentConfig as Node, Capacity, Grace, NetworkConfig, Threshold, Thresholds,
+    Agent, AgentConfig as Node, Capacity, Grace, NetworkConfig, StaticPodConfig, Threshold,
+    Thresholds,
 };
 use kontiki_apimachinery::quantity::{cpu_milli, memory_bytes};
 use kontiki_base::task::{TaskKind, spawn};
@@ -256,7 +257,10 @@ fn node(config: &AgentConfig) -> Result<Node> {
         labels: labels(&config.labels)?,
         capacity: None,
         reserved: reserved_with_replicas(config)?,
-        static_pods: static_pods.or_else(|| Some(config.data_dir.join("static-pods"))),
+        static_pods: Some(StaticPodConfig {
+            dir: static_pods.unwrap_or_else(|| config.data_dir.join("static-pods")),
+            pod_kind: &kontiki_kinds::core::pod::KIND,
+        }),
         shutdown_grace_s: config.shutdown_grace_period,
         thresholds: thresholds(&config.eviction_hard)?,
         unsafe_sysctls: config.allowed_unsafe_sysctls.clone(),

@@ -8,11 +8,11 @@ mod manifest;
 mod mirror_pods;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cache::{ChangedResources, ObjectCache};
+use crate::config::StaticPodConfig;
 use crate::node::NodeInfo;
 use crate::pods::PodManager;
 use crate::session::api_client::ApiClient;
@@ -20,20 +20,20 @@ use crate::session::api_client::ApiClient;
 /// Interval at which the directory is scanned.
 const PERIOD: Duration = Duration::from_secs(5);
 
-/// Keeps the static pods in sync with the manifests in `dir`, until the agent stops.
+/// Keeps the static pods in sync with the manifests, until the agent stops.
 pub async fn watch(
     node: Arc<NodeInfo>,
     cache: Arc<ObjectCache>,
     api_client: Arc<ApiClient>,
     pods: Arc<PodManager>,
-    dir: Option<PathBuf>,
+    config: Option<StaticPodConfig>,
 ) {
-    let Some(dir) = dir.filter(|_| node.writes_files) else {
+    let Some(config) = config.filter(|_| node.writes_files) else {
         return;
     };
     let mut logged_errors = BTreeMap::new();
     loop {
-        let found = manifest::read(&node, &dir, &mut logged_errors);
+        let found = manifest::read(&node, &config, &mut logged_errors);
         let is_some = !found.is_empty();
         let before = cache.replace_static_pods(found);
         // Also without a change: a pod whose manifest came back while it was terminating can start only now.

@@ -8,10 +8,12 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_base::limits::REQUEST_BYTES;
+use kontiki_scheme::kind::Kind;
 use kontiki_yaml::Limits;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
+use crate::config::StaticPodConfig;
 use crate::node::NodeInfo;
 use crate::pod::SOURCE;
 
@@ -41,10 +43,10 @@ enum Error {
 /// The pods of a directory by uid. `logged_errors` makes sure that each error is logged only once.
 pub(super) fn read(
     node: &NodeInfo,
-    dir: &Path,
+    config: &StaticPodConfig,
     logged_errors: &mut BTreeMap<PathBuf, String>,
 ) -> BTreeMap<String, Arc<Pod>> {
-    let mut paths: Vec<PathBuf> = crate::files::list(dir).collect();
+    let mut paths: Vec<PathBuf> = crate::files::list(&config.dir).collect();
     let is_hidden =
         |path: &Path| path.file_name().is_some_and(|name| name.as_encoded_bytes()[0] == b'.');
     paths.retain(|path| path.is_file() && !is_hidden(path));
@@ -53,7 +55,7 @@ pub(super) fn read(
     logged_errors.retain(|path, _| paths.contains(path));
     let mut found = BTreeMap::new();
     for path in paths {
-        match read_one(node, &path).map_err(|error| error.to_string()) {
+        match read_one(config.pod_kind, node, &path).map_err(|error| error.to_string()) {
             Ok(pod) => {
                 logged_errors.remove(&path);
                 found.insert(pod.metadata.uid.clone().unwrap_or_default(), Arc::new(pod));
@@ -69,17 +71,17 @@ pub(super) fn read(
     found
 }
 
-fn read_one(node: &NodeInfo, path: &Path) -> Result<Pod, Error> {
+fn read_one(kind: &Kind, node: &NodeInfo, path: &Path) -> Result<Pod, Error> {
     let mut text = Vec::new();
     let mut file = fs::File::open(path)?.take(REQUEST_BYTES as u64 + 1);
     if file.read_to_end(&mut text)? > REQUEST_BYTES {
         return Err(Error::TooLarge);
     }
-    pod(&node.name, &path.to_string_lossy(), text)
+    pod(kind, &node.name, &path.to_string_lossy(), text)
 }
 
 /// Completes a manifest like upstream: the pod is named after its node, and its uid is a hash of its content.
-fn pod(node_name: &str, path: &str, text: impl AsRef<[u8]>) -> Result<Pod, Error> {
+fn pod(kind: &Kind, node_name: &str, path: &str, text: impl AsRef<[u8]>) -> Result<Pod, Error> {
     let document = kontiki_yaml::first_document(text.as_ref(), Limits::REQUEST)?;
     if document.has_ignored_rest {
         return Err(Error::SeveralDocuments);
@@ -88,8 +90,6 @@ fn pod(node_name: &str, path: &str, text: impl AsRef<[u8]>) -> Result<Pod, Error
     if value["kind"] != "Pod" || value["apiVersion"] != "v1" {
         return Err(Error::NotAPod);
     }
-    let kind =
-        kontiki_kinds::by_resource(kontiki_base::resources::PODS).expect("Pod is a built-in kind");
     kind.prune(&mut value).map_err(Error::Invalid)?;
     let mut hash = Sha256::new();
     for part in [node_name, path, &value.to_string()] {
@@ -122,18 +122,20 @@ fn pod(node_name: &str, path: &str, text: impl AsRef<[u8]>) -> Result<Pod, Error
 
 #[cfg(test)]
 mod tests {
+    use kontiki_kinds::core::pod::KIND;
+
     use super::*;
 
     const WEB: &str = "apiVersion: v1\nkind: Pod\nmetadata: {name: web}\nspec:\n  containers: [{name: c, image: i}]\n";
 
     #[test]
     fn manifest_gets_the_node_name_and_a_content_based_uid() {
-        let web = pod("n1", "/etc/web.yaml", WEB).unwrap();
+        let web = pod(&KIND, "n1", "/etc/web.yaml", WEB).unwrap();
         assert_eq!(web.metadata.name.as_deref(), Some("web-n1"));
         assert_eq!(web.metadata.namespace.as_deref(), Some("default"));
-        assert_eq!(web, pod("n1", "/etc/web.yaml", WEB).unwrap());
+        assert_eq!(web, pod(&KIND, "n1", "/etc/web.yaml", WEB).unwrap());
         let other = WEB.replace("image: i", "image: j");
-        let other = pod("n1", "/etc/web.yaml", &other).unwrap();
+        let other = pod(&KIND, "n1", "/etc/web.yaml", &other).unwrap();
         assert_ne!(web.metadata.uid, other.metadata.uid);
         assert_eq!(web.spec.unwrap().restart_policy.as_deref(), Some("Always"));
     }
@@ -142,7 +144,7 @@ mod tests {
     fn mode_is_octal_and_a_trailing_separator_is_ignored() {
         let text =
             format!("{WEB}  volumes: [{{name: v, downwardAPI: {{defaultMode: 0400}}}}]\n---\n");
-        let web = json!(pod("n1", "p", text).unwrap());
+        let web = json!(pod(&KIND, "n1", "p", text).unwrap());
         assert_eq!(web["spec"]["volumes"][0]["downwardAPI"]["defaultMode"], 256);
     }
 
@@ -157,7 +159,7 @@ mod tests {
                 "containers",
             ),
         ] {
-            let error = pod("n1", "p", text).unwrap_err().to_string();
+            let error = pod(&KIND, "n1", "p", text).unwrap_err().to_string();
             assert!(error.contains(reason), "{text}: {error}");
         }
     }
