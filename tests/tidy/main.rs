@@ -3,22 +3,15 @@
 #![expect(clippy::unwrap_used, reason = "clippy only allows `unwrap` in the tests themselves")]
 
 mod dependencies;
+mod layers;
 mod monitoring;
 mod workspace_hack;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
-
-/// Each of these libraries is a direct dependency of one crate only.
-const ENGINE_OWNERS: &[(&str, &str)] = &[
-    ("rocksdb", "kontiki-storage"),
-    ("openraft", "kontiki-consensus"),
-    ("bollard", "kontiki-runtime"),
-];
 
 /// Files outside `store/` and `registry` that name create or update operations: they keep internal records, which are no API
 /// objects, or only read operations.
@@ -92,50 +85,6 @@ fn project_sources() -> Vec<(PathBuf, String)> {
 }
 
 #[test]
-fn dependencies_follow_the_code_map() {
-    let (page, crates, packages) = (architecture_page(), root().join("crates"), packages());
-    let mut rows = BTreeMap::new();
-    for package in &packages {
-        let folder = Path::new(package["manifest_path"].as_str().unwrap()).parent().unwrap();
-        if let Ok(folder) = folder.strip_prefix(&crates) {
-            let row = page.find(&format!("\n| `{}` |", folder.display()));
-            let row =
-                row.unwrap_or_else(|| panic!("the code map has no row for {}", folder.display()));
-            rows.insert(package["name"].as_str().unwrap(), (row, package));
-        }
-    }
-    assert!(rows.len() > 20, "only {} crates found", rows.len());
-    for (name, (row, package)) in &rows {
-        for dependency in dependencies(package, false).filter(|name| name.starts_with("kontiki")) {
-            assert!(rows[dependency].0 < *row, "{name} may not depend on {dependency}");
-        }
-    }
-}
-
-#[test]
-fn control_plane_builds_without_rocksdb() {
-    let packages = packages();
-    let links = |name: &str, library: &str| {
-        let mut pending = vec![(name, true)];
-        let mut seen = BTreeSet::new();
-        while let Some((name, with_dev)) = pending.pop() {
-            let package = packages.iter().find(|package| package["name"] == name);
-            let new = package
-                .into_iter()
-                .flat_map(|package| dependencies(package, with_dev))
-                .filter(|name| seen.insert(*name));
-            pending.extend(new.map(|name| (name, false)));
-        }
-        seen.contains(library)
-    };
-    assert!(links("kontiki-server", "rocksdb"));
-    for name in ["apiserver", "rest", "controllers", "controller-manager", "dispatcher", "agent"] {
-        assert!(!links(&format!("kontiki-{name}"), "rocksdb"), "{name} needs RocksDB");
-    }
-    assert!(!links("kontiki-agent", "kontiki-state"));
-}
-
-#[test]
 fn only_the_registry_builds_operations_for_objects() {
     let crates = root().join("crates");
     let mut writers = Vec::new();
@@ -160,24 +109,11 @@ fn only_the_registry_builds_operations_for_objects() {
 }
 
 #[test]
-fn each_engine_has_one_owner() {
-    for package in packages() {
-        let name = package["name"].as_str().unwrap();
-        for (engine, owner) in ENGINE_OWNERS {
-            assert!(
-                name == *owner
-                    || dependencies(&package, false).all(|dependency| dependency != *engine),
-                "{name} depends on {engine}, which belongs to {owner}"
-            );
-        }
-    }
-}
-
-#[test]
 fn pure_crates_use_no_runtime_or_clock() {
     const IMPURE: &[&str] = &["tokio::", "tonic::", "axum::", "SystemTime::now", "Instant::now"];
     for folder in [
         "store/state",
+        "control-plane/queries",
         "control-plane/registry",
         "control-plane/scheduler",
         "control-plane/controllers",
