@@ -1,6 +1,5 @@
 //! Matches label selectors against labels, both of typed objects and of object headers.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -40,10 +39,4 @@ pub fn selects(selector: &LabelSelector, labels: impl Lookup) -> bool {
                 _ => false,
             }
         })
-}
-
-/// Whether a selector has no requirements. Validation forbids that for workloads, and controllers refuse to act on it.
-pub fn is_empty(selector: &LabelSelector) -> bool {
-    selector.match_labels.as_ref().is_none_or(BTreeMap::is_empty)
-        && selector.match_expressions.as_ref().is_none_or(Vec::is_empty)
 }

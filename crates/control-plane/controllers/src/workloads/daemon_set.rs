@@ -13,8 +13,8 @@ mod template;
 
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetSpec, DaemonSetStatus};
 use k8s_openapi::api::core::v1::{Node, Pod};
+use kontiki_apimachinery::label_selector;
 use kontiki_base::resources::{CONTROLLER_REVISIONS, DAEMON_SETS, NODES, PODS};
-use kontiki_queries::selector;
 use node_pods::{Fit, NodePods};
 
 use crate::framework::nodes::changes_eligibility;
@@ -76,7 +76,7 @@ impl Controller for DaemonSetController {
         };
         let spec = set.spec.clone();
         let mut plan = Plan::default();
-        if selector::is_empty(&spec.selector) {
+        if label_selector::is_empty(&spec.selector) {
             let message =
                 "This daemon set is selecting all pods. A non-empty selector is required.";
             plan.warn(&set, "SelectingAll", message);

@@ -12,8 +12,8 @@ mod status;
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, DeploymentStatus, ReplicaSet};
+use kontiki_apimachinery::label_selector;
 use kontiki_base::resources::{DEPLOYMENTS, PODS, REPLICA_SETS};
-use kontiki_queries::selector;
 use kontiki_scheme::kind::Subresource;
 use replica_sets::WorkingSet;
 use serde_json::json;
@@ -105,7 +105,7 @@ impl Controller for DeploymentController {
         };
         let spec = deployment.spec.clone();
         let mut plan = Plan::default();
-        if selector::is_empty(&spec.selector) {
+        if label_selector::is_empty(&spec.selector) {
             let message =
                 "This deployment is selecting all pods. A non-empty selector is required.";
             plan.warn(&deployment, "SelectingAll", message);

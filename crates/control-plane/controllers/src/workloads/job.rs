@@ -16,6 +16,7 @@ mod success_policy;
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus, UncountedTerminatedPods};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kontiki_apimachinery::label_selector;
 use kontiki_base::resources::{JOBS, PODS};
 pub use orphans::JobOrphans;
 
@@ -66,7 +67,7 @@ impl Controller for JobController {
         }
         let mut plan = Plan::default();
         let selector: LabelSelector = spec.selector.clone().unwrap_or_default();
-        if kontiki_queries::selector::is_empty(&selector) {
+        if label_selector::is_empty(&selector) {
             return Err(Error::Invalid(format!("job {} selects all pods", job.name())));
         }
         let pods = claim::<Job, Pod>(view, &job, &selector, &mut plan)?;

@@ -8,7 +8,7 @@ use k8s_openapi::api::apps::v1::ReplicaSetStatus;
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::{Metadata, Resource};
-use kontiki_queries::selector;
+use kontiki_apimachinery::label_selector;
 use kontiki_queries::selector::selects;
 use kontiki_scheme::kind::Subresource;
 use serde::de::DeserializeOwned;
@@ -51,7 +51,7 @@ pub fn reconcile<T: Replicated>(view: &View<'_>, key: &WorkKey) -> Result<Plan, 
     let Some(desired) = set.desired() else {
         return Ok(plan);
     };
-    if selector::is_empty(&desired.selector) {
+    if label_selector::is_empty(&desired.selector) {
         return Ok(plan);
     }
     let claimed = claim_objects::<T, Pod>(view, &set, &desired.selector, &|_| true, &mut plan)?;

@@ -13,10 +13,10 @@ mod steps;
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::Pod;
+use kontiki_apimachinery::label_selector;
 use kontiki_base::resources::{
     CONTROLLER_REVISIONS, PERSISTENT_VOLUME_CLAIMS, PODS, STATEFUL_SETS,
 };
-use kontiki_queries::selector;
 use revisions::Revision;
 
 use crate::framework::ownership::{claim_named, to_stateful_sets};
@@ -84,7 +84,7 @@ impl Controller for StatefulSetController {
             return Ok(Plan::default());
         };
         let spec = set.spec.clone();
-        if selector::is_empty(&spec.selector) {
+        if label_selector::is_empty(&spec.selector) {
             return Ok(Plan::default());
         }
         let mut plan = Plan::default();
