@@ -4,6 +4,9 @@
 
 mod cluster;
 mod paths;
+mod plugins;
+mod probes;
+mod translation;
 mod virtual_ip;
 
 use std::fs::File;

@@ -1,14 +1,10 @@
 //! A leader whose process has exited is replaced immediately, however long its lease.
 
-#![allow(clippy::unwrap_used)]
-
-#[path = "common/cluster.rs"]
-mod common;
-
 use std::time::Duration;
 
-use common::{Cluster, TIMEOUT};
 use kontiki_consensus::{Consensus, Timing};
+
+use crate::common::{Cluster, TIMEOUT};
 
 /// Time-outs so long that no election is triggered by them during a test.
 const NO_TIMEOUTS: Timing = Timing {

@@ -1,7 +1,5 @@
 //! Preemption, nominated nodes, default spreading and scheduler profiles.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -1,20 +1,16 @@
 //! Writes, reads, restarts and leader changes.
 
-#![allow(clippy::unwrap_used)]
-
-#[path = "common/cluster.rs"]
-mod common;
-
 use std::sync::Arc;
 
 use bytes::Bytes;
-use common::{Cluster, TIMEOUT, create, key};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_consensus::Consensus;
 use kontiki_replication::{CallError, CallHandler, CallStream, Lane, ProposeError, ReplicaId};
 use kontiki_state::OpResult;
+
+use crate::common::{self, Cluster, TIMEOUT, create, key};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_are_visible_locally_at_once_and_everywhere_after_a_read_barrier() {

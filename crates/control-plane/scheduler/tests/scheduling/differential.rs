@@ -3,8 +3,6 @@
 //!
 //! `KONTIKI_DIFFERENTIAL=10000` sets the number of clusters.
 
-#![allow(clippy::unwrap_used)]
-
 mod generate;
 mod reference;
 

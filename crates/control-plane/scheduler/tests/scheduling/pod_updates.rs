@@ -1,14 +1,10 @@
 //! Updates of placed pods: a resized pod uses its new requests, and one that fails to decode keeps its previous ones.
 
-#![allow(clippy::unwrap_used)]
-
-#[path = "support/json_object.rs"]
-mod json_object;
-
-use json_object::JsonObject;
 use kontiki_base::resources::{NODES, PODS};
 use kontiki_scheduler::{Decision, Scheduler};
 use serde_json::{Value, json};
+
+use crate::json_object::JsonObject;
 
 fn pod(name: &str, cpu: &str) -> Value {
     json!({

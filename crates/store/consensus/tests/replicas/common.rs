@@ -1,7 +1,5 @@
 //! A test cluster of replicas in one process: real RocksDB in temporary directories, and real TLS on ephemeral loopback ports.
 
-#![allow(dead_code)]
-
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;

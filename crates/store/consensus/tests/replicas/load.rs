@@ -1,16 +1,12 @@
 //! Prints the throughput and latency of proposals and reads, and asserts only what must hold on any machine.
 
-#![allow(clippy::unwrap_used)]
-
-#[path = "common/cluster.rs"]
-mod common;
-
 use std::time::Duration;
 
-use common::{Cluster, create};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_replication::Lane;
 use tokio::time::Instant;
+
+use crate::common::{Cluster, create};
 
 fn percentile(samples: &mut [Duration], part: f64) -> Duration {
     samples.sort();

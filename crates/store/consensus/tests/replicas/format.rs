@@ -1,13 +1,9 @@
 //! The agreement on a data format.
 
-#![allow(clippy::unwrap_used)] // The test helpers may panic too.
-
-#[path = "common/cluster.rs"]
-mod common;
-
-use common::{Cluster, TIMEOUT};
 use kontiki_consensus::{Consensus, FormatError};
 use kontiki_state::format::{FIRST, NEWEST};
+
+use crate::common::{Cluster, TIMEOUT};
 
 /// Tries to raise the format until the result is as expected. A busy machine can cause elections and time-outs.
 async fn raise_until(

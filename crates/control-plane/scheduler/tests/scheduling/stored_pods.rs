@@ -1,7 +1,5 @@
 //! Stored pods: one is decoded per digest, and others only for their own scheduling cycle or for preemption.
 
-#![allow(clippy::unwrap_used)]
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 

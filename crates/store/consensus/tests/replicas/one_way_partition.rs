@@ -1,17 +1,11 @@
 //! One-way partitions: a leader that can send but not receive is replaced, although its heartbeats still arrive. Delayed
 //! responses must not make it believe that it is still the leader.
 
-#![allow(clippy::unwrap_used)]
-
-#[path = "common/cluster.rs"]
-mod common;
-
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use common::{Cluster, TIMEOUT, key};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
@@ -23,6 +17,8 @@ use kontiki_consensus::{Consensus, Timing};
 use kontiki_replication::{CallError, CallStream, Member, ReplicaId};
 use parking_lot::RwLock;
 use tokio::time::timeout;
+
+use crate::common::{Cluster, TIMEOUT, key};
 
 /// An in-memory network. Like TCP, a cut link delays messages instead of dropping them.
 #[derive(Default)]

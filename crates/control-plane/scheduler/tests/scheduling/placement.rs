@@ -1,7 +1,5 @@
 //! Placement decisions and failure messages for each filter, and the consistency of the equivalence cache.
 
-#![allow(clippy::unwrap_used)]
-
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Pod};

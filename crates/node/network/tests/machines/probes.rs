@@ -1,7 +1,5 @@
 //! Probes between two machines behind a router, in the real kernel. Each of them is a network namespace.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests are tests too")]
-
 use std::fs::File;
 use std::net::Ipv4Addr;
 use std::process::Command;

@@ -1,17 +1,13 @@
 //! Encryption at rest in a cluster: no plaintext on disk, key rotation under load, replicas that join later, missing keys.
 
-#![allow(clippy::unwrap_used)]
-
-#[path = "common/cluster.rs"]
-mod common;
-
 use std::path::Path;
 
-use common::{Cluster, TIMEOUT};
 use kontiki_base::resources::CONFIG_MAPS;
 use kontiki_consensus::{Config, Consensus, EncryptionConfig, EncryptionStatus, Retention};
 use kontiki_replication::{Lane, ReplicaId};
 use kontiki_state::resource_set::ResourceSet;
+
+use crate::common::{self, Cluster, TIMEOUT};
 
 const SHORT: Retention = Retention { snapshot_entries: 20, keep_entries: 5 };
 /// Plaintext that occurs in every object that these tests write (see `common::create_with_size`).

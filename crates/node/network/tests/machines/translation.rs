@@ -2,8 +2,6 @@
 //!
 //! Every client keeps its port, so its datagrams only change direction if their conntrack entry is deleted.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests are tests too")]
-
 use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::process::{Child, Command, Stdio};

@@ -1,7 +1,5 @@
 //! The effect of a pod's volumes on the choice of node.
 
-#![allow(clippy::unwrap_used)]
-
 use std::sync::Arc;
 
 use kontiki_scheduler::{Decision, Scheduler};

@@ -1,14 +1,8 @@
 //! Membership changes, catching up by snapshot, address changes, restore and recovery, and authentication of peers.
 
-#![allow(clippy::unwrap_used)]
-
-#[path = "common/cluster.rs"]
-mod common;
-
 use std::time::Duration;
 
 use bytes::Bytes;
-use common::{Cluster, Pki, TIMEOUT, key};
 use futures::StreamExt;
 use kontiki_consensus::{
     Config, Consensus, MembershipError, MoveError, PeerTls, Retention, StartError, offline,
@@ -16,6 +10,8 @@ use kontiki_consensus::{
 use kontiki_replication::{CallError, Member};
 use kontiki_state::Key;
 use kontiki_state::command::CONFIGURATION;
+
+use crate::common::{Cluster, Pki, TIMEOUT, key};
 
 const POLL: Duration = Duration::from_millis(10);
 

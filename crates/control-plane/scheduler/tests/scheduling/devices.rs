@@ -1,14 +1,10 @@
 //! Device allocation for a pod's ResourceClaims, and its effect on the choice of node.
 
-#![allow(clippy::unwrap_used)]
-
-#[path = "support/json_object.rs"]
-mod json_object;
-
-use json_object::JsonObject;
 use kontiki_base::resources::{PODS, ResourceId};
 use kontiki_scheduler::{ClaimUpdate, Decision, Scheduler};
 use serde_json::{Value, json};
+
+use crate::json_object::JsonObject;
 
 const DRIVER: &str = "gpu.acme.com";
 
