@@ -1,7 +1,6 @@
 //! The server under test: a real process on loopback. The test holds its CA, so it can connect as any user.
 
 use std::fs::{self, File};
-use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -10,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use kontiki_client::config::ClientConfig;
 use kontiki_config::ServerConfig;
 use kontiki_pki::{API_CA_NAME, Authority, Subject};
-use kontiki_tests::{eventually, kontiki_binary};
+use kontiki_tests::{eventually, free_address, kontiki_binary};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -51,15 +50,14 @@ impl TestServer {
         let dir = tempfile::Builder::new().prefix("kontiki-api-").tempdir().unwrap();
         let policy = dir.path().join("audit.yaml");
         fs::write(&policy, AUDIT_POLICY).unwrap();
-        let [listen, peer_listen] = free_addresses();
         let mut config = ServerConfig {
             name: "server-1".into(),
             replica_id: 1,
             data_dir: dir.path().join("data"),
             audit_policy_file: Some(policy),
             audit_log_file: Some(dir.path().join("audit.log")),
-            listen,
-            peer_listen,
+            listen: free_address().parse().unwrap(),
+            peer_listen: free_address().parse().unwrap(),
             ..ServerConfig::default()
         };
         configure(&mut config);
@@ -210,14 +208,6 @@ fn client(
         token,
         options: Default::default(),
     })
-}
-
-/// Finds unused loopback ports.
-fn free_addresses<const N: usize>() -> [SocketAddr; N] {
-    // Bind all of them at once, so that the ports differ.
-    let bound: Vec<TcpListener> =
-        (0..N).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    std::array::from_fn(|idx| bound[idx].local_addr().unwrap())
 }
 
 impl Drop for TestServer {
