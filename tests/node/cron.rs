@@ -1,15 +1,13 @@
-//! A CronJob that is scheduled every minute runs a Job to completion.
+//! A CronJob runs a Job to completion when its time has come.
 
-use std::time::Duration;
-
-use kontiki_tests::{LocalCluster, eventually_within};
+use kontiki_tests::{LocalCluster, eventually};
 
 const CRON_JOB: &str = r#"
 apiVersion: batch/v1
 kind: CronJob
 metadata: {name: tick}
 spec:
-  schedule: "* * * * *"
+  schedule: "@every 2s"
   jobTemplate:
     spec:
       template:
@@ -17,15 +15,13 @@ spec:
           restartPolicy: Never
           containers: [{name: once, image: "kontiki-sample:v1", args: ["--once"]}]
 "#;
-/// The next full minute is at most one away; the rest is for a loaded machine.
-const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cron_job_runs_on_schedule() {
     let cluster = LocalCluster::up(1, 1);
     let kubectl = cluster.kubectl();
     kubectl.apply(CRON_JOB).await.unwrap();
-    let job = eventually_within(TIMEOUT, "a job completes", || async {
+    let job = eventually("a job completes", || async {
         let jobs = kubectl.json(&["get", "jobs"]).await.ok()?;
         let jobs = jobs["items"].as_array()?.clone();
         jobs.into_iter().find(|job| job["status"]["succeeded"] == 1)

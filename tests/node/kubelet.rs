@@ -124,19 +124,21 @@ async fn agent_behaves_like_a_kubelet() {
     let kubectl = cluster.kubectl();
     kubectl.apply(PODS).await.unwrap();
     let main = wait_for_phase(&kubectl, "main", "Running").await;
-    check_admission(&kubectl).await;
-    check_failure_reasons(&kubectl).await;
-    check_probe_timeout(&kubectl).await;
-    check_sub_paths(&main);
-    check_loopback(&main).await;
-    check_resize(&cluster, &kubectl, &main).await;
-    check_static_pods(&cluster, &kubectl).await;
-    check_image_load(&cluster);
-    security::check_security_context(&cluster, &kubectl).await;
-    lifecycle::check_hooks(&cluster, &kubectl).await;
-    lifecycle::check_readiness_gates(&cluster, &kubectl).await;
-    namespaces::check_sharing(&cluster, &kubectl, &main).await;
-    check_empty_dir_limit(&kubectl).await;
+    let others = async {
+        check_admission(&kubectl).await;
+        check_failure_reasons(&kubectl).await;
+        check_probe_timeout(&kubectl).await;
+        check_sub_paths(&main);
+        check_loopback(&main).await;
+        check_resize(&cluster, &kubectl, &main).await;
+        check_image_load(&cluster);
+        security::check_security_context(&cluster, &kubectl).await;
+        lifecycle::check_hooks(&cluster, &kubectl).await;
+        lifecycle::check_readiness_gates(&cluster, &kubectl).await;
+        namespaces::check_sharing(&cluster, &kubectl, &main).await;
+    };
+    // These two mostly wait for the agent's periodic scans.
+    tokio::join!(check_static_pods(&cluster, &kubectl), check_empty_dir_limit(&kubectl), others);
     lifecycle::check_node_shutdown(&systemd, &cluster, &kubectl).await;
 }
 

@@ -9,7 +9,6 @@ import sys
 
 import support
 
-# CronJobs wait for minutes: they go first, and the others run meanwhile.
 AREAS = (
     "cron_jobs", "jobs", "workloads", "scheduling", "pods", "resize", "services", "namespaces", "access", "kinds", "api",
     "recent",

@@ -4,8 +4,13 @@ from jobs import job
 from support import MERGE, Space, everywhere, kubectl, same, scenario, settle, timestamp, until, word
 
 
-def cron(*args, schedule="*/1 * * * *", policy="Allow", **more):
+def cron(*args, schedule="@every 1h", policy="Allow", **more):
     return {"schedule": schedule, "concurrencyPolicy": policy, "jobTemplate": {"spec": job(*args)}, **more}
+
+
+def make_due(space, name, seconds_ago):
+    """Backdates the last run of a CronJob that runs every hour, so that the next run was due some seconds ago."""
+    space.patch("cronjobs", name, {"status": {"lastScheduleTime": timestamp(-3600 - seconds_ago)}}, MERGE, "status")
 
 
 def run_by_hand(space, cronjob, name):
@@ -21,13 +26,15 @@ def cron_job_replaces_its_own_jobs_only():
     """Upstream's "should replace jobs when ReplaceConcurrent"; a Job made by hand from it stays."""
     with Space() as space:
         space.make("cronjobs", "it", cron("--exit", "0", "600", policy="Replace"))
+        make_due(space, "it", 600)
         first = until("a run", lambda: active(space, "it"), 90)
         run_by_hand(space, "it", "manual")
+        make_due(space, "it", 300)
         until("another run", lambda: (now := active(space, "it")) and now != first, 90)
         names = [it["metadata"]["name"] for it in space.list("jobs") if not it["metadata"].get("deletionTimestamp")]
         assert "manual" in names and first[0] not in names, f"{names}, first {first}"
         assert "manual" not in active(space, "it"), active(space, "it")
-        assert space.events("SuccessfulDelete", "it"), "no event of the deletion"
+        until("an event of the deletion", lambda: space.events("SuccessfulDelete", "it"))
         # An active job that somebody deletes is missed, and said to be.
         space.delete("jobs", active(space, "it")[0])
         until("missed", lambda: space.events("MissingJob", "it"), 70)
@@ -39,8 +46,10 @@ def cron_job_forbids_a_second_run():
     with Space() as space:
         space.make("cronjobs", "it", cron("--exit", "0", "600", policy="Forbid"))
         run_by_hand(space, "it", "manual")
+        make_due(space, "it", 600)
         first = until("a run", lambda: active(space, "it"), 90)
         same(len(first), 1, "active")
+        make_due(space, "it", 300)
         until("a run is left out", lambda: space.events("JobAlreadyActive", "it"), 90)
         same(active(space, "it"), first, "active")
         same(len(space.list("jobs")), 2, "jobs")
@@ -50,9 +59,12 @@ def cron_job_forbids_a_second_run():
 def cron_job_that_is_suspended_runs_nothing():
     """Upstream's "should not schedule jobs when suspended"."""
     with Space() as space:
-        space.make("cronjobs", "it", cron("--once", suspend=True))
-        settle(65)  # A minute begins meanwhile.
+        space.make("cronjobs", "it", cron("--once", schedule="*/1 * * * *", suspend=True))
+        make_due(space, "it", 0)
+        settle()
         same((space.list("jobs"), active(space, "it")), ([], []), "jobs")
+        space.patch("cronjobs", "it", {"spec": {"suspend": False}})
+        until("a run after it is resumed", lambda: space.list("jobs"))
 
 
 @scenario

@@ -89,12 +89,15 @@ async fn skips_replicas_that_are_down_paused_or_leaderless() {
     let (leaderless, serving) = (Replica::start().await, Replica::start().await);
     serving.serve(0, &[&serving]);
     let all = [&paused, &down, &leaderless.endpoint, &serving.endpoint];
-    for first in all {
+    let expected = &serving.endpoint;
+    let attempts = all.map(|first| async move {
         let picker = ReplicaPicker::new(all.map(String::clone).into());
         picker.prefer(first);
-        picker.report_failure(&serving.endpoint);
-        assert_eq!(connect(&picker).await.unwrap().endpoint, serving.endpoint);
-    }
+        picker.report_failure(expected);
+        assert_eq!(&connect(&picker).await.unwrap().endpoint, expected);
+    });
+    // Each attempt waits for the paused replica.
+    futures::future::join_all(attempts).await;
 }
 
 #[tokio::test]
@@ -145,6 +148,7 @@ async fn disconnects_from_a_silent_replica() {
     replica.serve(0, &[&replica]);
     let picker = ReplicaPicker::new(vec![replica.endpoint.clone()]);
     let mut connection = connect(&picker).await.unwrap();
+    tokio::time::pause();
     let failure = picker.follow(&mut connection).await;
     assert!(matches!(failure, Failure::Unreachable(_)), "{failure}");
 }
