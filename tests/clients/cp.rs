@@ -5,9 +5,8 @@ use std::process::Command;
 
 use kontiki_tests::Kubectl;
 
-const IMAGE: &str = "kontiki-test-tar:v1";
-const MAKE_IMAGE: &str = "mkdir -p bin && cp /bin/busybox bin/ && for it in tar sleep cat; do ln -sf busybox bin/$it; done \
-                          && tar -c bin | docker import - kontiki-test-tar:v1";
+const MAKE_ARCHIVE: &str = "mkdir -p bin && cp /bin/busybox bin/ && for it in tar sleep cat; do ln -sf busybox bin/$it; done \
+                            && tar -c bin";
 
 /// Copies a directory into a container, and one of its files back out.
 pub async fn check_cp(kubectl: &Kubectl) {
@@ -16,8 +15,10 @@ pub async fn check_cp(kubectl: &Kubectl) {
         let status = Command::new("sh").args(["-c", script]).current_dir(dir.path()).status();
         assert!(status.unwrap().success(), "{script}");
     };
-    sh(MAKE_IMAGE);
-    let image = format!("--image={IMAGE}");
+    // Tests that run at the same time share the engine.
+    let reference = format!("kontiki-test-tar:{}", std::process::id());
+    sh(&format!("{MAKE_ARCHIVE} | docker import - {reference}"));
+    let image = format!("--image={reference}");
     let run = ["run", "copied", &image, "--command", "--", "/bin/sleep", "600"];
     kubectl.run(&run).await.unwrap();
     let ready = ["wait", "--for=condition=Ready", "pod/copied", "--timeout=60s"];
@@ -32,7 +33,7 @@ pub async fn check_cp(kubectl: &Kubectl) {
     check_malicious_tar(kubectl, dir.path()).await;
     let delete = ["delete", "pod", "copied", "--grace-period=1"];
     kubectl.run(&delete).await.unwrap();
-    sh(&format!("docker rmi {IMAGE} >/dev/null"));
+    sh(&format!("docker rmi {reference} >/dev/null"));
 }
 
 /// Builds a tar header without the path checks of the `tar` crate.

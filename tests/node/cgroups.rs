@@ -1,5 +1,6 @@
 //! The cgroups of pods, with the machine's own cgroup version and the engine's own driver.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use kontiki_tests::{Kubectl, LocalCluster, eventually};
@@ -142,9 +143,12 @@ async fn pod_cgroups_enforce_limits_follow_resizes_and_are_removed() {
         (!cgroup.cpu.exists() && !cgroup.memory.exists()).then_some(())
     })
     .await;
+    // The agent of another test may create a cgroup with the same name as soon as that is free.
+    let inode = |dir: &Path| dir.metadata().map(|metadata| metadata.ino());
+    let all_pods = [&cgroup.cpu, &cgroup.memory].map(|dir| dir.parent().unwrap());
+    let inodes = all_pods.map(|dir| inode(dir).unwrap());
     cluster.run_ok(&["down", "--purge"]);
-    for dir in [&cgroup.cpu, &cgroup.memory] {
-        let all_pods = dir.parent().unwrap();
-        assert!(!all_pods.exists(), "{}", all_pods.display());
+    for (dir, before) in all_pods.into_iter().zip(inodes) {
+        assert_ne!(inode(dir).ok(), Some(before), "{} remains", dir.display());
     }
 }

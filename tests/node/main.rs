@@ -1,4 +1,6 @@
 //! Real nodes with real containers of a real Docker Engine.
+//!
+//! The tests outside of `isolated` use the machine's network, and run one at a time.
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
@@ -15,25 +17,22 @@ mod device_plugin;
 mod dns;
 mod docker_differences;
 mod dual_stack;
-mod engine;
 mod explain;
 mod host_address;
-mod idle;
 mod ingress;
 mod install;
+mod isolated;
 mod kubelet;
 mod large_objects;
 mod load;
 mod local_volumes;
 mod node_containers;
-mod outages;
 mod previous_agents;
 mod purge;
 mod registry;
 mod restarts;
 mod rolling_update;
 mod run_once;
-mod runtime_class;
 mod streams;
 mod upgrade;
 mod volume_backups;

@@ -1,8 +1,5 @@
 //! Backups, restores and moves of local volumes. None of them deletes or overwrites a file.
 
-mod machines;
-mod rebuild;
-
 use std::fs;
 use std::process::Command;
 

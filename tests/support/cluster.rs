@@ -223,6 +223,10 @@ impl LocalCluster {
 
 /// Removes the clusters that killed test runs left behind.
 fn remove_stale_clusters(parent: &Path) {
+    // From within `scripts/isolate`, a purge would miss their links and firewall rules.
+    if std::env::var_os("KONTIKI_ISOLATED").is_some() {
+        return;
+    }
     for entry in std::fs::read_dir(parent).into_iter().flatten().flatten() {
         let dir = entry.path();
         let is_ours = entry.file_name().to_string_lossy().starts_with(PREFIX);

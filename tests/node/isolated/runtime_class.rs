@@ -2,7 +2,7 @@
 
 use kontiki_tests::{LocalCluster, eventually};
 
-use crate::engine::{Engine, wait_for_pod};
+use super::engine::{Engine, wait_for_pod};
 
 const OBJECTS: &str = "
 apiVersion: node.k8s.io/v1

@@ -1,0 +1,11 @@
+//! Node tests that nextest runs beside the others, each in a network namespace of its own.
+//!
+//! The machine's Docker Engine is outside of that namespace, so a test that uses it cannot have
+//! `hostNetwork` pods or a registry. Nor can it use the busybox image, which other tests remove.
+
+mod engine;
+mod idle;
+mod machines;
+mod outages;
+mod rebuild;
+mod runtime_class;
