@@ -1,0 +1,44 @@
+# A Docker Engine beside the machine's own, with all its files in one folder. It needs the network
+# namespace of scripts/isolate, or it would change the other engine's bridge. Sourced after env.sh.
+# shellcheck shell=bash
+
+# The processes that `start_daemon` has started, the latest first.
+daemon_pids=()
+
+# start_daemon FOLDER SOCKET COMMAND...: runs a command in the background, and waits for its socket.
+start_daemon() {
+    "${@:3}" >>"$1/engine.log" 2>&1 </dev/null &
+    daemon_pids=("$!" "${daemon_pids[@]}")
+    await_daemon "$1" "$3" test -S "$2"
+}
+
+# await_daemon FOLDER NAME COMMAND...: repeats a command until it succeeds, while the latest daemon runs.
+await_daemon() {
+    local deadline=$((SECONDS + 300))
+    until "${@:3}" >/dev/null 2>&1; do
+        if ! kill -0 "${daemon_pids[0]}" 2>/dev/null || [ "$SECONDS" -ge "$deadline" ]; then
+            die "$(command -v "$2" || echo "$2") did not start: $(tail -n 20 "$1/engine.log")"
+        fi
+        sleep 0.2
+    done
+}
+
+# start_engine FOLDER [FLAG...]: starts dockerd, and points DOCKER_HOST to it.
+start_engine() {
+    export DOCKER_HOST=unix://$1/docker.sock
+    start_daemon "$1" "$1/docker.sock" dockerd --data-root "$1/docker" --exec-root "$1/exec" --pidfile "$1/pid" \
+        --host "$DOCKER_HOST" "${@:2}"
+    await_daemon "$1" dockerd docker version
+}
+
+# remove_engine FOLDER: removes the containers, stops the daemons, and deletes the whole folder.
+remove_engine() {
+    local docker=(docker --host "unix://$1/docker.sock") pid
+    timeout 60 "${docker[@]}" ps -aq 2>/dev/null | timeout 120 xargs -r "${docker[@]}" rm -f >/dev/null 2>&1 || true
+    for pid in "${daemon_pids[@]}"; do
+        kill "$pid" 2>/dev/null || true
+        timeout 60 tail --pid "$pid" -s 0.1 -f /dev/null || kill -KILL "$pid" || true
+    done
+    findmnt --list --noheadings --output TARGET | { grep "^$1/" || true; } | sort -r | xargs -r umount --lazy || true
+    rm -rf --one-file-system "$1"
+}
