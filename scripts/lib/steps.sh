@@ -15,6 +15,36 @@ end_step() {
     step_name=''
 }
 
+# Runs functions at the same time, each of which consists of steps. Prints the output of each when it
+# has ended, and fails if any has failed. Not for use in a condition, which would turn errexit off.
+side_by_side() {
+    local folder name failed=()
+    local -A pids
+    step "side by side: $*"
+    folder=$(mktemp -d)
+    for name in "$@"; do
+        run_steps "$name" "$folder/$name.times" >"$folder/$name.log" 2>&1 </dev/null &
+        pids[$name]=$!
+    done
+    for name in "$@"; do
+        wait "${pids[$name]}" || failed+=("$name")
+        cat "$folder/$name.log"
+    done
+    end_step
+    mapfile -t -O "${#step_times[@]}" step_times < <(cd "$folder" && cat "${@/%/.times}")
+    rm -r "$folder"
+    [ ${#failed[@]} = 0 ] || die "a step of ${failed[*]} failed; its output is above"
+}
+
+# run_steps FUNCTION FILE: runs a function in a background process, and writes the times of its steps to a file.
+run_steps() {
+    step_name='' step_times=() step_times_file=$2
+    # Background processes would ignore Ctrl-C.
+    trap - INT QUIT
+    trap 'end_step; printf "    %s\n" "${step_times[@]}" >"$step_times_file"' EXIT
+    "$1"
+}
+
 minutes() {
     printf '%3d:%02d' $(($1 / 60)) $(($1 % 60))
 }
