@@ -71,6 +71,24 @@ need_rust() {
     fi
 }
 
+# cargo-nextest, as new as its config requires. Debian has no package of it, so it comes from
+# conda-forge if micromamba is installed, and is compiled otherwise.
+need_nextest() {
+    local wanted found folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/nextest
+    wanted=$(sed -n 's/^nextest-version = "\(.*\)"/\1/p' "$ROOT/.config/nextest.toml")
+    found=$(cargo nextest --version 2>/dev/null | awk 'NR == 1 { print $2 }') || true
+    ! printf '%s\n' "$wanted" "${found:-0}" | sort -V -C || return 0
+    say "installing cargo-nextest, $wanted or newer"
+    rm -rf "$folder"
+    if command -v micromamba >/dev/null && micromamba create -q -y -p "$folder" -c conda-forge "cargo-nextest>=$wanted"; then
+        mkdir -p "$HOME/.cargo/bin"
+        ln -sf "$folder/bin/cargo-nextest" "$HOME/.cargo/bin"
+    else
+        # Not optimized, which would take several times as long to compile.
+        cargo install cargo-nextest --locked --debug --force
+    fi
+}
+
 # A running Docker Engine; started here where nothing else does.
 need_docker() {
     # The nodes of other users than root run in containers, which get a copy of nft.
