@@ -12,7 +12,7 @@ start_daemon() {
     await_daemon "$1" "$3" test -S "$2"
 }
 
-# await_daemon FOLDER NAME COMMAND...: repeats a command until it succeeds, while the latest daemon runs.
+# await_daemon FOLDER NAME COMMAND...: repeats a command until it succeeds or the daemon exits.
 await_daemon() {
     local deadline=$((SECONDS + 300))
     until "${@:3}" >/dev/null 2>&1; do

@@ -15,10 +15,10 @@ end_step() {
     step_name=''
 }
 
-# Runs functions at the same time, each of which consists of steps. Prints the output of each when it
-# has ended, and fails if any has failed. Not for use in a condition, which would turn errexit off.
+# Runs functions that consist of steps at the same time, prints their output in turn, and fails if
+# any has failed. Not for use in a condition, which would turn errexit off.
 side_by_side() {
-    local folder name failed=()
+    local folder name has_failed=false
     local -A pids
     step "side by side: $*"
     folder=$(mktemp -d)
@@ -27,21 +27,21 @@ side_by_side() {
         pids[$name]=$!
     done
     for name in "$@"; do
-        wait "${pids[$name]}" || failed+=("$name")
+        wait "${pids[$name]}" || has_failed=true
         cat "$folder/$name.log"
     done
     end_step
     mapfile -t -O "${#step_times[@]}" step_times < <(cd "$folder" && cat "${@/%/.times}")
     rm -r "$folder"
-    [ ${#failed[@]} = 0 ] || die "a step of ${failed[*]} failed; its output is above"
+    ! $has_failed || die "a step failed; its output is above, and the list of steps names it"
 }
 
-# run_steps FUNCTION FILE: runs a function in a background process, and writes the times of its steps to a file.
+# run_steps FUNCTION FILE &: runs a function, and writes the times of its steps to a file.
 run_steps() {
     step_name='' step_times=() step_times_file=$2
     # Background processes would ignore Ctrl-C.
     trap - INT QUIT
-    trap 'end_step; printf "    %s\n" "${step_times[@]}" >"$step_times_file"' EXIT
+    trap '[ $? = 0 ] || step_name+=" (FAILED)"; end_step; printf "    %s\n" "${step_times[@]}" >"$step_times_file"' EXIT
     "$1"
 }
 
