@@ -2,7 +2,11 @@
 
 use std::path::Path;
 use std::process::{Command, Output};
+use std::time::{Duration, UNIX_EPOCH};
 
+use kontiki_base::clock::SystemClock;
+use kontiki_client::kubeconfig;
+use kontiki_pki::{API_CA_NAME, Authority, Subject};
 use kontiki_tests::{LocalCluster, kontiki_binary};
 use serde_json::Value;
 
@@ -80,4 +84,29 @@ fn running_cluster_passes_and_stopped_one_fails() {
     assert_eq!(output.status.code(), Some(1));
     let remedy = finding(&output, "processes")["remedy"].to_string();
     assert!(remedy.contains("kontiki up --data-dir"), "{remedy}");
+}
+
+#[test]
+fn kubeconfig_that_expires_soon_gets_a_warning_until_it_is_renewed() {
+    let cluster = LocalCluster::up(1, 0);
+    let access = kubeconfig::read(&cluster.kubeconfig()).unwrap();
+    let pki = cluster.layout.pki();
+    let authority = Authority::load_or_generate(&pki, "api-ca", API_CA_NAME).unwrap();
+    let now = UNIX_EPOCH + Duration::from_millis(SystemClock::shared().unix_ms());
+    let day = Duration::from_secs(86_400);
+    let identity = authority.issue_between(&Subject::admin(), now - day, now + 10 * day).unwrap();
+    let copy = cluster.scratch().join("copy");
+    kubeconfig::write(&copy, &access.server, &access.ca_pem, &identity).unwrap();
+    let copy = copy.to_str().unwrap();
+    let report = || {
+        let output = doctor(cluster.scratch(), &["--json", "--kubeconfig", copy], &[]);
+        assert_eq!(finding(&output, "api")["status"], "ok", "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+
+    let before = report();
+    assert!(before.contains("kontiki certificates renew"), "{before}");
+    cluster.run_ok(&["certificates", "renew", "--kubeconfig", copy]);
+    let after = report();
+    assert!(!after.contains("kontiki certificates renew"), "{after}");
 }
