@@ -1,5 +1,8 @@
 //! The layout of `kontiki --help`, the examples in each command's help, and advice for those who type kubectl's commands.
 
+#[cfg(test)]
+mod documented_commands;
+
 use std::ffi::OsString;
 use std::fmt::Write as _;
 

@@ -6,8 +6,6 @@ extern crate kontiki_io;
 
 pub mod commands;
 mod daemon;
-#[cfg(test)]
-mod documented_commands;
 pub mod format;
 mod help;
 mod preflight;
