@@ -1,4 +1,5 @@
-//! The formats of password hashes in `htpasswd` files. The control plane checks them, and the proxies verify passwords.
+//! The formats of password hashes in `htpasswd` files. The control plane validates the hashes, and
+//! the proxies verify passwords.
 
 /// The highest cost of bcrypt, at which one attempt takes about a second. `htpasswd -B` uses 5, and most libraries 10 or 12.
 pub const MAX_BCRYPT_COST: u32 = 14;
@@ -10,7 +11,7 @@ pub const MAX_SHA_ROUNDS: u32 = 1_000_000;
 pub enum Hash<'a> {
     /// `$apr1$` (the default of `htpasswd`) or `$1$`.
     Md5Crypt { magic: &'static str, salt: &'a str, digest: &'a str },
-    /// `$2y$` and its siblings.
+    /// `$2a$`, `$2b$` or `$2y$`.
     Bcrypt,
     /// `$5$` or `$6$`.
     ShaCrypt,

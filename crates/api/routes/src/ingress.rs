@@ -1,8 +1,9 @@
-//! Translates Ingresses into routes, and finds what they ask for and do not get.
+//! Translates Ingresses into routes, and reports the settings that cannot be honoured.
 //!
-//! The dispatcher, the controller that records events and the admission plugin that returns warnings all call `translate`, so
-//! what users are told is what the proxies do. An Ingress that asks for a restriction that cannot be enforced is *closed*: it
-//! keeps its hosts and paths, so that no other rule gets its requests, and the proxies answer them with 503.
+//! The dispatcher, the controller that records events and the admission plugin that returns
+//! warnings all call `translate`, so events and warnings always agree with the proxies' behaviour.
+//! An Ingress that asks for a restriction that cannot be enforced is *closed*: it keeps its hosts
+//! and paths, so that no other rule gets its requests, and the proxies answer them with 503.
 
 mod access;
 mod annotations;
@@ -33,7 +34,7 @@ use crate::{
 
 /// The controller of the built-in IngressClass.
 pub const CONTROLLER: &str = "kontiki.io/ingress";
-/// The name of that class.
+/// The name of the built-in IngressClass.
 pub const CLASS: &str = "kontiki";
 /// The classes that are served as long as no IngressClass has their name. Kontiki does not create these IngressClasses: that
 /// would make the installation of their own controllers fail, and older replicas would serve them without their annotations.
@@ -82,7 +83,7 @@ pub fn claim(ingress: &Ingress, resolver: &dyn Resolver) -> Option<Claim> {
 #[derive(Debug)]
 pub struct Translation {
     pub routes: Routes,
-    /// The problems of its annotations and paths.
+    /// The problems of the Ingress's annotations and paths.
     pub problems: Vec<Problem>,
 }
 
@@ -95,14 +96,15 @@ pub fn translate(ingress: &Ingress, claim: Claim, resolver: &dyn Resolver) -> Tr
         let cause = format!("it has more than {MAX_ITEMS} rules, paths and TLS hosts; split it");
         return too_large(ingress, &cause);
     }
-    let translation = translate_in_full(ingress, claim, resolver);
-    match crate::limits::excess(&translation.routes) {
+    let translation = translate_without_limits(ingress, claim, resolver);
+    match crate::limits::exceeded_limit(&translation.routes) {
         Some(cause) => too_large(ingress, &cause),
         None => translation,
     }
 }
 
-/// Closes an Ingress with one rule for all paths of a host, which is at most three times as large as the Ingress.
+/// Closes an Ingress that exceeds the size limits. All paths of a host share one rule, so the
+/// result is at most three times as large as the Ingress.
 fn too_large(ingress: &Ingress, cause: &str) -> Translation {
     let to_match = |path: &HTTPIngressPath| {
         let prefix = crate::path::literal_prefix(path.path.as_deref().unwrap_or_default());
@@ -137,7 +139,11 @@ fn too_large(ingress: &Ingress, cause: &str) -> Translation {
     }
 }
 
-fn translate_in_full(ingress: &Ingress, claim: Claim, resolver: &dyn Resolver) -> Translation {
+fn translate_without_limits(
+    ingress: &Ingress,
+    claim: Claim,
+    resolver: &dyn Resolver,
+) -> Translation {
     let mut annotations = Annotations::new(ingress);
     let is_nginx = !annotations.is_empty() || class_of(ingress) == Some(NGINX_CLASS);
     let ports = foreign::review(ingress, &mut annotations.problems);
@@ -168,8 +174,10 @@ fn translate_in_full(ingress: &Ingress, claim: Claim, resolver: &dyn Resolver) -
     Translation { routes, problems }
 }
 
-/// The rules for agents that know no policies. They never served the adopted classes, and must not begin to: even an open
-/// Ingress may lead to paths that another one protects. Without backends, a rule fails its requests.
+/// The rules for older agents, which cannot enforce policies. Such agents never served the adopted
+/// classes, and must not begin to: even an unrestricted Ingress may match paths that another
+/// Ingress protects. The rules of a restricted Ingress lose their backends, so that its requests
+/// fail.
 fn rules_for_old_agents(mut rules: Vec<Rule>, claim: Claim, policy: &Policy) -> Vec<Rule> {
     if claim == Claim::Adopted {
         return Vec::new();

@@ -1,4 +1,5 @@
-//! Limits on what one Ingress or HTTPRoute may become, because every node receives it and keeps it in memory.
+//! Limits on the size of the routes of one Ingress or HTTPRoute, because every node receives them
+//! and keeps them in memory.
 
 use crate::Routes;
 
@@ -7,8 +8,8 @@ const MAX_ROUTES_BYTES: usize = kontiki_base::limits::RPC_MESSAGE_BYTES / 2;
 /// The maximum number of entries that one object adds to a proxy's table.
 const MAX_TABLE_ENTRIES: usize = 65_536;
 
-/// Why routes are too large for the nodes, if they are.
-pub(crate) fn excess(routes: &Routes) -> Option<String> {
+/// Describes the limit that the routes exceed, if any.
+pub(crate) fn exceeded_limit(routes: &Routes) -> Option<String> {
     let n_entries: usize = routes
         .effective_rules()
         .iter()

@@ -1,4 +1,5 @@
-//! Paths as servers understand them: decoded, with repeated slashes merged. Also the patterns that match such paths.
+//! Normalizes request paths as servers do (decoded, with repeated slashes merged), and matches
+//! patterns against them.
 
 use percent_encoding::percent_decode;
 use regex::bytes::{Regex, RegexBuilder};
@@ -7,8 +8,9 @@ use crate::PathMatch;
 
 /// The maximum size of a compiled regular expression, and of each thread's cache for it.
 const MAX_REGEX_BYTES: usize = 256 * 1024;
-/// The compiled size that is ordinary for an expression: a base, and an amount for each byte of its text.
-const ORDINARY_REGEX_BYTES: (usize, usize) = (4096, 256);
+/// The compiled size up to which an expression counts as proportional to its text: a base, and an
+/// amount for each byte of its text.
+const PROPORTIONAL_REGEX_BYTES: (usize, usize) = (4096, 256);
 /// The maximum number of groups in an expression. Capturing needs memory for each group and each state.
 const MAX_GROUPS: usize = 32;
 
@@ -33,7 +35,8 @@ impl Pattern {
             PathMatch::Exact(text) => Self::Exact(normalize(text)),
             PathMatch::Prefix(text) => Self::Prefix(normalize(text)),
             PathMatch::StartsWith(text) => Self::StartsWith(normalize(text)),
-            // The Ingress of an invalid expression is closed, unless the control plane's version has accepted it.
+            // An invalid expression matches by its literal prefix. Its Ingress is closed, unless
+            // the control plane runs another version that accepts the expression.
             PathMatch::Regex(text) => compile(text)
                 .map_or_else(|_| Self::StartsWith(normalize(literal_prefix(text))), Self::Regex),
         }
@@ -69,15 +72,15 @@ impl Pattern {
 
 /// Compiles the regular expression of an Ingress's path. Matching takes linear time, so there is no look-around.
 pub fn compile(text: &str) -> Result<Regex, regex::Error> {
-    compile_ordinary(text).or_else(|error| match error {
+    compile_proportional(text).or_else(|error| match error {
         regex::Error::CompiledTooBig(_) => compile_within(text, MAX_REGEX_BYTES),
         error => Err(error),
     })
 }
 
 /// Like [`compile`], but fails unless the result is proportional to the text, as it is without large counts such as `{1000}`.
-pub fn compile_ordinary(text: &str) -> Result<Regex, regex::Error> {
-    let (base, per_byte) = ORDINARY_REGEX_BYTES;
+pub fn compile_proportional(text: &str) -> Result<Regex, regex::Error> {
+    let (base, per_byte) = PROPORTIONAL_REGEX_BYTES;
     compile_within(text, (base + per_byte * text.len()).min(MAX_REGEX_BYTES))
 }
 
@@ -115,26 +118,26 @@ pub fn normalize(path: &str) -> Vec<u8> {
     path
 }
 
-/// The paths for which some server might take a request's path. There are at most 32.
-pub fn readings(path: &str) -> Vec<Vec<u8>> {
-    let mut readings = vec![path.as_bytes().to_vec()];
+/// All paths that some server might interpret a request's path as. There are at most 32.
+pub fn interpretations(path: &str) -> Vec<Vec<u8>> {
+    let mut interpretations = vec![path.as_bytes().to_vec()];
     if path.contains(['%', ';', '\\']) {
-        add_readings(&mut readings, strip_parameters);
-        readings = readings.iter().map(|path| decode(path)).collect();
+        add_interpretations(&mut interpretations, strip_parameters);
+        interpretations = interpretations.iter().map(|path| decode(path)).collect();
         // A second proxy or a framework may decode the path again.
-        add_readings(&mut readings, decode);
-        add_readings(&mut readings, replace_backslashes);
-        add_readings(&mut readings, strip_parameters);
-        add_readings(&mut readings, truncate);
+        add_interpretations(&mut interpretations, decode);
+        add_interpretations(&mut interpretations, replace_backslashes);
+        add_interpretations(&mut interpretations, strip_parameters);
+        add_interpretations(&mut interpretations, truncate);
     }
-    readings.iter().map(|path| resolve(path)).collect()
+    interpretations.iter().map(|path| resolve(path)).collect()
 }
 
-fn add_readings(readings: &mut Vec<Vec<u8>>, step: fn(&[u8]) -> Vec<u8>) {
-    for idx in 0..readings.len() {
-        let reading = step(&readings[idx]);
-        if !readings.contains(&reading) {
-            readings.push(reading);
+fn add_interpretations(interpretations: &mut Vec<Vec<u8>>, step: fn(&[u8]) -> Vec<u8>) {
+    for idx in 0..interpretations.len() {
+        let interpretation = step(&interpretations[idx]);
+        if !interpretations.contains(&interpretation) {
+            interpretations.push(interpretation);
         }
     }
 }

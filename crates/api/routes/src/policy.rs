@@ -1,6 +1,6 @@
 //! The behaviour that the annotations of an Ingress ask of the proxies, in validated form.
 //!
-//! Fields that are called templates contain variables, which `crate::template` describes.
+//! Fields that are documented as templates contain variables, which `crate::template` describes.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Backend, Host};
 
-/// Applies to all rules of one Ingress. The default changes nothing.
+/// The settings for all rules of one Ingress. The default policy has no effect.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Policy {
@@ -68,7 +68,8 @@ impl Policy {
     }
 }
 
-/// Parses a CIDR or a single address. An IPv4-mapped address becomes an IPv4 address, as those of clients do.
+/// Parses a CIDR or a single address. An IPv4-mapped address becomes an IPv4 address, as clients'
+/// addresses do.
 pub fn parse_network(text: &str) -> Option<IpNet> {
     let single = || text.parse::<IpAddr>().ok().map(IpNet::from);
     let network = text.parse::<IpNet>().ok().or_else(single)?;
@@ -100,7 +101,8 @@ pub struct ExternalAuth {
     pub is_https: bool,
     /// The service's host and port. `None` stands for the request's own host, whose rules the proxy then follows.
     pub authority: Option<String>,
-    /// The Service port that `authority` names if it is a name of the cluster's DNS, which nodes do not use.
+    /// The Service port that `authority` names, if it is a cluster DNS name. Nodes cannot resolve
+    /// such names, because they do not use the cluster's DNS.
     pub service: Option<Backend>,
     /// A template for the path and query.
     pub path: String,
@@ -134,7 +136,7 @@ pub struct Limits {
     pub per_minute: u32,
     /// A burst may exceed a rate by this multiple of it.
     pub burst_multiplier: u32,
-    /// Requests in flight.
+    /// The maximum number of requests in flight.
     pub concurrent: u32,
     pub exempt: Vec<IpNet>,
 }
@@ -145,7 +147,8 @@ pub struct Limits {
 pub enum HttpsRedirect {
     #[default]
     Never,
-    /// If the host has its own certificate, or is one of these and the node has a default certificate.
+    /// Redirect if the host has its own certificate, or if it is one of these hosts and the node
+    /// has a default certificate.
     WithCertificate(Vec<Host>),
     Always,
 }
@@ -175,9 +178,9 @@ pub enum Protocol {
 #[serde(rename_all = "camelCase", default)]
 pub struct Timeouts {
     pub connect_s: Option<u32>,
-    /// While it does not accept more of the request's body.
+    /// How long the pod may accept no more of the request's body.
     pub send_s: Option<u32>,
-    /// Before its response, and during it.
+    /// How long the pod may send nothing, before or during its response.
     pub read_s: Option<u32>,
 }
 
@@ -206,6 +209,7 @@ pub struct Affinity {
     pub secure: Option<bool>,
     pub max_age_s: Option<u32>,
     pub expires_s: Option<u32>,
-    /// Whether a client stays with the substitute for a pod that was ready but unreachable.
+    /// Whether the cookie moves to the pod that took over a request, if the client's own pod was
+    /// ready but unreachable.
     pub change_on_failure: bool,
 }

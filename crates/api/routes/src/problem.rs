@@ -1,4 +1,5 @@
-//! Things that an Ingress, a Gateway or a route asks for and does not get. Users see them as warnings and as events.
+//! Problems that keep an Ingress, a Gateway or a route from being served as specified. Users see
+//! them as warnings and as events.
 
 /// The number of characters of a user's text that a message repeats.
 const MAX_QUOTED_CHARS: usize = 120;
@@ -9,7 +10,7 @@ pub struct Problem {
     pub message: String,
 }
 
-/// The consequence of a problem, from the gravest to the mildest.
+/// The consequence of a problem, from the most to the least severe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProblemKind {
     /// The object is too large for the nodes. Admission refuses it, and a stored one gets no requests.
@@ -58,8 +59,8 @@ impl Problem {
 /// Quotes a user's text for a message, as printable ASCII of bounded length.
 pub(crate) fn quote(text: &str) -> String {
     let mut chars = text.chars();
-    let shown = chars.by_ref().take(MAX_QUOTED_CHARS);
-    let shown: String = shown.flat_map(char::escape_default).collect();
+    let shown: String =
+        chars.by_ref().take(MAX_QUOTED_CHARS).flat_map(char::escape_default).collect();
     let ellipsis = if chars.next().is_some() { "..." } else { "" };
     format!("\"{shown}{ellipsis}\"")
 }

@@ -1,13 +1,16 @@
-//! The condition in which a node reports on its routes to the pods of other nodes.
+//! The Node condition that reports whether a node can reach the pods of other nodes.
 
 use serde_json::Value;
 
-/// `False` if the node cannot reach the pods of another one, and `Unknown` if it neither sends nor answers probes.
+/// The condition's type. Its status is `False` if the node cannot reach the pods of another node,
+/// and `Unknown` if it neither sends nor answers probes.
 pub const POD_NETWORK_CONDITION: &str = "kontiki.io/PodNetworkReachable";
 
-/// That condition of a stored Node, unless it was left behind by an agent that has been replaced with an older version.
+/// A Node's [`POD_NETWORK_CONDITION`]. `None` if it is absent, or stale because the agent was
+/// replaced with an older version that does not report it.
 ///
-/// An agent reports all its conditions at once, so they have the same heartbeat time.
+/// An agent reports all its conditions at once, so a current condition has the same heartbeat time
+/// as `Ready`.
 pub fn pod_network_condition(node: &Value) -> Option<&Value> {
     let conditions = node["status"]["conditions"].as_array()?;
     let find = |type_: &str| conditions.iter().find(|it| it["type"] == type_);

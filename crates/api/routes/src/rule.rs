@@ -16,8 +16,8 @@ pub struct Routes {
     pub created: String,
     /// In the object's order.
     pub rules: Vec<Rule>,
-    /// Replaces `rules` if it is set. Agents that predate annotations ignore this field, so `rules` then contains only what is
-    /// safe to serve without the policy.
+    /// Replaces `rules` if it is set. Agents that predate annotations ignore this field, so `rules`
+    /// then contains only the rules that are safe to serve without the policy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub annotated: Option<AnnotatedRules>,
 }

@@ -34,7 +34,7 @@ struct Candidate {
     rule: Arc<Rule>,
     /// Index into `rule.matches`. `None` if that is empty.
     match_idx: Option<usize>,
-    /// The path of that match.
+    /// The compiled path of the match at `match_idx`.
     pattern: Option<Arc<Pattern>>,
     policy: Option<Arc<Policy>>,
     rank: Arc<Rank>,
@@ -60,8 +60,8 @@ pub struct MatchedRule {
     /// The length of the matched path prefix.
     pub prefix_bytes: usize,
     pub policy: Option<Arc<Policy>>,
-    /// The policies of other rules, whose restrictions the request must satisfy too, because a pod might take its path for
-    /// one of theirs.
+    /// The policies of other rules that the request must satisfy too, because a pod might interpret
+    /// the request's path as a path of those rules.
     pub guards: Vec<Arc<Policy>>,
     /// The decoded groups of the rule's regular expression, from `$0` on, if the policy rewrites or redirects this rule's paths.
     pub captures: Option<Vec<Vec<u8>>>,
@@ -75,7 +75,7 @@ pub struct MatchedRule {
 #[derive(Debug)]
 pub struct CompiledRoutes {
     policy: Option<Arc<Policy>>,
-    /// The candidates of each rule, of which there is at least one.
+    /// The candidates of each rule. Every rule has at least one.
     rules: Vec<Vec<Candidate>>,
 }
 
@@ -83,8 +83,7 @@ impl CompiledRoutes {
     /// `name` must be unique within a table.
     pub fn new(name: &str, routes: &Routes) -> Self {
         let (name, created) = (Arc::from(name), Arc::from(routes.created.as_str()));
-        let policy = routes.annotated.as_ref();
-        let policy = policy.map(|annotated| Arc::new(annotated.policy.clone()));
+        let policy = routes.annotated.as_ref().map(|annotated| Arc::new(annotated.policy.clone()));
         let rules = routes
             .effective_rules()
             .iter()
@@ -181,7 +180,7 @@ impl Table {
             let is_path_match = if candidate.policy.is_some() {
                 candidate.matches_decoded(&normalized, Case::Sensitive)
             } else {
-                candidate.path().is_none_or(|it| matches_sent(it, sent))
+                candidate.path().is_none_or(|it| matches_raw_path(it, sent))
             };
             is_path_match && candidate.matches_conditions(request)
         })?;
@@ -207,21 +206,24 @@ fn candidates<'a>(port: &'a Listeners, host: &'a str) -> impl Iterator<Item = &'
     own.chain(defaults.filter(|candidate| candidate.rule.is_default))
 }
 
-/// The restrictive policies that `found` would let a request evade. With an open `/` and a protected `/admin` in front of one
-/// application, `/Admin` and `/admin;x` match the first, although many servers answer them with the second.
+/// The restrictive policies that `found` would let a request evade. With an open `/` and a
+/// protected `/admin` in front of one application, `/Admin` and `/admin;x` match the rule for `/`,
+/// although many servers treat them as `/admin`.
 fn guards(port: &Listeners, host: &str, request: &Parts, found: &Candidate) -> Vec<Arc<Policy>> {
     let mut guards: Vec<Arc<Policy>> = Vec::new();
     if !candidates(port, host).any(|it| it.restrictive_policy().is_some()) {
         return guards;
     }
-    let readings = path::readings(request.uri.path());
-    let lookups =
-        readings.iter().flat_map(|path| [(path, Case::Sensitive), (path, Case::Insensitive)]);
-    let by_path = lookups.filter_map(|(path, case)| {
-        candidates(port, host)
-            .find(|it| it.matches_decoded(path, case) && it.matches_conditions(request))
-    });
-    let by_path = by_path.filter(|it| !it.is_acme_challenge() && !it.differs_in_case_from(found));
+    let interpretations = path::interpretations(request.uri.path());
+    let lookups = interpretations
+        .iter()
+        .flat_map(|path| [(path, Case::Sensitive), (path, Case::Insensitive)]);
+    let by_path = lookups
+        .filter_map(|(path, case)| {
+            candidates(port, host)
+                .find(|it| it.matches_decoded(path, case) && it.matches_conditions(request))
+        })
+        .filter(|it| !it.is_acme_challenge() && !it.differs_in_case_from(found));
     let by_host = candidates(port, host).filter(|it| {
         let closes_host = it.policy.as_ref().is_some_and(|it| it.closes_hosts);
         closes_host && !it.rule.is_default && found.policy.is_some()
@@ -281,8 +283,8 @@ impl Candidate {
     }
 }
 
-/// Whether a path matches as the client has spelled it.
-fn matches_sent(expected: &PathMatch, path: &str) -> bool {
+/// Whether a path matches as the client sent it, without normalization.
+fn matches_raw_path(expected: &PathMatch, path: &str) -> bool {
     match expected {
         PathMatch::Exact(exact) => exact == path,
         PathMatch::Prefix(prefix) => {

@@ -59,7 +59,7 @@ pub fn parts(template: &str) -> impl Iterator<Item = Part<'_>> {
     })
 }
 
-/// Splits off the variable's name with which a text starts.
+/// Splits `text` into the variable name at its start and the rest.
 fn split_name(text: &str) -> (&str, &str) {
     if let Some(braced) = text.strip_prefix('{') {
         return braced.split_once('}').unwrap_or((text, ""));

@@ -78,8 +78,8 @@ fn listener<'a>(
             Err(reason) => unresolved = Some(reason),
         }
     }
-    let kinds = spec.allowed_routes.as_ref().map(|allowed| allowed.kinds.as_slice());
-    let kinds = kinds.unwrap_or_default();
+    let kinds =
+        spec.allowed_routes.as_ref().map(|allowed| allowed.kinds.as_slice()).unwrap_or_default();
     let is_http = |kind: &ObjectRef| {
         kind.kind == "HTTPRoute" && (kind.group.is_empty() || kind.group == GROUP)
     };
@@ -112,7 +112,8 @@ fn check_supported(spec: &GatewayListener) -> Option<ConditionReason> {
     }
 }
 
-/// Rejects a listener whose clients must present certificates, because the proxies would admit everyone.
+/// Rejects a listener whose clients must present certificates, because the proxies do not check
+/// them and would admit everyone.
 fn check_client_validation(gateway: &Gateway, spec: &GatewayListener) -> Option<ConditionReason> {
     let frontend = &gateway.spec.tls["frontend"];
     let mut per_port = frontend["perPort"].as_array().into_iter().flatten();

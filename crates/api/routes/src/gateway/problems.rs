@@ -1,4 +1,6 @@
-//! Collects what Gateways and HTTPRoutes ask for and do not get. Most of it is in their statuses too, where few people look.
+//! Collects the problems of Gateways and HTTPRoutes: rejected listeners and routes, invalid
+//! references and unsupported settings. Most are also in the objects' statuses, but few users look
+//! there.
 
 use serde_json::Value;
 

@@ -10,7 +10,7 @@ use super::types::{
 use super::{ConditionReason, ObjectResolver, is_reference_allowed};
 use crate::{Backend, Filter, Host, Listener, Match, PathMatch, Port, Routes, Rule};
 
-/// Stands for a timeout of zero, with which a route turns off the proxy's default. It is a year.
+/// One year. Replaces a route's timeout of zero, which disables the proxy's default timeout.
 const UNLIMITED_MS: u64 = 365 * 24 * 3_600_000;
 
 /// The result of evaluating an HTTPRoute.
@@ -20,7 +20,7 @@ pub struct EvaluatedRoute {
     pub parents: Vec<ParentStatus>,
     /// The rules for the proxies.
     pub routes: Routes,
-    /// Set if the rules are too large for the nodes, which then get none.
+    /// The size limit that the rules exceed, if any. `routes` then has no rules.
     pub excess: Option<String>,
 }
 
@@ -75,29 +75,33 @@ pub fn evaluate(route: &HttpRoute, resolver: &dyn ObjectResolver) -> EvaluatedRo
     let hostnames = route.spec.hostnames.iter();
     let hosts: Vec<Host> = hostnames.map(|it| Host::from_gateway(it)).collect();
     let backend = |reference| backend(reference, target(reference, namespace, resolver));
-    let rules = route.spec.rules.iter().map(|rule| Rule {
-        listeners: proxy_listeners.clone(),
-        hosts: hosts.clone(),
-        matches: rule.matches.iter().map(to_match).collect(),
-        is_default: false,
-        filters: rule.filters.clone(),
-        backends: rule.backend_refs.iter().map(backend).collect(),
-        is_missing_500: true,
-        timeout_ms: timeout_ms(rule),
-    });
-    let rules = rules.map(|mut rule| {
-        if is_closed {
-            rule.filters.clear();
-            rule.backends.clear();
-        }
-        rule
-    });
+    let rules = route
+        .spec
+        .rules
+        .iter()
+        .map(|rule| Rule {
+            listeners: proxy_listeners.clone(),
+            hosts: hosts.clone(),
+            matches: rule.matches.iter().map(to_match).collect(),
+            is_default: false,
+            filters: rule.filters.clone(),
+            backends: rule.backend_refs.iter().map(backend).collect(),
+            is_missing_500: true,
+            timeout_ms: timeout_ms(rule),
+        })
+        .map(|mut rule| {
+            if is_closed {
+                rule.filters.clear();
+                rule.backends.clear();
+            }
+            rule
+        });
     let mut routes = Routes {
         created: crate::rule::created(&route.metadata),
         rules: rules.filter(|rule| !rule.listeners.is_empty()).collect(),
         annotated: None,
     };
-    let excess = crate::limits::excess(&routes);
+    let excess = crate::limits::exceeded_limit(&routes);
     if let Some(cause) = &excess {
         routes.rules.clear();
         for parent in &mut parents {
@@ -244,7 +248,10 @@ fn backend(reference: &BackendRef, target: Result<(String, i32), ConditionReason
 /// The shorter of the two timeouts, or 0 if the rule sets neither.
 fn timeout_ms(rule: &HttpRouteRule) -> u64 {
     let both = [&rule.timeouts.request, &rule.timeouts.backend_request];
-    let timeouts = both.into_iter().flatten().filter_map(|text| parse_duration_ms(text));
-    let timeouts = timeouts.map(|limit_ms| if limit_ms == 0 { UNLIMITED_MS } else { limit_ms });
-    timeouts.min().unwrap_or(0)
+    both.into_iter()
+        .flatten()
+        .filter_map(|text| parse_duration_ms(text))
+        .map(|limit_ms| if limit_ms == 0 { UNLIMITED_MS } else { limit_ms })
+        .min()
+        .unwrap_or(0)
 }

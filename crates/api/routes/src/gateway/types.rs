@@ -33,7 +33,8 @@ api_structs! {
     GatewaySpec {
         gateway_class_name: String,
         listeners: Vec<GatewayListener>,
-        /// Not implemented, like the following fields. They are read in order to report that.
+        /// This field and the following ones are not implemented. They are only read to report them
+        /// as unsupported.
         tls: Value,
         addresses: Value,
         allowed_listeners: Value,

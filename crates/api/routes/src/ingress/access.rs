@@ -64,8 +64,8 @@ pub fn read(
     client_certificates(annotations, policy);
 }
 
-/// The name of the Secret with an Ingress's users. `None` if the annotation names one in another namespace, which would let the
-/// Ingress's author try passwords against it.
+/// The name of the Secret with an Ingress's users. `None` if the Secret is in another namespace,
+/// because the Ingress's author could then try passwords against it.
 pub fn auth_secret(ingress: &Ingress) -> Option<&str> {
     let annotations = ingress.metadata.annotations.as_ref()?;
     let reference = annotations.get(&format!("{PREFIX}{AUTH_SECRET}"))?.trim();
@@ -164,7 +164,8 @@ fn external_auth(ingress: &Ingress, annotations: &mut Annotations<'_>) -> Option
     let response_headers = annotations.essential("auth-response-headers", TOKENS);
     let request_redirect = annotations.setting("auth-request-redirect", TEMPLATE);
     let always_set_cookie = annotations.setting("auth-always-set-cookie", BOOL);
-    // Such an Ingress has relied on the `global-auth-url` of ingress-nginx.
+    // An Ingress with these annotations but no `auth-url` relies on the `global-auth-url` of
+    // ingress-nginx.
     for (name, is_set) in
         [("auth-signin", has_signin), ("auth-response-headers", response_headers.is_some())]
     {
@@ -179,7 +180,7 @@ fn external_auth(ingress: &Ingress, annotations: &mut Annotations<'_>) -> Option
         let cause = "contains $host, with which clients could choose the service that admits them: name the service, or use neither wildcard hosts, rules without a host nor a default backend";
         annotations.close(AUTH_URL, cause);
     }
-    if auth.authority.as_deref().is_some_and(names_the_node) {
+    if auth.authority.as_deref().is_some_and(is_node_local_authority) {
         let cause = "names a loopback or link-local address: expected a Service or another machine";
         annotations.close(AUTH_URL, cause);
     }
@@ -194,7 +195,7 @@ fn external_auth(ingress: &Ingress, annotations: &mut Annotations<'_>) -> Option
     })
 }
 
-fn names_the_node(authority: &str) -> bool {
+fn is_node_local_authority(authority: &str) -> bool {
     authority.parse::<Authority>().is_ok_and(|authority| {
         let host = authority.host().trim_matches(['[', ']']);
         host == "localhost" || host.parse().is_ok_and(is_node_local)
@@ -227,8 +228,8 @@ fn parse_auth_url(text: &str) -> Option<ExternalAuth> {
     })
 }
 
-/// The Service port that the URL names. `NAME.NAMESPACE` does not count, because whoever creates the namespace `com` would then
-/// answer for `example.com`.
+/// The Service port that the URL names. `NAME.NAMESPACE` only counts for the Ingress's own
+/// namespace, because whoever creates the namespace `com` would otherwise answer for `example.com`.
 fn service(auth: &ExternalAuth, own_namespace: &str) -> Option<Backend> {
     let authority: Authority = auth.authority.as_deref()?.parse().ok()?;
     let host = authority.host().trim_end_matches('.');
@@ -279,7 +280,8 @@ fn limits(annotations: &mut Annotations<'_>) -> Option<Limits> {
     })
 }
 
-/// ingress-nginx demands client certificates for a whole host, so other Ingresses may have relied on this one.
+/// Closes an Ingress that asks for client certificates. ingress-nginx requires them for a whole
+/// host, so the host's other Ingresses may rely on that protection and are closed too.
 fn client_certificates(annotations: &mut Annotations<'_>, policy: &mut Policy) {
     let verify = annotations.setting("auth-tls-verify-client", TEXT);
     if verify.as_deref() == Some("off") {

@@ -1,4 +1,5 @@
-//! Reads the annotations of ingress-nginx, and keeps track of them: whatever nobody has read in the end is reported.
+//! Reads the annotations of ingress-nginx, and reports those that are still unread at the end of
+//! the translation.
 
 use std::collections::BTreeMap;
 
@@ -33,8 +34,8 @@ impl<'a> Annotations<'a> {
         self.unread.contains_key(name)
     }
 
-    /// Reads an annotation that turns on a restriction. An invalid value closes the Ingress, and so does an empty one: that is
-    /// what a template leaves when its variable is unset.
+    /// Reads an annotation that turns on a restriction. An invalid value closes the Ingress, and so
+    /// does an empty one, which is what a manifest's template produces for an unset variable.
     pub fn restriction<T>(&mut self, name: &str, syntax: Syntax<T>) -> Option<T> {
         let value = self.unread.remove(name)?;
         let parsed = (syntax.parse)(value).filter(|_| !value.is_empty());
@@ -45,7 +46,8 @@ impl<'a> Annotations<'a> {
         parsed
     }
 
-    /// Reads an annotation without which the Ingress might expose more than it should. An invalid value closes the Ingress.
+    /// Reads an annotation without which the Ingress might expose more than it should. An invalid
+    /// value closes the Ingress, but an empty one counts as absent.
     pub fn essential<T>(&mut self, name: &str, syntax: Syntax<T>) -> Option<T> {
         self.remove_if_empty(name);
         self.restriction(name, syntax)
@@ -67,7 +69,7 @@ impl<'a> Annotations<'a> {
         self.accept(name, str::is_empty);
     }
 
-    /// Marks an annotation as read if its value asks for what the proxies do anyway.
+    /// Marks an annotation as read if its value matches the proxies' built-in behaviour.
     pub fn accept(&mut self, name: &str, is_fulfilled: impl FnOnce(&str) -> bool) {
         if self.unread.get(name).is_some_and(|it| is_fulfilled(it)) {
             self.unread.remove(name);

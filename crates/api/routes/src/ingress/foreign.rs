@@ -1,7 +1,8 @@
 //! Annotations that Kontiki does not implement: decides which of them restrict access, and so close their Ingress.
 //!
-//! There are too many controllers for a complete list, so an annotation is judged by the words in its name. That also catches
-//! misspelled ones. A false alarm closes an Ingress and says why, whereas a miss would publish what was meant to be private.
+//! There are too many controllers for a complete list, so an annotation is judged by the words in
+//! its name. That also catches misspelled ones. A false positive closes an Ingress and reports why,
+//! whereas a false negative would expose a private application.
 
 use k8s_openapi::api::networking::v1::Ingress;
 
@@ -68,7 +69,7 @@ const RESTRICTIONS: &[&str] = &[
     "whitelist",
 ];
 
-/// Names that contain such a word, but only tune a restriction.
+/// Names that contain a word of `RESTRICTIONS`, but only tune a restriction.
 const TUNING: &[&str] = &["authcache", "authkeepalive", "proxysslverifydepth"];
 
 /// The ports on which an Ingress is served.
@@ -114,7 +115,8 @@ pub fn review(ingress: &Ingress, problems: &mut Vec<Problem>) -> Ports {
     ports
 }
 
-/// Traefik's usual entry points are the proxy's ports. Any other may have been a private one.
+/// Maps Traefik's usual entry points to the proxy's ports. Any other entry point selects no port,
+/// because it may have been private.
 fn entry_points(names: &str, problems: &mut Vec<Problem>) -> Ports {
     let (mut http, mut https) = (false, false);
     for name in list(names) {
@@ -137,10 +139,11 @@ fn is_for_other_controller(key: &str) -> bool {
     is_controller && domain.contains('.') && !key.starts_with(PREFIX)
 }
 
-/// The problem with an annotation that is not implemented. There is none if it only turns a restriction off.
+/// The problem with an annotation that is not implemented. `None` if the annotation only turns a
+/// restriction off.
 pub fn unsupported(key: &str, value: &str) -> Option<Problem> {
-    let letters = key.chars().filter(char::is_ascii_alphanumeric);
-    let letters = letters.collect::<String>().to_ascii_lowercase();
+    let letters =
+        key.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_ascii_lowercase();
     let has_any = |words: &[&str]| words.iter().any(|word| letters.contains(word));
     let is_internal = key == "alb.ingress.kubernetes.io/scheme" && value == "internal";
     if !is_internal && (!has_any(RESTRICTIONS) || has_any(TUNING)) {

@@ -1,4 +1,5 @@
-//! Translates an Ingress that was written for ingress-nginx: its paths, redirects and rewrites, and how pods are spoken to.
+//! Translates an Ingress that was written for ingress-nginx: its paths, redirects and rewrites, and
+//! the settings of connections to pods.
 
 use std::collections::BTreeSet;
 
@@ -18,15 +19,17 @@ use crate::{Filter, Host, PathMatch, Problem, ProblemKind, RedirectFilter, Rule,
 
 /// The maximum number of regular expressions in one Ingress. The API server and every node compile each of them.
 const MAX_REGEXES: usize = 1000;
-/// The maximum number of those whose compiled size is out of proportion to their text.
+/// The maximum number of regular expressions in one Ingress whose compiled size is out of
+/// proportion to their text.
 const MAX_LARGE_REGEXES: usize = 8;
 const DEFAULT_COOKIE: &str = "INGRESSCOOKIE";
 const DEFAULT_CORS_METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
 const DEFAULT_CORS_HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
 const DEFAULT_CORS_MAX_AGE_S: u32 = 1_728_000;
 
-/// Annotations with the value that describes the proxies, which stream bodies and always keep a trailing slash.
-const FULFILLED: [(&str, &str); 11] = [
+/// Annotations and values that match the proxies' built-in behaviour. For example, the proxies
+/// stream bodies and always keep a trailing slash.
+const BUILT_IN_BEHAVIOUR: [(&str, &str); 11] = [
     ("affinity-mode", "balanced"),
     ("affinity-mode", "persistent"),
     ("enable-access-log", "false"),
@@ -39,7 +42,8 @@ const FULFILLED: [(&str, &str); 11] = [
     ("service-upstream", "false"),
     ("ssl-passthrough", "false"),
 ];
-/// Annotations that enlarge nginx's buffers, usually for long headers. The proxies need no such help.
+/// Annotations that enlarge nginx's buffers, usually for long headers. The proxies do not need
+/// them.
 const BUFFER_SIZES: [&str; 4] = [
     "client-body-buffer-size",
     "proxy-buffer-size",
@@ -82,7 +86,7 @@ pub fn translate(
     };
     policy.cors = cors(annotations);
     policy.affinity = affinity(annotations);
-    for (name, fulfilled) in FULFILLED {
+    for (name, fulfilled) in BUILT_IN_BEHAVIOUR {
         annotations.accept(name, |value| value == fulfilled);
     }
     for name in BUFFER_SIZES {
@@ -102,7 +106,8 @@ pub fn translate(
     if annotations.setting("from-to-www-redirect", BOOL) == Some(true) {
         rules.extend(hosts.iter().filter_map(|host| www_redirect(host, &hosts)));
     }
-    // Served as an ordinary Ingress, a canary could get all requests, and without the restrictions of the main one.
+    // Served as an ordinary Ingress, a canary could get all requests, and without the restrictions
+    // of the main Ingress.
     if annotations.essential("canary", BOOL) == Some(true) {
         let message = format!(
             "this Ingress gets no requests: annotation {PREFIX}canary is not supported; use an HTTPRoute with weights"
@@ -128,8 +133,9 @@ fn path_match(path: &HTTPIngressPath, use_regex: bool, rewrite_target: Option<&s
     }
 }
 
-/// Closes the Ingress if a regular expression cannot be used. Its rule then keeps all requests that it may have meant: an
-/// invalid expression stays in place, so that it keeps its rank, and the proxies match its literal prefix.
+/// Closes the Ingress if a regular expression cannot be used. The rule must still catch every
+/// request that the expression might have matched, so the proxies match the expression's literal
+/// prefix. An invalid expression stays in the rule, so that the rule keeps its rank.
 fn check_regexes(rules: &mut [Rule], problems: &mut Vec<Problem>) {
     let paths = rules.iter_mut().flat_map(|rule| &mut rule.matches).map(|it| &mut it.path);
     let mut n_large = 0;
@@ -138,7 +144,7 @@ fn check_regexes(rules: &mut [Rule], problems: &mut Vec<Problem>) {
             let cause = format!("it has more than {MAX_REGEXES} regular expressions; split it");
             problems.push(Problem::closed(cause));
         }
-        let mut compiled = (idx < MAX_REGEXES).then(|| path::compile_ordinary(path.text()));
+        let mut compiled = (idx < MAX_REGEXES).then(|| path::compile_proportional(path.text()));
         if let Some(Err(regex::Error::CompiledTooBig(_))) = compiled {
             n_large += 1;
             compiled = (n_large <= MAX_LARGE_REGEXES).then(|| path::compile(path.text()));
@@ -151,7 +157,7 @@ fn check_regexes(rules: &mut [Rule], problems: &mut Vec<Problem>) {
         if compiled.is_none() {
             *path = PathMatch::StartsWith(path::literal_prefix(path.text()).to_owned());
         } else if let Some(Err(error)) = compiled {
-            // The last line names the cause; the others draw the expression.
+            // The error's last line names the cause; the other lines quote the expression.
             let error = error.to_string();
             let cause = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
             problems.push(Problem::closed(format!(
@@ -194,7 +200,8 @@ fn redirect(annotations: &mut Annotations<'_>) -> Option<Redirect> {
     temporal.or(permanent)
 }
 
-/// A rule that redirects to a host from its twin with or without `www.`. As a default, it yields to the twin's own rules.
+/// A rule that redirects to a host from the same name with `www.` added or removed. It is a default
+/// rule, so that name's own rules take precedence.
 fn www_redirect(host: &Host, all: &BTreeSet<Host>) -> Option<Rule> {
     let Host::Exact(name) = host else {
         return None;
@@ -236,7 +243,8 @@ fn cors(annotations: &mut Annotations<'_>) -> Option<Cors> {
     })
 }
 
-/// The allowed origins. Invalid ones are left out, and never make way for the default, which allows all.
+/// The allowed origins. Invalid origins are left out. Even if none remains, the default `*` does
+/// not apply.
 fn origins(annotations: &mut Annotations<'_>) -> Vec<String> {
     // A list may be written with one origin on each line.
     let lines = Syntax {

@@ -9,7 +9,8 @@ use super::{
 use crate::problem::quote;
 use crate::{Backend, Port, Problem, ProblemKind};
 
-/// Whatever an Ingress asks for and does not get, the gravest first. The Ingresses of other controllers have no problems.
+/// The problems of an Ingress, the most severe first. The Ingresses of other controllers have no
+/// problems.
 pub fn problems(ingress: &Ingress, resolver: &dyn Resolver) -> Vec<Problem> {
     let Some(claim) = claim(ingress, resolver) else {
         return Vec::from_iter(missing_class(ingress, resolver));
@@ -27,9 +28,11 @@ pub fn problems(ingress: &Ingress, resolver: &dyn Resolver) -> Vec<Problem> {
 
 /// The names of the Services that an Ingress's rules refer to.
 pub fn services(ingress: &Ingress) -> impl Iterator<Item = String> {
-    let backends = spec_rules(ingress).flat_map(paths).map(|it| &it.backend);
-    let backends = backends.chain(default_backend(ingress));
-    backends.map(|it| backend("", it).service)
+    spec_rules(ingress)
+        .flat_map(paths)
+        .map(|it| &it.backend)
+        .chain(default_backend(ingress))
+        .map(|it| backend("", it).service)
 }
 
 fn missing_class(ingress: &Ingress, resolver: &dyn Resolver) -> Option<Problem> {

@@ -1,4 +1,5 @@
-//! The kinds of values that annotations have. Whatever passes here is safe to put into a header.
+//! Parsers for the values of annotations. Every value that they return is safe to put into a
+//! header.
 
 use http::{HeaderName, Method};
 use ipnet::IpNet;
@@ -120,7 +121,7 @@ pub fn list(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|it| !it.is_empty())
 }
 
-/// The one of `choices` that a text names, in any case.
+/// The item of `choices` that equals `text`, ignoring case.
 pub fn one_of(text: &str, choices: &[&'static str]) -> Option<&'static str> {
     let mut choices = choices.iter().copied();
     choices.find(|choice| choice.eq_ignore_ascii_case(text))

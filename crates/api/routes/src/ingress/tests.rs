@@ -1,4 +1,4 @@
-//! Tests of classes, of the annotations that close an Ingress, and of what older agents are sent.
+//! Tests of classes, of the annotations that close an Ingress, and of the rules for older agents.
 
 use serde_json::{Value, json};
 
@@ -39,11 +39,11 @@ impl Resolver for FakeResolver {
 
 /// An Ingress for `a.io`. `annotations` are `KEY=VALUE`, separated by spaces; a key without a domain is one of ingress-nginx.
 fn ingress(class: &str, path: &str, annotations: &str) -> Ingress {
-    let pairs = annotations.split(' ').filter_map(|pair| pair.split_once('='));
-    let pairs = pairs.map(|(key, value)| {
-        let prefix = if key.contains('/') { "" } else { annotations::PREFIX };
-        (format!("{prefix}{key}"), Value::from(value))
-    });
+    let pairs =
+        annotations.split(' ').filter_map(|pair| pair.split_once('=')).map(|(key, value)| {
+            let prefix = if key.contains('/') { "" } else { annotations::PREFIX };
+            (format!("{prefix}{key}"), Value::from(value))
+        });
     let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
     let paths = json!([{"path": path, "pathType": "Prefix", "backend": backend}]);
     decode(json!({
