@@ -1,4 +1,4 @@
-//! Why a text cannot be read, and where.
+//! Parse errors, with their line numbers.
 
 use kontiki_base::limits::NESTING_DEPTH;
 

@@ -20,18 +20,18 @@ use serde_json::Value;
 /// How large the trees of one text may become. A few lines of aliases can describe gigabytes.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Each mapping takes about 700 bytes of memory, however short it is.
+    /// The number of mappings. Each takes about 700 bytes of memory, however short it is.
     mappings: usize,
-    /// The keys, values and collections that aliases copy.
+    /// The number of keys, values and collections that aliases may copy.
     copied_nodes: usize,
-    /// The text of the scalars that aliases copy.
+    /// The total size of the scalars that aliases may copy.
     copied_bytes: usize,
-    /// The text that is parsed again after repairs.
+    /// The total size of the text that may be parsed again after repairs.
     reparsed_bytes: usize,
 }
 
 impl Limits {
-    /// For text that a server receives. It is more than an object that can be stored needs.
+    /// For text that a server receives. Any object that is small enough to be stored fits.
     pub const REQUEST: Self = Self {
         mappings: OBJECT_BYTES / 6,
         copied_nodes: OBJECT_BYTES / 6,
@@ -57,11 +57,11 @@ pub struct Document {
     pub line: usize,
     /// The first hundred keys that replaced an earlier value. Nested keys come before the key that contains them.
     pub duplicates: Vec<Duplicate>,
-    /// Whether more than comments and empty documents follow, which Kubernetes ignores.
+    /// Whether content follows that Kubernetes ignores. Comments and empty documents do not count.
     pub has_ignored_rest: bool,
 }
 
-/// A key that a mapping already had. The last value wins.
+/// A key that occurs more than once in a mapping. The last value wins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Duplicate {
     /// The key, in quotes if it is a string.

@@ -1,10 +1,11 @@
-//! Rewrites what Kubernetes' parser accepts although YAML 1.2 does not: a lone dash in a flow list (`[apply, -f, -]`), the escape
-//! `\'`, and a comment with no space before it. No line changes its number.
+//! Rewrites syntax that Kubernetes' parser accepts but YAML 1.2 does not: a lone dash in a flow
+//! list (`[apply, -f, -]`), the escape `\'`, and a comment with no space before it. Line numbers
+//! are preserved.
 
 use granit_parser::{ErrorKind, Event, Parser, ScanError};
 
-/// The first document with as many of these rewritten as `budget` allows, since each needs another pass. `None` if its first
-/// error is of another kind.
+/// Returns `text` with as many repairs in its first document as `budget` allows. Each repair needs
+/// another pass of the parser. `None` if the first error cannot be repaired.
 pub(crate) fn repaired(text: &str, budget: &mut usize) -> Option<String> {
     let mut result: Option<String> = None;
     loop {

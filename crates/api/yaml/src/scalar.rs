@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::Problem;
 
-/// What `!!` stands for.
+/// The prefix that the tag handle `!!` stands for.
 const STANDARD_TAGS: &str = "tag:yaml.org,2002:";
 
 #[derive(Debug, Clone, PartialEq)]
@@ -40,15 +40,15 @@ impl Scalar {
             ("float", Some(Self::Signed(number))) => Ok(Self::Float(number as f64)),
             ("null" | "bool" | "int" | "float", _) => Err(mismatch()),
             ("binary", _) => {
-                let bytes = STANDARD.decode(text.replace(['\r', '\n'], ""));
-                let bytes = bytes.map_err(|_| mismatch())?;
+                let bytes =
+                    STANDARD.decode(text.replace(['\r', '\n'], "")).map_err(|_| mismatch())?;
                 Ok(Self::String(String::from_utf8_lossy(&bytes).into_owned()))
             }
             _ => Ok(string()),
         }
     }
 
-    /// The bytes that a copy takes, apart from its node.
+    /// The heap memory that a copy of the scalar needs.
     pub(crate) fn n_bytes(&self) -> usize {
         match self {
             Self::String(text) => text.len(),
@@ -87,7 +87,7 @@ pub(crate) fn json_number(number: f64) -> Value {
     integer.map_or_else(|_| number.into(), Value::from)
 }
 
-/// The meaning of text without quotes; `None` for a string.
+/// Resolves an unquoted scalar. `None` if it is a string.
 fn plain(text: &str) -> Option<Scalar> {
     Some(match text {
         "" | "~" | "null" | "Null" | "NULL" => Scalar::Null,
@@ -152,7 +152,7 @@ fn float(text: &str) -> Option<Scalar> {
     number.filter(|it| it.is_finite()).map(Scalar::Float)
 }
 
-/// Go's shortest `%g`.
+/// Formats a float key like Go's `%g`, with the fewest digits.
 fn float_key(number: f32) -> String {
     let scientific = format!("{number:e}");
     let Some((digits, exponent)) = scientific.split_once('e') else {

@@ -36,7 +36,7 @@ fn read_yaml(
 ) -> Result<(), Error> {
     // Files that were joined with `cat` each keep their byte order mark.
     let mut text = Cow::Borrowed(text.strip_prefix('\u{feff}').unwrap_or(text));
-    // kubectl ends the last line, which becomes part of a block scalar there.
+    // kubectl adds a missing final line feed, which becomes part of a block scalar at the end.
     if !text.ends_with('\n') {
         text += "\n";
     }
@@ -47,8 +47,9 @@ fn read_yaml(
     Ok(())
 }
 
-/// Reads the JSON objects at the start of a text, and returns the bytes and line feeds up to their end. What follows is YAML,
-/// unless two objects have shown that this is a stream of JSON.
+/// Reads the JSON objects at the start of a text, and returns the number of bytes and line feeds
+/// that they span. The rest is read as YAML, except after two or more objects: then the text is a
+/// JSON stream, and anything else is an error.
 fn read_json(text: &str, documents: &mut Vec<Document>) -> Result<(usize, usize), Error> {
     let (mut end, mut n_lines) = (0, 0);
     if !text.trim_start().starts_with('{') {

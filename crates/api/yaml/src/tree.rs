@@ -1,7 +1,7 @@
 //! Builds the tree of one document from the parser's events, and resolves aliases and merge keys.
 //!
-//! The events within anchors are recorded once, however the anchors are nested, and an alias plays them again. So only aliases
-//! make copies, and each copied node is counted before it is made.
+//! The events within anchors are recorded once, however the anchors are nested, and an alias
+//! replays them. So only aliases make copies, and each copied node is counted before it is made.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -14,14 +14,14 @@ use crate::repair::repaired;
 use crate::scalar::Scalar;
 use crate::{Document, Duplicate, Error, Limits, Problem};
 
-/// As many as the API server reports for JSON.
+/// The maximum number of duplicate keys to report. The API server has the same limit for JSON.
 const MAX_DUPLICATES: usize = 100;
 /// A longer key is truncated in a [`Duplicate`].
 const MAX_KEY_BYTES: usize = 1024;
 /// The parser's id of a node without an anchor.
 const NO_ANCHOR: usize = 0;
 
-/// Reads the first document of `text`, and takes what it needs from `limits`.
+/// Reads the first document of `text`, and deducts its usage from `limits`.
 pub(crate) fn read(
     text: &str,
     n_lines_before: usize,
@@ -97,13 +97,13 @@ enum Step {
     Alias(usize),
 }
 
-/// Passes steps on to the builder, with those of its anchor in place of each alias.
+/// Passes steps on to the builder, and replaces each alias with the recorded steps of its anchor.
 struct Reader<'a> {
     limits: &'a mut Limits,
     builder: Builder,
     /// The steps within anchors.
     recorded: Vec<Step>,
-    /// The part of `recorded` of each complete anchor.
+    /// The range in `recorded` of each complete anchor.
     anchors: HashMap<usize, Range<usize>>,
     open_anchors: Vec<OpenAnchor>,
 }
@@ -111,7 +111,7 @@ struct Reader<'a> {
 struct OpenAnchor {
     id: usize,
     start: usize,
-    /// The number of collections around its node.
+    /// The number of collections around the anchored node.
     depth: usize,
 }
 
@@ -247,8 +247,8 @@ impl Builder {
 }
 
 impl Mapping {
-    /// Contrary to YAML's specification, Kubernetes lets merged keys replace those before the `<<`. Of a list of mappings, the
-    /// first one wins.
+    /// Contrary to YAML's specification, Kubernetes lets merged keys replace the keys before the
+    /// `<<`. In a list of mappings to merge, earlier mappings take precedence.
     fn merge(
         &mut self,
         value: Value,
