@@ -1,5 +1,6 @@
-//! What the signers of the cluster's certificates and the API server agree on: reserved names, key
-//! fingerprints, and serial numbers, which record the store's revision for later revocations.
+//! Conventions that the signers of the cluster's certificates share with the API server: reserved
+//! names, key fingerprints, and serial numbers, which record the store's revision for later
+//! revocations.
 //!
 //! Not here: keys and signatures (`kontiki-pki`), and revocations (`kontiki-apiserver`).
 
@@ -15,7 +16,8 @@ pub const GATEWAY_PREFIX: &str = "system:kontiki:gateway:";
 /// The common name of the client certificate that a replica presents to aggregated API servers.
 pub const FRONT_PROXY_NAME: &str = "front-proxy-client";
 
-/// Marks the serial numbers that contain a revision. Unstamped ones have 16 or 20 bytes.
+/// Marks the serial numbers that contain a revision. Serial numbers without one have 16 or 20
+/// bytes.
 const SERIAL_PREFIX: [u8; 4] = *b"KREV";
 const SERIAL_RANDOM_BYTES: usize = 6;
 
@@ -38,7 +40,7 @@ pub fn serial_number(revision: u64, random: u64) -> Vec<u8> {
     [&SERIAL_PREFIX[..], &revision.to_be_bytes(), random].concat()
 }
 
-/// The revision in a serial number; `None` for an unstamped certificate.
+/// The revision in a serial number; `None` if it contains none.
 pub fn revision_of_serial(serial: &[u8]) -> Option<u64> {
     let (revision, random) = serial.strip_prefix(&SERIAL_PREFIX)?.split_first_chunk()?;
     (random.len() == SERIAL_RANDOM_BYTES).then(|| u64::from_be_bytes(*revision))

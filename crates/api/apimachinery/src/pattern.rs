@@ -20,7 +20,7 @@ const TOO_DEEP: &str = "expression nests too deeply";
 /// Why a pattern cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// `reason` is in the words of Go, and `part` is the offending part of the pattern.
+    /// `reason` is Go's error message, and `part` is the offending part of the pattern.
     #[error("error parsing regexp: {reason}: `{part}`")]
     Syntax { reason: &'static str, part: String },
     #[error("the regular expression compiles to more than {0} bytes: use smaller repeat counts")]

@@ -64,8 +64,8 @@ mod tests {
             "subject: a\n{}-----BEGIN A-----\n!\n-----END A-----\n-----BEGIN B-----\nKey: value\n\nAQ==\n-----END B-----",
             long.replace('\n', "\r\n")
         );
-        let found = parse(&text).into_iter();
-        let found: Vec<_> = found.map(|it| (it.label, it.has_headers, it.der)).collect();
+        let found: Vec<_> =
+            parse(&text).into_iter().map(|it| (it.label, it.has_headers, it.der)).collect();
         assert_eq!(found, [(CERTIFICATE, false, vec![7; 100]), ("B", true, vec![1])]);
     }
 }

@@ -174,8 +174,8 @@ fn scale_binary(whole: &str, fraction: &str, exponent: i32) -> Option<i128> {
     }
     let (kept, rest) = fraction.split_at(fraction.len().min(PLACES));
     let zeros = std::iter::repeat_n(b'0', PLACES - kept.len());
-    let places = kept.bytes().chain(zeros);
-    let places = places.fold(0, |number, digit| number * 10 + i128::from(digit - b'0'));
+    let places =
+        kept.bytes().chain(zeros).fold(0, |number, digit| number * 10 + i128::from(digit - b'0'));
     // Below 10^18 * 2^60, which fits.
     let scaled = places * factor + i128::from(rest.bytes().any(|digit| digit != b'0'));
     number.checked_mul(factor * NANO)?.checked_add(ceil_away(scaled, NANO))

@@ -13,7 +13,7 @@ use kontiki_base::resources::ResourceId;
 pub const OWN_NODE_RESOURCE: &ResourceId = kontiki_base::resources::OWN_NODE;
 
 /// The taints that every DaemonSet pod tolerates.
-const TOLERATED: &[(&str, &str)] = &[
+const DAEMON_SET_TAINTS: &[(&str, &str)] = &[
     ("node.kubernetes.io/not-ready", "NoExecute"),
     ("node.kubernetes.io/unreachable", "NoExecute"),
     ("node.kubernetes.io/disk-pressure", "NoSchedule"),
@@ -22,7 +22,7 @@ const TOLERATED: &[(&str, &str)] = &[
     ("node.kubernetes.io/unschedulable", "NoSchedule"),
 ];
 /// The additional taint that pods with `hostNetwork` tolerate.
-const TOLERATED_ON_HOST: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
+const HOST_NETWORK_TAINT: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
 
 /// Whether `toleration` covers `taint`, as `v1helper.Toleration.ToleratesTaint`.
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
@@ -53,10 +53,9 @@ pub fn any_tolerates(tolerations: &[Toleration], taint: &Taint) -> bool {
 
 /// Adds the standard tolerations of DaemonSet pods.
 pub fn add_daemon_set_tolerations(spec: &mut PodSpec) {
-    let host = spec.host_network == Some(true);
-    let host = host.then_some(&TOLERATED_ON_HOST);
+    let host = (spec.host_network == Some(true)).then_some(&HOST_NETWORK_TAINT);
     let tolerations = spec.tolerations.get_or_insert_default();
-    for (key, effect) in TOLERATED.iter().chain(host) {
+    for (key, effect) in DAEMON_SET_TAINTS.iter().chain(host) {
         let desired = Toleration {
             key: Some((*key).into()),
             operator: Some("Exists".into()),

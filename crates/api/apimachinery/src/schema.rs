@@ -80,18 +80,19 @@ pub struct Object {
     pub additional: Option<Schema>,
     /// Time fields that Go writes even if they are unset. Typed clients reject an object that lacks one.
     pub times: Vec<(Box<str>, Schema)>,
-    /// The fields at or below which [`complete`] has something to do, sorted by name.
+    /// The fields that [`complete`] may change, directly or in nested values, sorted by name.
     pub completions: Vec<Completion>,
 }
 
 #[derive(Debug, Clone)]
 pub struct Field {
     pub schema: Schema,
-    /// Whether OpenAPI lists it as required.
+    /// Whether OpenAPI lists the field as required.
     pub required: bool,
     /// Whether a zero value (false, 0, an empty string, list or map) differs from an absent field.
     pub keeps_zero: bool,
-    /// Whether the zero value of its struct contains it: Go stores it by value, or it has no `omitempty`.
+    /// Whether the JSON of the enclosing struct's zero value contains the field, because Go stores
+    /// the field by value or it has no `omitempty`.
     pub by_value: bool,
     /// Strategic merge: `retainKeys` among the field's patch strategies.
     pub retain_keys: bool,

@@ -5,8 +5,9 @@ pub const MINOR: &str = "37";
 /// The user agent of HTTP and gRPC probes.
 pub const PROBE_USER_AGENT: &str = "kube-probe/1.37";
 
-/// Whether a Node's `kubeletVersion` is that of an agent from before Kubernetes 1.37 was served. Such an agent would start a
-/// pod without its trust bundles and certificates, and without the devices for its extended resources.
+/// Whether a Node's `kubeletVersion` belongs to an older agent, whose release served Kubernetes
+/// 1.35 instead of 1.37. Such an agent would start a pod without its trust bundles and
+/// certificates, and without the devices for its extended resources.
 pub fn is_agent_of_1_35(kubelet_version: &str) -> bool {
     kubelet_version.starts_with("v1.35.0-kontiki.")
 }

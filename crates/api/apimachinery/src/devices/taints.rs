@@ -25,7 +25,8 @@ pub fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
             || toleration.value.or_empty() == taint.value.or_empty())
 }
 
-/// Whether a taint keeps a request with these tolerations from getting the device. Unknown effects count as `None`.
+/// Whether a taint keeps a request with these tolerations from getting the device. An unknown
+/// effect is treated like the effect `None`.
 pub fn blocks(taint: &DeviceTaint, tolerations: &[DeviceToleration]) -> bool {
     matches!(taint.effect.as_str(), NO_SCHEDULE | NO_EXECUTE)
         && !tolerations.iter().any(|it| tolerates(it, taint))

@@ -47,14 +47,14 @@ struct Flags {
     is_ungreedy: bool,
 }
 
-/// Something that a repetition can apply to.
+/// An operand of a repetition, such as a character, a class or a group.
 #[derive(Clone, Copy)]
 struct Atom {
-    /// Its offset in the output.
+    /// The atom's offset in the output.
     start: usize,
-    /// The largest product of nested repetition counts in it.
+    /// The largest product of nested repetition counts in the atom.
     n_copies: u32,
-    /// The repetitions that apply to it directly.
+    /// The number of repetition operators that apply directly to the atom.
     n_repetitions: usize,
 }
 
@@ -96,7 +96,7 @@ impl<'a> Translator<'a> {
         rest.is_some()
     }
 
-    /// The text that was read since `rest` was `before`.
+    /// The text that has been consumed since `before`, an earlier value of `rest`.
     fn since(&self, before: &'a str) -> &'a str {
         &before[..before.len() - self.rest.len()]
     }
@@ -328,8 +328,11 @@ impl<'a> Translator<'a> {
             self.since(&before[2..])
         };
         let is_negated = before.starts_with(r"\P") != name.starts_with('^');
-        let name = name.strip_prefix('^').unwrap_or(name);
-        let name = name.replace(['_', '-', ' '], "").to_ascii_lowercase();
+        let name = name
+            .strip_prefix('^')
+            .unwrap_or(name)
+            .replace(['_', '-', ' '], "")
+            .to_ascii_lowercase();
         let known = self.properties.get(&name).cloned();
         let Some(property) = known.or_else(|| unicode_property(&name)) else {
             return invalid(INVALID_RANGE, self.since(before));
@@ -346,7 +349,7 @@ impl<'a> Translator<'a> {
         let octal = |rest: &str| rest.chars().next().and_then(|c| c.to_digit(8));
         let code = match self.take() {
             None => return invalid("trailing backslash at end of expression", ""),
-            // Any other single digit would be a backreference.
+            // An octal escape. A single digit other than 0 would be a backreference.
             Some(first @ '0'..='7') if first == '0' || octal(self.rest).is_some() => {
                 let mut code = u32::from(first) - u32::from('0');
                 for _ in 0..2 {

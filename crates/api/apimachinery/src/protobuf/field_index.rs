@@ -64,7 +64,8 @@ impl FieldIndex {
     }
 }
 
-/// The length and the outer letters tell nearly all names of a message apart.
+/// Hashes a name by its length and its first and last letters, which tell nearly all fields of a
+/// message apart.
 #[inline]
 fn first_slot(name: &str) -> usize {
     let letter = |byte: Option<&u8>| byte.map_or(0, |byte| usize::from(*byte));

@@ -159,8 +159,8 @@ fn assert_covers(object: &Object, seen: &mut BTreeSet<String>) {
         if matches!(&**name, "apiVersion" | "kind") && object.fields.contains_key("metadata") {
             continue;
         }
-        let entry = find(message.fields(), name);
-        let entry = entry.unwrap_or_else(|| panic!("no {}.{name}", object.definition));
+        let entry = find(message.fields(), name)
+            .unwrap_or_else(|| panic!("no {}.{name}", object.definition));
         let (label, inner) = match &field.schema {
             Schema::List(_) if matches!(entry.content, Content::Items) => {
                 (Label::One, &field.schema)

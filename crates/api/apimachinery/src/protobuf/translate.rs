@@ -1,8 +1,10 @@
 //! Translates serialized JSON to a message in one pass, without building a tree.
 //!
-//! The result is the same as that of `encode`, byte for byte. Input for which that would take extra work is declined: anything
-//! that `encode` rejects, duplicate members, unsorted maps, and the spellings that `scanner` does not read. Stored objects have
-//! none of these. The caller then takes the way through a tree, which is also the only source of error messages.
+//! The result is the same as that of `encode`, byte for byte. The translator declines input for
+//! which this guarantee would take extra work: anything that `encode` rejects, duplicate members,
+//! unsorted maps, and the spellings that `scanner` does not read. Stored objects have none of
+//! these. For declined input, the caller parses a tree and calls `encode`, which is also the only
+//! source of error messages.
 //!
 //! JSON has its members in the order of their names, and a message in the order of their numbers. So fields are encoded as they
 //! come, and rearranged in the output when their message ends. In pods, recently translated values are copied (`recent`).
@@ -26,7 +28,8 @@ use super::{Encoder, LIST_ITEMS, RAW, encode, special, timestamp, write_tail};
 const ENVELOPE_BYTES: usize = 128;
 
 thread_local! {
-    /// One for each thread, so that all lists and watches use it without a lock, and none needs memory of its own.
+    /// One cache per thread, so that lists and watches need neither a lock nor a cache of their
+    /// own.
     static RECENT: RefCell<RecentValues> = RefCell::default();
 }
 
@@ -104,8 +107,9 @@ fn type_meta(json: &str) -> Result<(&str, &str), Declined> {
 struct Translator<'a> {
     scanner: Scanner<'a>,
     recent: &'a mut RecentValues,
-    /// Only true for pods. Other kinds may hold credentials, even in their annotations. A copy would outlive its object, and
-    /// the time of a comparison with another client's text would depend on it.
+    /// Whether to use the cache, which is only true for pods. Other kinds may hold credentials,
+    /// even in their annotations. A cached credential would outlive its object, and could leak
+    /// through the time that a comparison with another client's text takes.
     uses_recent: bool,
     /// The number of members called `apiVersion` or `kind` in the outermost object.
     n_type_members: usize,
@@ -251,7 +255,8 @@ impl Translator<'_> {
                 let text = scanner.canonical()?;
                 out.delimited(number, |out| out.bytes(1, text.as_bytes()));
             }
-            // The rest is rare: nulls in lists and maps, durations, parts of CustomResourceDefinitions.
+            // Other values are rare, and are encoded from a tree: nulls in lists and maps,
+            // durations, parts of CustomResourceDefinitions.
             _ => {
                 let value = serde_json::from_str(scanner.canonical()?).map_err(|_| Declined)?;
                 encode::encode_value(field, number, &value, out).map_err(|_| Declined)?;

@@ -110,8 +110,10 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Checks the `items`, `additionalItems` or `additionalProperties` of a CustomResourceDefinition. Go reads them with decoders
-    /// of their own, which drop unknown fields silently: published definitions have such fields, and kubectl is strict.
+    /// Checks the `items`, `additionalItems` or `additionalProperties` of a
+    /// CustomResourceDefinition. Go reads these with custom decoders, which drop unknown fields
+    /// silently. Reporting such fields would make kubectl's strict validation reject published
+    /// definitions.
     fn schema_or_other(&mut self, schema: &'a Schema, value: &mut Value) -> Result<(), Error> {
         let is_items = matches!(self.path.last(), Some(Step::Field("items")));
         let n_unknown = self.checked.unknown.len();

@@ -114,7 +114,7 @@ impl Compiler<'_> {
         self.in_progress.insert(definition.to_owned(), recursive.clone());
         let required = schema.get("required").and_then(Value::as_array);
         let is_required = |field: &str| {
-            super::rules::was_required(definition, field)
+            super::rules::is_required_by_older_clients(definition, field)
                 || required.is_some_and(|list| list.iter().any(|name| name == field))
         };
         let omitted = protobuf::omitted_when_zero(definition);

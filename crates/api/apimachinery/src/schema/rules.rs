@@ -219,9 +219,9 @@ static ATOMIC_STRUCTS: &[&str] = &[
     "io.k8s.apimachinery.pkg.apis.meta.v1.LabelSelector",
 ];
 
-/// Whether a field counts as required although the OpenAPI schema calls it optional. Older schemas require it, and clients that
-/// were generated from them reject null.
-pub(super) fn was_required(definition: &str, field: &str) -> bool {
+/// Whether a field counts as required although the OpenAPI schema calls it optional. Older schemas
+/// require it, and clients that were generated from those schemas reject null.
+pub(super) fn is_required_by_older_clients(definition: &str, field: &str) -> bool {
     (definition, field) == ("io.k8s.api.discovery.v1.EndpointSlice", "endpoints")
 }
 

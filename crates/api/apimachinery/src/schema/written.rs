@@ -1,7 +1,9 @@
-//! The fields that Go's JSON contains even if they are unset: those without `omitempty`, and structs that are not behind a
-//! pointer. Generated clients reject an object that lacks a required one, and patches and JSONPath expressions rely on them.
+//! The fields that Go's JSON contains even if they are unset: those without `omitempty`, and
+//! structs that are not behind a pointer. Generated clients reject an object that lacks a required
+//! one, and patches and JSONPath expressions rely on these fields.
 //!
-//! In `written.txt`, a line names a type and these fields. `*` marks a pointer, whose zero value is null.
+//! In `written.txt`, each line names a type and its always-written fields. `*` marks a pointer,
+//! whose zero value is null.
 
 use std::cmp::Ordering;
 
@@ -35,8 +37,9 @@ pub(super) fn fields_of(definition: &str) -> Vec<(&'static str, bool)> {
 }
 
 impl Completion {
-    /// `None` if there is never anything to do at or below the field. `is_pointer` is set if Go always writes the field, and
-    /// `omits_zero` if its zero value is the same as no value.
+    /// `None` if [`complete`] never changes the field or anything in it. `is_pointer` is `Some` if
+    /// Go always writes the field. `omits_zero` says whether the field's zero value means the same
+    /// as no value.
     pub(super) fn new(
         name: &str,
         field: &Field,
@@ -111,7 +114,8 @@ pub fn complete(schema: &Schema, value: &mut Value) {
 }
 
 fn complete_struct(object: &Object, fields: &mut Map<String, Value>) {
-    // Both lists are sorted, so one pass matches them. Nearly all fields are set or need not be, so this seldom allocates.
+    // The fields and the completions are both sorted, so one pass matches them. Few fields need a
+    // change, so `unset` seldom allocates.
     let mut unset = Vec::new();
     let mut present = fields.iter_mut().peekable();
     for completion in &object.completions {
@@ -140,7 +144,8 @@ fn complete_struct(object: &Object, fields: &mut Map<String, Value>) {
     }
 }
 
-/// The order of strings. Most names differ in their first byte, which saves a call of `memcmp`.
+/// Like `str::cmp`, but saves the call of `memcmp` if the first bytes differ, as they do for most
+/// names.
 fn compare(a: &str, b: &str) -> Ordering {
     let first = a.as_bytes().first().cmp(&b.as_bytes().first());
     first.then_with(|| a.cmp(b))

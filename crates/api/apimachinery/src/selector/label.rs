@@ -33,7 +33,8 @@ pub struct Requirement {
     pub operator: Operator,
     /// Values, sorted.
     pub values: BTreeSet<String>,
-    /// Whether it was written with `in` or `notin`, and so is printed that way even with one value.
+    /// Whether the requirement was written with `in` or `notin`, and so is printed that way even
+    /// with one value.
     is_set_based: bool,
 }
 
@@ -392,8 +393,8 @@ mod tests {
     #[test]
     fn objects_convert_and_print() {
         let selector = LabelSelector::from_value(&json!({"matchLabels": {"b": "1"},
-            "matchExpressions": [{"key": "a", "operator": "NotIn", "values": ["y", "x"]}]}));
-        let selector = selector.unwrap();
+            "matchExpressions": [{"key": "a", "operator": "NotIn", "values": ["y", "x"]}]}))
+        .unwrap();
         assert_eq!(selector.to_string(), "a notin (x,y),b=1");
         assert!(LabelSelector::parse("a notin (x,y),b=1").unwrap() == selector);
         for text in ["a in (x),b notin (y)", "a=x,b!=y"] {

@@ -21,7 +21,7 @@ pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 pub const DIRECTORY_STATE: &str = "storage.kontiki.io/directory";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
-/// What the control plane knows about the directory of a local-path volume.
+/// The state of a local-path volume's directory, as far as the control plane knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DirectoryState {
     /// The volume is new, so its directory has yet to be created.
@@ -73,8 +73,12 @@ pub fn local_volume(
     handle: &str,
 ) -> Result<PersistentVolume, LocalVolumeError> {
     let spec = claim.spec.clone().unwrap_or_default();
-    let host = node.metadata.labels.as_ref().and_then(|it| it.get(HOSTNAME));
-    let host = host.ok_or(LocalVolumeError::NoHostname)?;
+    let host = node
+        .metadata
+        .labels
+        .as_ref()
+        .and_then(|it| it.get(HOSTNAME))
+        .ok_or(LocalVolumeError::NoHostname)?;
     if spec.volume_mode.as_deref() == Some("Block") {
         return Err(LocalVolumeError::Block);
     }

@@ -9,7 +9,8 @@ use crate::protobuf::table::Field;
 
 /// The number of values that are remembered for each field. One object may have several, as in its containers or managed fields.
 const VALUES_PER_FIELD: usize = 4;
-/// The sizes of the JSON texts that are remembered. Shorter ones are read as quickly as they are compared.
+/// The sizes of the JSON texts that are remembered. Shorter texts are read as quickly as they are
+/// compared.
 const TEXT_BYTES: RangeInclusive<usize> = 16..=16 * 1024;
 /// If the values take more memory than this, all are forgotten.
 const CAPACITY_BYTES: usize = 1024 * 1024;
@@ -23,10 +24,11 @@ pub(super) struct RecentValues {
 
 #[derive(Default)]
 pub(super) struct Translation {
-    /// The nesting depth of the value. At another one, the same text may exceed the limit.
+    /// The nesting depth of the value. At another depth, the same text may exceed the nesting
+    /// limit.
     depth: usize,
     pub json: Vec<u8>,
-    /// The field with its keys and lengths.
+    /// The encoded field, including its protobuf tags and lengths.
     pub encoded: Vec<u8>,
 }
 

@@ -1,7 +1,8 @@
 //! Reads compact JSON, as `serde_json` writes it, without building values.
 //!
-//! Other spellings are declined, even valid ones: white space, needless escapes, and numbers that would be printed differently.
-//! So whatever is accepted here can be copied where the tree's encoder would print it.
+//! Other spellings are declined, even valid ones: white space, needless escapes, and numbers that
+//! would be printed differently. So accepted text is identical to its serialized tree, and can be
+//! copied wherever `encode` would serialize a value.
 
 use kontiki_base::limits::NESTING_DEPTH;
 use serde_json::Value;
@@ -94,7 +95,8 @@ impl<'a> Scanner<'a> {
         (key.raw != RESERVED_KEY).then_some(key).ok_or(Declined)
     }
 
-    /// Like `key`, for objects whose members have to be in the order of a tree, without duplicates.
+    /// Like `key`, for objects whose members have to be sorted by name, as in a tree, and without
+    /// duplicates.
     #[inline]
     pub fn sorted_key(&mut self, previous: &mut Option<Text<'a>>) -> Result<Text<'a>, Declined> {
         let key = self.key()?;
@@ -152,7 +154,8 @@ impl<'a> Scanner<'a> {
                 let (mut has_more, mut previous) = (self.open(b'{', b'}')?, None);
                 while has_more {
                     self.sorted_key(&mut previous)?;
-                    // Most values in managed fields are empty objects, which are not worth a call.
+                    // Most values in managed fields are empty objects, so they are skipped without
+                    // a recursive call.
                     if self.depth < NESTING_DEPTH && self.rest().starts_with(b"{}") {
                         self.position += 2;
                     } else {
@@ -240,7 +243,8 @@ fn unescaped_prefix(bytes: &[u8]) -> usize {
     }
     let mut rest = bytes;
     while let Some((word, tail)) = rest.split_first_chunk() {
-        // A subtraction sets the top bit of an ASCII byte if the byte is too small. Its borrow only spoils later bytes.
+        // A subtraction sets the top bit of an ASCII byte if the byte is too small. The borrow can
+        // only cause false matches after the first real one.
         let word = u64::from_le_bytes(*word);
         let equals = |byte: u8| (word ^ repeated(byte)).wrapping_sub(repeated(1));
         let found = equals(b'"') | equals(b'\\') | word.wrapping_sub(repeated(b' '));

@@ -10,7 +10,8 @@ fn through_tree(json: &[u8]) -> Option<Vec<u8>> {
     encode(&serde_json::from_slice(json).ok()?).ok()
 }
 
-/// Asserts that the translator takes a serialized tree exactly if the encoder takes the tree, and that they agree.
+/// Asserts that the translator accepts a serialized tree if and only if the encoder accepts the
+/// tree, and that both produce the same bytes.
 fn assert_same(object: &Value) {
     let json = serde_json::to_vec(object).unwrap();
     assert_eq!(translate(&json), encode(object).ok(), "{object}");
