@@ -99,7 +99,7 @@ fn namespace_type() -> Type {
     Type::native("kubernetes.Namespace", parts)
 }
 
-/// Turns one of these environments into that for validating new expressions; see [`Environment::strict`].
+/// Adapts an admission environment for validating new expressions; see [`Environment::strict`].
 pub fn for_new_expressions(environment: Environment) -> Environment {
     environment.with_variable("namespaceObject", namespace_type()).strict()
 }

@@ -18,8 +18,9 @@ mod literals;
 pub(super) struct Checker<'e> {
     environment: &'e Environment,
     locals: Vec<(Arc<str>, Type)>,
-    /// Whether this is an argument of `format`, whose list may contain values of different types.
-    is_mixed: bool,
+    /// Whether the checker is inside an argument of `format`, whose list may contain values of
+    /// different types.
+    allows_mixed_types: bool,
     pub(super) issues: Vec<(u32, String)>,
 }
 
@@ -47,7 +48,7 @@ pub(super) fn is_type_name(name: &str) -> bool {
 
 impl<'e> Checker<'e> {
     pub(super) fn new(environment: &'e Environment) -> Self {
-        Self { environment, locals: Vec::new(), is_mixed: false, issues: Vec::new() }
+        Self { environment, locals: Vec::new(), allows_mixed_types: false, issues: Vec::new() }
     }
 
     fn issue(&mut self, offset: u32, message: String) -> Type {
@@ -227,12 +228,12 @@ impl<'e> Checker<'e> {
         if let Some(target) = &mut call.target {
             types.push(self.check(target));
         }
-        let was_mixed = self.is_mixed;
-        self.is_mixed |= &*call.function == "format";
+        let allowed_mixed_types = self.allows_mixed_types;
+        self.allows_mixed_types |= &*call.function == "format";
         for argument in &mut call.arguments {
             types.push(self.check(argument));
         }
-        self.is_mixed = was_mixed;
+        self.allows_mixed_types = allowed_mixed_types;
         let is_member = call.target.is_some();
         let overloads = functions::overloads(&call.function);
         let is_hidden =

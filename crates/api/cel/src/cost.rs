@@ -119,7 +119,7 @@ impl<'e> Estimate<'e> {
         self.known_size.unwrap_or(Size::UNKNOWN)
     }
 
-    /// Overrides the size, if there is one to override it with.
+    /// Overrides the size, unless `size` is `None`.
     fn with_size(self, size: impl Into<Option<Size>>) -> Self {
         let known_size = size.into().or(self.known_size);
         Self { known_size, ..self }
@@ -135,8 +135,9 @@ impl<'e> Estimate<'e> {
         Self { contents, ..self }
     }
 
-    /// The same value as the result of another expression, which has no position in the schema.
-    fn passed_on(self, cost: u64) -> Self {
+    /// The estimate for an expression that returns this value unchanged. The result has no position
+    /// in the schema.
+    fn passed_through(self, cost: u64) -> Self {
         Self { cost, position: SchemaPosition::Computed, ..self }
     }
 }
@@ -155,8 +156,8 @@ fn total(costs: impl IntoIterator<Item = u64>) -> u64 {
     costs.into_iter().fold(0, u64::saturating_add)
 }
 
-/// The size of any one of these values.
-fn any_size(estimates: &[Estimate<'_>]) -> Size {
+/// The range that covers the sizes of all these values.
+fn union_of_sizes(estimates: &[Estimate<'_>]) -> Size {
     let sizes = estimates.iter().map(Estimate::size);
     sizes.reduce(Size::union).unwrap_or(Size::exactly(0))
 }
@@ -211,7 +212,7 @@ impl<'e> Estimator<'e> {
                 let (elements, cost) = self.nodes(elements.iter().map(|element| &element.value));
                 Estimate::computed(cost.saturating_add(LIST_COST), ty)
                     .with_size(Size::exactly(elements.len() as u64))
-                    .with_contents(Some(Contents::list(any_size(&elements))))
+                    .with_contents(Some(Contents::list(union_of_sizes(&elements))))
             }
             Expr::Map(entries) => self.map(entries, ty),
             Expr::Struct(literal) => {
@@ -228,7 +229,7 @@ impl<'e> Estimator<'e> {
                 let body = self.node(&bind.body);
                 self.locals.pop();
                 // Upstream expands this to a loop over an empty list, and charges for that list.
-                body.passed_on(total([LIST_COST, value.cost, body.cost]))
+                body.passed_through(total([LIST_COST, value.cost, body.cost]))
             }
         }
     }
@@ -239,7 +240,8 @@ impl<'e> Estimator<'e> {
                 .or_size(local.known_size)
                 .with_contents(local.contents);
         }
-        // Upstream takes any other name for `self`, even that of a type. Only this makes `type(self) == int` affordable.
+        // Upstream gives any other name, even a type name, the bounds of `self`. Otherwise
+        // `type(self) == int` would exceed the cost limit.
         let mut variables = self.variables.iter();
         let bounds =
             variables.find_map(|(variable, bounds)| (*variable == name).then_some(*bounds));
@@ -260,7 +262,8 @@ impl<'e> Estimator<'e> {
     fn map(&mut self, entries: &[Entry], ty: &Type) -> Estimate<'e> {
         let (keys, keys_cost) = self.nodes(entries.iter().map(|entry| &entry.key));
         let (values, values_cost) = self.nodes(entries.iter().map(|entry| &entry.value));
-        let contents = Contents { is_list: false, key: any_size(&keys), value: any_size(&values) };
+        let contents =
+            Contents { is_list: false, key: union_of_sizes(&keys), value: union_of_sizes(&values) };
         Estimate::computed(total([MAP_COST, keys_cost, values_cost]), ty)
             .with_size(Size::exactly(entries.len() as u64))
             .with_contents(Some(contents))
@@ -307,7 +310,8 @@ impl<'e> Estimator<'e> {
             Macro::Filter => list_of(variable.size()),
             Macro::Map => list_of(body.size()),
             Macro::SortBy => {
-                // The list is bound to a name, which is read twice, and then sorted by the list of its keys.
+                // Upstream's expansion binds the list to a variable, reads that variable twice, and
+                // sorts the list by the list of its keys.
                 let (sorting, size) = calls::sort_cost(range.size(), &comprehension.body.ty);
                 Estimate::computed(total([cost, LIST_COST + 2, sorting]), ty).with_size(size)
             }

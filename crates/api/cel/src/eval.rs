@@ -94,7 +94,7 @@ impl<'p, 'a> Evaluator<'p, 'a> {
             let (key, value) = (self.evaluate(&entry.key)?, self.evaluate(&entry.value)?);
             if let Some(value) = unwrap_element(value, entry.is_optional)? {
                 // In a literal, a later entry replaces one with the same key.
-                match self.position(&items, &key)? {
+                match self.find_entry(&items, &key)? {
                     Some(i) => items[i].1 = value,
                     None => items.push((key, value)),
                 }
@@ -103,8 +103,8 @@ impl<'p, 'a> Evaluator<'p, 'a> {
         Ok(items)
     }
 
-    /// The position of the entry with this key.
-    fn position(
+    /// The index of the entry with this key.
+    fn find_entry(
         &mut self,
         entries: &[(Value<'a>, Value<'a>)],
         key: &Value<'a>,
@@ -224,7 +224,8 @@ impl<'p, 'a> Evaluator<'p, 'a> {
         functions::run(call, &arguments, self.budget)
     }
 
-    /// Evaluates `&&` and `||`. A term that equals `decides` determines the result, even if an earlier term has failed.
+    /// Evaluates `&&` and `||`. A term that equals `short_circuit` determines the result, even if
+    /// an earlier term has failed.
     fn logical(&mut self, terms: &'p [Node], short_circuit: bool) -> EvalResult<'a> {
         self.budget.charge(1 + (terms.len() / TERMS_PER_UNIT) as u64)?;
         let mut failed = None;

@@ -61,7 +61,7 @@ pub(super) static FORMATS: &[Format] = &[
     },
 ];
 
-/// Whether `text` has the format `byte`, which upstream does not grant to an empty string.
+/// Whether `text` has the format `byte`, which for upstream excludes the empty string.
 pub fn is_base64(text: &str) -> bool {
     !text.is_empty() && BASE64.decode(text).is_ok()
 }
@@ -70,7 +70,7 @@ fn error_unless(holds: bool, message: &str) -> Vec<String> {
     if holds { Vec::new() } else { vec![message.to_owned()] }
 }
 
-/// Each dash is optional.
+/// Whether `text` is a UUID. Each dash is optional.
 fn is_uuid(text: &str) -> bool {
     let rest = [8, 4, 4, 4, 12].into_iter().try_fold(text, |rest, n_digits| {
         let rest = rest.strip_prefix('-').filter(|_| n_digits != 8).unwrap_or(rest);

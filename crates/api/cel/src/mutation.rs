@@ -1,7 +1,7 @@
 //! The expressions of a MutatingAdmissionPolicy: the struct types `Object` and `JSONPatch`, and their conversion to JSON.
 //!
-//! `Object` and the types below it, such as `Object.spec.containers`, have any field. The schema of the mutated kind is only
-//! checked when the result is applied.
+//! `Object` and the types below it, such as `Object.spec.containers`, accept any field. The schema
+//! of the mutated kind is only checked when the result is applied.
 
 use base64::Engine as _;
 use kontiki_apimachinery::size::{Budget, MAX_OBJECTS, Size};
@@ -110,7 +110,8 @@ impl Converter {
         let mut json = json!({"op": "", "path": ""});
         for (name, value) in fields.iter() {
             let name = key(name)?;
-            // The value may be any part of the object, so its own type is the root for the names of those inside it.
+            // `value` may be any part of the object, so the type names of nested structs are
+            // checked relative to its own type name.
             let root = match value {
                 Value::String(_) => None,
                 Value::Map(Map::Struct(root, _)) if name == "value" => Some(&**root),

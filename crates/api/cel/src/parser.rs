@@ -35,7 +35,8 @@ pub(super) fn parse(source: &str, has_bind: bool) -> Parsed {
     let node = parser.expression()?;
     match &parser.peek().kind {
         TokenKind::End => Ok(node),
-        // The parser of cel-go recovers from a single surplus token, and names that differently.
+        // The parser of cel-go recovers from a single surplus token, and calls it "extraneous"
+        // instead of "mismatched".
         _ if parser.next + 2 == parser.tokens.len() => (parser.unexpected("<EOF>"))
             .map_err(|(offset, text)| (offset, text.replacen("mismatched", "extraneous", 1))),
         _ => parser.unexpected("<EOF>"),

@@ -42,8 +42,8 @@ fn evaluate(source: &str) -> Result<Json, String> {
     let variables = Variables::new()
         .with("object", Value::from_json(&object))
         .with("self", Value::from_typed_json(&widget, &environment.variables["self"]));
-    let value = program.evaluate(&variables, &mut Budget::default());
-    let value = value.map_err(|error| error.to_string())?;
+    let value =
+        program.evaluate(&variables, &mut Budget::default()).map_err(|error| error.to_string())?;
     Ok(value.to_json().unwrap_or_else(|| json!(value.type_name())))
 }
 

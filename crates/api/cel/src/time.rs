@@ -48,8 +48,8 @@ const SCHEMA_UNITS: [(&[&str], &str, i64); 8] = [
     (&["w", "wk"], "week", 604_800_000_000_000),
 ];
 
-/// Parses a string with a schema's format `duration`: Go's notation, or whole numbers with units, such as `1 day 2h`. As
-/// upstream, any other text between those is skipped.
+/// Parses a string with a schema's format `duration`: Go's notation, or whole numbers with units,
+/// such as `1 day 2h`. As upstream, any other text between these terms is skipped.
 pub fn parse_schema_duration(text: &str) -> Option<TimeDelta> {
     if let Some(duration) = parse_duration(text) {
         return Some(duration);

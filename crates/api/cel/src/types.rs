@@ -10,7 +10,8 @@ use super::lexer::is_reserved;
 pub enum Type {
     /// Only known at run time.
     Dyn,
-    /// The element type of `[]`, `{}` and `optional.none()`, which gives way to any type that it is combined with.
+    /// The element type of `[]`, `{}` and `optional.none()`, which unifies to any type that it is
+    /// combined with.
     Unbound,
     Null,
     Bool,
@@ -211,7 +212,7 @@ impl Type {
         })
     }
 
-    /// Whether cel-go lets `null` stand for a value of this type.
+    /// Whether cel-go accepts `null` as a value of this type.
     fn is_nullable(&self) -> bool {
         matches!(
             self,
@@ -233,7 +234,7 @@ impl Type {
         })
     }
 
-    /// Replaces what is still unbound at the end of an expression by `dyn`.
+    /// Replaces the types that are still unbound at the end of an expression with `dyn`.
     pub(super) fn resolved(&self) -> Self {
         self.map_leaves(&|leaf| match leaf {
             Self::Unbound => Self::Dyn,

@@ -1,5 +1,6 @@
-//! URLs as Go's `net/url` reads them. The `url` crate follows the WHATWG standard instead, which drops default ports, lowercases
-//! hosts and resolves `..`, so a policy would see another URL than the program that it protects.
+//! URLs as Go's `net/url` reads them. The `url` crate follows the WHATWG standard instead, which
+//! drops default ports, lowercases hosts and resolves `..`, so a policy and the program that it
+//! protects would see different URLs.
 
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
@@ -29,7 +30,7 @@ pub struct Url {
     /// The text after the scheme if it does not start with a slash, as in `mailto:a@example.com`.
     opaque: String,
     user: String,
-    /// With the port.
+    /// The host, including the port.
     pub(crate) host: String,
     /// The path, query and fragment are kept as they were written.
     path: String,
@@ -79,7 +80,8 @@ impl Url {
         Self::split(text, false).map_err(|reason| Error { url: text.to_owned(), reason })
     }
 
-    /// Accepts what `parse_request_uri` does, but separates the fragment, and the host of `//host/path`.
+    /// Accepts the same input as `parse_request_uri`, but separates the fragment, and the host of
+    /// `//host/path`.
     pub(crate) fn parse(text: &str) -> Result<Self, Error> {
         Self::parse_request_uri(text)?;
         let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
@@ -127,7 +129,7 @@ impl Url {
         Ok(url)
     }
 
-    /// The size by which reading a part is charged.
+    /// The size that determines the cost of reading a part of the URL.
     pub(crate) fn n_bytes(&self) -> usize {
         self.scheme.len() + self.host.len() + self.path.len() + self.query.len()
     }

@@ -25,7 +25,8 @@ impl Checker<'_> {
         let (mut keys, mut values) = (Type::Unbound, Type::Unbound);
         for entry in entries {
             let key = match self.check(&mut entry.key) {
-                // These fail as keys at run time, and their type would grow with each enclosing map.
+                // Keys of these types fail at run time. Keeping the type would let it grow with
+                // each enclosing map.
                 Type::List(_) | Type::Map(_) | Type::Optional(_) => Type::Dyn,
                 key => key,
             };
@@ -68,13 +69,15 @@ impl Checker<'_> {
 
     /// Unifies the element types of a list or map literal, which Kubernetes requires to be homogeneous.
     fn unify_element(&mut self, offset: u32, existing: &Type, actual: &Type) -> Type {
-        // Upstream does not even let `dyn` stand beside another type. After an error, `dyn` may only mean "unknown".
-        let is_exact = self.environment.is_strict && !self.is_mixed && self.issues.is_empty();
+        // Upstream also rejects a mix of `dyn` and another type. That check is skipped after an
+        // earlier error, because an expression with an error has the type `dyn` too.
+        let is_exact =
+            self.environment.is_strict && !self.allows_mixed_types && self.issues.is_empty();
         let mixes_dyn = |a: &Type, b: &Type| *a == Type::Dyn && !b.is_dyn();
         let is_refused = is_exact && (mixes_dyn(existing, actual) || mixes_dyn(actual, existing));
         match self.unify(existing, actual) {
             Some(unified) if !is_refused => unified,
-            None if self.is_mixed => Type::Dyn,
+            None if self.allows_mixed_types => Type::Dyn,
             _ => self.mismatch(offset, existing, actual),
         }
     }

@@ -33,13 +33,15 @@ impl Operands<'_, '_> {
         self.nodes.get(i).map_or(&Type::Dyn, |node| &node.ty)
     }
 
-    /// Whether the overload for operands of such types can be the one that is called.
+    /// Whether each operand's type satisfies `matches` or is `dyn`, so that the overload for such
+    /// types may be called.
     fn may_all_be(&self, matches: fn(&Type) -> bool) -> bool {
         (self.nodes.iter()).all(|node| matches(&node.ty) || node.ty.is_dyn())
     }
 
-    /// The least cost of the call: 1 if the types leave open which overload it is.
-    fn floor(&self) -> u64 {
+    /// The minimum cost of the call: 1 if all operands are `dyn`, so that any overload may be
+    /// called, and otherwise 0.
+    fn min_cost(&self) -> u64 {
         self.may_all_be(|_| false).into()
     }
 
@@ -50,7 +52,7 @@ impl Operands<'_, '_> {
         }
     }
 
-    /// An operand that is a literal count, or else `default`.
+    /// Operand `i` as a count if it is an integer literal, and otherwise `default`.
     fn count(&self, i: usize, default: u64) -> u64 {
         (self.integer(i)).map_or(default, |value| value.max(0).unsigned_abs())
     }
@@ -75,7 +77,7 @@ impl<'e> Estimator<'e> {
         let nodes: Vec<&Node> = target.into_iter().chain(&call.arguments).collect();
         let (estimates, operands_cost) = self.nodes(nodes.iter().copied());
         let contents = match (&*call.function, estimates.as_slice()) {
-            ("dyn", [value]) => return value.passed_on(operands_cost.saturating_add(1)),
+            ("dyn", [value]) => return value.passed_through(operands_cost.saturating_add(1)),
             ("_+_", [a, b]) => Contents::union(a.contents, b.contents),
             _ => None,
         };
@@ -119,11 +121,11 @@ fn string_cost(call: &Call, operands: &Operands<'_, '_>) -> Option<CallCost> {
         "strings.quote" => (read, Some(text.plus(Size::up_to(text.max)).plus(Size::exactly(2)))),
         "bytes" if operands.may_all_be(|ty| *ty == Type::String) => {
             let max = text.max.saturating_mul(4);
-            (read.max(operands.floor()), Some(Size { max, ..text }))
+            (read.max(operands.min_cost()), Some(Size { max, ..text }))
         }
         "string" if operands.may_all_be(|ty| *ty == Type::Bytes) => {
             let min = text.min / 4;
-            (read.max(operands.floor()), Some(Size { min, ..text }))
+            (read.max(operands.min_cost()), Some(Size { min, ..text }))
         }
         _ => return None,
     })
@@ -189,7 +191,8 @@ fn new_list_cost(size: Size, per_element: f64) -> (u64, Size) {
     (total([size.cost(per_element), LIST_COST, 1]), size)
 }
 
-/// Upstream assumes that each key is compared with each other one, and takes the number of pairs for the result's size too.
+/// Upstream assumes that each key is compared with every other key, and also uses the number of
+/// pairs as the result's size.
 pub(super) fn sort_cost(list: Size, key: &Type) -> (u64, Size) {
     let may_be_text = is_string_or_bytes(key) || key.is_dyn();
     let pairs = Size::up_to(list.max.saturating_mul(list.max));
@@ -207,7 +210,7 @@ fn other_cost(call: &Call, operands: &Operands<'_, '_>) -> CallCost {
     let cost = match (&*call.function, operands.ty(0), operands.ty(1)) {
         ("_+_", ..) if operands.may_all_be(is_string_or_bytes) => {
             let size = first.plus(second);
-            return (size.traversal_cost().max(operands.floor()), Some(size));
+            return (size.traversal_cost().max(operands.min_cost()), Some(size));
         }
         ("_+_", ..) if operands.may_all_be(|ty| matches!(ty, Type::List(_))) => {
             return (1, Some(first.plus(second)));
@@ -217,7 +220,8 @@ fn other_cost(call: &Call, operands: &Operands<'_, '_>) -> CallCost {
         ("containsCIDR", ..) => CONTAINS_CIDR_COST + parsing,
         ("@in", _, Type::List(_)) => second.max,
         ("@in", _, Type::Dyn) => second.max.max(1),
-        // Upstream knows the types of its libraries only for `==`. With `!=` their size is unknown.
+        // Upstream has special estimates for its library types only with `==`. With `!=`, the size
+        // of such values is unknown.
         ("_==_", Type::Opaque(a), Type::Opaque(b)) if a == b => match *a {
             "kubernetes.URL" => operands.estimates[1].known_size.map_or(1, Size::traversal_cost),
             "kubernetes.NamedFormat" => FORMAT_COMPARISON_COST,
@@ -225,7 +229,7 @@ fn other_cost(call: &Call, operands: &Operands<'_, '_>) -> CallCost {
         },
         ("_==_" | "_!=_", ..) => comparison,
         ("_<_" | "_<=_" | "_>_" | "_>=_", ..) if operands.may_all_be(is_string_or_bytes) => {
-            comparison.max(operands.floor())
+            comparison.max(operands.min_cost())
         }
         _ => 1,
     };

@@ -141,7 +141,7 @@ impl<'p, 'a> Evaluator<'p, 'a> {
             Macro::TransformMapEntry => match body? {
                 Value::Map(map) => {
                     for (key, value) in map.entries() {
-                        if self.position(&result.map, &key)?.is_some() {
+                        if self.find_entry(&result.map, &key)?.is_some() {
                             let key = format_key(&key);
                             return Err(EvalError::failed(format!(
                                 "insert failed: key {key} already exists"
@@ -165,7 +165,7 @@ struct Accumulator<'a> {
     failed: Option<EvalError>,
     n_true: usize,
     list: Vec<Value<'a>>,
-    /// The entries of a map, or the elements to sort with their keys.
+    /// The entries of a map, or the (key, element) pairs that `sortBy` sorts.
     map: Vec<(Value<'a>, Value<'a>)>,
 }
 

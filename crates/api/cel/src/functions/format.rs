@@ -81,7 +81,9 @@ fn write_clause(
         ('d', Value::Double(value)) if !value.is_finite() => {
             write!(text, "{}", format_double(*value))
         }
-        ('f', Value::Double(value)) => write!(text, "{}", grouped(&format!("{value:.digits$}"))),
+        ('f', Value::Double(value)) => {
+            write!(text, "{}", group_thousands(&format!("{value:.digits$}")))
+        }
         ('f', Value::Int(value)) => write!(text, "{:.digits$}", *value as f64),
         ('f', Value::Uint(value)) => write!(text, "{:.digits$}", *value as f64),
         ('e', Value::Double(value)) => {
@@ -115,7 +117,7 @@ fn write_clause(
 }
 
 /// Puts commas between the thousands of a number.
-fn grouped(number: &str) -> String {
+fn group_thousands(number: &str) -> String {
     let n_signs = usize::from(number.starts_with('-'));
     let mut end = number.find('.').unwrap_or(number.len());
     let mut grouped = number.to_owned();

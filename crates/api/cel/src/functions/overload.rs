@@ -21,7 +21,7 @@ pub(crate) struct Overload {
     pub(crate) is_member: bool,
     pub(crate) parameters: Vec<Type>,
     pub(crate) result: Type,
-    /// Whether only stored expressions may use it, because upstream lacks it.
+    /// Whether upstream lacks this overload, so that only stored expressions may use it.
     pub(crate) is_legacy: bool,
     pub(super) run: Implementation,
 }
