@@ -1,7 +1,8 @@
 //! Validation of IP addresses and networks in fields that are older than upstream's strict rules.
 //!
-//! Since Kubernetes 1.36 these fields refuse what programs read in different ways: leading zeros, IPv4-mapped IPv6 addresses,
-//! and networks with host bits. Unlike newer fields, they accept every spelling of an IPv6 address.
+//! Since Kubernetes 1.36 these fields reject spellings that programs interpret differently: leading
+//! zeros, IPv4-mapped IPv6 addresses, and networks with host bits. Unlike newer fields, they accept
+//! every spelling of an IPv6 address.
 
 use std::net::IpAddr;
 
@@ -10,8 +11,7 @@ use kontiki_apimachinery::ip::{self, Cidr};
 
 /// Validates an address, and returns it if it is valid.
 pub fn validate_ip(errors: &mut Errors, path: Path<'_>, text: &str) -> Option<IpAddr> {
-    let address = text.parse::<IpAddr>().ok();
-    let address = address.filter(|address| address.to_canonical() == *address);
+    let address = text.parse::<IpAddr>().ok().filter(|address| address.to_canonical() == *address);
     if address.is_none() {
         errors.check(path, text, ip::validate_strict);
     }

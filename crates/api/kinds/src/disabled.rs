@@ -1,15 +1,17 @@
-//! Fields of features that are off. Clients may send them, and they are dropped before an object is validated.
+//! Fields of disabled features. Clients may send them, and they are dropped before an object is
+//! validated.
 //!
-//! Those that are off by default in Kubernetes too are dropped silently, as upstream does. Those of beta features that Kontiki
-//! lacks are dropped with a warning. The fields of `resource.k8s.io` are dropped in that module.
+//! If Kubernetes also disables the feature by default, its fields are dropped silently, as upstream
+//! does. The fields of beta features that Kontiki lacks are dropped with a warning. The fields of
+//! `resource.k8s.io` are dropped in the module `resource`.
 
 use kontiki_apimachinery::json::{Fields, child_mut, find, items_mut};
 use serde_json::Value;
 
 /// A path of field names, in which `*` stands for all items of a list.
-type Route<'a> = &'a [&'a str];
+type FieldPath<'a> = &'a [&'a str];
 
-const POD_STATUS: &[Route<'static>] = &[
+const POD_STATUS: &[FieldPath<'static>] = &[
     &["nodeAllocatableResourceClaimStatuses"],
     &["volumeHealth"],
     &["containerStatuses", "*", "volumeMounts", "*", "volumeStatus"],
@@ -17,9 +19,9 @@ const POD_STATUS: &[Route<'static>] = &[
     &["ephemeralContainerStatuses", "*", "volumeMounts", "*", "volumeStatus"],
 ];
 
-/// Removes the field at the end of a route.
-pub(crate) fn remove(fields: &mut Fields, route: Route<'_>) {
-    match route {
+/// Removes the field at a path.
+pub(crate) fn remove(fields: &mut Fields, field_path: FieldPath<'_>) {
+    match field_path {
         [] => {}
         [name] => drop(fields.remove(*name)),
         [name, "*", rest @ ..] => items_mut(fields, name).for_each(|item| remove(item, rest)),
@@ -31,10 +33,10 @@ pub(crate) fn remove(fields: &mut Fields, route: Route<'_>) {
     }
 }
 
-/// Removes the field at the end of a route that starts at a whole object.
-pub(crate) fn remove_from(object: &mut Value, route: Route<'_>) {
+/// Like `remove`, for a path that starts at the root of an object.
+pub(crate) fn remove_from(object: &mut Value, field_path: FieldPath<'_>) {
     if let Some(fields) = object.as_object_mut() {
-        remove(fields, route);
+        remove(fields, field_path);
     }
 }
 
@@ -72,27 +74,31 @@ pub(crate) fn drop_from_volume(volume: &mut Fields) {
 
 pub(crate) fn drop_from_pod_status(pod: &mut Value) {
     if let Some(status) = pod.get_mut("status").and_then(Value::as_object_mut) {
-        POD_STATUS.iter().for_each(|route| remove(status, route));
+        POD_STATUS.iter().for_each(|field_path| remove(status, field_path));
     }
 }
 
 /// A warning for each of these fields that is set below a JSON pointer. Here, `*` also stands for the entries of a map.
-pub(crate) fn warnings(object: &Value, pointer: &str, routes: &[Route<'_>]) -> Vec<String> {
+pub(crate) fn warnings(
+    object: &Value,
+    pointer: &str,
+    field_paths: &[FieldPath<'_>],
+) -> Vec<String> {
     let Some(start) = find(object, pointer) else {
         return Vec::new();
     };
     let prefix = pointer.trim_start_matches('/').replace('/', ".");
-    let found = routes.iter().filter(|route| is_set(start, route));
+    let found = field_paths.iter().filter(|field_path| is_set(start, field_path));
     found
-        .map(|route| {
-            let path = route.join(".").replace(".*", "[*]");
+        .map(|field_path| {
+            let path = field_path.join(".").replace(".*", "[*]");
             format!("{prefix}.{path}: dropped, because Kontiki does not support this beta feature")
         })
         .collect()
 }
 
-fn is_set(value: &Value, route: Route<'_>) -> bool {
-    match route {
+fn is_set(value: &Value, field_path: FieldPath<'_>) -> bool {
+    match field_path {
         [] => !matches!(value, Value::Null | Value::Bool(false)),
         ["*", rest @ ..] => match value {
             Value::Array(items) => items.iter().any(|item| is_set(item, rest)),

@@ -87,8 +87,9 @@ const BY_VALUE: &[&str] = &[
     "volumeAttributes",
 ];
 
-/// Compares like upstream's `Semantic.DeepEqual`. Null, absent fields and empty lists are the same, but an empty object differs
-/// from them where Go has a pointer: `emptyDir: {}` says something.
+/// Compares like upstream's `Semantic.DeepEqual`. Null, absent fields and empty lists are the same,
+/// but an empty object differs from them where Go has a pointer: `emptyDir: {}` selects a volume
+/// type.
 pub fn deep_equal(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Array(a), Value::Array(b)) => {

@@ -14,11 +14,11 @@ use serde_json::Value;
 
 use crate::admissionregistration::common::params;
 use crate::admissionregistration::common::policy::{
-    Shared, check_compiled, default_policy, validate_policy,
+    SharedFields, check_compiled, default_policy, validate_policy,
 };
 use crate::validation::{SPEC, decode_new};
 
-/// A deletion has no object to mutate.
+/// `DELETE` is not supported, because a deletion has no object to mutate.
 const OPERATIONS: &[&str] = &["*", "CONNECT", "CREATE", "UPDATE"];
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
@@ -50,7 +50,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     else {
         return errors.0;
     };
-    let shared = Shared {
+    let shared = SharedFields {
         param_kind: spec.param_kind.as_ref(),
         conditions: spec.match_conditions.or_empty(),
         variables: spec.variables.or_empty(),

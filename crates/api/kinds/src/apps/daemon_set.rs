@@ -67,7 +67,8 @@ const COLUMNS: &[Column] = &[
 ];
 
 fn default(object: &mut Value) {
-    // Upstream's conversion adds the annotation before managed fields are recorded, so it belongs to the writer.
+    // Upstream's conversion adds the template generation annotation before managed fields are
+    // recorded, so the request's field manager owns it.
     set_template_generation(object, template_generation(object));
     let spec = ensure_object(object_mut(object), "spec");
     let strategy = ensure_object(spec, "updateStrategy");

@@ -194,10 +194,14 @@ fn validate_template(errors: &mut Errors, spec: &StatefulSetSpec) {
     let path = SPEC.child("template");
     let mut with_claims: PodTemplateSpec = spec.template.clone();
     if let Some(pod) = &mut with_claims.spec {
-        // The controller overwrites these two in each pod.
+        // The controller overwrites these two fields in each pod.
         (pod.hostname, pod.subdomain) = (None, None);
-        let claims = spec.volume_claim_templates.or_empty().iter();
-        let claims: BTreeSet<&str> = claims.map(|claim| claim.metadata.name.or_empty()).collect();
+        let claims: BTreeSet<&str> = spec
+            .volume_claim_templates
+            .or_empty()
+            .iter()
+            .map(|claim| claim.metadata.name.or_empty())
+            .collect();
         let volumes = pod.volumes.get_or_insert_default();
         // A claim replaces a volume of the same name.
         volumes.retain(|volume| !claims.contains(volume.name.as_str()));
@@ -268,7 +272,7 @@ fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
         return message;
     };
     for (i, template) in spec.volume_claim_templates.or_empty().iter().enumerate() {
-        // Upstream spells the path in these two ways.
+        // Upstream's path contains `.Spec` on an update, but not on a create.
         let spec_field = if old.is_some() { ".Spec" } else { "" };
         let path = format!("spec.volumeClaimTemplates[{i}]{spec_field}");
         message.extend(warnings::fractional_storage(&path, template.spec.as_ref()));

@@ -1,4 +1,4 @@
-//! ClusterTrustBundle (upstream `ValidateClusterTrustBundle`): certificates of authorities, which pods can mount.
+//! ClusterTrustBundle (upstream `ValidateClusterTrustBundle`): CA certificates that pods can mount.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         Column::text("SignerName", "The signer that the bundle belongs to, if any."),
     ],
     selectable: &["spec.signerName"],
-    // The whole rule depends on the signer, so it is in `validate`.
+    // The full rule for names depends on the signer, so `validate` checks it.
     name_rule: names::path_segment,
     unconditional_update: false,
     hooks: Hooks {
@@ -46,12 +46,12 @@ fn signer(bundle: &Value) -> &str {
     text(bundle, "/spec/signerName")
 }
 
-/// How the names of a signer's bundles begin.
+/// The prefix of the names of a signer's bundles.
 pub fn name_prefix(signer: &str) -> String {
     signer.replace('/', ":") + ":"
 }
 
-/// Checks the name of a bundle of this signer, which may be empty.
+/// Checks the name of a bundle. `signer` is empty if the bundle has no signer.
 pub(crate) fn name_errors(name: &str, signer: &str) -> Vec<String> {
     if signer.is_empty() {
         if name.contains(':') {
@@ -98,7 +98,7 @@ fn validate_certificates(errors: &mut Errors, bundle: &str) {
     let mut positions: BTreeMap<&[u8], Vec<String>> = BTreeMap::new();
     let mut is_valid = true;
     for (i, block) in blocks.iter().enumerate() {
-        if let Some(fault) = fault(block) {
+        if let Some(fault) = trust_anchor_error(block) {
             errors.invalid(path, OMITTED, format!("entry {i} {fault}"));
             is_valid = false;
         }
@@ -113,8 +113,8 @@ fn validate_certificates(errors: &mut Errors, bundle: &str) {
     }
 }
 
-/// Why a block is not the certificate of an authority.
-fn fault(block: &Block<'_>) -> Option<String> {
+/// Why a block is not a CA certificate. `None` if it is one.
+fn trust_anchor_error(block: &Block<'_>) -> Option<String> {
     if block.label != CERTIFICATE {
         return Some(format!("has bad block type: {}", block.label));
     }

@@ -1,6 +1,6 @@
 //! PodCertificateRequest (upstream `ValidatePodCertificateRequestCreate`): a node asks a signer for the certificate of a pod.
 //!
-//! What signers may answer is in `status`.
+//! The module `status` validates the signer's response.
 
 mod status;
 #[cfg(test)]
@@ -114,7 +114,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors.0
 }
 
-/// The longest lifetime that can be asked of a signer. Those of Kubernetes' own domain issue certificates for a day at most.
+/// The longest lifetime that can be asked of a signer. Signers in Kubernetes' own domain issue
+/// certificates for a day at most.
 pub(crate) fn max_lifetime_s(signer: &str) -> i32 {
     let domain = signer.split('/').next().unwrap_or_default();
     if domain == "kubernetes.io" || domain.ends_with(".kubernetes.io") {
@@ -124,7 +125,7 @@ pub(crate) fn max_lifetime_s(signer: &str) -> i32 {
     }
 }
 
-/// Validates what the author of a pod tells the signer.
+/// Validates the annotations that a pod's author passes to the signer.
 pub(crate) fn validate_user_annotations(
     errors: &mut Errors,
     path: Path<'_>,
@@ -145,7 +146,8 @@ pub(crate) fn validate_user_annotations(
     }
 }
 
-/// The PKCS #10 request in DER, which carries the public key and proves that the node has the private one.
+/// The PKCS #10 request in DER, which carries the public key and proves that the node has the
+/// private key.
 fn stub(request: &Value) -> Vec<u8> {
     let encoded = text(request, "/spec/stubPKCS10Request");
     STANDARD.decode(encoded).unwrap_or_default()
@@ -164,14 +166,14 @@ fn validate_stub(errors: &mut Errors, der: &[u8]) {
     let Ok(([], request)) = X509CertificationRequest::from_der(der) else {
         return errors.invalid_without_value(path, "must be a valid PKCS#10 CSR");
     };
-    if let Some(detail) = key_fault(&request.certification_request_info.subject_pki) {
+    if let Some(detail) = public_key_error(&request.certification_request_info.subject_pki) {
         errors.invalid_without_value(path, detail);
     } else if request.verify_signature().is_err() {
         errors.invalid_without_value(path, "invalid signature");
     }
 }
 
-fn key_fault(key: &SubjectPublicKeyInfo<'_>) -> Option<&'static str> {
+fn public_key_error(key: &SubjectPublicKeyInfo<'_>) -> Option<&'static str> {
     let curve = key.algorithm.parameters.as_ref().and_then(|it| it.as_oid().ok());
     match key.parsed() {
         _ if key.algorithm.algorithm == OID_SIG_ED25519 => None,

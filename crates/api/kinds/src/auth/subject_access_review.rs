@@ -46,7 +46,7 @@ fn validate_requirement(
     errors: &mut Errors,
     path: &Path<'_>,
     requirement: &Value,
-    is_of_labels: bool,
+    is_label_selector: bool,
 ) {
     let (key, values) = (text(requirement, "/key"), list(requirement, "/values"));
     match text(requirement, "/operator") {
@@ -60,7 +60,7 @@ fn validate_requirement(
         }
         _ => {}
     }
-    if is_of_labels {
+    if is_label_selector {
         names::validate_label_key(errors, path.child("key"), key);
         for (path, value) in path.child("values").items(values) {
             errors.check(path, text(value, ""), names::label_value);

@@ -89,7 +89,8 @@ fn default(job: &mut Value) {
     default_pod_failure_policy(spec);
     let template = spec.get("template").and_then(|template| template.pointer("/metadata/labels"));
     let labels = template.cloned().unwrap_or_default();
-    // Such a Job inherits the labels in `prepare_create`, together with the generated ones.
+    // A Job whose selector has yet to be generated inherits the template's labels later, in
+    // `prepare_create`, together with the generated labels.
     let awaits_selector = spec.get("manualSelector") != Some(&Value::Bool(true))
         && spec
             .get("selector")
@@ -142,8 +143,9 @@ fn prepare_create(job: &mut Value) {
     let labels = Value::Object(labels.clone());
     let match_labels = ensure_object(ensure_object(spec, "selector"), "matchLabels");
     match_labels.entry(CONTROLLER_UID_LABEL).or_insert_with(|| json!(uid));
-    // A Job without labels inherits those of its pods, so that one selector finds both.
-    // Upstream adds labels that are all generated only after validation, so it reports no invalid name in them.
+    // A Job without labels inherits those of its pods, so that one selector finds both. If all of
+    // these labels are generated, upstream copies them only after validation, so a name that is no
+    // valid label value must not cause an error in them.
     if unlabelled && (has_own_labels || names::label_value(&name).is_empty()) {
         ensure_object(object_mut(job), "metadata").insert("labels".to_owned(), labels);
     }

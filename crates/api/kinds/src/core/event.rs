@@ -114,8 +114,12 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
     };
     let first = ["/firstTimestamp", "/eventTime"];
     let last = ["/series/lastObservedTime", "/lastTimestamp", "/firstTimestamp", "/eventTime"];
-    let count = object.pointer("/series/count").or_else(|| object.get("count"));
-    let count = count.and_then(Value::as_i64).filter(|count| *count != 0).unwrap_or(1);
+    let count = object
+        .pointer("/series/count")
+        .or_else(|| object.get("count"))
+        .and_then(Value::as_i64)
+        .filter(|count| *count != 0)
+        .unwrap_or(1);
     let kind = text(object, "/involvedObject/kind").to_lowercase();
     let target = match text(object, "/involvedObject/name") {
         "" => kind,

@@ -55,7 +55,7 @@ fn default(object: &mut Value) {
     }
 }
 
-/// Names a range that has no name, as upstream does for this kind alone.
+/// Uses the UID as the name of a LimitRange that has none. Upstream does this only for this kind.
 fn prepare_create(object: &mut Value) {
     let meta = Meta::new(object);
     if meta.name().is_empty() {

@@ -70,7 +70,7 @@ fn default(object: &mut Value) {
     }
 }
 
-/// Records when the phase changed, unless the client does.
+/// Sets `lastPhaseTransitionTime` on a status update, unless the client has sent a new value.
 fn admit(
     new: &mut Value,
     old: Option<&Value>,

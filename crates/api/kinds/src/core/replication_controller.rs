@@ -34,8 +34,10 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 });
 
 fn default(object: &mut Value) {
-    let labels = object.pointer("/spec/template/metadata/labels").cloned();
-    let labels = labels.filter(|labels| labels.as_object().is_some_and(|map| !map.is_empty()));
+    let labels = object
+        .pointer("/spec/template/metadata/labels")
+        .cloned()
+        .filter(|labels| labels.as_object().is_some_and(|map| !map.is_empty()));
     let fields = object_mut(object);
     let spec = ensure_object(fields, "spec");
     default_if_null(spec, "replicas", 1);

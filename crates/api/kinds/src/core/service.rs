@@ -97,7 +97,8 @@ pub fn is_externally_accessible(service: &Value) -> bool {
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-    // Upstream checks these before it allocates addresses, and reports nothing else if they are wrong.
+    // Upstream checks the cluster IPs and IP families before it allocates addresses, and reports
+    // nothing else if they are wrong.
     let errors = addresses::validate(new, old);
     if !errors.is_empty() {
         return errors;

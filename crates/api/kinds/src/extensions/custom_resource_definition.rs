@@ -143,8 +143,8 @@ fn row(object: &Value, _: u64) -> Vec<Value> {
         })
         .collect();
     versions.sort();
-    let short_names = list(spec, "/names/shortNames").iter();
-    let short_names: Vec<&str> = short_names.filter_map(Value::as_str).collect();
+    let short_names: Vec<&str> =
+        list(spec, "/names/shortNames").iter().filter_map(Value::as_str).collect();
     vec![
         text(spec, "scope").into(),
         versions.join(",").into(),

@@ -38,7 +38,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::new::<EndpointSlice>()
 });
 
-/// The labels count for the generation, because they say which Service the slice belongs to.
+/// A change of labels increments the generation, because they say which Service the slice belongs
+/// to.
 fn prepare_update(new: &mut Value, old: &Value) {
     if !Meta::new(new).labels().eq(Meta::new(old).labels()) {
         let generation = Meta::new(old).generation() + 1;

@@ -34,7 +34,8 @@ pub const VOLUME_FIELDS: &[&str] = &[
     "metadata.uid",
 ];
 
-/// Pod fields that upstream knows by name, but exposes nowhere.
+/// Pod fields that upstream recognizes in a `fieldPath`, but supports in neither variables nor
+/// volumes.
 const UNEXPOSED_FIELDS: &[&str] = &["spec.restartPolicy", "spec.schedulerName", "status.phase"];
 
 const RESOURCES: &[&str] = &[

@@ -97,7 +97,8 @@ fn validate_lifecycle(
             validate_handler(errors, &path.child(name), &handler, grace_seconds);
         }
     }
-    // Upstream drops this field unless a feature gate is on. Kontiki's nodes send the signal, so it must be one.
+    // Upstream drops this field unless a feature gate is on. Kontiki's nodes send the signal, so it
+    // must be valid.
     if let Some(signal) = lifecycle.stop_signal.as_deref().filter(|signal| !is_signal(signal)) {
         errors.invalid(path.child("stopSignal"), signal, "must be a Linux signal, such as SIGTERM");
     }

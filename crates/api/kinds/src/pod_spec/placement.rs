@@ -286,7 +286,8 @@ fn validate_label_keys(
         return;
     }
     if let Some(selector) = selector {
-        // A pod's selector already has one requirement for each key, so only a second one comes from the user.
+        // In a pod, each of these keys has already been merged into the selector once, so only a
+        // second occurrence comes from the user.
         let positions: BTreeMap<&String, usize> = matching.iter().zip(0..).collect();
         let mut selected: BTreeSet<&String> =
             selector.match_labels.iter().flat_map(BTreeMap::keys).collect();

@@ -26,19 +26,19 @@ const REQUIRED_FIELDS: &[(&str, &[&str])] = &[
     ("scaleIO", &["gateway", "system", "volumeName"]),
 ];
 
-/// The error for an iSCSI volume for which [`is_long_interface`] holds.
-pub const LONG_INTERFACE: &str = "Total length of <volume name>:<iscsi.targetPortal> must be under 64 characters if \
+/// The error for an iSCSI volume for which [`is_iscsi_interface_too_long`] holds.
+pub const ISCSI_INTERFACE_TOO_LONG: &str = "Total length of <volume name>:<iscsi.targetPortal> must be under 64 characters if \
                                   iscsi.initiatorName is specified.";
 const HOST_PORT_PAIRS: &str = "must be a host:port pair or multiple pairs separated by commas";
 
 /// Whether `volume:portal`, the name of the iSCSI interface that a custom initiator gets, is too long.
-pub fn is_long_interface(volume: &str, portal: &str) -> bool {
+pub fn is_iscsi_interface_too_long(volume: &str, portal: &str) -> bool {
     volume.len() + 1 + portal.len() > 64
 }
 
 /// Rejects a second source of the volume at `path`.
 pub fn forbid_extra(errors: &mut Errors, path: &Path<'_>, field: &str) {
-    // Upstream has the name of the Go field here.
+    // Upstream spells this path like the Go field.
     let field = if field == "cephfs" { "cephFS" } else { field };
     errors.forbidden(path.child(field), "may not specify more than 1 volume type");
 }

@@ -251,7 +251,8 @@ fn validate_dns(errors: &mut Errors, path: &Path<'_>, config: Option<&PodDNSConf
     }
     for (i, search) in searches.iter().enumerate().filter(|(_, search)| *search != ".") {
         let search = search.strip_suffix('.').unwrap_or(search);
-        // A label may begin with an underscore, and have more of them where it may have hyphens.
+        // A label may begin with an underscore, and may have further underscores wherever hyphens
+        // are allowed.
         let label = |label: &str| label.strip_prefix('_').unwrap_or(label).replace('_', "-");
         let plain = search.split('.').map(label).collect::<Vec<_>>().join(".");
         errors.invalid_each(searches_path.index(i), search, names::dns1123_subdomain(&plain));

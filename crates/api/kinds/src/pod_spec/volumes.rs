@@ -44,8 +44,8 @@ pub fn validate<'a>(
         if errors.0.len() == error_count {
             valid.insert(&volume.name, volume);
         }
-        let claim = volume.persistent_volume_claim.as_ref();
-        let claim = claim.map_or("", |claim| claim.claim_name.as_str());
+        let claim =
+            volume.persistent_volume_claim.as_ref().map_or("", |claim| claim.claim_name.as_str());
         if ephemeral_claims.contains(claim) {
             let path = path.child("persistentVolumeClaim.claimName");
             let detail = "must not reference a PVC that gets created for an ephemeral volume";
@@ -56,7 +56,7 @@ pub fn validate<'a>(
 }
 
 /// The names of the sources that are set, in the order in which upstream looks for the one to validate.
-fn set_sources(volume: &Volume) -> impl Iterator<Item = &'static str> {
+fn specified_sources(volume: &Volume) -> impl Iterator<Item = &'static str> {
     let all = [
         ("emptyDir", volume.empty_dir.is_some()),
         ("hostPath", volume.host_path.is_some()),
@@ -94,7 +94,7 @@ fn set_sources(volume: &Volume) -> impl Iterator<Item = &'static str> {
 
 /// Validates the source of a volume, and that there is exactly one.
 fn validate_source(errors: &mut Errors, path: &Path<'_>, volume: &Volume, pod: Option<&str>) {
-    let mut specified = set_sources(volume);
+    let mut specified = specified_sources(volume);
     let Some(first) = specified.next() else {
         return errors.required(*path, "must specify a volume type");
     };
@@ -106,9 +106,9 @@ fn validate_source(errors: &mut Errors, path: &Path<'_>, volume: &Volume, pod: O
     }
     if let Some(iscsi) = &volume.iscsi
         && iscsi.initiator_name.is_some()
-        && sources::is_long_interface(&volume.name, &iscsi.target_portal)
+        && sources::is_iscsi_interface_too_long(&volume.name, &iscsi.target_portal)
     {
-        errors.invalid(path.child("name"), volume.name.as_str(), sources::LONG_INTERFACE);
+        errors.invalid(path.child("name"), volume.name.as_str(), sources::ISCSI_INTERFACE_TOO_LONG);
     }
 }
 
@@ -214,7 +214,7 @@ fn validate_ephemeral(
     }
 }
 
-/// A template may leave the reference to a controller that fills it in.
+/// A pod template may omit `reference`, because a controller may fill it in.
 fn validate_image(errors: &mut Errors, path: &Path<'_>, source: &ImageVolumeSource, is_pod: bool) {
     const POLICIES: &[&str] = &["Always", "IfNotPresent", "Never"];
     if is_pod && source.reference.or_empty().is_empty() {
@@ -326,7 +326,7 @@ mod tests {
             let mut tree = json!({"name": "v"});
             tree[name] = json!({});
             let volume: Volume = serde_json::from_value(tree).unwrap();
-            let input: Vec<&str> = set_sources(&volume).collect();
+            let input: Vec<&str> = specified_sources(&volume).collect();
             assert_eq!(input, [name]);
         }
     }

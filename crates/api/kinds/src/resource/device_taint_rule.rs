@@ -47,8 +47,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::new::<DeviceTaintRule>()
 });
 
-/// Tolerations count from the moment at which the taint got its effect, so a rule that goes from `None` to `NoExecute` starts
-/// anew.
+/// Defaults `timeAdded`, and resets it when the effect changes, such as from `None` to `NoExecute`:
+/// `tolerationSeconds` counts from the moment at which the taint got its effect.
 fn set_time_added(
     new: &mut Value,
     old: Option<&Value>,

@@ -22,7 +22,7 @@ use crate::validation::{SPEC, decode_new, decode_old};
 const MAX_DEVICES: usize = 128;
 const MAX_DEVICES_WITH_TAINTS: usize = 64;
 
-/// The fields that use a beta feature which is dropped.
+/// The fields of unsupported beta features, which are dropped with a warning.
 const BETA_FIELDS: &[&[&str]] = &[
     &["sharedCounters"],
     &["perDeviceNodeSelection"],
@@ -60,7 +60,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         admit: set_times_added,
         prepare_create: drop_disabled,
         prepare_update: |new, old| {
-            // As upstream, the generation counts what the driver has sent, including the fields that are dropped.
+            // As upstream, a change increments the generation even if it only affects fields that
+            // are dropped.
             meta::update_generation(new, old);
             drop_disabled(new);
         },

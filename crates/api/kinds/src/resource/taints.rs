@@ -18,7 +18,7 @@ pub(super) fn default_tolerations(request: &mut Fields) {
     }
 }
 
-/// Sets the time from which tolerations count.
+/// Defaults `timeAdded`, from which `tolerationSeconds` counts.
 pub(super) fn default_time_added(taint: &mut Fields, now: &str) {
     default_if_null(taint, "timeAdded", now);
 }

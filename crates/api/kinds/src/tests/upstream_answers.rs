@@ -1,4 +1,5 @@
-//! Requests with the answers of kube-apiserver: the field and the type of every error, warnings, and stored values.
+//! Tests that requests get the same responses as from kube-apiserver: the field and the type of
+//! every error, warnings, and stored values.
 
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_base::resources::ResourceId;
@@ -22,7 +23,8 @@ fn causes(errors: &[FieldError]) -> String {
     causes.join(", ")
 }
 
-/// Asserts that `valid` is valid, and the causes that `answer` gives for each change. Reports all differences at once.
+/// Asserts that `answer` returns no errors for `valid`, and the expected causes for each case.
+/// Reports all differences at once.
 fn check(valid: &Value, cases: &[Case<'_>], answer: impl Fn(Value) -> Vec<FieldError>) {
     assert_eq!(causes(&answer(valid.clone())), "");
     let wrong: Vec<String> = (cases.iter())

@@ -72,7 +72,7 @@ pub fn validate_param_ref(errors: &mut Errors, path: &Path<'_>, param: &ParamRef
     errors.one_of(path, param.parameter_not_found_action.or_empty(), supported);
 }
 
-/// A policy's `paramKind` in a table.
+/// The table cell for a policy's `paramKind`.
 pub fn kind_cell(policy: &Value) -> Value {
     match &policy["spec"]["paramKind"] {
         Value::Null => "<unset>".into(),
@@ -80,7 +80,7 @@ pub fn kind_cell(policy: &Value) -> Value {
     }
 }
 
-/// The cells of a binding: its policy and its `paramRef`. `None` if that does not decode.
+/// The cells of a binding: its policy and its `paramRef`. `None` if `paramRef` does not decode.
 pub fn binding_row(binding: &Value) -> Option<Vec<Value>> {
     let param = decode::<Option<ParamRef>>(binding.pointer("/spec/paramRef")).ok()?;
     let shown = param.map_or_else(

@@ -1,4 +1,5 @@
-//! The parts that mutating and validating admission policies share, and those that their bindings share.
+//! Defaults and validation shared by mutating and validating admission policies, and by their
+//! bindings.
 
 use k8s_openapi::api::admissionregistration::v1::{MatchCondition, ParamKind, ParamRef, Variable};
 use kontiki_apimachinery::field_path::{Errors, Path};
@@ -51,7 +52,7 @@ pub fn default_binding(binding: &mut Value) {
 }
 
 /// The decoded fields that both kinds of policy have.
-pub struct Shared<'a> {
+pub struct SharedFields<'a> {
     pub param_kind: Option<&'a ParamKind>,
     pub conditions: &'a [MatchCondition],
     pub variables: &'a [Variable],
@@ -63,7 +64,7 @@ pub fn validate_policy(
     errors: &mut Errors,
     new: &Value,
     old: Option<&Value>,
-    shared: &Shared<'_>,
+    shared: &SharedFields<'_>,
 ) -> Option<Environment> {
     let spec = &new["spec"];
     let path = SPEC.child("failurePolicy");
@@ -103,7 +104,8 @@ pub fn validate_policy(
     environment
 }
 
-/// Also declares the variable for later expressions. One that fails to compile has the type `dyn` there.
+/// Validates a variable, and declares it for later expressions. A variable that fails to compile is
+/// declared as `dyn`.
 fn validate_variable(
     errors: &mut Errors,
     path: &Path<'_>,

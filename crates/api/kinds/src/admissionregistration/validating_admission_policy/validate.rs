@@ -14,7 +14,7 @@ use kontiki_apimachinery::names::validate_label_key;
 use serde_json::Value;
 
 use super::expressions;
-use crate::admissionregistration::common::policy::{Shared, validate_policy};
+use crate::admissionregistration::common::policy::{SharedFields, validate_policy};
 use crate::validation::{SPEC, decode_new};
 
 const MAX_AUDIT_ANNOTATIONS: usize = 20;
@@ -27,7 +27,7 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     else {
         return errors.0;
     };
-    let shared = Shared {
+    let shared = SharedFields {
         param_kind: spec.param_kind.as_ref(),
         conditions: spec.match_conditions.or_empty(),
         variables: spec.variables.or_empty(),

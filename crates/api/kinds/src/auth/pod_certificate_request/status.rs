@@ -1,5 +1,6 @@
-//! A signer's answer to a PodCertificateRequest (upstream `ValidatePodCertificateRequestStatusUpdate`). There is only one: the
-//! status cannot change after it.
+//! Validates a signer's response to a PodCertificateRequest (upstream
+//! `ValidatePodCertificateRequestStatusUpdate`). The status is immutable once the request is
+//! issued, denied or failed.
 
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
@@ -20,7 +21,7 @@ const OUTCOMES: [&str; 3] = ["Issued", "Denied", "Failed"];
 const MAX_CHAIN_BYTES: usize = 100 * 1024;
 /// How far the start of a certificate's validity may be from the server's time.
 const MAX_SKEW_MS: u64 = 5 * 60 * 1000;
-/// The least distance of `beginRefreshAt` from both ends of the validity.
+/// The minimum distance of `beginRefreshAt` from both ends of the validity period.
 const REFRESH_MARGIN_S: i64 = 10 * 60;
 
 /// `Issued`, `Denied` or `Failed`; `None` while the request is pending.
@@ -32,7 +33,8 @@ pub fn outcome(request: &Value) -> Option<&str> {
         .find(|kind| OUTCOMES.contains(kind))
 }
 
-/// The one check of an answer that needs a clock, which validation does not have.
+/// Checks that `notBefore` is close to the current time. This is done in admission, because
+/// validation has no clock.
 pub(super) fn admit(
     new: &mut Value,
     old: Option<&Value>,

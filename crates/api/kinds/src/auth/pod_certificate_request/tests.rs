@@ -1,4 +1,4 @@
-//! Requests and answers with real keys.
+//! Tests of requests and signers' responses, with real keys.
 
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use serde_json::json;

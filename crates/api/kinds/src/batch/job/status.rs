@@ -18,7 +18,7 @@ pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     };
     // An empty old status allows every transition.
     let old_status: JobStatus = decode_old(old, "/status").unwrap_or_default();
-    // Scaling an elastic Indexed Job down forgets the indexes that are gone.
+    // Scaling down an elastic Indexed Job removes indexes, so `succeeded` may decrease.
     let is_elastic = old["spec"]["completionMode"] == "Indexed"
         && old["spec"]["completions"] == old["spec"]["parallelism"];
     validate_counts(&mut errors, &status, &old_status, is_elastic);

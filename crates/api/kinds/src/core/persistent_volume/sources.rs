@@ -83,8 +83,14 @@ fn validate_source(errors: &mut Errors, spec: &Path<'_>, field: &str, source: &V
         "iscsi" => {
             sources::require_in_secret_ref(errors, field_path, source, "name");
             let portal = text(source, "/targetPortal");
-            if source["initiatorName"].is_string() && sources::is_long_interface(name, portal) {
-                errors.invalid(field_path.child("targetportal"), portal, sources::LONG_INTERFACE);
+            if source["initiatorName"].is_string()
+                && sources::is_iscsi_interface_too_long(name, portal)
+            {
+                errors.invalid(
+                    field_path.child("targetportal"),
+                    portal,
+                    sources::ISCSI_INTERFACE_TOO_LONG,
+                );
             }
         }
         "glusterfs" => {

@@ -155,7 +155,8 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
     }
 }
 
-/// Replaces deprecated labels with their successors, a change that an update may make to the node affinity.
+/// Replaces deprecated labels with their successors. An update may make this change to the
+/// otherwise immutable node affinity.
 fn with_current_labels(affinity: &Value) -> Value {
     match affinity {
         Value::Object(fields) => {

@@ -242,7 +242,8 @@ pub fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
     errors.0
 }
 
-/// Of Kubernetes' own resources, a claim only has `storage`. Returns whether the name is valid.
+/// Validates a resource name in a claim's status, and returns whether it is valid. The only
+/// built-in resource that is allowed is `storage`.
 fn validate_resource_key(errors: &mut Errors, path: Path<'_>, name: &str) -> bool {
     let malformed = names::qualified_name(name);
     if !malformed.is_empty() {

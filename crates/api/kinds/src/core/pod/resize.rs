@@ -169,7 +169,8 @@ fn validate_no_resources_removed(errors: &mut Errors, new: &PodSpec, old: &PodSp
     }
 }
 
-/// An init container that runs to its end must not be stopped for a resize: that would count as a failure.
+/// An init container that is not a sidecar must not be stopped for a resize, because that would
+/// count as a failure.
 fn validate_init_containers_keep_running(errors: &mut Errors, new: &PodSpec, old: &PodSpec) {
     let list_path = SPEC.child("initContainers");
     let pairs = list_path.items(new.init_containers.or_empty());

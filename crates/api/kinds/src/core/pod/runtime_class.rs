@@ -51,7 +51,8 @@ fn decode_or_deny<T: DeserializeOwned + Default>(
 fn apply_overhead(spec: &mut Fields, class: Option<&RuntimeClass>) -> Result<(), Denied> {
     let specified = spec.get("overhead").filter(|specified| !specified.is_null());
     let fixed = class.and_then(|class| class.overhead.as_ref());
-    // As upstream, an empty overhead takes that of the class, but is refused if there is none.
+    // As upstream, an empty overhead is replaced with the RuntimeClass's overhead, and is rejected
+    // if the class defines none.
     let is_empty = |specified: &Value| specified.as_object().is_some_and(Fields::is_empty);
     let specified = specified.filter(|specified| fixed.is_none() || !is_empty(specified));
     match (specified, fixed) {

@@ -97,10 +97,10 @@ fn validate_container_states(
     }
 }
 
-/// Each claim of the spec can have one status.
+/// Each claim status must name a different entry of `spec.resourceClaims`.
 fn validate_claims(errors: &mut Errors, status: &PodStatus, pod: &Value) {
-    let claims = list(pod, "/spec/resourceClaims").iter();
-    let claims: BTreeSet<&str> = claims.map(|claim| text(claim, "/name")).collect();
+    let claims: BTreeSet<&str> =
+        list(pod, "/spec/resourceClaims").iter().map(|claim| text(claim, "/name")).collect();
     let mut seen = BTreeSet::new();
     let statuses = status.resource_claim_statuses.or_empty();
     for (path, status) in STATUS.child("resourceClaimStatuses").items(statuses) {

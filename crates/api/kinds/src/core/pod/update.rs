@@ -193,7 +193,8 @@ fn validate_immutable_spec_fields(
         }
     }
     let mut restored = vec!["activeDeadlineSeconds", "schedulingGates", "tolerations"];
-    // This field of 1.35 is unknown now, so every update removes it.
+    // A stored pod may have this field of Kubernetes 1.35. The schema lacks it, so every update
+    // removes it.
     restored.push("workloadRef");
     if old_spec.termination_grace_period_seconds.is_some_and(|seconds| seconds < 0)
         && new_spec.termination_grace_period_seconds == Some(1)

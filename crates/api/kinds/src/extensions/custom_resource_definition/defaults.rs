@@ -36,7 +36,8 @@ pub(super) fn validate(path: &str, schema: &Value, budget: &mut DefaultsBudget) 
 enum Place {
     Root,
     Field,
-    /// In the metadata of a resource, which is not pruned by this schema.
+    /// In the metadata of a resource, whose unknown fields are allowed, because this schema does
+    /// not prune it.
     Metadata,
     /// In the values of a map. Upstream does not check these defaults, so only their size is limited.
     MapValue,

@@ -1,4 +1,5 @@
-//! Validates the keywords that say how lists and maps are merged: `x-kubernetes-list-type` and its kin.
+//! Validates the keywords that say how lists and maps are merged: `x-kubernetes-list-type`,
+//! `x-kubernetes-list-map-keys` and `x-kubernetes-map-type`.
 
 use kontiki_apimachinery::field_error::FieldError;
 use serde_json::Value;

@@ -1,5 +1,6 @@
-//! Validates the OpenAPI schemas of a definition in upstream's order: structure, defaults, keywords, and CEL rules. Defaults and
-//! rules are only checked in a schema that is otherwise sound.
+//! Validates the OpenAPI schemas of a definition in upstream's order: structure, defaults,
+//! keywords, and CEL rules. Defaults and rules are only checked in a schema that is otherwise
+//! valid.
 
 use kontiki_apimachinery::field_error::{FieldError, MAX_ERRORS};
 use kontiki_apimachinery::schema::DROPPED_IF_EMPTY;
@@ -23,10 +24,10 @@ const UNSUPPORTED: [&str; 7] = [
     "$ref",
     "$schema",
 ];
-/// The fields of a resource that have a schema of their own.
+/// The fields of a resource whose schema is implicit.
 pub(super) const META_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
-/// The keywords that the root may have if the status subresource is enabled, by their names in Go. Others would also constrain
-/// the status.
+/// The keywords that the root may have if the status subresource is enabled, by their names in Go.
+/// Other keywords would also constrain the status.
 const ALLOWED_AT_ROOT: &str = "[Description Type Format Title Maximum ExclusiveMaximum Minimum ExclusiveMinimum MaxLength MinLength Pattern MaxItems MinItems UniqueItems MultipleOf Required Items Properties ExternalDocs Example XPreserveUnknownFields XValidations]";
 
 /// Validates one version's schema, which must already have passed `bounds`.
@@ -68,7 +69,8 @@ pub(super) fn validate(
     errors
 }
 
-/// Removes the empty keywords that are valid from a schema and all schemas in it, because Go's JSON omits them.
+/// Removes empty keywords from a schema and its nested schemas, because Go's JSON omits them. Those
+/// that validation must reject are kept.
 pub(super) fn drop_empty_keywords(schema: &mut Value, is_root_with_status: bool) {
     let Some(keywords) = schema.as_object_mut() else {
         return;
@@ -156,19 +158,22 @@ fn validate_root_with_status(path: &str, schema: &Value) -> Option<FieldError> {
 #[derive(Clone, Copy)]
 struct Position<'a> {
     is_root: bool,
-    /// False in an unsound schema, and inside `allOf`, `anyOf`, `oneOf` or `not`.
+    /// Whether CEL rules are compiled. False if the schema's structure or defaults are invalid, and
+    /// inside `allOf`, `anyOf`, `oneOf` or `not`.
     compiles_rules: bool,
     cardinality: Cardinality,
     /// The path of the outermost enclosing list whose items have no keys.
     uncorrelatable: Option<&'a str>,
-    /// The enclosing `apiVersion`, `kind` or `metadata`, and whether it is that of the root.
+    /// The enclosing `apiVersion`, `kind` or `metadata`, and whether that field belongs to the
+    /// root.
     meta_field: Option<(&'a str, bool)>,
 }
 
 #[derive(Default)]
 struct Walk {
     errors: Vec<FieldError>,
-    /// The errors of compiling rules, which do not keep the rules of enclosing schemas from being compiled.
+    /// The errors from compiling rules. Unlike `errors`, they do not prevent the compilation of the
+    /// enclosing schemas' rules.
     rule_errors: Vec<FieldError>,
     costs: Costs,
 }

@@ -17,7 +17,8 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     if old.is_none() {
         errors.extend(names::validate_object_name(new));
     }
-    // A stored definition must be able to lose its finalizers, even if the rules have become stricter.
+    // An unchanged spec is not validated, so that finalizers can be removed even if the rules have
+    // become stricter.
     if old.is_none_or(|old| old["spec"] != new["spec"]) {
         errors.extend(validate_spec(new, old));
     }

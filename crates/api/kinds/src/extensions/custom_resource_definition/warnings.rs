@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::schema::any_schema;
 use super::{text, versions_of};
 
-/// An update only warns about what it adds.
+/// An update only gets the warnings that the old definition did not have.
 pub(super) fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     if old.is_some_and(|old| old["spec"] == new["spec"]) {
         return Vec::new();

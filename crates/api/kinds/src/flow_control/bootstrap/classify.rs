@@ -88,8 +88,10 @@ fn matches_subject(subject: &Subject, request: &RequestInfo<'_>) -> bool {
             .as_ref()
             .is_some_and(|expected| expected.name == ALL || user.groups.contains(&expected.name)),
         "ServiceAccount" => subject.service_account.as_ref().is_some_and(|expected| {
-            let account = user.name.strip_prefix(SERVICE_ACCOUNT_PREFIX);
-            let account = account.and_then(|account| account.split_once(':'));
+            let account = user
+                .name
+                .strip_prefix(SERVICE_ACCOUNT_PREFIX)
+                .and_then(|account| account.split_once(':'));
             account.is_some_and(|(namespace, name)| {
                 namespace == expected.namespace && (expected.name == ALL || name == expected.name)
             })

@@ -67,12 +67,12 @@ pub fn drop_disabled(spec: &mut Fields) {
 
 /// Warnings about the dropped fields of beta features, for the claim spec at a JSON pointer.
 pub fn warnings(object: &Value, pointer: &str) -> Vec<String> {
-    let routes: &[&[&str]] = &[
+    let field_paths: &[&[&str]] = &[
         &["devices", "requests", "*", "exactly", "capacity"],
         &["devices", "requests", "*", "firstAvailable", "*", "capacity"],
         &["devices", "constraints", "*", "distinctAttribute"],
     ];
-    disabled::warnings(object, pointer, routes)
+    disabled::warnings(object, pointer, field_paths)
 }
 
 /// The names of a claim's requests, each with the names of its subrequests.
