@@ -1,15 +1,17 @@
-//! Limits on the work that one NetworkPolicy causes. Admission refuses a policy beyond them, and the dispatcher sets a stored one
-//! aside.
+//! Limits on the work that one NetworkPolicy causes. Admission rejects a policy that exceeds them.
+//! If one is already stored, the dispatcher drops its rules, so it isolates its pods and allows
+//! nothing.
 
 use k8s_openapi::api::networking::v1::{NetworkPolicyPeer, NetworkPolicySpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-/// Each rule is a chain and a set on the nodes.
+/// The maximum number of rules. Each becomes an nftables chain and set on the nodes.
 const MAX_RULES: usize = 5_000;
-/// Replicas follow the pods of each peer's selectors, and do so again for each named port of an egress rule.
+/// The maximum number of selectors, labels and values in all peers. Replicas track the pods that
+/// each peer selects, and do so again for each named port of an egress rule.
 const MAX_SELECTOR_TERMS: usize = 10_000;
 
-/// Why a policy is too large, if it is.
+/// Describes the limit that a policy exceeds, if any.
 pub fn policy_excess(spec: &NetworkPolicySpec) -> Option<String> {
     let (ingress, egress) = (spec.ingress.iter().flatten(), spec.egress.iter().flatten());
     if ingress.clone().count() + egress.clone().count() > MAX_RULES {

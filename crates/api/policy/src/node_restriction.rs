@@ -1,10 +1,10 @@
-//! What a node may write, whether through the API or through its session.
+//! Restrictions on a node's writes, whether through the API or through its session.
 //!
-//! It may set only some labels on itself (upstream's `kubeletapis`), because the others could
+//! A node may set only some labels on itself (upstream's `kubeletapis`), because the others could
 //! attract pods that it must not run.
 
 /// The fields of a pod's status that a node must not change. They name ResourceClaims, and a node
-/// is sent the claims of its pods.
+/// receives the claims of its pods, so a change would let it read other claims.
 pub const PROTECTED_POD_STATUS_FIELDS: [&str; 2] =
     ["resourceClaimStatuses", "extendedResourceClaimStatus"];
 

@@ -80,8 +80,8 @@ fn is_extended_resource(name: &str) -> bool {
 pub fn counted_resources<'a>(names: impl Iterator<Item = &'a str>) -> BTreeSet<ResourceId> {
     const TYPED: [&ResourceId; 3] = [PODS, SERVICES, PERSISTENT_VOLUME_CLAIMS];
     let resource = |name: &str| {
-        let mut named = TYPED.into_iter().chain(ALIASED);
-        let named = named.find(|resource| matches(resource, name)).cloned();
+        let named =
+            TYPED.into_iter().chain(ALIASED).find(|resource| matches(resource, name)).cloned();
         named.or_else(|| name.strip_prefix("count/").map(ResourceId::new))
     };
     names.filter_map(resource).collect()
