@@ -120,7 +120,8 @@ impl Folder {
         Ok(())
     }
 
-    /// The selected entries of one folder. Links count as files, so that a loop of links cannot make a listing endless.
+    /// The selected entries of one folder. Symbolic links count as files, so that a loop of links
+    /// cannot make a listing endless.
     async fn read_folder(
         &self,
         folder: &str,

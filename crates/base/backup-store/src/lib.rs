@@ -88,7 +88,7 @@ impl Store {
         self.put(name, stream::iter([Ok(bytes)]).boxed()).await
     }
 
-    /// Streams a file. The errors do not name it.
+    /// Streams a file. Errors do not include the file's name.
     pub async fn get(&self, name: &str) -> Result<Content> {
         validate(name)?;
         match &self.0 {
@@ -163,8 +163,9 @@ impl Store {
         }
     }
 
-    /// Removes the incomplete files that killed writers have left in one folder (`""` for the top), if `is_abandoned` accepts the
-    /// name that they were to get. This is best effort, because a leftover only wastes space.
+    /// Removes the incomplete files that killed writers have left in one folder (`""` for the top),
+    /// if `is_abandoned` returns true for their final name. This is best effort, because a leftover
+    /// only wastes space.
     pub async fn remove_incomplete(&self, folder: &str, is_abandoned: impl Fn(&str) -> bool) {
         if let Backend::Folder(root) = &self.0
             && (folder.is_empty() || validate(folder).is_ok())
@@ -177,12 +178,13 @@ impl Store {
 /// Whether an operation failed because a file, or the store's folder or bucket, does not exist.
 pub fn is_not_found(error: &anyhow::Error) -> bool {
     let is_missing = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
-    // For S3, a missing local file is one of the configuration, such as the credentials.
+    // With S3, a missing local file does not count: it is part of the configuration, such as the
+    // credentials file.
     error.downcast_ref().is_some_and(|folder::Error(error)| is_missing(error))
         || error.downcast_ref().is_some_and(s3::ResponseError::is_not_found)
 }
 
-/// A name must not lead out of the store.
+/// Rejects names that could refer to a file outside of the store.
 fn validate(name: &str) -> Result<()> {
     let is_valid = |part| !matches!(part, "" | "." | "..");
     ensure!(name.split('/').all(is_valid), "invalid file name {name:?}");

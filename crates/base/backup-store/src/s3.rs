@@ -36,7 +36,7 @@ const SCHEME: &str = "s3://";
 /// Size of an upload's parts, one of which is in memory at a time. With S3's limit of parts, a backup may have 156 GiB.
 const PART_BYTES: usize = 16 << 20;
 const MAX_PARTS: u16 = 10_000;
-/// Page limit of a listing. A page has up to 1,000 objects.
+/// The maximum number of pages in a listing. A page has up to 1,000 objects.
 const MAX_PAGES: usize = MAX_LISTED_FILES / 1000;
 
 /// The location as a URL, if it is in S3.
@@ -134,8 +134,7 @@ impl S3 {
                 SignedRequest::new(upload, part.clone())
             };
             let response = session.call(upload).await?;
-            let etag = response.headers().get(ETAG);
-            let etag = etag.context("the server sent no ETag")?;
+            let etag = response.headers().get(ETAG).context("the server sent no ETag")?;
             etags.push(etag.to_str()?.to_owned());
             part = rest.next().await?;
             if part.is_empty() {
@@ -257,7 +256,7 @@ impl S3 {
         format!("{}{file}", self.prefix)
     }
 
-    /// Reads the authorities for every operation, so that they can be replaced without a restart.
+    /// Reads the CA file again for every operation, so that it can be replaced without a restart.
     fn session(&self) -> Result<Session<'_>> {
         let trust = match &self.ca_file {
             Some(file) => Trust::from_pem(&files::read(file)?)
@@ -289,7 +288,7 @@ fn bucket(name: &str, config: &S3Config) -> Result<Bucket> {
 /// Cuts content into parts of equal size, which some servers require.
 struct Parts {
     content: futures::stream::Fuse<Content>,
-    /// What was read beyond the end of the last part.
+    /// The bytes that were read beyond the end of the last part.
     pending: Bytes,
     size_bytes: u64,
 }

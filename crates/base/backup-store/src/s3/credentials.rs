@@ -18,7 +18,8 @@ pub(super) enum CredentialSource {
 }
 
 impl CredentialSource {
-    /// The configuration takes precedence over the environment, and an access key there over a metadata service.
+    /// The configuration takes precedence over the environment, and an access key in the
+    /// environment over the metadata service.
     pub(super) fn new(config: &S3Config, var: impl Fn(&str) -> Option<String>) -> Result<Self> {
         if let Some(file) = &config.credentials_file {
             ensure!(

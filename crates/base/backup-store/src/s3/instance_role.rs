@@ -1,7 +1,7 @@
 //! The temporary credentials of an EC2 instance's role, from version 2 of the instance metadata service (IMDSv2).
 //!
-//! Unlike Amazon's SDKs, Kontiki asks the service only if it is told to. A forgotten access key is then an error at the start,
-//! and no machine calls a metadata address by accident.
+//! Unlike Amazon's SDKs, Kontiki calls the service only if it is configured to. A forgotten access
+//! key is then an error at the start, and no machine calls a metadata address by accident.
 
 use std::time::Duration;
 
@@ -69,9 +69,9 @@ impl InstanceRole {
         {
             return Ok(fresh.credentials.clone());
         }
-        let fetched = tokio::time::timeout(REFRESH_TIMEOUT, self.fetch()).await;
-        let fetched =
-            fetched.unwrap_or_else(|_| Err(anyhow!("the metadata service does not respond")));
+        let fetched = tokio::time::timeout(REFRESH_TIMEOUT, self.fetch())
+            .await
+            .unwrap_or_else(|_| Err(anyhow!("the metadata service does not respond")));
         let now_ms = self.clock.unix_ms();
         let (credentials, expires_unix_ms) = match (fetched, cached.take()) {
             (Ok(new), _) => new,
@@ -83,7 +83,7 @@ impl InstanceRole {
                 return Err(error.context("cannot get the credentials of the instance role"));
             }
         };
-        // Within the margin, each attempt waits for half of the remaining time.
+        // Close to the expiry, the next refresh is due after half of the remaining lifetime.
         let margin_ms = REFRESH_MARGIN_MS.min(expires_unix_ms.saturating_sub(now_ms) / 2);
         *cached = Some(Cached {
             credentials: credentials.clone(),
@@ -101,8 +101,10 @@ impl InstanceRole {
         let token = self.request(Method::PUT, "latest/api/token", headers).await?;
         let mut headers = HeaderMap::new();
         headers.insert("x-aws-ec2-metadata-token", token.trim().parse()?);
-        let roles = self.request(Method::GET, ROLES, headers.clone()).await;
-        let roles = roles.context("cannot find the role; check that the instance has a profile")?;
+        let roles = self
+            .request(Method::GET, ROLES, headers.clone())
+            .await
+            .context("cannot find the role; check that the instance has a profile")?;
         let role = roles.split_whitespace().next().context("the instance has no role")?;
         let json = self.request(Method::GET, &format!("{ROLES}{role}"), headers).await?;
         // serde's own message is left out, because it may quote the credentials.

@@ -52,7 +52,8 @@ impl SignedRequest {
         Ok(Self { method, url: action.sign(SIGNATURE_LIFETIME), headers, body })
     }
 
-    /// `rusty-s3`'s own action for this sends `uploads=1`, but the parameter has no value, and some servers insist on that.
+    /// Signs `CreateMultipartUpload`. The action of `rusty-s3` sends `uploads=1`, but some servers
+    /// require `uploads` without a value.
     pub(super) fn create_upload(
         bucket: &Bucket,
         credentials: &Credentials,
@@ -178,7 +179,8 @@ impl ResponseError {
         }
     }
 
-    /// The error page of another web server at the endpoint does not count.
+    /// Whether S3 reported a missing object or bucket. The 404 page of another web server at the
+    /// endpoint does not count.
     pub(crate) fn is_not_found(&self) -> bool {
         self.status == StatusCode::NOT_FOUND && !(self.has_body && self.details.code.is_empty())
     }

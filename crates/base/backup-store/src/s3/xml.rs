@@ -1,7 +1,8 @@
 //! Parses the XML in the responses of S3 servers.
 //!
-//! Like Amazon's SDKs, it ignores namespaces, unknown elements and their order, in all of which servers differ. It does check the
-//! root element, so that the login page of a proxy is never taken for an empty bucket.
+//! Like Amazon's SDKs, the parser ignores namespaces, unknown elements and the order of elements,
+//! because these differ between servers. It does check the root element, so that the login page of
+//! a proxy is never taken for an empty bucket.
 
 use anyhow::{Context, Result, bail, ensure};
 use percent_encoding::percent_decode_str;
@@ -78,8 +79,10 @@ impl Page {
         }
         let keys = self.contents.iter().map(|object| &object.key);
         let last_name = keys.chain(self.common_prefixes.iter().map(|it| &it.prefix)).max();
-        let marker = Some(marker).filter(|it| !it.is_empty()).or(last_name);
-        let marker = marker.context("the S3 server does not say where its listing continues")?;
+        let marker = Some(marker)
+            .filter(|it| !it.is_empty())
+            .or(last_name)
+            .context("the S3 server does not say where its listing continues")?;
         Ok(Some(Cursor::Marker(marker.clone())))
     }
 }
@@ -113,7 +116,7 @@ impl ErrorDetails {
         quick_xml::de::from_str(&decode(body)).unwrap_or_default()
     }
 
-    /// The parts that are present, each after a colon.
+    /// The code and the message, each after a colon. Empty ones are omitted.
     pub(super) fn to_suffix(&self) -> String {
         [self.code.trim(), self.message.trim()]
             .into_iter()
@@ -130,12 +133,14 @@ fn parse<T: DeserializeOwned>(body: &[u8], root: &str) -> Result<T> {
         .with_context(|| format!("the S3 server sent an invalid {root}Result"))
 }
 
-/// Servers send spaces to keep a slow response alive, some even before the XML declaration.
+/// Strips the byte order mark and leading whitespace. Servers send spaces to keep a slow response
+/// alive, some even before the XML declaration.
 fn decode(body: &[u8]) -> String {
     String::from_utf8_lossy(body).trim_start_matches('\u{feff}').trim_start().to_owned()
 }
 
-/// The root's name is `expected` and a suffix: `Result` for Amazon, `Response` or `Output` for some others.
+/// Checks that the root element's name is `expected` plus a suffix: `Result` for Amazon, `Response`
+/// or `Output` for some others.
 fn check_root(text: &str, expected: &str) -> Result<()> {
     let root = root_name(text).unwrap_or_default();
     if root == "Error" {
