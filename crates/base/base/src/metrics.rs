@@ -28,7 +28,8 @@ const WAIT_BUCKETS: [f64; 13] =
 /// From a read out of memory up to the request time-out, in seconds.
 const LATENCY_BUCKETS: [f64; 14] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0];
-/// A part of upstream's buckets for requests, in seconds. The objectives of common alerts are 1, 5 and 30.
+/// A subset of upstream's buckets for requests, in seconds. It includes 1, 5 and 30, the latency
+/// objectives of common alerts.
 const REQUEST_BUCKETS: [f64; 12] =
     [0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0];
 

@@ -1,5 +1,5 @@
-//! Patterns of resources, as in `encryption-resources`: names with their group as
-//! `kubectl api-resources` shows them, and upstream's wildcards.
+//! Patterns of resources, as in `encryption-resources`: either a name with its group, as
+//! `kubectl api-resources` shows it, or one of upstream's wildcards.
 
 use std::fmt;
 use std::str::FromStr;

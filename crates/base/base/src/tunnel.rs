@@ -25,7 +25,7 @@ pub struct Frame {
     pub channel: u8,
     /// At most `limits::TUNNEL_CHUNK_BYTES`.
     pub data: Bytes,
-    /// Nothing follows on this channel.
+    /// Whether this is the last frame on its channel.
     pub is_end: bool,
 }
 

@@ -9,11 +9,13 @@ use parking_lot::RwLock;
 
 use super::{FAMILIES, Histogram, Metric};
 
-/// The number of label combinations whose series are remembered. Further ones are looked up for each request.
+/// The number of label combinations whose series are cached. The series of further combinations are
+/// looked up for each request.
 const MAX_CACHED: usize = 4096;
 const COMPONENT: &str = "apiserver";
 
-/// What a request asked for. No value may be taken from the URL: it is the name of a served kind, or empty.
+/// The labels of a request. Values must not be copied from the URL: they must come from a served
+/// kind, or be empty.
 #[derive(Debug, Clone, Copy, Default, Hash)]
 pub struct Request<'a> {
     /// Such as `LIST`, `POST` or `WATCH`.
