@@ -1,4 +1,5 @@
-//! Lets the messages of an agent's session stand in for the keep-alives of the replica list on the same connection.
+//! Tracks the messages of an agent's session. They count as keep-alives of the `WatchReplicas`
+//! stream on the same connection.
 
 use std::sync::Arc;
 
@@ -24,7 +25,7 @@ impl SessionActivity {
         self.0.lock().n_sessions += 1;
     }
 
-    /// Whether the connection is that of a single agent. Hollow nodes share theirs.
+    /// Whether exactly one session has used the connection. Hollow nodes share a connection.
     pub fn is_single_session(&self) -> bool {
         self.0.lock().n_sessions == 1
     }

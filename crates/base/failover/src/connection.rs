@@ -109,12 +109,13 @@ impl ReplicaPicker {
         dialing: impl Future<Output = Result<Channel, E>>,
     ) -> Result<Connection, (String, Failure)> {
         let attempt = async {
-            let channel = dialing.await;
-            let channel = channel.map_err(|error| Failure::Unreachable(format!("{error:#}")))?;
+            let channel =
+                dialing.await.map_err(|error| Failure::Unreachable(format!("{error:#}")))?;
             self.verify(&endpoint, channel).await
         };
-        let outcome = timeout(HANDSHAKE_TIMEOUT, attempt).await;
-        let outcome = outcome.unwrap_or_else(|_| Err(timed_out(HANDSHAKE_TIMEOUT)));
+        let outcome = timeout(HANDSHAKE_TIMEOUT, attempt)
+            .await
+            .unwrap_or_else(|_| Err(timed_out(HANDSHAKE_TIMEOUT)));
         outcome.map_err(|failure| (endpoint, failure))
     }
 
@@ -179,9 +180,11 @@ impl ReplicaPicker {
         &self,
         lists: &mut Streaming<WatchReplicasResponse>,
     ) -> Result<WatchReplicasResponse, Failure> {
-        let list = lists.message().await.map_err(|status| not_serving(&status))?;
-        let list =
-            list.ok_or_else(|| Failure::NotServing("the replica closed the stream".into()))?;
+        let list = lists
+            .message()
+            .await
+            .map_err(|status| not_serving(&status))?
+            .ok_or_else(|| Failure::NotServing("the replica closed the stream".into()))?;
         self.accept(&list)?;
         Ok(list)
     }
