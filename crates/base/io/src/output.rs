@@ -83,7 +83,7 @@ pub struct Progress {
     started: tokio::time::Instant,
     step: tokio::time::Instant,
     name: String,
-    /// A step has begun and not ended.
+    /// Whether a step is in progress.
     is_open: bool,
 }
 
@@ -144,8 +144,7 @@ impl Drop for Progress {
 /// Prints a command's error to standard error, on one line and without credentials.
 pub fn print_error(error: &anyhow::Error) {
     // A parser's message may quote a value of a config file.
-    let message = crate::redact::credentials(&format!("{error:#}"));
-    let message = message.replace('\n', " ");
+    let message = crate::redact::credentials(&format!("{error:#}")).replace('\n', " ");
     style::write_stderr_line(&[Style::Bad.of("kontiki:"), " ".into(), message.into()]);
 }
 

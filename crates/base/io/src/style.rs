@@ -1,5 +1,5 @@
-//! Colour on terminals. A style travels beside its text and never inside it, so the text is always escaped, and only this module
-//! writes escape sequences.
+//! Colour on terminals. A style is stored separately from its text, never embedded in it, so the
+//! text is always escaped, and only this module writes escape sequences.
 
 use std::ffi::OsString;
 use std::io::{IsTerminal, Write as _};
@@ -12,7 +12,8 @@ macro_rules! println_styled {
     ($($part:expr),+ $(,)?) => { $crate::style::write_stdout_line(&[$($crate::style::Span::from($part)),+]) };
 }
 
-/// What a piece of text means. The text must say the same without its colour.
+/// The role of a piece of text, which determines its colour. The text must be understandable
+/// without the colour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Style {
     Plain,
@@ -85,7 +86,8 @@ fn has_colour(stream: &impl IsTerminal) -> bool {
     wants_colour(stream.is_terminal(), |name| std::env::var_os(name))
 }
 
-/// The conventions that the help follows too: `NO_COLOR` comes first, then `CLICOLOR_FORCE`, then the kind of terminal.
+/// Follows the same conventions as `--help`: `NO_COLOR` takes precedence over `CLICOLOR_FORCE`, and
+/// that over the type of the terminal.
 fn wants_colour(is_terminal: bool, variable: impl Fn(&str) -> Option<OsString>) -> bool {
     let is_set = |name| variable(name).is_some_and(|value| !value.is_empty());
     let is_capable = is_terminal && variable("TERM").is_some_and(|term| term != "dumb");
