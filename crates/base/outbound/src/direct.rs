@@ -26,15 +26,16 @@ use url::{Position, Url};
 use crate::proxy::Proxy;
 use crate::{Error, Proxies, Trust, with_cause};
 
-/// The default port of SOCKS. The other schemes have one that `url` knows.
+/// The default port of SOCKS. The `url` crate knows the default ports of the other schemes.
 const SOCKS_PORT: u16 = 1080;
 
 trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
-/// Sends a request over HTTP or HTTPS and returns the response's head. The caller limits the time, and follows no redirect.
-/// Errors never contain the URL, whose query may be a credential.
+/// Sends a request over HTTP or HTTPS and returns the response's head. Redirects are not followed,
+/// and the caller must apply a time-out. Errors never contain the URL, whose query may be a
+/// credential.
 pub async fn send(
     method: Method,
     url: &Url,
@@ -66,8 +67,11 @@ pub async fn send(
     let exchange = async {
         let connected = tokio::time::timeout(OUTBOUND_CONNECT_TIMEOUT, connecting).await;
         let timed_out = |_| failed(format!("connecting to {} timed out", authority(url)));
-        let response = connected.map_err(timed_out)??.send_request(request).await;
-        let response = response.map_err(|error| with_cause(&error))?;
+        let response = connected
+            .map_err(timed_out)??
+            .send_request(request)
+            .await
+            .map_err(|error| with_cause(&error))?;
         if forwarder.is_some() && response.status() == StatusCode::PROXY_AUTHENTICATION_REQUIRED {
             return Err(failed(response.status()));
         }

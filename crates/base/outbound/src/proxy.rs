@@ -1,7 +1,8 @@
 //! Chooses the proxy for a URL from `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`.
 //!
-//! The rules are Go's. As in curl, `.example.com` in `NO_PROXY` also covers `example.com`. `hyper-util`'s matcher knows neither
-//! ports nor `*.example.com` in `NO_PROXY`, applies `*` only to names, and silently ignores a proxy that it cannot parse.
+//! The rules are Go's. As in curl, `.example.com` in `NO_PROXY` also covers `example.com`.
+//! `hyper-util`'s matcher is not used, because it supports neither ports nor `*.example.com` in
+//! `NO_PROXY`, applies `*` only to names, and silently ignores a proxy that it cannot parse.
 
 use std::net::IpAddr;
 

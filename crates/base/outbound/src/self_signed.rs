@@ -70,8 +70,12 @@ fn check(server: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixTime) -> R
     if now > parsed.validity().not_after.timestamp() {
         return Err(CertificateError::Expired.into());
     }
-    let names = parsed.subject_alternative_name().ok().flatten();
-    let names = names.map(|found| found.value.general_names.as_slice()).unwrap_or_default();
+    let names = parsed
+        .subject_alternative_name()
+        .ok()
+        .flatten()
+        .map(|found| found.value.general_names.as_slice())
+        .unwrap_or_default();
     if names.iter().any(|found| is_named(found, name)) {
         Ok(())
     } else {
