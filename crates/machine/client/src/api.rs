@@ -50,10 +50,8 @@ pub(crate) async fn list(
     let mut token = String::new();
     loop {
         let query = format!("{path}?limit={PAGE_SIZE}&continue={token}");
-        let page = transport.request("GET", &query, &[], Bytes::new());
-        let page = page.await?.json()?;
-        let items = page["items"].as_array();
-        let items = items.context("the response is not a list")?;
+        let page = transport.request("GET", &query, &[], Bytes::new()).await?.json()?;
+        let items = page["items"].as_array().context("the response is not a list")?;
         items.iter().for_each(&mut visit);
         token = match page["metadata"]["continue"].as_str() {
             Some(next) if !next.is_empty() => next.to_owned(),

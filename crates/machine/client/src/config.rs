@@ -108,8 +108,8 @@ impl ClientConfig {
     pub fn auth_headers(&self) -> Result<HeaderMap> {
         let mut headers = self.options.impersonation.clone();
         if let Some(token) = &self.token {
-            let value = format!("Bearer {token}").parse();
-            let value = value.context("the kubeconfig's token is malformed")?;
+            let value =
+                format!("Bearer {token}").parse().context("the kubeconfig's token is malformed")?;
             headers.insert(AUTHORIZATION, value);
         }
         Ok(headers)

@@ -108,7 +108,8 @@ fn names(list: Option<&Value>) -> Vec<&str> {
     items.filter_map(|item| item["name"].as_str()).collect()
 }
 
-/// Both lists of names, if those that they share have changed places. The order matters in `initContainers` and `env`.
+/// A difference with the old and the new names, if the items that both lists contain are in a
+/// different order. The order matters in `initContainers` and `env`.
 fn reordering(path: &str, old: Vec<&str>, new: Vec<&str>) -> Option<Difference> {
     let positions: HashMap<&str, usize> = new.iter().copied().zip(0..).collect();
     let is_in_order = old.iter().filter_map(|name| positions.get(name)).is_sorted();

@@ -2,7 +2,7 @@
 
 use kontiki_base::status::Reason;
 
-/// A failure with the reason that the API has, or would have, for it.
+/// An error with the `Status` reason that the API returned, or would return, for it.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 struct ReasonedError {
@@ -10,7 +10,7 @@ struct ReasonedError {
     message: String,
 }
 
-/// An error that only displays its message.
+/// Creates an error with a reason. Only the message is displayed.
 pub fn with_reason(reason: Reason, message: impl Into<String>) -> anyhow::Error {
     let message = message.into();
     ReasonedError { reason, message }.into()
@@ -28,7 +28,8 @@ pub(crate) fn from_code(code: u16, message: String) -> anyhow::Error {
     with_reason(reason, message)
 }
 
-/// The reason of an error or of its cause. An error without one is about the user's input.
+/// The reason of an error or of its cause. An error without a reason is attributed to the user's
+/// input.
 pub fn reason_of(error: &anyhow::Error) -> Reason {
     let found = error.downcast_ref::<ReasonedError>();
     found.map_or(Reason::BadRequest, |it| it.reason)

@@ -1,4 +1,4 @@
-//! Keeps a command that runs for hours connected to a replica that serves.
+//! Switches a long-running command to another replica whenever the current one stops serving.
 //!
 //! The kubeconfig is read only once: a user who switches contexts meanwhile must not be moved to another cluster.
 
@@ -14,12 +14,12 @@ use crate::grpc;
 
 /// The pause before the replicas are tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// The pause while no replica serves.
+/// The pause between attempts while no replica is serving.
 const OUTAGE_DELAY: Duration = Duration::from_secs(1);
 
 impl ClientConfig {
-    /// These settings with the current token of the credential plugin, if there is one. gRPC clients need this, because they do
-    /// not run the plugin themselves.
+    /// Returns a copy with the current token of the credential plugin, if there is one. gRPC
+    /// clients need this, because they do not run the plugin themselves.
     pub async fn refreshed(&self) -> Result<Self> {
         let mut config = self.clone();
         let request = self.authorize(Request::new(String::new())).await?;
@@ -56,7 +56,7 @@ pub async fn follow_replicas(config: ClientConfig, mut switch: impl FnMut(Client
                 tokio::time::sleep(RETRY_DELAY).await;
             }
             Err(no_replica) => {
-                if let Some(endpoint) = responding_instead(&no_replica, &current) {
+                if let Some(endpoint) = other_responding_replica(&no_replica, &current) {
                     endpoint.clone_into(&mut current);
                     switch(config.at(&current));
                 }
@@ -66,8 +66,12 @@ pub async fn follow_replicas(config: ClientConfig, mut switch: impl FnMut(Client
     }
 }
 
-/// A replica that responds, unless the current one does. Without a quorum, it can still say what is wrong.
-fn responding_instead<'a>(NoReplica(failures): &'a NoReplica, current: &str) -> Option<&'a str> {
+/// Another replica that responds, if the current one does not. Even without a quorum, such a
+/// replica can report what is wrong.
+fn other_responding_replica<'a>(
+    NoReplica(failures): &'a NoReplica,
+    current: &str,
+) -> Option<&'a str> {
     let (endpoint, _) = failures
         .iter()
         .filter(|(_, failure)| matches!(failure, Failure::NotServing(_)))

@@ -1,5 +1,6 @@
-//! The earlier versions of an object. They come from the history that the cluster keeps of its users' changes (`kept`). If that
-//! has nothing about the object, they come from the events that the server still has for watches (`watched`).
+//! The earlier versions of an object. They come from the cluster's persistent history of users'
+//! changes (`kept`) or, if that has no entry for the object, from the events that the server
+//! retains for watches (`watched`).
 
 pub mod kept;
 mod watched;
@@ -10,19 +11,19 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use self::kept::Found;
+use self::kept::Lookup;
 use crate::diff::{Difference, between};
 use crate::error::with_reason;
 use crate::json::{items, text};
 use crate::objects::{ObjectClient, Resource};
 use crate::secrets;
 
-/// The number of existing revisions that the error about a missing one names.
+/// How many existing revisions are listed in the error for a missing revision.
 const MAX_NAMED_REVISIONS: usize = 10;
 /// Field managers whose annotations are not part of a version's content.
 const CONTROLLERS: [&str; 3] = ["kube-controller-manager", "kube-scheduler", "kubelet"];
 
-/// How a version came about.
+/// The type of change that produced a version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum ChangeType {
@@ -40,7 +41,7 @@ pub enum Origin {
     User { user: String, time: String },
     /// The managed fields name the client program and the time.
     ManagedFields,
-    /// A controller made it, or a user whose change is no longer kept.
+    /// The author is a controller, or a user whose change is no longer in the history.
     Unknown,
 }
 
@@ -64,7 +65,7 @@ pub struct History {
     pub since: u64,
     /// The number of older changes that exceeded the [`Limits`].
     pub n_omitted: usize,
-    /// Whether the object is still there although its last version is a deletion.
+    /// Whether the object still exists although its last version is a deletion.
     pub is_terminating: bool,
     /// False if the server keeps no history, so that these versions will be lost when it restarts.
     pub is_kept: bool,
@@ -75,7 +76,7 @@ pub struct History {
 pub struct Limits {
     /// At least 1.
     pub n_changes: usize,
-    /// The size of their JSON, which the last page may exceed.
+    /// The total size of the changes in JSON. The last page may exceed this limit.
     pub size_bytes: usize,
 }
 
@@ -115,7 +116,7 @@ impl ObjectRef {
     fn query(&self, parameters: &str) -> String {
         let path = self.resource.path(&self.namespace, "");
         let name = self.name.replace('\\', "\\\\");
-        let name = escaped(&name.replace(',', "\\,").replace('=', "\\="));
+        let name = encode_query_value(&name.replace(',', "\\,").replace('=', "\\="));
         format!("{path}?fieldSelector=metadata.name%3D{name}&{parameters}")
     }
 
@@ -125,9 +126,9 @@ impl ObjectRef {
 
     pub async fn history_within(&self, objects: &ObjectClient, limits: Limits) -> Result<History> {
         let is_kept = match kept::read(objects, self, limits).await? {
-            Found::History(history) => return Ok(history),
-            Found::Nothing => true,
-            Found::NotKept => false,
+            Lookup::History(history) => return Ok(history),
+            Lookup::Nothing => true,
+            Lookup::NotKept => false,
         };
         let history = watched::read(objects, self, limits).await?;
         Ok(History { is_kept, ..history })
@@ -139,7 +140,8 @@ impl History {
         Self { versions: Vec::new(), since, n_omitted: 0, is_terminating: false, is_kept: true }
     }
 
-    /// Adds a version. If it changes no content, it becomes the latest state of the last one instead.
+    /// Appends a version. If its content is unchanged, it only replaces the object of the last
+    /// version.
     fn push(&mut self, version: Version) {
         match self.versions.last_mut() {
             Some(last)
@@ -164,15 +166,18 @@ impl History {
         self.versions.split_last().expect("the history is not empty")
     }
 
-    /// The version that has this revision, or that had it while only its status changed.
+    /// The version at this revision. A version also covers the later revisions in which only the
+    /// object's status changed.
     pub fn at(&self, revision: u64) -> Result<&Version> {
         let newest_first = || self.versions.iter().rev();
-        let has_it = |it: &&Version| {
+        let covers_revision = |it: &&Version| {
             (it.revision..=revision_of(&it.object).max(it.revision)).contains(&revision)
         };
-        newest_first().find(has_it).ok_or_else(|| {
-            let known = newest_first().take(MAX_NAMED_REVISIONS);
-            let known: Vec<String> = known.map(|it| it.revision.to_string()).collect();
+        newest_first().find(covers_revision).ok_or_else(|| {
+            let known: Vec<String> = newest_first()
+                .take(MAX_NAMED_REVISIONS)
+                .map(|it| it.revision.to_string())
+                .collect();
             let message = format!(
                 "the object has no revision {revision} in its history; its latest revisions are {}",
                 known.join(", ")
@@ -269,8 +274,8 @@ pub fn content_of(object: &Value) -> Value {
     object
 }
 
-/// Text as the value of a query parameter.
-fn escaped(text: &str) -> String {
+/// Percent-encodes the value of a query parameter.
+fn encode_query_value(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 

@@ -31,7 +31,7 @@ const USER: &str = "kontiki-admin";
 /// The extension of a cluster entry that lists the endpoints of its replicas.
 const REPLICAS_EXTENSION: &str = "kontiki.io/replicas";
 
-/// The directory beside `~/.kontiki` that holds the local clusters with a name.
+/// The directory beside `~/.kontiki` that holds the named local clusters.
 pub const NAMED_CLUSTERS: &str = ".kontiki-clusters";
 
 /// The flags that select a cluster, as in kubectl. Every client command has them.
@@ -43,7 +43,7 @@ pub struct KubeconfigArgs {
     /// Kubeconfig context [default: kubectl's if it is Kontiki, or else the local cluster]
     #[arg(long, global = true, value_name = "NAME")]
     context: Option<String>,
-    /// Kept so that a long command stays with its cluster when the user switches contexts.
+    /// Cached, so that a long-running command keeps its cluster when the user switches contexts.
     #[arg(skip)]
     selection: Arc<OnceLock<Selection>>,
 }
@@ -64,7 +64,8 @@ impl KubeconfigArgs {
         files.unwrap_or_default()
     }
 
-    /// Chooses the files and the context on the first call, and says so if kubectl's users would expect another cluster.
+    /// Chooses the files and the context on the first call, and prints a note if the choice may
+    /// surprise a user of kubectl.
     pub fn selection(&self) -> Result<&Selection> {
         if let Some(selection) = self.selection.get() {
             return Ok(selection);
@@ -88,7 +89,8 @@ impl KubeconfigArgs {
             }
             return Ok(selection);
         }
-        // Scripts name their cluster with the variable, so no other cluster may take its place.
+        // Scripts select their cluster with `KUBECONFIG`, so there is no fallback to another
+        // cluster.
         let selection = Selection::new(listed, context);
         if context.is_none()
             && let Ok(merged) = selection.read()

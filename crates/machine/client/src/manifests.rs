@@ -1,4 +1,5 @@
-//! Reads manifests like `kubectl apply -f`, and the state that a plan was based on.
+//! Reads manifests like `kubectl apply -f`, and computes a digest of the state that a plan is based
+//! on.
 
 mod files;
 mod kustomize;
@@ -18,7 +19,7 @@ const SERVER_METADATA: [&str; 3] = ["resourceVersion", "managedFields", "generat
 #[derive(Debug, Default)]
 pub struct Manifests {
     pub objects: Vec<Value>,
-    /// What in the files has no effect.
+    /// Warnings about parts of the files that have no effect.
     pub warnings: Vec<String>,
 }
 
@@ -71,7 +72,8 @@ impl Manifests {
     }
 }
 
-/// Checks that a document says what it is, and recognizes files that are meant for another command.
+/// Checks that a document has `apiVersion` and `kind`, and recognizes files that are meant for
+/// another command.
 fn check_type(document: &Value) -> Result<()> {
     if !document.is_object() {
         bail!("expected an object with apiVersion and kind");

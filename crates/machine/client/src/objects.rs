@@ -179,8 +179,8 @@ fn discovered(document: &Value) -> Vec<Resource> {
                 (group, version) => format!("{group}/{version}"),
             };
             for resource in items(&version["resources"]) {
-                let names = items(&resource["shortNames"]).iter();
-                let names = names.chain([&resource["singularResource"]]);
+                let names =
+                    items(&resource["shortNames"]).iter().chain([&resource["singularResource"]]);
                 found.push(Resource {
                     api_version: api_version.clone(),
                     kind: text(&resource["responseKind"]["kind"]).to_owned(),

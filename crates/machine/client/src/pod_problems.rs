@@ -94,8 +94,9 @@ fn timestamp(event: &Value) -> &str {
 
 /// Reason and message of a state, as far as they exist.
 fn reason_and_message(state: &Value) -> String {
-    let parts = [text(&state["reason"]), text(&state["message"]).trim()];
-    let parts = parts.into_iter().filter(|part| !part.is_empty());
+    let parts = [text(&state["reason"]), text(&state["message"]).trim()]
+        .into_iter()
+        .filter(|part| !part.is_empty());
     parts.collect::<Vec<_>>().join(": ")
 }
 

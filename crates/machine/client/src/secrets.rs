@@ -30,8 +30,7 @@ pub fn masked(object: &Value) -> Value {
             other => *other = HIDDEN.into(),
         }
     }
-    let annotations = object.pointer_mut("/metadata/annotations");
-    let annotations = annotations.and_then(Value::as_object_mut);
+    let annotations = object.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
     for (_, value) in annotations.into_iter().flatten() {
         if is_manifest(value) {
             *value = HIDDEN.into();
@@ -91,8 +90,7 @@ fn encodings(value: &Value) -> Vec<String> {
     let Some(text) = value.as_str() else {
         return vec![json];
     };
-    let decoded = STANDARD.decode(text).ok();
-    let decoded = decoded.and_then(|bytes| String::from_utf8(bytes).ok());
+    let decoded = STANDARD.decode(text).ok().and_then(|bytes| String::from_utf8(bytes).ok());
     let escaped = json[1..json.len() - 1].to_owned();
     let forms = [text.to_owned(), escaped, STANDARD.encode(text)];
     forms.into_iter().chain(decoded).collect()

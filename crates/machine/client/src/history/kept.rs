@@ -1,18 +1,21 @@
-//! Reads the history that a Kontiki cluster keeps: the changes that users made, with their names and times.
+//! Reads the history that a Kontiki cluster keeps: the changes that users made, each with the
+//! user's name and the time.
 
 use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{ChangeType, History, Limits, ObjectRef, Origin, Version, escaped, revision_of};
+use super::{
+    ChangeType, History, Limits, ObjectRef, Origin, Version, encode_query_value, revision_of,
+};
 use crate::json::text;
 use crate::objects::ObjectClient;
 
-/// Why a cluster of this version may keep no history.
+/// The message for a cluster that supports the history but has not enabled it yet.
 pub const NOT_KEPT: &str = "this cluster keeps no history until all its replicas run a version that can, and their upgrade is \
     finished; the leader's log names the replica that it waits for";
 
-/// Who did what to which object, and when.
+/// One change of an object, with its author and time.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Change {
@@ -30,12 +33,12 @@ pub struct Change {
     /// The number of objects that were deleted with this one.
     #[serde(default, rename = "contents")]
     pub n_contents: u64,
-    /// Whether the object was deleted with its namespace or its definition.
+    /// Whether the object was deleted with its namespace or its CustomResourceDefinition.
     #[serde(default)]
     pub with_container: bool,
 }
 
-/// A change with its objects.
+/// A change, with the object before and after it.
 #[derive(Deserialize)]
 pub struct Item {
     pub change: Change,
@@ -48,7 +51,7 @@ pub struct Stored {
     pub object: Value,
     /// The revision at which the object was created.
     created: u64,
-    /// Who created it, unless a user has changed it since.
+    /// The user who created the object; `None` if a user has changed it since.
     creator: Option<String>,
 }
 
@@ -71,12 +74,12 @@ struct PageMetadata {
 /// The latest changes, newest first.
 pub struct Recent {
     pub changes: Vec<Change>,
-    /// Whether older ones were left out.
+    /// Whether older changes were omitted.
     pub has_more: bool,
 }
 
-/// What is known about one object.
-pub(super) enum Found {
+/// The result of looking up one object in the history.
+pub(super) enum Lookup {
     History(History),
     /// No user has written the object, as far as the history goes back.
     Nothing,
@@ -85,7 +88,8 @@ pub(super) enum Found {
 }
 
 impl Change {
-    /// The path of the object's collection in a namespace, which is empty for all. `None` if the kind is no longer served.
+    /// The path of the object's collection in `namespace`, or in all namespaces if that is empty.
+    /// `None` if the kind is no longer served.
     pub fn collection(&self, namespace: &str) -> Option<String> {
         let api_version = self.api_version.as_deref()?;
         let (plural, root) = match self.resource.split_once('.') {
@@ -109,29 +113,31 @@ impl Item {
     pub fn changed_fields(self) -> Vec<String> {
         let version = |it: Stored| Version::new(0, ChangeType::Changed, it.object, Origin::Unknown);
         let before = version(self.before);
-        let differences = self.after.map(|after| version(after).differences(&before));
-        let differences = differences.into_iter().flatten();
+        let differences =
+            self.after.map(|after| version(after).differences(&before)).into_iter().flatten();
         differences.map(|it| it.path).collect()
     }
 }
 
 /// The latest changes of all kinds that the user may list and watch.
 pub async fn recent(objects: &ObjectClient, namespace: Option<&str>, limit: u32) -> Result<Recent> {
-    let namespace = escaped(namespace.unwrap_or_default());
-    overview(objects, &format!("namespace={namespace}&limit={limit}")).await
+    let namespace = encode_query_value(namespace.unwrap_or_default());
+    list_changes(objects, &format!("namespace={namespace}&limit={limit}")).await
 }
 
-/// The objects that were deleted with their container at a revision, as far as the user may see them.
+/// The objects that were deleted with their namespace or CustomResourceDefinition at a revision, as
+/// far as the user may see them.
 pub async fn contents(objects: &ObjectClient, revision: u64) -> Result<Vec<Change>> {
-    let mut changes = (overview(objects, &format!("revision={revision}")).await?).changes;
+    let mut changes = (list_changes(objects, &format!("revision={revision}")).await?).changes;
     changes.retain(|change| change.with_container);
     Ok(changes)
 }
 
-async fn overview(objects: &ObjectClient, query: &str) -> Result<Recent> {
+async fn list_changes(objects: &ObjectClient, query: &str) -> Result<Recent> {
     let path = format!("/history?{query}");
     let response = objects.send("GET", &path, None).await?;
-    // A server that does not know the path only tells administrators so.
+    // A server without this endpoint responds with 404 to administrators, and with 403 to other
+    // users.
     if matches!(response.code, 403 | 404) {
         bail!(
             "this server cannot list the changes of all objects; upgrade it, or name an object as KIND/NAME"
@@ -156,7 +162,7 @@ pub async fn items_at(
 ) -> Result<Vec<Item>> {
     let (mut items, mut token) = (Vec::new(), Some(String::new()));
     while let Some(next) = token {
-        let next = escaped(&next);
+        let next = encode_query_value(&next);
         let path = format!("{collection}?history=true&revision={revision}&continue={next}");
         let (page, _) = page(objects, &path).await?.context(NOT_KEPT)?;
         items.extend(page.items);
@@ -182,13 +188,13 @@ pub(super) async fn read(
     objects: &ObjectClient,
     object_ref: &ObjectRef,
     limits: Limits,
-) -> Result<Found> {
+) -> Result<Lookup> {
     let path = |limit: usize, token: &str| {
-        let token = escaped(token);
+        let token = encode_query_value(token);
         object_ref.query(&format!("history=true&limit={limit}&continue={token}"))
     };
     let Some((mut all, mut size_bytes)) = page(objects, &path(limits.n_changes, "")).await? else {
-        return Ok(Found::NotKept);
+        return Ok(Lookup::NotKept);
     };
     while let Some(token) = all.metadata.token.take()
         && all.items.len() < limits.n_changes
@@ -203,12 +209,13 @@ pub(super) async fn read(
     }
     let has_creator = all.current.as_ref().is_some_and(|it| it.creator.is_some());
     if all.items.is_empty() && !has_creator {
-        return Ok(Found::Nothing);
+        return Ok(Lookup::Nothing);
     }
-    Ok(Found::History(assemble(all)))
+    Ok(Lookup::History(assemble(all)))
 }
 
-/// Turns changes into versions. What happened between two changes becomes a version of unknown origin.
+/// Turns changes into versions. An unrecorded write between two changes becomes a version of
+/// unknown origin.
 fn assemble(page: Page) -> History {
     let mut history = History::new(0);
     for item in page.items.into_iter().rev() {
@@ -238,7 +245,7 @@ fn assemble(page: Page) -> History {
     history
 }
 
-/// Adds a state that the object was in, whoever brought it about.
+/// Adds an observed state of the object, whose author may be unknown.
 fn observe(history: &mut History, stored: Stored) {
     let Stored { object, created, creator } = stored;
     let last = history.versions.last();
@@ -258,7 +265,7 @@ fn observe(history: &mut History, stored: Stored) {
     history.push(Version::new(revision, change, object, origin));
 }
 
-/// Deletes the newest version, unless there is none or it is a deletion.
+/// Appends a deletion of the object, unless the history is empty or already ends with one.
 fn push_deletion(history: &mut History, revision: u64, origin: Origin, n_contents: u64) {
     let last = history.versions.last();
     if let Some(last) = last.filter(|it| it.change != ChangeType::Deleted) {

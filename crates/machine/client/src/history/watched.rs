@@ -1,7 +1,8 @@
 //! The versions of an object that any Kubernetes API server still has in memory for its watches.
 //!
-//! A watch from the oldest retained revision returns every change since then, and a list at that revision returns the state
-//! before. This serves for objects that only controllers write, and for servers that keep no history.
+//! A watch from the oldest retained revision returns every change since then, and a list at that
+//! revision returns the state before. This is the fallback for objects that only controllers write,
+//! and for servers that keep no history.
 
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
@@ -10,7 +11,8 @@ use serde_json::Value;
 use super::{ChangeType, History, Limits, ObjectRef, Origin, Version, revision_of};
 use crate::objects::ObjectClient;
 
-/// Attempts to read the history, which fails if a compaction overtakes it.
+/// How often reading the history is attempted. An attempt fails if its start revision is compacted
+/// meanwhile.
 const MAX_ATTEMPTS: usize = 3;
 
 pub(super) async fn read(
@@ -23,7 +25,7 @@ pub(super) async fn read(
         match events(objects, object_ref, since).await? {
             Err(oldest) => since = oldest,
             Ok(events) => {
-                if let Some(first) = at(objects, object_ref, since).await? {
+                if let Some(first) = object_at(objects, object_ref, since).await? {
                     return assemble(since, first, &events, limits);
                 }
             }
@@ -32,7 +34,8 @@ pub(super) async fn read(
     bail!("the history is compacted faster than it can be read")
 }
 
-/// The events after a revision, one on each line, or the oldest possible revision if that is no longer retained.
+/// The events after a revision, one on each line, or else the oldest retained revision if `since`
+/// has been compacted.
 async fn events(
     objects: &ObjectClient,
     object_ref: &ObjectRef,
@@ -45,17 +48,17 @@ async fn events(
         response.check()?;
     }
     // An error ends a watch.
-    let last = lines(&response.body).next_back();
-    let last: Value = last.map_or(Ok(Value::Null), serde_json::from_slice)?;
+    let last: Value =
+        lines(&response.body).next_back().map_or(Ok(Value::Null), serde_json::from_slice)?;
     if response.code != 410 && last["type"] != "ERROR" {
         return Ok(Ok(response.body));
     }
-    let message = last["message"].as_str();
-    let message = message.or(last["object"]["message"].as_str());
-    let message = message.unwrap_or_default();
-    let oldest =
-        message.rsplit_once('(').and_then(|(_, rest)| rest.trim_end_matches(')').parse().ok());
-    let oldest = oldest.with_context(|| format!("failed to read the history: {message}"))?;
+    let message =
+        last["message"].as_str().or(last["object"]["message"].as_str()).unwrap_or_default();
+    let oldest = message
+        .rsplit_once('(')
+        .and_then(|(_, rest)| rest.trim_end_matches(')').parse().ok())
+        .with_context(|| format!("failed to read the history: {message}"))?;
     Ok(Err(oldest))
 }
 
@@ -64,7 +67,7 @@ fn lines(body: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
 }
 
 /// The object at a revision; `None` when that revision is no longer retained.
-async fn at(
+async fn object_at(
     objects: &ObjectClient,
     object_ref: &ObjectRef,
     revision: u64,

@@ -44,8 +44,10 @@ pub fn write_with_replicas(
         }
     }
 
-    let before = shared::read(path).ok().filter(Value::is_object);
-    let before = before.unwrap_or_else(|| json!({ "apiVersion": "v1", "kind": "Config" }));
+    let before = shared::read(path)
+        .ok()
+        .filter(Value::is_object)
+        .unwrap_or_else(|| json!({ "apiVersion": "v1", "kind": "Config" }));
     let entries = |list: &str| items(&before[list]).iter();
     let context = |name: &String| {
         let existing = entries("contexts").find(|entry| entry["name"] == **name);

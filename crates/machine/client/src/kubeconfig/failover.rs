@@ -41,9 +41,12 @@ impl KubeconfigArgs {
         }
         let mut configured = listed.unwrap_or_default();
         configured.push(client_config.endpoint().to_owned());
-        let bearer = client_config.token.as_ref();
-        let bearer = bearer.map(|token| format!("Bearer {token}").parse()).transpose();
-        let bearer = bearer.context("the kubeconfig's token is malformed")?;
+        let bearer = client_config
+            .token
+            .as_ref()
+            .map(|token| format!("Bearer {token}").parse())
+            .transpose()
+            .context("the kubeconfig's token is malformed")?;
         let mut picker = ReplicaPicker::new(configured).with_authorization(bearer);
         if let Some(file) = cache_file(&client_config) {
             picker = picker.with_file(file);

@@ -118,7 +118,7 @@ impl MergedKubeconfig {
         })
     }
 
-    /// The server and the way to it, without credentials.
+    /// The server's address, TLS settings and proxy, without credentials.
     pub fn anonymous_config(&self) -> Result<ClientConfig> {
         let mut config = self.server_config()?;
         config.options.proxy = self.proxy()?;
@@ -299,8 +299,7 @@ mod tests {
             assert_eq!(client_config.ca_pem, "CA");
             assert_eq!(merged.namespace(), name);
         }
-        let error = MergedKubeconfig::read(&paths, Some("three")).err();
-        let error = error.unwrap().to_string();
+        let error = MergedKubeconfig::read(&paths, Some("three")).err().unwrap().to_string();
         assert!(error.ends_with("which has: one, two"), "{error}");
         let error = MergedKubeconfig::read(&[empty], None).err().unwrap();
         assert!(error.to_string().contains("--context"), "{error}");

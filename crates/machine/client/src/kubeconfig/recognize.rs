@@ -1,5 +1,6 @@
-//! Tells whether a context points to a Kontiki cluster. The kubeconfig usually shows that by itself, also for a cluster that is
-//! down. Otherwise the server is asked, without credentials. A credential plugin is never run.
+//! Tells whether a context points to a Kontiki cluster. The kubeconfig alone is usually enough, so
+//! this also works for a cluster that is down. Otherwise the server is asked, without credentials.
+//! A credential plugin is never run.
 
 use std::time::Duration;
 
@@ -17,15 +18,15 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Readiness checks of replicas and gateways that no Kubernetes API server has.
 const OWN_CHECKS: [&str; 3] = ["consensus", "gateway", "replicas"];
 
-/// Fails if the kubeconfig leaves it open and the server does not answer.
+/// Fails if the kubeconfig is inconclusive and the server does not answer.
 pub(super) fn is_kontiki(merged: &MergedKubeconfig) -> Result<bool> {
     match from_kubeconfig(merged)? {
         Some(is_kontiki) => Ok(is_kontiki),
-        None => ask(merged.anonymous_config()?),
+        None => probe_server(merged.anonymous_config()?),
     }
 }
 
-/// The answer as far as the kubeconfig gives it.
+/// Decides from the kubeconfig alone; `None` if it is inconclusive.
 pub(super) fn from_kubeconfig(merged: &MergedKubeconfig) -> Result<Option<bool>> {
     if !merged.uses_https() {
         return Ok(Some(false));
@@ -47,7 +48,7 @@ pub(crate) fn has_own_authority(ca_pem: &str) -> bool {
 }
 
 /// Reads the readiness report, which needs no credentials. It uses a thread, because callers may or may not run in a runtime.
-fn ask(config: ClientConfig) -> Result<bool> {
+fn probe_server(config: ClientConfig) -> Result<bool> {
     let probe = move || {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let runtime = builder.enable_all().build()?;
@@ -70,7 +71,7 @@ fn from_report(response: &Response) -> Result<bool> {
         .filter_map(|line| line.strip_prefix("[+]").or(line.strip_prefix("[-]")))
         .filter_map(|line| line.split(' ').next())
         .collect();
-    // Such errors come from an overloaded server, or from a proxy whose server is down.
+    // These status codes come from an overloaded server, or from a proxy whose server is down.
     let code = response.code;
     let is_unavailable = checks.is_empty() && (code == 429 || code >= 500);
     ensure!(!is_unavailable, "its server answers with status {code}");

@@ -1,5 +1,6 @@
-//! Chooses the cluster of a command whose user has named no kubeconfig: that of kubectl if it is a Kontiki cluster, or else the
-//! local one. Another kind of cluster is only used if `--context` names it.
+//! Chooses the cluster if the user has specified no kubeconfig: kubectl's current context if it is
+//! a Kontiki cluster, or else the local cluster. Another kind of cluster is only used if
+//! `--context` names it.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -58,7 +59,7 @@ pub(super) struct DefaultFiles {
     pub kubectl: PathBuf,
     /// The kubeconfig of `kontiki up`.
     pub local: PathBuf,
-    /// The directory of the local clusters with a name.
+    /// The directory of the named local clusters.
     pub named: PathBuf,
 }
 
@@ -73,7 +74,7 @@ impl DefaultFiles {
 
     pub fn select(&self, context: Option<&str>) -> Result<Selection> {
         let kubectl = if may_exist(&self.kubectl) {
-            merge::read_file(&self.kubectl).map_err(|error| self.undecided(error))?
+            merge::read_file(&self.kubectl).map_err(|error| self.with_local_cluster_hint(error))?
         } else {
             Default::default()
         };
@@ -104,11 +105,12 @@ impl DefaultFiles {
                     "cannot tell whether kubectl's current context is a Kontiki cluster; `--context {context}` uses it anyway"
                 )
             })
-            .map_err(|error| self.undecided(error))
+            .map_err(|error| self.with_local_cluster_hint(error))
     }
 
-    /// A guess could send a command to the wrong cluster, so the error only adds the way to the local one.
-    fn undecided(&self, error: anyhow::Error) -> anyhow::Error {
+    /// Adds a hint on how to select the local cluster. Falling back to it could send a command to
+    /// the wrong cluster.
+    fn with_local_cluster_hint(&self, error: anyhow::Error) -> anyhow::Error {
         if !may_exist(&self.local) {
             return error;
         }
@@ -116,7 +118,8 @@ impl DefaultFiles {
         anyhow::anyhow!("{error:#}; for the local cluster, add `--kubeconfig {local}`")
     }
 
-    /// The local cluster's own file comes second if it has the same credentials, so that a renewal replaces both copies.
+    /// Selects a context of kubectl's file. The local cluster's own file is added second if it has
+    /// the same credentials, so that a renewal replaces both copies.
     fn in_kubectl_config(&self, context: &str) -> Selection {
         let mut selection = Selection::new(vec![self.kubectl.clone()], Some(context));
         let Ok(merged) = selection.read() else {
@@ -132,7 +135,7 @@ impl DefaultFiles {
         selection
     }
 
-    /// The name of the named local cluster whose entry `up` has added to kubectl's file.
+    /// The `--name` of the local cluster, if `up` has added the selected entry to kubectl's file.
     pub fn local_name<'a>(&self, merged: &'a MergedKubeconfig) -> Option<&'a str> {
         let name = merged.cluster_name().strip_prefix(CONTEXT)?.strip_prefix('-')?;
         self.named_file(name).exists().then_some(name)
@@ -142,13 +145,14 @@ impl DefaultFiles {
         self.named.join(name).join("kubeconfig")
     }
 
-    /// Only the local cluster's own file has a context for each replica.
+    /// Selects a context of the local cluster's own file. Only that file has a context for each
+    /// replica.
     fn in_local_config(&self, context: &str) -> Result<Selection> {
         let local = Selection::new(vec![self.local.clone()], Some(context));
         if local.read().is_ok() {
             return Ok(local);
         }
-        // Reading these fails with a message that lists all contexts.
+        // Reading this selection fails with a message that lists all contexts.
         let mut files = vec![self.kubectl.clone(), self.local.clone()];
         files.retain(|path| may_exist(path));
         anyhow::ensure!(

@@ -34,8 +34,8 @@ pub fn remove(file: &Path, own: &Path) -> Result<()> {
     remove_as(file, own, CONTEXT)
 }
 
-/// Adds the entries of the kubeconfig `own` to `file` under the name `context`, and selects that. Returns false if the name is
-/// taken.
+/// Adds the entries of the kubeconfig `own` to `file` under the name `context`, and makes it the
+/// current context. Returns false if the name is taken.
 pub fn add_as(file: &Path, own: &Path, context: &str) -> Result<bool> {
     let (own, keys) = (read(own)?, entries(context));
     let mut all = if file.exists() { read(file)? } else { Value::Null };

@@ -89,7 +89,7 @@ pub fn list_folder(path: &Path) -> Result<Vec<PathBuf>> {
     walk(path, false)
 }
 
-/// Like kubectl, this follows no link to a directory, so it cannot go in circles.
+/// Like kubectl, this does not follow symbolic links to directories, so it cannot loop.
 fn walk(root: &Path, is_recursive: bool) -> Result<Vec<PathBuf>> {
     let (mut found, mut folders) = (Vec::new(), vec![root.to_owned()]);
     while let Some(folder) = folders.pop() {
