@@ -22,7 +22,7 @@ pub struct BackupConfig {
     pub volumes: Option<VolumeBackupConfig>,
 }
 
-/// The `[backup.volumes]` table. A missing key has the value that it has in `[backup]`.
+/// The `[backup.volumes]` table. A missing key defaults to the same key of `[backup]`.
 #[derive(Debug, Clone, Default, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
 pub struct VolumeBackupConfig {

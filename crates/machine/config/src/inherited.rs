@@ -1,5 +1,5 @@
 //! Cluster-wide settings that a replica has inherited: from the snapshot that it was restored from,
-//! or from the cluster that it has joined. They fill in the keys that its config does not state.
+//! or from the cluster that it has joined. They apply to the keys that its config does not set.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -17,7 +17,8 @@ pub const INHERITED: &str = "inherited.toml";
 #[derive(Debug, Clone, Default, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case", default)]
 pub struct InheritedSettings {
-    /// The snapshot had no settings, so these were derived from its objects and may be wrong.
+    /// Whether the settings were derived from the objects of a snapshot that had no settings. They
+    /// may then be wrong.
     pub assumed: bool,
     /// Values of the keys of [`ServerConfig::shared`].
     pub shared: BTreeMap<String, String>,
@@ -35,9 +36,9 @@ impl InheritedSettings {
         super::save(&data_dir.join(INHERITED), self)
     }
 
-    /// Fills in the shared keys that a config does not state, and returns a warning for each one
-    /// that it overrides. Other networks are an error, because nodes and Services keep their
-    /// addresses.
+    /// Fills in the shared keys that `config` does not set, and returns a warning for each
+    /// inherited value that `config` overrides. Overriding a network is an error, because nodes and
+    /// Services keep their addresses.
     pub fn apply(&self, config: &mut ServerConfig) -> Result<Vec<String>> {
         let path = config.data_dir.join(INHERITED);
         let mut warnings = Vec::new();
@@ -65,7 +66,8 @@ impl InheritedSettings {
     }
 }
 
-/// A list of networks may be written with spaces, and an IPv6 network in several ways.
+/// Compares networks by value, because a list of them may be written with spaces, and an IPv6
+/// network in several ways.
 fn is_same_value(one: &str, other: &str) -> bool {
     let parse = |text: &str| text.parse::<super::ClusterNetwork>().ok();
     one == other || (parse(one).is_some() && parse(one) == parse(other))

@@ -171,7 +171,7 @@ pub struct AgentConfig {
     pub image_pull_progress_timeout: Option<std::num::NonZeroU32>,
     /// A kubelet's `CredentialProviderConfig`, or a directory of them.
     pub image_credential_provider_config: Option<PathBuf>,
-    /// Directory of the plugins that it names.
+    /// Directory of the credential provider plugins.
     pub image_credential_provider_bin_dir: Option<PathBuf>,
     /// The address at which other nodes reach this one; detected by default.
     pub node_address: Option<Ipv4Addr>,
@@ -216,7 +216,8 @@ pub struct AgentConfig {
     pub ingress_http_port: u16,
     /// The same for HTTPS listeners (port 443).
     pub ingress_https_port: u16,
-    /// Addresses or CIDRs of load balancers and proxies in front of these ports, whose `X-Forwarded-*` headers are believed.
+    /// Addresses or CIDRs of load balancers and proxies in front of these ports, whose
+    /// `X-Forwarded-*` headers are trusted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ingress_trusted_proxies: Vec<String>,
     /// A PEM certificate chain for hosts that have no certificate. Changes are picked up while the agent runs.
@@ -469,8 +470,10 @@ pub fn primary_address() -> Ipv4Addr {
 
 /// The host name, in lower case as node names require.
 pub fn host_name() -> String {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let name = name.trim().to_lowercase();
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname")
+        .unwrap_or_default()
+        .trim()
+        .to_lowercase();
     if name.is_empty() { "localhost".into() } else { name }
 }
 

@@ -12,14 +12,14 @@ use crate::{ServerConfig, watch_history};
 
 /// The accepted quotas in MiB. The smallest has room for the built-in objects and a small cluster.
 const QUOTAS_MIB: RangeInclusive<u64> = 16..=1 << 22;
-/// The process itself, RocksDB's buffers and caches, the log's cache, and changes that wait for a
-/// flush.
+/// Memory for the process itself, RocksDB's buffers and caches, the log's cache, and changes that
+/// wait for a flush.
 const PROCESS_BYTES: u64 = 128 << 20;
-/// The default watch history takes at most one part in this many of the memory.
+/// By default, the watch history takes at most the replica's memory divided by this.
 const WATCH_HISTORY_DIVISOR: u64 = 8;
-/// The default quota is one part in this many of the memory that remains. With its reserves and the
-/// Events, the store can reach twice its quota. The other half is for decoded objects, sessions and
-/// requests, and for the second copy of the state while a snapshot is installed.
+/// The default quota is the remaining memory divided by this. With its reserves and the Events, the
+/// store can reach twice its quota. The other half of the remaining memory is for decoded objects,
+/// sessions and requests, and for the second copy of the state while a snapshot is installed.
 const QUOTA_DIVISOR: u64 = 4;
 
 /// The limits of what a replica keeps in memory.

@@ -11,7 +11,8 @@ use crate::{GatewayConfig, ServerConfig};
 pub(crate) const SIZES_MIB: RangeInclusive<u64> = 8..=1 << 20;
 
 impl ServerConfig {
-    /// The memory for the recent events of all kinds, on a replica that has enough.
+    /// The memory for the recent events of all kinds, before the default is reduced to fit a small
+    /// replica.
     pub(crate) fn watch_history_bytes(&self) -> Result<usize> {
         to_bytes(self.watch_history_size)
     }

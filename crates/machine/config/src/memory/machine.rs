@@ -1,7 +1,7 @@
 //! The share of a machine's memory that belongs to its replicas.
 //!
-//! A replica and a node recognise each other by their data directories, so that both come to the
-//! same share, whichever of them starts first, and without a key that an upgrade would have to add.
+//! A replica and a node recognise each other by their data directories, so that both compute the
+//! same share, whichever starts first. A config key would have to be added during an upgrade.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,10 +10,10 @@ use anyhow::{Context as _, Result};
 
 use crate::{AgentConfig, PKI, ServerConfig, load};
 
-/// The least memory of the replicas beside a node, unless that is more than half of the machine's.
+/// The minimum memory for the replicas on a node's machine, capped at half of the machine's memory.
 const MIN_SHARE_BYTES: u64 = 512 << 20;
-/// The most memory that a node leaves to replicas. Clusters that need more have machines for their
-/// control plane alone.
+/// The most memory that a node leaves to replicas. Clusters that need more have dedicated machines
+/// for their control plane.
 const MAX_SHARE_BYTES: u64 = 4 << 30;
 
 /// The memory of the replica with this data directory.
