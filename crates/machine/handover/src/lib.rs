@@ -20,13 +20,14 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// How long inherited sockets wait to be claimed once the node serves.
+/// How long inherited sockets wait to be claimed after [`set_serving`].
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long open connections and queries may delay a handover. New clients wait meanwhile.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time for a task that has just accepted a client to report that it is busy.
 const ACCEPT_GRACE: Duration = Duration::from_millis(20);
-/// The distance between the highest open descriptor and the exported ones, which other threads must not get in between.
+/// The gap between the highest open descriptor and the first exported one. The exported numbers
+/// must be consecutive, and other threads may open descriptors meanwhile.
 const DESCRIPTOR_GAP: RawFd = 64;
 
 #[derive(Default)]
@@ -56,7 +57,7 @@ pub fn inherit() {
     }
 }
 
-/// The inherited listener whose address is wanted, if there is one.
+/// Takes the inherited listener whose address satisfies `is_wanted`, if there is one.
 pub fn claim_listener(is_wanted: impl Fn(SocketAddr) -> bool) -> Option<TcpListener> {
     let mut inherited = STATE.inherited_listeners.lock();
     let idx = inherited.iter().position(|it| it.local_addr().is_ok_and(&is_wanted))?;
@@ -90,7 +91,7 @@ pub fn is_serving() -> bool {
     STATE.is_serving.load(Ordering::Relaxed)
 }
 
-/// Whether this process listens at a port of all addresses.
+/// Whether this process listens at this port on the wildcard address.
 pub fn listens_at(port: u16) -> bool {
     let is_wanted = |it: SocketAddr| it.ip().is_unspecified() && it.port() == port;
     let is_listener = |socket: &OwnedFd| {
@@ -102,7 +103,7 @@ pub fn listens_at(port: u16) -> bool {
     is_open || STATE.inherited_listeners.lock().iter().any(is_inherited)
 }
 
-/// Keeps a socket open and part of a handover, until it is dropped.
+/// A guard that keeps a socket open and includes it in a handover.
 pub struct Registration(u64);
 
 impl Registration {
@@ -122,12 +123,13 @@ impl Drop for Registration {
     }
 }
 
-/// A client that is being served, which [`drain`] waits for.
+/// A guard that is held while a client is being served. [`drain`] waits until all are dropped.
 pub struct Busy {
     _receiver: watch::Receiver<()>,
 }
 
-/// Waits for the next client, or forever once a handover has begun: then the next binary serves it.
+/// Waits for the next client, or forever once a handover has begun, because the next binary serves
+/// new clients.
 pub async fn next_client<T>(client: impl Future<Output = io::Result<T>>) -> io::Result<(T, Busy)> {
     let mut is_draining = STATE.is_draining.subscribe();
     let draining = async move { drop(is_draining.wait_for(|it| *it).await) };
@@ -192,7 +194,8 @@ impl Sockets {
             let duplicate = fcntl(socket, FcntlArg::F_DUPFD(wanted));
             exported.extend(duplicate);
             if duplicate != Ok(wanted) {
-                // Left open, they would keep the next binary from binding their ports.
+                // If the duplicates stayed open, they would keep the next binary from binding their
+                // ports.
                 for descriptor in exported {
                     let _ = nix::unistd::close(descriptor);
                 }
