@@ -173,8 +173,9 @@ pub async fn server(config: &ServerConfig, join: &JoinConfig) -> Result<JoinServ
         peer_endpoint: config.advertise_peer.clone(),
         api_endpoint: config.advertise.clone(),
     };
-    let response = grpc::call(client.join_server(request)).await;
-    let response = response.with_context(|| format!("{} rejected this replica", join.endpoint))?;
+    let response = grpc::call(client.join_server(request))
+        .await
+        .with_context(|| format!("{} rejected this replica", join.endpoint))?;
     let inherited = inherit_settings(&response.settings, config)?;
     save_keys(&config.data_dir.join("pki"), &response)?;
     if !inherited.shared.is_empty() {
@@ -183,8 +184,9 @@ pub async fn server(config: &ServerConfig, join: &JoinConfig) -> Result<JoinServ
     Ok(response)
 }
 
-/// The cluster's values for the keys that the config leaves at other defaults. Fails if it states
-/// other values, because the replica would allocate addresses that the cluster does not route.
+/// The cluster's values for the shared keys that the config does not set, where they differ from
+/// the defaults. Fails if the config sets other values, because the replica would allocate
+/// addresses that the cluster does not route.
 fn inherit_settings(
     cluster: &HashMap<String, String>,
     config: &ServerConfig,

@@ -76,8 +76,9 @@ impl CertificateFiles {
             let request = RenewCertificateRequest { csr_pem, ca_digest };
             signer.renew(credentials, request).await
         };
-        let response = renew(&credentials, String::new()).await;
-        let mut response = response.map_err(|error| self.explain(&credentials, error))?;
+        let mut response = renew(&credentials, String::new())
+            .await
+            .map_err(|error| self.explain(&credentials, error))?;
         let has_new_bundle = response.ca_pem != credentials.ca_pem;
         if has_new_bundle {
             // The server has authenticated with a certificate of an authority that is already trusted.
