@@ -1,4 +1,4 @@
-//! A node's TLS identity, which the agent uses and the renewal of its certificate replaces.
+//! A node's TLS identity, which the agent uses. Renewing the node's certificate replaces it.
 
 use std::sync::Arc;
 

@@ -155,10 +155,17 @@ impl Subject {
         let (_, cert) = x509_parser::parse_x509_certificate(der)
             .map_err(|error| anyhow::anyhow!("malformed certificate: {error}"))?;
         // The API server authenticates by the last common name.
-        let name = cert.subject().iter_common_name().last();
-        let name = name.context("the certificate has no common name")?.as_str()?;
-        let groups = cert.subject().iter_organization();
-        let groups: Vec<String> = groups.filter_map(|o| Some(o.as_str().ok()?.into())).collect();
+        let name = cert
+            .subject()
+            .iter_common_name()
+            .last()
+            .context("the certificate has no common name")?
+            .as_str()?;
+        let groups: Vec<String> = cert
+            .subject()
+            .iter_organization()
+            .filter_map(|o| Some(o.as_str().ok()?.into()))
+            .collect();
         let san = cert.subject_alternative_name()?;
         let listed = san.iter().flat_map(|san| san.value.general_names.iter());
         Ok(Self {

@@ -42,8 +42,7 @@ impl Request {
     pub fn parse(csr_pem: &str) -> Result<Self> {
         let request = CertificateSigningRequestParams::from_pem(csr_pem)
             .context("the certificate request is malformed")?;
-        let hosts = request.params.subject_alt_names.iter();
-        let hosts = hosts.filter_map(|name| match name {
+        let hosts = request.params.subject_alt_names.iter().filter_map(|name| match name {
             SanType::DnsName(name) => Some(name.as_str().to_owned()),
             SanType::IpAddress(address) => Some(address.to_string()),
             _ => None,

@@ -72,13 +72,11 @@ fn a_certificate_from_the_future_is_explained_and_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::generate("kontiki").unwrap();
     let (subject, start) = (Subject::admin().issued_at(42), now() + Duration::days(100));
-    let future = authority.issue_between(&subject, start, start + LEAF_LIFETIME);
-    let future = future.unwrap();
+    let future = authority.issue_between(&subject, start, start + LEAF_LIFETIME).unwrap();
     let problem = check_dates(&future.cert_pem).unwrap_err().to_string();
     assert!(problem.contains("is not valid until"), "{problem}");
     future.save(dir.path(), "admin").unwrap();
-    let replaced = authority.ensure(dir.path(), "admin", &Subject::admin());
-    let replaced = replaced.unwrap().cert_pem;
+    let replaced = authority.ensure(dir.path(), "admin", &Subject::admin()).unwrap().cert_pem;
     check_dates(&replaced).unwrap();
     assert_eq!(issued_revision(&first_der(&replaced).unwrap()), Some(42));
 }

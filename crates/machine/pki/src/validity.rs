@@ -82,8 +82,12 @@ impl Authority {
     pub fn redated(&self) -> Result<CertKeyPair> {
         let old_der = first_der(&self.pair.cert_pem)?;
         let (_, old) = parse_x509_certificate(&old_der)?;
-        let name = old.subject().iter_common_name().next();
-        let name = name.context("the authority has no common name")?.as_str()?;
+        let name = old
+            .subject()
+            .iter_common_name()
+            .next()
+            .context("the authority has no common name")?
+            .as_str()?;
         let mut params = super::authority_params(name);
         params.not_after = params.not_after.max(old.validity().not_after.to_datetime());
         let cert = params.self_signed(self.issuer.key())?;
