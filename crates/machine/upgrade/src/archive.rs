@@ -1,4 +1,4 @@
-//! Takes the binary out of a release's archive.
+//! Extracts the binary from a release's archive.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read};

@@ -1,4 +1,5 @@
-//! Finds out what a binary is without running it, which would be impossible for another architecture.
+//! Reads a binary's version, architecture and hash without running it, because it may be built for
+//! another architecture.
 
 use std::fmt;
 use std::fs::File;
@@ -16,12 +17,13 @@ use crate::error::{Error, cannot};
 /// The start of a 64-bit, little-endian ELF file.
 pub(crate) const ELF_MAGIC: &[u8] = b"\x7fELF\x02\x01";
 const ELF_HEADER_BYTES: usize = 64;
-/// In a binary, this is followed by its [`Build`] in JSON, and a NUL.
+/// In a binary, this marker is followed by the [`Build`] in JSON and a NUL byte.
 const MARKER: &[u8] = b"kontiki-build:";
 const MAX_MARKER_BYTES: usize = 1024;
 const BLOCK_BYTES: u64 = 1 << 20;
 
-/// A SHA-256 hash in lower-case hexadecimal. Nothing else gets into this type, because it becomes part of file names.
+/// A SHA-256 hash in lower-case hexadecimal. The text is always validated, because it becomes part
+/// of file names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Digest(String);
@@ -56,13 +58,13 @@ impl Digest {
     }
 }
 
-/// What a binary says about itself.
+/// The build information that is embedded in a binary.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Build {
     /// As `kontiki --version` prints it.
     pub version: String,
-    /// The newest format of a replica's data that it reads.
+    /// The newest format of a replica's data that the binary can read.
     pub store_format: u32,
 }
 
@@ -72,7 +74,7 @@ impl Build {
         precedence(&self.version) < precedence(version)
     }
 
-    /// The first complete marker in these bytes.
+    /// Parses the build information after the first valid marker in these bytes.
     pub fn find(bytes: &[u8]) -> Option<Self> {
         memchr::memmem::find_iter(bytes, MARKER).find_map(|start| {
             let rest = &bytes[start + MARKER.len()..];
@@ -139,7 +141,7 @@ impl Binary {
     }
 }
 
-/// Shows a file to `visit`, and returns its hash.
+/// Calls `visit` with each block of a file, and returns the file's hash.
 fn read_blocks(file: &File, mut visit: impl FnMut(&[u8])) -> io::Result<Digest> {
     let (mut hash, mut block) = (Context::new(&SHA256), Vec::new());
     while file.take(BLOCK_BYTES).read_to_end(&mut block)? > 0 {

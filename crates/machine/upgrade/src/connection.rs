@@ -25,7 +25,7 @@ use crate::Upgrader;
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 /// The pause after a replica has turned out to be too old for this service.
 const OUTDATED_PAUSE: Duration = Duration::from_secs(30);
-/// A replica that does not answer a ping within this time is left, and pings are sent at this interval.
+/// The interval between HTTP/2 pings, and the time-out for their responses.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
 /// Serves requests until the future is dropped. `is_ready` says whether the process serves its own clients.
@@ -40,7 +40,8 @@ pub async fn serve_requests(
     let mut backoff = RECONNECT;
     loop {
         let mut pause = Duration::ZERO;
-        // This follows the picker's choice without influencing it, as the process's real work depends on that.
+        // Only read the picker's order, and report no failures to it: the process's main connection
+        // uses the same picker.
         for endpoint in replicas.candidates() {
             match timeout(HANDSHAKE_TIMEOUT, open(&replicas, &endpoint, &certificate)).await {
                 Ok(Ok((mut requests, responses))) => {
@@ -53,7 +54,7 @@ pub async fn serve_requests(
                     break;
                 }
                 Ok(Err(status)) if status.code() == Code::Unimplemented => pause = OUTDATED_PAUSE,
-                // The process reports the same trouble for its other connections.
+                // The process's other connections already log the same failure.
                 Ok(Err(status)) => {
                     tracing::debug!(endpoint, %status, "failed to open the stream for upgrades")
                 }
@@ -71,16 +72,20 @@ async fn open(
 ) -> Result<(Streaming<ProcessRequest>, mpsc::Sender<ProcessResponse>), Status> {
     let unavailable = |error: &dyn std::fmt::Display| Status::unavailable(error.to_string());
     // The files change when the certificate is renewed.
-    let credentials = certificate.load().map_err(|error| unavailable(&error))?;
-    let credentials = credentials.ok_or_else(|| unavailable(&"there is no certificate"))?;
+    let credentials = certificate
+        .load()
+        .map_err(|error| unavailable(&error))?
+        .ok_or_else(|| unavailable(&"there is no certificate"))?;
     let tls = ClientTlsConfig::new()
         .ca_certificate(Certificate::from_pem(&credentials.ca_pem))
         .identity(Identity::from_pem(&credentials.pair.cert_pem, &credentials.pair.key_pem))
         .domain_name(SERVER_NAME);
-    let target =
-        Channel::from_shared(format!("https://{endpoint}")).map_err(|error| unavailable(&error))?;
-    let target = target.tls_config(tls).map_err(|error| unavailable(&error))?;
-    let target = target.http2_keep_alive_interval(KEEP_ALIVE).keep_alive_timeout(KEEP_ALIVE);
+    let target = Channel::from_shared(format!("https://{endpoint}"))
+        .map_err(|error| unavailable(&error))?
+        .tls_config(tls)
+        .map_err(|error| unavailable(&error))?
+        .http2_keep_alive_interval(KEEP_ALIVE)
+        .keep_alive_timeout(KEEP_ALIVE);
     let channel = target.connect().await.map_err(|error| unavailable(&error))?;
     // This also refuses the replicas from before a recovery.
     let verified = replicas.verify(endpoint, channel).await;

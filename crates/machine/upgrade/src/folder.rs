@@ -9,7 +9,7 @@ use crate::binary::Digest;
 use crate::error::{Error, cannot};
 use crate::record::{Record, Trial, VERSION};
 
-/// The start of the names of binaries. It is also how a process is recognized by its name.
+/// The prefix of the binaries' file names. It also makes the process recognizable by its name.
 const PREFIX: &str = "kontiki-";
 
 pub(crate) struct Folder(pub PathBuf);
@@ -24,12 +24,12 @@ impl Folder {
         created.map_err(cannot("create", &self.0))
     }
 
-    /// A binary that has been verified.
+    /// The path of a verified binary.
     pub fn binary(&self, digest: &Digest) -> PathBuf {
         self.0.join(format!("{PREFIX}{digest}"))
     }
 
-    /// A binary that is being received.
+    /// The path of a binary that is still being received.
     pub fn partial(&self, digest: &Digest) -> PathBuf {
         self.binary(digest).with_extension("partial")
     }
@@ -42,7 +42,7 @@ impl Folder {
         }
     }
 
-    /// The hash of a binary, if it is one of this folder.
+    /// The hash in a binary's file name, if the binary is in this folder.
     pub fn digest_of(&self, path: &Path) -> Option<Digest> {
         let name = path.file_name()?.to_str()?.strip_prefix(PREFIX)?;
         let digest = Digest::try_from(name.to_owned()).ok()?;
@@ -86,7 +86,8 @@ impl Folder {
         let folder = File::open(&self.0).map_err(cannot("read", &self.0))?;
         match folder.try_lock() {
             Err(fs::TryLockError::WouldBlock) => Err(Error::InUse(self.0.clone())),
-            // The lock only guards against a second start by mistake, so a file system without locks is no obstacle.
+            // The lock only guards against a second start by mistake, so a file system without
+            // locks is accepted.
             _ => Ok(folder),
         }
     }
@@ -124,7 +125,7 @@ pub(crate) fn is_same_file(one: &Path, other: &Path) -> bool {
     identity(one).is_some() && identity(one) == identity(other)
 }
 
-/// Whether this is a file that only this process's user can change, as one that it runs must be.
+/// Whether only this process's user can change the file. A binary in the folder is only run if so.
 pub(crate) fn is_private(file: &Metadata) -> bool {
     file.is_file() && file.uid() == nix::unistd::geteuid().as_raw() && file.mode() & 0o022 == 0
 }

@@ -19,15 +19,15 @@ pub(crate) const RUNNING: &str = "/proc/self/exe";
 /// The variable that holds a [`Role`]. Versions pass it to each other, so its values never change.
 const ROLE: &str = "KONTIKI_UPGRADE";
 
-/// Why a binary was started by another one.
+/// The role in which one binary starts another during an upgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// To check the config and exit, next to the running process.
+    /// Checks the config and exits, while the real process keeps running.
     Rehearsal,
     Supervisor,
-    /// To serve as the child of a supervisor.
+    /// Serves as the child of a supervisor.
     Trial,
-    /// To serve.
+    /// Serves without a supervisor.
     Permanent,
 }
 
@@ -63,8 +63,9 @@ pub fn is_rehearsal() -> bool {
     Role::of_this_process() == Some(Role::Rehearsal)
 }
 
-/// Returns if this binary is to run the process of `data_dir`. Call it from the main thread, before the config is checked: the
-/// config may have keys that only the binary of an upgrade knows.
+/// Replaces this process with the binary that an upgrade has put into `data_dir`, or supervises a
+/// trial. Returns `Ok` only if this binary should serve. Call it from the main thread, before the
+/// config is checked: the config may have keys that only the binary of an upgrade knows.
 pub async fn launch(data_dir: &Path) -> Result<(), Error> {
     let folder = Folder::of(data_dir);
     match Role::of_this_process() {
@@ -81,7 +82,7 @@ pub async fn launch(data_dir: &Path) -> Result<(), Error> {
             reap_children();
             return supervisor::run(&folder).await;
         }
-        // Whoever kills the supervisor means to kill the process.
+        // The supervisor has the service's process id, so killing it must kill this child too.
         Some(Role::Trial) => nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)
             .map_err(|errno| Error::Restart(errno.into()))?,
         Some(Role::Permanent | Role::Rehearsal) => {}
@@ -90,9 +91,10 @@ pub async fn launch(data_dir: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// After an ordinary start of the binary at `path`, whose content is in `content`: the binary to run in its place, if any.
+/// Returns the binary to run instead of the one at `path` after an ordinary start, if any.
+/// `content` is the file from which the running binary can be read.
 fn choose(folder: &Folder, path: &Path, content: &Path) -> Result<Option<PathBuf>, Error> {
-    // The start itself has better messages for a data directory that cannot be used.
+    // The normal start-up has better messages for a data directory that cannot be used.
     if !folder.record().exists() {
         return Ok(None);
     }
@@ -192,13 +194,14 @@ pub(crate) fn own_path() -> Result<PathBuf, Error> {
     Ok(replaced.map_or_else(|| path.clone(), PathBuf::from))
 }
 
-/// A path that starts the running binary again. Its own is preferred, because that gives the process its name.
+/// A path that starts the running binary again. Its original path is preferred, because the file
+/// name becomes the process's name.
 pub(crate) fn own_binary() -> PathBuf {
     let intact = own_path().ok().filter(|path| is_same_file(path, Path::new(RUNNING)));
     intact.unwrap_or_else(|| RUNNING.into())
 }
 
-/// Collects the programs that the process had started before its `exec`.
+/// Reaps the exited children that the process had started before its `exec`.
 fn reap_children() {
     while waitpid(None, Some(WaitPidFlag::WNOHANG)).is_ok_and(|it| it != WaitStatus::StillAlive) {}
 }

@@ -6,9 +6,10 @@
 //!                          └─▶ new binary on trial, as its child       old binary otherwise
 //! ```
 //!
-//! The process keeps its id, its command line and a node's listening sockets throughout, so no service manager has to help. The
-//! way back only needs the old binary. New binaries live in the data directory, and the installed one starts them ([`launch`]), so
-//! processes that share an installed binary are upgraded one by one, and a package's files are never changed.
+//! The process keeps its id, its command line and a node's listening sockets throughout, so no
+//! service manager has to help. A rollback only needs the old binary. New binaries live in the data
+//! directory, and the installed one starts them ([`launch`]), so processes that share an installed
+//! binary are upgraded one by one, and a package's files are never changed.
 //!
 //! Not here: the order of machines and the checks of the cluster (the command), and authorization (`kontiki-grpc`).
 
@@ -37,5 +38,5 @@ pub const MAX_BINARY_BYTES: u64 = 1 << 30;
 pub const PART_BYTES: usize = 1 << 20;
 /// The disk space that must be left after a binary has been received. With less, a replica would soon refuse writes.
 pub const RESERVED_BYTES: u64 = 256 << 20;
-/// The longest trial.
+/// The maximum duration of a trial, in seconds.
 pub const MAX_TRIAL_S: u32 = 2 * 3600;

@@ -1,7 +1,7 @@
-//! What a process remembers of its upgrades.
+//! The record of a process's upgrades, `upgrade/record.json`.
 //!
-//! The installed binary reads this at every start, however much older it is than the one that wrote it. So later versions may add
-//! fields, but must keep the meaning of these.
+//! The installed binary reads the record at every start, and may be much older than the binary that
+//! wrote it. So later versions may add fields, but must keep the meaning of existing ones.
 
 use std::path::PathBuf;
 
@@ -17,14 +17,14 @@ pub(crate) struct Record {
     pub version: u32,
     /// The installed binary, as it was at the last upgrade.
     pub installed: Option<Installed>,
-    /// The binary in the folder that runs in its place.
+    /// The binary in `upgrade/` that is started instead of the installed one.
     pub current: Option<Digest>,
     /// The version that the last upgrade has brought this process to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgraded_to: Option<String>,
     /// The binary that ran before the last upgrade, which is kept for going back.
     pub previous: Option<Digest>,
-    /// Whether that upgrade has succeeded on all processes.
+    /// Whether the last upgrade has succeeded on all processes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_finished: bool,
     pub trial: Option<Trial>,
@@ -32,7 +32,7 @@ pub(crate) struct Record {
     pub failure: Option<Failure>,
 }
 
-/// The file that the unit, or whoever else starts the process, names.
+/// The binary that the systemd unit, or another launcher, starts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Installed {
     pub path: PathBuf,

@@ -1,4 +1,4 @@
-//! Watches over a trial. This runs in the old binary, so the way back does not depend on anything that the new one does.
+//! Supervises a trial. This runs in the old binary, so a rollback does not depend on the new one.
 
 use std::os::unix::process::CommandExt as _;
 use std::time::Duration;
@@ -16,9 +16,11 @@ use crate::record::{Record, Trial};
 
 /// How long a binary that has failed its trial may take to stop.
 const KILL_TIMEOUT: Duration = Duration::from_secs(15);
-/// The same if the process is being stopped, which for a node may include terminating its pods.
+/// How long the binary on trial may take to stop if the whole process is being stopped. A node may
+/// have to terminate its pods.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(600);
-/// How long a signal may take to show. A service manager signals the child too, which may exit first.
+/// How long to wait for a signal that may be on its way. A service manager signals the child too,
+/// which may exit first.
 const SIGNAL_DELAY: Duration = Duration::from_millis(20);
 
 /// SIGTERM and SIGINT.
@@ -43,7 +45,8 @@ impl StopSignals {
     }
 }
 
-/// Runs the recorded trial, and then becomes the binary that is to stay. Only returns with an error.
+/// Runs the recorded trial, and then executes the new binary if it was confirmed, or else the old
+/// one. Only returns with an error.
 pub(crate) async fn run(folder: &Folder) -> Result<(), Error> {
     let mut signals = StopSignals::new()?;
     let _lock = folder.lock()?;
@@ -81,7 +84,8 @@ fn is_confirmed(record: &Record, trial: &Trial) -> bool {
     confirmed == *record
 }
 
-/// Runs the new binary until it has ended. Returns why it did, and whether the whole process is to stop.
+/// Runs the new binary until it exits. Returns the reason for the exit, and whether the whole
+/// process should stop.
 async fn watch(folder: &Folder, trial: &Trial, signals: &mut StopSignals) -> (String, bool) {
     let mut command = Command::from(Role::Trial.command(&folder.binary_on_trial(trial)));
     let mut child = match command.spawn() {

@@ -31,9 +31,11 @@ use crate::supervisor::StopSignals;
 
 /// How long the process keeps serving after a request to restart, so that the response gets out.
 const RESPONSE_DELAY: Duration = Duration::from_millis(100);
-/// How long the process may take to stop for a restart. Its files are safe against a crash, and so against this too.
+/// How long the process may take to stop for a restart. Restarting after this time-out is safe,
+/// because all files survive a crash.
 const STOP_TIMEOUT: Duration = Duration::from_secs(45);
-/// How often the installed binary is checked for a downgrade, in case the machine loses power.
+/// How often the installed binary is checked for a downgrade. The check at shutdown does not run if
+/// the machine loses power.
 const DOWNGRADE_CHECK_PERIOD: Duration = Duration::from_secs(60);
 const MAX_TRIAL_ID_BYTES: usize = 64;
 
@@ -67,7 +69,8 @@ impl Upgrader {
         }
     }
 
-    /// The upgrader whose [`run`](Self::run) has been called. There is none if a replica is only a part of another program.
+    /// The upgrader whose [`run`](Self::run) has been called. There is none if a replica is
+    /// embedded in another program.
     pub fn current() -> Option<Arc<Self>> {
         CURRENT.get().cloned()
     }
@@ -109,7 +112,8 @@ impl Upgrader {
             () = sleep(STOP_TIMEOUT) => tracing::warn!("this process is slow to stop; restarting anyway"),
         }
         kontiki_handover::drain().await;
-        // After a confirmed trial, the supervisor takes the next step. A second signal is one from outside.
+        // After a confirmed trial, the supervisor takes the next step. A second signal comes from
+        // outside, and asks the process to stop.
         if upgrader.is_on_trial || signals.has_arrived().await {
             std::process::exit(0);
         }
@@ -133,7 +137,7 @@ impl Upgrader {
         }
     }
 
-    /// Runs [`Files::prevent_downgrade`], logs its outcome, and returns what it has seen.
+    /// Runs [`Files::prevent_downgrade`], logs its outcome, and returns the updated `seen`.
     async fn prevent_downgrade(self: &Arc<Self>, mut seen: Option<Digest>) -> Option<Digest> {
         let (upgrader, mut files) = (Arc::clone(self), Arc::clone(&self.files).lock_owned().await);
         let check = move || {
@@ -149,8 +153,8 @@ impl Upgrader {
         tokio::task::spawn_blocking(check).await.ok()?
     }
 
-    /// Whether an upgrade has brought this process to its binary and may still take it back. Until it has finished, the process
-    /// must write nothing that the previous binary cannot read.
+    /// Whether this process runs the binary of an upgrade that may still be rolled back. Until the
+    /// upgrade has finished, the process must write nothing that the previous binary cannot read.
     pub async fn is_unfinished(self: Arc<Self>) -> bool {
         let mut files = Arc::clone(&self.files).lock_owned().await;
         let check = move || self.may_be_taken_back(&mut files);
@@ -162,7 +166,7 @@ impl Upgrader {
         if self.is_on_trial || !self.is_enabled || record.previous.is_none() || record.is_finished {
             return Ok(self.is_on_trial);
         }
-        // Any other binary has been installed by hand since.
+        // If another binary than the confirmed one is running, it has been installed by hand.
         let confirmed = record.current.or(record.installed.map(|it| it.sha256));
         Ok(confirmed == Some(files.running()?))
     }
@@ -269,7 +273,7 @@ impl Upgrader {
         }
         let to = Digest::try_from(sha256)?;
         files.find(&to)?.ok_or(Error::Missing)?;
-        files.keep_running()?;
+        files.preserve_running_binary()?;
         let (from, installed) = (files.running()?, files.installed()?);
         record.failure = None;
         record.trial = Some(Trial { id, from, to: to.clone(), timeout_s, installed });

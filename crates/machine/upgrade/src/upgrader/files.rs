@@ -14,11 +14,12 @@ use crate::launch::{RUNNING, downgrade_refused, own_path};
 use crate::record::{Installed, Record};
 use crate::{MAX_BINARY_BYTES, PART_BYTES, RESERVED_BYTES};
 
-/// The tree that belongs to the administrator, and to no package.
+/// The directory tree that is managed by the administrator, not by a package manager.
 const LOCAL_TREE: &str = "/usr/local";
-/// Files by which Docker and Podman mark a container, whose changes to its image's files do not last.
+/// Files by which Docker and Podman mark a container. There, replacing the installed binary would
+/// not outlast the container.
 const CONTAINER_MARKERS: [&str; 2] = ["/.dockerenv", "/run/.containerenv"];
-/// The number of files whose hashes are remembered.
+/// The number of files whose hashes are cached.
 const CACHED_DIGESTS: usize = 4;
 
 /// Device, inode, length and time of the last change of a file.
@@ -27,10 +28,11 @@ type FileVersion = (u64, u64, u64, i64, i64);
 pub(super) struct Files {
     pub folder: Folder,
     pub data_dir: PathBuf,
-    /// The path from which the process was started, and a file with the content that this had then.
+    /// The path from which the process was started, and a file with the running binary's content,
+    /// which stays readable if that path is replaced.
     pub own_path: PathBuf,
     pub own_content: PathBuf,
-    /// An installed binary is only replaced if it is below this.
+    /// An installed binary is only replaced if it is below this directory.
     pub replaceable_tree: Option<PathBuf>,
     pub digests: Vec<(FileVersion, Digest)>,
 }
@@ -76,7 +78,7 @@ impl Files {
         Ok(Installed { sha256: self.digest(&path)?, path })
     }
 
-    /// The verified binary with this hash.
+    /// The path of the verified binary with this hash.
     pub fn find(&mut self, digest: &Digest) -> Result<Option<PathBuf>, Error> {
         let installed = self.installed()?;
         if installed.sha256 == *digest {
@@ -85,8 +87,9 @@ impl Files {
         Ok(Some(self.folder.binary(digest)).filter(|it| it.exists()))
     }
 
-    /// Copies the running binary into the folder if its file has been replaced, so that the process can be taken back to it.
-    pub fn keep_running(&mut self) -> Result<(), Error> {
+    /// Copies the running binary into the folder if its file has been replaced, so that an upgrade
+    /// can be rolled back to it.
+    pub fn preserve_running_binary(&mut self) -> Result<(), Error> {
         let running = self.running()?;
         if self.find(&running)?.is_some() {
             return Ok(());
@@ -96,9 +99,9 @@ impl Files {
         copy_atomically(&self.own_content, &path, 0o700).map_err(cannot("write", &path))
     }
 
-    /// If an older binary has been installed over this upgraded one, records that it is to start
-    /// this one, and returns a warning. The older version may not know to do that by itself.
-    /// `seen` is the installed binary at the last call.
+    /// If an older binary has been installed after an upgrade, updates the record so that the older
+    /// binary starts the running one, and returns a warning. The older version may not detect the
+    /// downgrade itself. `seen` is the hash of the installed binary at the previous call.
     pub fn prevent_downgrade(
         &mut self,
         own: &Build,
@@ -118,7 +121,7 @@ impl Files {
         let found = Binary::inspect(&installed.path)?.build;
         let mut warning = None;
         if is_upgraded && found.is_older_than(&own.version) {
-            self.keep_running()?;
+            self.preserve_running_binary()?;
             (record.current, record.installed) = (Some(running), Some(installed.clone()));
             self.folder.write(&record)?;
             warning = Some(downgrade_refused(
@@ -133,8 +136,9 @@ impl Files {
     }
 
     pub fn free_bytes(&self) -> Result<u64, Error> {
-        let space = nix::sys::statvfs::statvfs(&self.data_dir).map_err(io::Error::from);
-        let space = space.map_err(cannot("read", &self.data_dir))?;
+        let space = nix::sys::statvfs::statvfs(&self.data_dir)
+            .map_err(io::Error::from)
+            .map_err(cannot("read", &self.data_dir))?;
         Ok(space.blocks_available().saturating_mul(space.fragment_size()))
     }
 
@@ -145,7 +149,7 @@ impl Files {
         Ok(format!("{}/{device}", boot_id.trim()))
     }
 
-    /// Stores a part of a binary, and returns how much of it has arrived.
+    /// Stores a part of a binary, and returns how many bytes of the binary have arrived.
     pub fn receive(&mut self, record: &Record, part: ReceiveBinary) -> Result<u64, Error> {
         let digest = Digest::try_from(part.sha256)?;
         let end = part.offset.saturating_add(part.data.len() as u64);
@@ -160,14 +164,14 @@ impl Files {
         }
         let path = self.folder.partial(&digest);
         if !path.exists() {
-            // So at most one binary is on its way.
+            // Remove other partial binaries, so that at most one is being received.
             let running = self.running()?;
             self.folder.remove_unused(record, &[&running]);
             self.folder.create()?;
             let sibling = Folder(part.link_from.into()).binary(&digest);
             let can_link = |file: fs::Metadata| is_private(&file) && file.len() == part.size_bytes;
             if sibling.is_absolute() && sibling.symlink_metadata().is_ok_and(can_link) {
-                // If this fails, the binary is sent.
+                // If linking fails, the command sends the binary instead.
                 let _ = fs::hard_link(sibling, &path);
             }
         }
@@ -215,7 +219,8 @@ impl Files {
         Ok(path)
     }
 
-    /// Replaces the installed binary with the one that runs in its place, if that is allowed. Returns a note for the user.
+    /// Replaces the installed binary with the upgraded one, if that is allowed. Returns a note for
+    /// the user.
     pub fn install(&mut self, record: &mut Record) -> Result<String, Error> {
         let (Some(current), Some(recorded)) = (record.current.clone(), record.installed.clone())
         else {

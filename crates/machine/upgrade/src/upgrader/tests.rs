@@ -1,4 +1,4 @@
-//! The requests of an upgrade, for a process whose binaries are made up.
+//! The requests of an upgrade, for a process with fake binaries.
 
 use std::fs;
 
@@ -47,7 +47,7 @@ impl Process {
         Ok(self.ask(Action::Receive(part))?.received_bytes)
     }
 
-    /// Takes the process to the new binary, with the restarts left out.
+    /// Upgrades the process to the new binary, and only simulates the restarts.
     fn upgrade(&mut self) {
         self.receive(part(0, &new())).unwrap();
         let binary = self.files().verify(&new_digest()).unwrap();
@@ -99,7 +99,7 @@ fn older_package_is_told_to_start_the_upgraded_binary() {
         fs::write(dir.path().join("bin/kontiki"), &package).unwrap();
         let warning = process.files().prevent_downgrade(&process.0.build, &mut None);
         assert_eq!(warning.unwrap().is_some(), is_kept);
-        // This is the condition on which every version starts `current` in its own place.
+        // Every version starts `current` instead of itself if its own hash is the recorded one.
         let record = process.files().folder.read().unwrap();
         let is_recorded = record.installed.unwrap().sha256 == inspect(&package).unwrap().digest;
         assert_eq!((is_recorded, record.current), (is_kept, Some(new_digest())));
@@ -171,7 +171,7 @@ fn only_one_trial_runs_at_a_time() {
     process.ask(begin("first")).unwrap();
     assert!(matches!(process.ask(begin("second")), Err(Error::Busy)));
     assert!(matches!(process.receive(part(0, b"")), Err(Error::Busy)));
-    // Only the binary on trial can show that it works.
+    // Only the binary on trial can confirm the trial.
     assert!(matches!(process.ask(confirm("first")), Err(Error::NoTrial)));
 }
 
