@@ -40,7 +40,7 @@ pub enum MembershipError {
     Timeout(String),
 }
 
-/// Why a cluster stays at its data format. A later attempt may succeed.
+/// Why a cluster cannot move to a newer data format. A later attempt may succeed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     #[error("replica {0} runs an older version, or its upgrade is not finished")]

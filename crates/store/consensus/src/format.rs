@@ -2,10 +2,12 @@
 //!
 //! 1. The leader asks all members, learners included, for the newest format that they offer.
 //! 2. If all offer a newer one, each records it in its data directory, which no older version opens from then on.
-//! 3. Once all have done so, the leader commits the format to the state. Only then is anything of it proposed.
+//! 3. Once all have done so, the leader commits the format to the state. Only then may proposals
+//!    use the new format.
 //!
-//! The members cannot change meanwhile. A replica that joins later records the format when the first of Raft's messages names
-//! it, or refuses them all (`grpc`). So no replica is ever handed an entry or a snapshot that it cannot read.
+//! The members cannot change meanwhile. Raft's messages name the sender's format (`grpc`), so a
+//! replica that joins later records it on the first message, or else refuses all messages. So no
+//! replica is ever handed an entry or a snapshot that it cannot read.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,7 +23,8 @@ use crate::replica::Replica;
 use crate::transport::Peer;
 use crate::{Consensus, FormatError, MembershipError};
 
-/// Takes the format that the callee is to record, and returns its `Formats`. Versions that only know format 1 lack the method.
+/// The peer method of the agreement. It takes the format that the callee should record, and returns
+/// its `Formats`. Versions that only know format 1 lack the method.
 const METHOD: &str = "format";
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -34,7 +37,7 @@ struct Formats {
     offered: Format,
 }
 
-/// The error text is sent between replicas.
+/// The response of `METHOD`. An error is sent as text.
 #[derive(Serialize, Deserialize)]
 enum Response {
     Formats(Formats),
@@ -42,7 +45,8 @@ enum Response {
 }
 
 impl Consensus {
-    /// Lets the cluster move to the newest format of this version. Until this is called, the replica keeps it where it is.
+    /// Lets the cluster move to the newest format of this version. Until this is called, this
+    /// replica keeps the cluster at its current format.
     pub fn offer_newest_format(&self) {
         self.replica.offered_format.store(NEWEST, Ordering::Release);
     }
@@ -56,7 +60,8 @@ impl Consensus {
     /// than the current one.
     pub async fn raise_format(&self) -> Result<Format, FormatError> {
         let replica = &*self.replica;
-        // The first round is without the lock, so that waiting for a member that is down holds up no change of the members.
+        // Ask once without the lock, so that waiting for a member that is down does not block
+        // membership changes.
         common_offer(replica).await?;
         let _lock = membership::begin_change(replica).await?;
         let leadership = *replica.leadership.borrow();
@@ -70,7 +75,7 @@ impl Consensus {
             }
         }
         let proposal = format::agreement(&self.store().snapshot(), agreed);
-        // Another leader may have added a member.
+        // Fenced, because a later leader may have added a member that was not asked.
         let proposal = proposal.fenced(leadership.term);
         replica.propose(proposal, Lane::System).await?;
         if self.store().snapshot().format() < agreed {
@@ -86,8 +91,7 @@ pub(crate) fn serve(replica: &Arc<Replica>) {
 
 /// Records a format if this replica offers it.
 fn respond(replica: &Replica, to: Format) -> Response {
-    let offered = replica.offered_format.load(Ordering::Acquire);
-    let offered = offered.max(disk_format(replica));
+    let offered = replica.offered_format.load(Ordering::Acquire).max(disk_format(replica));
     if let Some(files) = replica.files.as_ref().filter(|_| to <= offered)
         && let Err(error) = files.dir.raise_format(to)
     {
@@ -137,7 +141,8 @@ async fn ask(replica: &Replica, member: &Member, to: Format) -> Result<Formats, 
     }
 }
 
-/// Refuses a new member that cannot read the cluster's data. One that does not run yet is accepted, and will refuse the data.
+/// Refuses a new member that cannot read the cluster's data. A member that is not running yet is
+/// accepted; if it is too old, it will refuse Raft's messages.
 pub(crate) async fn check_joiner(
     replica: &Replica,
     member: &Member,

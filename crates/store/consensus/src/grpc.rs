@@ -17,8 +17,9 @@ use tonic::metadata::{Ascii, MetadataValue};
 
 /// Metadata that names the caller's cluster.
 const CLUSTER: &str = "kontiki-cluster-id";
-/// In Raft's own messages, this and the sender's data format follow the cluster's id, unless it is format 1. Versions that only
-/// know format 1 would ignore metadata of another name; this they take for another cluster, and refuse the message.
+/// In Raft's own messages, this separator and the sender's data format follow the cluster id,
+/// unless the format is 1. Versions that only know format 1 would ignore a separate metadata key,
+/// but they take the longer id for another cluster's and refuse the message.
 const FORMAT_SEPARATOR: &str = ";format=";
 
 /// A request that names the caller's cluster.

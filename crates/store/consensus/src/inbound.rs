@@ -194,10 +194,12 @@ mod tests {
     #[tokio::test]
     async fn repeated_append_responses_are_omitted() {
         let log_id = |index| Some(types::log_id(LogId { term: 1, index }));
-        let responses = [None, None, log_id(3), log_id(3), log_id(5), log_id(5)];
-        let responses = responses.map(|matching| Ok::<_, ()>(Ok(matching)));
-        let previous = skip_repeats(futures::stream::iter(responses));
-        let previous: Vec<_> = previous.map(|response| response.unwrap().unwrap()).collect().await;
+        let responses = [None, None, log_id(3), log_id(3), log_id(5), log_id(5)]
+            .map(|matching| Ok::<_, ()>(Ok(matching)));
+        let previous: Vec<_> = skip_repeats(futures::stream::iter(responses))
+            .map(|response| response.unwrap().unwrap())
+            .collect()
+            .await;
         assert_eq!(previous, [None, log_id(3), log_id(5)]);
     }
 }

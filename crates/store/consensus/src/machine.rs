@@ -22,8 +22,8 @@ use crate::types::{self, LogId, Membership, SnapshotMeta, TypeConfig};
 
 type RaftSnapshot = openraft::alias::SnapshotOf<TypeConfig, Snapshot>;
 
-/// After this many bytes of commands, applying lets other tasks run. Raft may have a single thread, and a replica that catches up
-/// must still answer heartbeats.
+/// After this many bytes of commands, the state machine yields to other tasks. Raft may have a
+/// single thread, and a replica that catches up must still answer heartbeats.
 const YIELD_BYTES: usize = 1 << 20;
 
 /// How far this replica has applied.
@@ -104,7 +104,8 @@ pub(crate) struct Machine {
     membership: Membership,
     /// `membership`, encoded for storage.
     stored_membership: Bytes,
-    /// Compressed entries are expanded here. It is as large as the largest so far, which their format limits.
+    /// The buffer for decompressing entries. It grows to the largest decompressed entry, whose size
+    /// the format limits.
     buffer: Vec<u8>,
     bytes_since_yield: usize,
 }

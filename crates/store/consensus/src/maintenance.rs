@@ -28,7 +28,8 @@ const LOG_RETENTION_SNAPSHOTS: usize = 4;
 /// A disk counts as nearly full when less than this is free, and until twice as much is. Its replica then hands leadership over
 /// if it can, and otherwise rejects writes.
 pub(crate) const DISK_RESERVE_BYTES: u64 = 128 << 20;
-/// A sync of the log that takes longer is logged, at most once per `SLOW_SYNC_LOG_PERIOD`.
+/// A sync of the log that takes longer than this is logged, at most once per
+/// `SLOW_SYNC_LOG_PERIOD`.
 const SLOW_SYNC: Duration = Duration::from_millis(400);
 const SLOW_SYNC_LOG_PERIOD: Duration = Duration::from_secs(300);
 

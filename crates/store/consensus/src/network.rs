@@ -45,7 +45,8 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 1 << 20;
 /// Pause before replication to an unreachable peer is tried again. Heartbeats continue meanwhile.
 const REOPEN_PAUSE: Duration = Duration::from_millis(100);
-/// Voters sync their vote to disk before they answer. Waiting long holds up no other election.
+/// Time-out for vote requests. It is long because voters sync their vote to disk before they
+/// answer. A pending request does not delay another election.
 pub(crate) const VOTE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time-out for pre-votes and transfers of leadership, which write nothing to disk.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);

@@ -168,10 +168,9 @@ fn replay(
         Some(_) => damaged(&"neither the log nor the state has any data left"),
         None => damaged(&"nothing was ever written"),
     })?;
-    let state = State::load(meta.position, objects);
-    let mut state = state.map_err(|error| damaged(&error))?;
-    let membership = types::stored_membership(&meta.membership);
-    let mut membership = membership.map_err(|error| damaged(&error))?;
+    let mut state = State::load(meta.position, objects).map_err(|error| damaged(&error))?;
+    let mut membership =
+        types::stored_membership(&meta.membership).map_err(|error| damaged(&error))?;
     let mut next = meta.applied.map_or(0, |id| id.index + 1);
     while next <= last.index {
         let entries = log.entries(next..last.index + 1, REPLAY_BYTES)?;
@@ -186,8 +185,8 @@ fn replay(
                     membership = Membership::new(Some(types::log_id(id)), changed);
                 }
                 Payload::Normal(data) => {
-                    let command = Command::decode(data.command());
-                    let command = command.map_err(|error| damaged(&error))?;
+                    let command =
+                        Command::decode(data.command()).map_err(|error| damaged(&error))?;
                     state.apply(id.index, id.term, command);
                 }
             }

@@ -93,8 +93,8 @@ struct Item {
 #[derive(Default)]
 pub(crate) struct Lanes {
     lanes: Mutex<[Queue; 3]>,
-    /// Wakes the proposer for the first proposal of a lane, and once a batch has enough. Waking it for each would cost a system
-    /// call per proposal.
+    /// Wakes the proposer for the first proposal of a lane, and once there are enough for a batch.
+    /// Waking it every time would cost a system call per proposal.
     filled: Notify,
     /// The number of writes that the proposer waits for.
     wanted: AtomicUsize,

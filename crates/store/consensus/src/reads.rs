@@ -48,7 +48,8 @@ pub(crate) async fn run(replica: Arc<Replica>, mut queue: queue::Receiver) {
 
 /// Runs one ReadIndex round, and returns the index below which the log must be applied; `None` if no leader confirms one.
 async fn round(replica: &Replica, poller: &mut Poller) -> Option<u64> {
-    // Read after the readers have arrived. The log has a vote before any other replica learns of it.
+    // The term must be read after the readers have arrived. It comes from the log, which records a
+    // vote before any other replica learns of it.
     let term = replica.log.vote()?.term;
     let leader = replica.leadership.borrow().leader?;
     if leader == replica.config.replica_id {
@@ -94,8 +95,8 @@ fn fail_expired(readers: &mut Vec<Reader>, reason: &ReadError) {
     }
 }
 
-/// Answers a request for a read index with the result of `round`. A follower has no index, and appends its term, which older
-/// versions neither send nor read.
+/// Answers a request for a read index with the result of `round`. A follower has no read index, so
+/// it answers `None` followed by its term. Older versions neither send nor read that term.
 pub(crate) async fn answer(replica: &Replica, from: ReplicaId, request: &[u8]) -> Bytes {
     let Some(vote) = replica.log.vote() else {
         return types::encode(&None::<u64>).into();
@@ -106,7 +107,8 @@ pub(crate) async fn answer(replica: &Replica, from: ReplicaId, request: &[u8]) -
     let mut poller = Poller::default();
     let next = match types::decode::<Term>(request) {
         Ok(term) if term == vote.term => poller.confirm(replica, term, Some(from)).await,
-        // The sender may lead another term and be polling. Polling in return would never end.
+        // The sender may be the leader of another term that is polling voters. Polling it in return
+        // would loop forever.
         Ok(_) => None,
         Err(_) => poller.confirm(replica, vote.term, None).await,
     };

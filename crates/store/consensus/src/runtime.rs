@@ -51,8 +51,9 @@ impl AsyncRuntime for Runtime {
     }
 
     /// openraft gives up on a vote after the shortest election time-out, so voters with slower
-    /// disks could never elect anyone. It has no setting for that. It only uses this function for
-    /// requests to peers, which `network` limits itself, and to wait for its own exit.
+    /// disks could never elect anyone. It has no setting for that, so this function raises short
+    /// time-outs to `VOTE_TIMEOUT`. openraft only calls it for requests to peers, for which
+    /// `network` has its own time-outs, and to wait for its own exit.
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
         duration: Duration,
         future: F,

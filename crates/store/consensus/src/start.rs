@@ -68,8 +68,9 @@ async fn start(
         metrics: Arc::clone(&metrics),
     };
     let raft_log = RaftLog::new(log.clone(), shared.state.clone(), Arc::clone(&pre_votes));
-    let raft = Raft::new(id, Arc::new(raft_config), network, raft_log, machine).await;
-    let raft = raft.map_err(|error| StartError::Raft(error.to_string()))?;
+    let raft = Raft::new(id, Arc::new(raft_config), network, raft_log, machine)
+        .await
+        .map_err(|error| StartError::Raft(error.to_string()))?;
     metrics.get_or_init(|| raft.server_metrics());
     let (readers, waiting_readers) = reads::queue::channel();
     let (forwards, to_forward) = mpsc::channel(forward::QUEUE);

@@ -56,7 +56,7 @@ impl EntryData {
         Self::with_header(Command::encode_batch(proposals, HEADER_BYTES))
     }
 
-    /// The same command compressed, unless `Command::compress` declines.
+    /// Compresses the command, unless `Command::compress` declines.
     pub(crate) fn compressed(
         self,
         resources: &BTreeSet<ResourceId>,

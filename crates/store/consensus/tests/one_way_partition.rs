@@ -102,8 +102,7 @@ impl Transport for Sender {
                     Ok(request)
                 }
             });
-            let responses = receiver.append_stream(me, requests.boxed());
-            let responses = responses.then(move |response| {
+            let responses = receiver.append_stream(me, requests.boxed()).then(move |response| {
                 let network = Arc::clone(&network);
                 async move {
                     network.pass_response(to, me).await;
@@ -147,8 +146,7 @@ async fn start() -> (Cluster, Arc<Network>, ReplicaId, Vec<ReplicaId>) {
     let ids = [1, 2, 3];
     for id in ids {
         let sender = Sender { network: Arc::clone(&network), me: id };
-        let replica = Consensus::start_with(cluster.config(id), Arc::new(sender)).await;
-        let replica = replica.unwrap();
+        let replica = Consensus::start_with(cluster.config(id), Arc::new(sender)).await.unwrap();
         network.replicas.write().insert(id, replica.inbound());
         cluster.join(id, replica);
     }

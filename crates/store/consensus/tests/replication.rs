@@ -167,8 +167,14 @@ async fn calls_reach_registered_handlers() {
     let cluster = Cluster::start(2).await;
     cluster.get(2).handle_calls("echo", Arc::new(Echo(cluster.get(2).clone())));
     for from in [1, 2] {
-        let responses = cluster.get(from).call(2, "echo", Bytes::from_static(b"hi")).await.unwrap();
-        let responses: Vec<_> = responses.map(Result::unwrap).collect().await;
+        let responses: Vec<_> = cluster
+            .get(from)
+            .call(2, "echo", Bytes::from_static(b"hi"))
+            .await
+            .unwrap()
+            .map(Result::unwrap)
+            .collect()
+            .await;
         assert_eq!(responses.len(), 3);
         assert_eq!(responses[2], format!("{from}>2:2:b\"hi\""));
     }

@@ -83,7 +83,8 @@ fn shared(snapshot: SnapshotDir) -> Snapshot {
     Arc::new(snapshot)
 }
 
-/// Runs work that may wait for the disk. Raft may have a single thread, so another one takes over its other tasks meanwhile.
+/// Runs work that may wait for the disk. Raft's runtime may have a single worker, so its other
+/// tasks are moved to another thread meanwhile.
 fn may_block<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),

@@ -4,7 +4,7 @@
 //! If a leader can send to the others but receives nothing from them, it cannot commit anything,
 //! yet its heartbeats prevent an election. So once no quorum has answered for the length of a
 //! lease, it stops its heartbeats and probes the other voters. If they do not respond, it tells
-//! them not to wait for their lease to run out. It resumes as soon as a quorum responds.
+//! them not to wait for its lease to run out. It resumes as soon as a quorum responds.
 //!
 //! openraft's `quorum_loss_probe_interval` would pause for a fixed time without probing, even if
 //! the leader has only been waiting for its own disk.
@@ -65,7 +65,8 @@ async fn lead(replica: &Replica, term: Term) {
     }
 }
 
-/// Returns once no quorum has responded for the length of a lease, and no sooner than that.
+/// Returns once no quorum has responded for the length of a lease. It always waits for at least one
+/// lease.
 async fn await_silence(replica: &Replica) {
     let lease = replica.config.timing.election_max;
     let mut remaining = lease;

@@ -5,8 +5,8 @@
 //! time-out, each election is abandoned for the next one. So a replica measures how long it takes
 //! to save its vote, and neither asks for nor grants a pre-vote for a multiple of that time.
 //!
-//! On slow links, two replicas often ask for pre-votes within the same round trip. Both would get
-//! them and split the votes, so the one with the higher id withdraws.
+//! On slow links, two replicas often ask for pre-votes within the same round trip. Both would be
+//! granted their pre-votes and then split the vote, so the one with the higher id withdraws.
 //!
 //! Neither rule delays the detection of a failed leader.
 
@@ -22,13 +22,14 @@ use crate::network::VOTE_TIMEOUT;
 use crate::types::{self, TypeConfig};
 
 /// The time that an election gets after a vote was saved, as a multiple of the time for saving it.
-/// The next sync is another replica's, which may have to wait for one that is running.
+/// The election's next sync is on another replica, which may first have to finish a sync in
+/// progress.
 const ELECTION_SYNCS: u32 = 3;
 
 /// Decides whether this replica takes part in a pre-vote.
 pub(crate) struct PreVotes {
     id: ReplicaId,
-    /// The time that openraft gives an election by itself.
+    /// openraft's own shortest election time-out.
     election_min: Duration,
     state: Mutex<State>,
 }
@@ -37,7 +38,7 @@ pub(crate) struct PreVotes {
 struct State {
     /// When the last write of the vote began, and when it ended if it has.
     saved: Option<(Instant, Option<Instant>)>,
-    /// When this replica last granted a pre-vote to one with a lower id.
+    /// When this replica last granted a pre-vote to a replica with a lower id.
     yielded_at: Option<Instant>,
 }
 
@@ -73,13 +74,15 @@ impl PreVotes {
         }
     }
 
-    /// Whether a request for a pre-vote that was sent at that time has crossed a preferred one.
+    /// Whether this replica has granted a pre-vote to a lower id since it sent its own request at
+    /// `sent_at`. If so, it withdraws.
     pub(crate) fn has_yielded_since(&self, sent_at: Instant) -> bool {
         self.state.lock().yielded_at >= Some(sent_at)
     }
 }
 
-/// A refusal from which the candidate learns nothing else. It asks again after its next time-out.
+/// A refusal that carries no term or log position. The candidate asks again after its next
+/// time-out.
 pub(crate) fn refusal() -> VoteResponse<TypeConfig> {
     VoteResponse::new(types::vote(Vote::default()), None, false)
 }

@@ -119,15 +119,16 @@ impl Client {
         request
     }
 
-    /// A request that only a replica accepts which can read everything on this one's disk.
+    /// Builds a request that names this replica's data format, so that a peer that cannot read the
+    /// format refuses it.
     fn with_format<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = self.with_metadata(message);
         let format = self.dir.format();
         if format > format::FIRST {
             let suffix = format!("{FORMAT_SEPARATOR}{format}");
             let value = [self.cluster_id.as_encoded_bytes(), suffix.as_bytes()].concat();
-            let value = MetadataValue::<Ascii>::try_from(&value[..]);
-            let value = value.expect("both parts are printable");
+            let value =
+                MetadataValue::<Ascii>::try_from(&value[..]).expect("both parts are printable");
             request.metadata_mut().insert(CLUSTER, value);
         }
         request
@@ -176,8 +177,11 @@ impl Transport for Client {
         let mut client = self.client(to, Traffic::Raft);
         let request = self.with_format(AppendStream(requests));
         async move {
-            let responses = client.stream_append(request).await;
-            let responses = responses.map_err(|status| transport_error(&status))?.into_inner();
+            let responses = client
+                .stream_append(request)
+                .await
+                .map_err(|status| transport_error(&status))?
+                .into_inner();
             let payloads = responses.map(|response| match response {
                 Ok(response) => Ok(response.payload),
                 Err(status) => Err(transport_error(&status)),
@@ -241,8 +245,11 @@ impl Transport for Client {
         let mut client = self.client(to, Traffic::Bulk);
         let request = self.with_metadata(proto::CallRequest { method: method.to_owned(), payload });
         async move {
-            let responses = client.call(request).await;
-            let responses = responses.map_err(|status| call_error(method, &status))?.into_inner();
+            let responses = client
+                .call(request)
+                .await
+                .map_err(|status| call_error(method, &status))?
+                .into_inner();
             let payloads = responses.map(move |response| match response {
                 Ok(response) => Ok(response.payload),
                 Err(status) => Err(call_error(method, &status)),
@@ -297,8 +304,8 @@ async fn connect(
     let tcp = TcpStream::connect(endpoint).await.map_err(|error| failed(&error))?;
     tcp.set_nodelay(true).map_err(|error| failed(&error))?;
     let stream = tls.connect(tls::server_name(), tcp).await.map_err(|error| failed(&error))?;
-    let found = tls::identity(stream.get_ref().1.peer_certificates());
-    let found = found.map_err(|error| failed(&error))?;
+    let found =
+        tls::identity(stream.get_ref().1.peer_certificates()).map_err(|error| failed(&error))?;
     if found != id {
         return Err(failed(&format!("expected replica {id}, but found replica {found}")));
     }

@@ -200,8 +200,8 @@ mod tests {
                 return Err(Status::unimplemented("older version"));
             }
             let pairs = request.into_inner().chunks(2);
-            let responses = pairs.map(|pair| pair.into_iter().rev().map(echo));
-            let responses = responses.flat_map(futures::stream::iter);
+            let responses =
+                pairs.map(|pair| pair.into_iter().rev().map(echo)).flat_map(futures::stream::iter);
             Ok(Response::new(responses.boxed()))
         }
 

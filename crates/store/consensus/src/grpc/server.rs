@@ -103,12 +103,14 @@ impl Server {
     fn caller<T>(&self, request: &Request<T>) -> Result<ReplicaId, Status> {
         let cluster = request.metadata().get(CLUSTER).and_then(|id| id.to_str().ok());
         let foreign = || Status::permission_denied("the caller belongs to another cluster");
-        let suffix = cluster.and_then(|id| id.strip_prefix(self.cluster_id.as_str()));
-        let suffix = suffix.ok_or_else(foreign)?;
+        let suffix =
+            cluster.and_then(|id| id.strip_prefix(self.cluster_id.as_str())).ok_or_else(foreign)?;
         if !suffix.is_empty() {
-            let format = suffix.strip_prefix(FORMAT_SEPARATOR);
-            let format = format.and_then(|it| it.parse().ok()).ok_or_else(foreign)?;
-            // This only writes once in the life of a format, so it may block.
+            let format = suffix
+                .strip_prefix(FORMAT_SEPARATOR)
+                .and_then(|it| it.parse().ok())
+                .ok_or_else(foreign)?;
+            // Blocking is acceptable here, because the file is only written once per format.
             let raised = self.dir.raise_format(format);
             raised.map_err(|error| Status::failed_precondition(error.to_string()))?;
         }
@@ -205,11 +207,11 @@ impl PeerService for Server {
     ) -> Result<Response<Self::CallStream>, Status> {
         let from = self.caller(&request)?;
         let proto::CallRequest { method, payload } = request.into_inner();
-        let responses = self.inbound.call(from, method, payload).await.map_err(call_status)?;
-        let responses = responses.map(|response| {
-            let payload = response.map_err(call_status)?;
-            Ok(proto::CallResponse { payload })
-        });
+        let responses =
+            self.inbound.call(from, method, payload).await.map_err(call_status)?.map(|response| {
+                let payload = response.map_err(call_status)?;
+                Ok(proto::CallResponse { payload })
+            });
         Ok(Response::new(responses.boxed()))
     }
 }

@@ -113,8 +113,8 @@ async fn ask(replica: &Replica, other: &Member) -> Result<Registration, String> 
     };
     let with_context =
         |reason: String| format!("replica {} at {}: {reason}", other.id, peer.endpoint);
-    let response = timeout(CALL_TIMEOUT, call).await;
-    let response = response.map_err(|_| with_context("no answer".to_owned()))?;
+    let response =
+        timeout(CALL_TIMEOUT, call).await.map_err(|_| with_context("no answer".to_owned()))?;
     let bytes = response.map_err(|error| with_context(error.to_string()))?;
     types::decode(&bytes).map_err(|error| with_context(error.to_string()))
 }

@@ -1,10 +1,10 @@
-//! Saves the messages that only announce a commit.
+//! Reduces the number of messages that only announce a commit.
 //!
 //! openraft sends one after every commit, and it wakes the follower once more for each write. While writes follow each other
 //! closely, such a message is held back for a moment, and dropped if entries follow, which carry the commit too. A follower that
 //! waits for a commit, because it has forwarded a proposal or asked for a read index, gets the message at once.
 //!
-//! To Raft this is a network that delays and loses messages.
+//! This is safe, because Raft already tolerates delayed and lost messages.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -22,7 +22,7 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use crate::types::{Entry, Payload, TypeConfig};
 
-/// How long the announcement of a commit waits for entries at most.
+/// The longest time that the announcement of a commit is held back to wait for entries.
 pub(super) const COMMIT_DELAY: Duration = Duration::from_millis(2);
 
 type Request = AppendEntriesRequest<TypeConfig>;
@@ -40,14 +40,14 @@ impl AwaitedCommits {
 /// The commits that one follower waits for.
 #[derive(Default)]
 pub(crate) struct Awaited {
-    wants: Mutex<Wants>,
-    /// The task that holds a message back.
-    sender: AtomicWaker,
+    state: Mutex<AwaitedState>,
+    /// Wakes the task that is holding a message back.
+    waker: AtomicWaker,
 }
 
 #[derive(Default)]
-struct Wants {
-    /// Requests with forwarded proposals, whose indexes are not known yet.
+struct AwaitedState {
+    /// The number of pending requests with forwarded proposals, whose indexes are not known yet.
     forwards: usize,
     /// The follower waits for all entries below this index.
     below: u64,
@@ -56,22 +56,23 @@ struct Wants {
 impl Awaited {
     /// Records that the follower waits for all entries below an index.
     pub(crate) fn await_below(&self, index: u64) {
-        let mut wants = self.wants.lock();
-        wants.below = wants.below.max(index);
-        drop(wants);
-        self.sender.wake();
+        let mut state = self.state.lock();
+        state.below = state.below.max(index);
+        drop(state);
+        self.waker.wake();
     }
 
     /// Lets the follower learn of every commit at once, until the guard is dropped.
     pub(crate) fn await_all(&self) -> AwaitingAll<'_> {
-        self.wants.lock().forwards += 1;
+        self.state.lock().forwards += 1;
         AwaitingAll(self)
     }
 
-    /// Whether the follower waits, although it knows that the entries below `announced` are committed.
+    /// Whether the follower waits for a commit beyond those that it knows of, which are the entries
+    /// below `announced`.
     fn is_waiting(&self, announced: u64) -> bool {
-        let wants = self.wants.lock();
-        wants.forwards > 0 || wants.below > announced
+        let state = self.state.lock();
+        state.forwards > 0 || state.below > announced
     }
 }
 
@@ -80,7 +81,7 @@ pub(crate) struct AwaitingAll<'a>(&'a Awaited);
 
 impl Drop for AwaitingAll<'_> {
     fn drop(&mut self) {
-        self.0.wants.lock().forwards -= 1;
+        self.0.state.lock().forwards -= 1;
     }
 }
 
@@ -137,7 +138,8 @@ impl Coalescer {
                 if let Some(passed_at) = self.passed_at.take() {
                     self.expects_entries = passed_at.elapsed() <= self.delay;
                 }
-                // The commit of a membership may end the stream, and a held message with it.
+                // Committing a membership change may close the stream, which would lose a held
+                // message.
                 let is_membership = |entry: &Entry| matches!(entry.payload, Payload::Membership(_));
                 self.expects_entries &= !request.entries.iter().any(is_membership);
                 return Poll::Ready(Some(request));
@@ -153,7 +155,7 @@ impl Coalescer {
             return Poll::Pending;
         };
         // Registered before the check, so that a follower that begins to wait in between is not missed.
-        self.awaited.sender.register(context.waker());
+        self.awaited.waker.register(context.waker());
         if !self.awaited.is_waiting(self.announced) {
             ready!(timer.poll_unpin(context));
             self.expects_entries = false;

@@ -7,8 +7,8 @@
 //! - If a follower is slow to respond, the leader also asks for its term, which needs no disk.
 //! - A response that misses the interval counts for the next heartbeat.
 //!
-//! Both only keep the lease alive. The response to a heartbeat acknowledges no entries, and reads
-//! do not use it.
+//! Both measures only keep the lease alive. The response to a heartbeat acknowledges no entries,
+//! and reads do not use it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,19 +69,19 @@ impl Heartbeats {
     }
 }
 
-/// The follower's response, or a success if it does not respond within `patience` but says that it
-/// has no later term.
+/// The follower's response, or a success if the follower does not respond within `term_query_delay`
+/// but, when asked, reports no later term.
 async fn exchange(
     network: &Network,
     peer: &Peer,
     heartbeat: &Heartbeat,
-    patience: Duration,
+    term_query_delay: Duration,
 ) -> Result<Response, RpcError> {
     let send = |request| network.transport.request(peer, request, RESPONSE_TIMEOUT);
     let request = Request { kind: RequestKind::Append, payload: types::encode(heartbeat).into() };
     let own_term = heartbeat.vote.leader_id.term;
     let follows = async {
-        sleep(patience).await;
+        sleep(term_query_delay).await;
         let answer = send(reads::request(Some(own_term))).await;
         let term = answer.ok().and_then(|it| reads::term_in(&it));
         term.is_some_and(|term| term <= own_term)

@@ -1,11 +1,14 @@
-//! Decides when a batch leaves, for the log on a leader and for the leader on a follower.
+//! Decides when to send a batch of proposals: a leader sends it to the log, and a follower to the
+//! leader.
 //!
-//! A batch costs far more than a proposal in it, so it pays to wait for proposals that are about to arrive. Writers that have
-//! just been answered are likely to come back, so the most writes that were recently unanswered at once is taken as the number
-//! of writers. A batch waits for half of them: one half is then being committed while the requests of the other are processed.
-//! Up to three writers never wait.
+//! A batch costs far more than a proposal in it, so it pays to wait for proposals that are about to
+//! arrive. Writers that have just been answered are likely to come back, so the number of writers
+//! is estimated as the recent peak of unanswered writes. A batch waits for half of them: one half
+//! is then being committed while the requests of the other half are processed. Up to three writers
+//! never wait.
 //!
-//! Proposals in the lane of Events are not urgent and do not count as writes. They wait for a batch of writes to take them along.
+//! Proposals in the lane of Events are not urgent and do not count as writes. They wait to be sent
+//! with the next batch of writes.
 //!
 //! Rounds of reads are paced in the same way, with readers in place of writers.
 
@@ -15,11 +18,11 @@ use kontiki_base::limits;
 use kontiki_replication::Lane;
 use tokio::time::Instant;
 
-/// How long a batch waits for further writes at most.
+/// The longest time that a batch waits for further writes.
 const WRITE_DELAY: Duration = Duration::from_millis(2);
-/// How long Events wait for a write at most.
+/// The longest time that Events wait for a write.
 const EVENT_DELAY: Duration = Duration::from_millis(4);
-/// After this long without an unanswered write, the writers are taken to have left.
+/// After this long without an unanswered write, the estimate of concurrent writers is reset.
 const IDLE_AFTER: Duration = Duration::from_millis(20);
 
 /// The proposals that wait for a batch.
@@ -59,7 +62,7 @@ pub(crate) struct Pacer {
     /// Writes that were sent and are not answered yet.
     in_flight: usize,
     last_answer: Option<Instant>,
-    /// When the next batch leaves at the latest.
+    /// The latest time at which the next batch is sent.
     deadline: Option<Instant>,
 }
 
@@ -89,14 +92,15 @@ impl Pacer {
                 self.deadline = Some(deadline);
                 return Pace::WaitUntil(deadline);
             }
-            // The others did not come.
+            // The expected writers did not arrive in time, so lower the estimate.
             self.writers = self.in_flight + backlog.writes;
         }
         self.deadline = None;
         Pace::Send
     }
 
-    /// Counts the writers. `pace` does this too, but cannot be called while no batch may leave.
+    /// Updates the estimate of concurrent writers. `pace` does this too, but must not be called
+    /// while no batch can be sent.
     pub(crate) fn observe(&mut self, backlog: Backlog) {
         self.writers = self.writers.max(self.in_flight + backlog.writes);
     }

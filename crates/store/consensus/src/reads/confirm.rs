@@ -4,8 +4,8 @@
 //! has the proof. A follower's request for a read index names its term, and the leader asks other
 //! followers for theirs. Each answer belongs to a request that was sent after the read began.
 //!
-//! openraft's own ReadIndex is not used. It takes a response to entries for a response to later
-//! messages too, so a delayed one could confirm a leader that has been replaced.
+//! openraft's own ReadIndex is not used. It counts a response to entries as a response to later
+//! messages too, so a delayed response could confirm a leader that has been replaced.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,7 +34,7 @@ struct Unconfirmed {
     /// The read index plus one.
     next: u64,
     vote: Vote,
-    /// There are two sets while the voters change.
+    /// The sets of voters: one, or two during a membership change.
     voters: Vec<BTreeSet<ReplicaId>>,
 }
 
@@ -65,7 +65,7 @@ impl Unconfirmed {
     }
 }
 
-/// Confirms reads, and asks no more followers than that takes.
+/// Confirms reads, and asks only as many followers as a quorum needs.
 #[derive(Default)]
 pub(super) struct Poller {
     /// The quorum that has confirmed the last round; empty if there was none.
@@ -109,7 +109,7 @@ impl Poller {
         Some(index.next)
     }
 
-    /// The replicas to ask first in this round. Unless it succeeds, the next one asks all voters.
+    /// The replicas to ask first in this round. If the round fails, the next one asks all voters.
     fn choose(&mut self, index: &Unconfirmed) -> BTreeSet<ReplicaId> {
         let fastest = std::mem::take(&mut self.fastest);
         self.rounds = (self.rounds + 1) % SURVEY_ROUNDS;

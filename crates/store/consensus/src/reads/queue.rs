@@ -1,5 +1,5 @@
-//! The queue of readers. It wakes the task that serves them for the first reader, and once a round has enough. Waking it for
-//! each would cost a system call per read.
+//! The queue of readers. It wakes the task that serves them for the first reader, and once there
+//! are enough for a round. Waking it every time would cost a system call per read.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,9 +11,10 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::proposer::pacer::{Backlog, Pace, Pacer};
 
-/// Capacity of the queue, and most readers in a round. If the queue is full, readers wait to enter it.
+/// Capacity of the queue, and the maximum number of readers in a round. If the queue is full,
+/// readers wait to enter it.
 const CAPACITY: usize = 1024;
-/// More readers than the queue can hold.
+/// A threshold that the queue's length never reaches.
 const NEVER: usize = usize::MAX;
 
 /// A caller of `read_barrier`.
@@ -22,7 +23,7 @@ pub(super) struct Reader {
     pub response: oneshot::Sender<Result<(), ReadError>>,
 }
 
-struct Demand {
+struct WakeThreshold {
     /// The length of the queue at which the next round has enough readers.
     length: AtomicUsize,
     reached: Notify,
@@ -31,21 +32,22 @@ struct Demand {
 #[derive(Clone)]
 pub(crate) struct Sender {
     readers: mpsc::Sender<Reader>,
-    demand: Arc<Demand>,
+    threshold: Arc<WakeThreshold>,
 }
 
 pub(crate) struct Receiver {
     readers: mpsc::Receiver<Reader>,
-    demand: Arc<Demand>,
-    /// Counts readers as it counts writers elsewhere.
+    threshold: Arc<WakeThreshold>,
+    /// Paces the rounds, with each reader counted as a write.
     pacer: Pacer,
 }
 
 pub(crate) fn channel() -> (Sender, Receiver) {
     let (sender, receiver) = mpsc::channel(CAPACITY);
-    let demand = Arc::new(Demand { length: AtomicUsize::new(NEVER), reached: Notify::new() });
-    let sender = Sender { readers: sender, demand: Arc::clone(&demand) };
-    let receiver = Receiver { readers: receiver, demand, pacer: Pacer::default() };
+    let threshold =
+        Arc::new(WakeThreshold { length: AtomicUsize::new(NEVER), reached: Notify::new() });
+    let sender = Sender { readers: sender, threshold: Arc::clone(&threshold) };
+    let receiver = Receiver { readers: receiver, threshold, pacer: Pacer::default() };
     (sender, receiver)
 }
 
@@ -56,15 +58,15 @@ impl Sender {
         let (response, response_rx) = oneshot::channel();
         let sent = self.readers.send(Reader { deadline, response }).await;
         sent.map_err(|_| ReadError::Stopping)?;
-        if CAPACITY - self.readers.capacity() >= self.demand.length.load(Ordering::SeqCst) {
-            self.demand.reached.notify_one();
+        if CAPACITY - self.readers.capacity() >= self.threshold.length.load(Ordering::SeqCst) {
+            self.threshold.reached.notify_one();
         }
         response_rx.await.unwrap_or(Err(ReadError::Stopping))
     }
 }
 
 impl Receiver {
-    /// Adds readers to those of the next round until it is due; `None` once all senders are gone.
+    /// Adds readers to `round` until the round is due; `None` once all senders are gone.
     pub(super) async fn fill(&mut self, round: &mut Vec<Reader>) -> Option<()> {
         if round.is_empty() {
             round.push(self.readers.recv().await?);
@@ -72,14 +74,14 @@ impl Receiver {
         loop {
             // Stored before the queue is measured, so that a reader that arrives in between is not missed.
             let missing = self.pacer.wanted().saturating_sub(round.len());
-            self.demand.length.store(missing, Ordering::SeqCst);
+            self.threshold.length.store(missing, Ordering::SeqCst);
             let backlog = backlog(round.len() + self.readers.len());
             let Pace::WaitUntil(deadline) = self.pacer.pace(backlog, Instant::now()) else {
                 break;
             };
-            let _ = timeout_at(deadline, self.demand.reached.notified()).await;
+            let _ = timeout_at(deadline, self.threshold.reached.notified()).await;
         }
-        self.demand.length.store(NEVER, Ordering::SeqCst);
+        self.threshold.length.store(NEVER, Ordering::SeqCst);
         while round.len() < CAPACITY
             && let Ok(reader) = self.readers.try_recv()
         {
@@ -141,8 +143,8 @@ mod tests {
     #[tokio::test]
     async fn only_the_reader_that_completes_a_round_wakes_its_task() {
         let (sender, receiver) = channel();
-        let is_woken = || receiver.demand.reached.notified().now_or_never().is_some();
-        receiver.demand.length.store(3, Ordering::SeqCst);
+        let is_woken = || receiver.threshold.reached.notified().now_or_never().is_some();
+        receiver.threshold.length.store(3, Ordering::SeqCst);
         enqueue(&sender, 2);
         assert!(!is_woken());
         enqueue(&sender, 1);
