@@ -20,7 +20,8 @@ pub trait Peers: Send + Sync + 'static {
     /// The part of the cluster's id that survives restores and recoveries. Nodes identify the cluster by it.
     fn lineage(&self) -> String;
 
-    /// The same at all replicas that mean the same by a revision. It changes with each restore and recovery.
+    /// Identifies the store's history: revisions of two replicas are only comparable if this id is
+    /// equal. It changes with each restore and recovery.
     fn history_id(&self) -> String {
         self.lineage()
     }
