@@ -310,8 +310,7 @@ impl<'a> FileVerifier<'a> {
     fn take(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
         while !bytes.is_empty() {
             if self.current.is_none() {
-                let file = self.files.find(|file| file.size_bytes > 0);
-                let file = file.ok_or_else(|| {
+                let file = self.files.find(|file| file.size_bytes > 0).ok_or_else(|| {
                     Error::damaged(self.path, "more data than the manifest lists")
                 })?;
                 self.current = Some((file, file.size_bytes, crc32fast::Hasher::new()));

@@ -78,9 +78,9 @@ impl DataDir {
     pub fn open_existing(root: &Path) -> Result<(Self, Identity), Error> {
         let dir = Self::new(root);
         dir.read_format()?;
-        let identity = dir.identity()?;
-        let identity =
-            identity.ok_or_else(|| Error::damaged(root, "not a replica's data directory"))?;
+        let identity = dir
+            .identity()?
+            .ok_or_else(|| Error::damaged(root, "not a replica's data directory"))?;
         Ok((dir, identity))
     }
 
@@ -120,7 +120,8 @@ impl DataDir {
         *self.format.lock()
     }
 
-    /// Allows data of a format in the directory, and so locks out older versions for good. Fails if this version is one of them.
+    /// Allows data of a format in the directory, which permanently locks out versions that cannot
+    /// read it. Fails if this version cannot read the format.
     pub fn raise_format(&self, to: Format) -> Result<(), Error> {
         self.check_readable(to)?;
         let mut format = self.format.lock();
@@ -153,8 +154,7 @@ impl DataDir {
             return Ok(None);
         };
         let text = String::from_utf8_lossy(&content);
-        let found = text.trim().parse();
-        let found = found.map_err(|_| Error::damaged(&path, "not a number"))?;
+        let found = text.trim().parse().map_err(|_| Error::damaged(&path, "not a number"))?;
         self.check_readable(found)?;
         *self.format.lock() = found;
         Ok(Some(found))

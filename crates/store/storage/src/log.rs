@@ -220,7 +220,7 @@ impl LogStore {
         }
     }
 
-    /// Whether the entries from `index` on can be read without the disk at the moment.
+    /// Whether the entries from `index` on can currently be read from memory.
     pub fn is_in_memory(&self, index: u64) -> bool {
         self.shared.memory.lock().tail.reaches_back_to(index)
     }

@@ -153,8 +153,8 @@ impl SnapshotDir {
     }
 
     fn open(path: &Path) -> Result<Self, Error> {
-        let manifest = files::read(&path.join(MANIFEST))?;
-        let manifest = manifest.ok_or_else(|| Error::damaged(path, "no manifest"))?;
+        let manifest = files::read(&path.join(MANIFEST))?
+            .ok_or_else(|| Error::damaged(path, "no manifest"))?;
         let manifest = Manifest::decode(path, &manifest)?;
         let snapshot = Self::new(path.to_owned(), manifest);
         snapshot.keep();

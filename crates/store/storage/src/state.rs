@@ -278,8 +278,10 @@ pub(crate) fn read_checkpoint(
 ) -> Result<(Meta, Vec<Object>, BTreeSet<String>), Error> {
     let db =
         DB::open_for_read_only(&options::state(), path, false).map_err(Error::database(path))?;
-    let meta = db.get(META).map_err(Error::database(path))?;
-    let meta = meta.ok_or_else(|| Error::damaged(path, "the checkpoint contains no state"))?;
+    let meta = db
+        .get(META)
+        .map_err(Error::database(path))?
+        .ok_or_else(|| Error::damaged(path, "the checkpoint contains no state"))?;
     let mut encrypted = BTreeSet::new();
     for item in range::read(&db, record::START, record::END) {
         let (key, value) = item.map_err(Error::database(path))?;

@@ -156,8 +156,7 @@ mod tests {
             ("0202", "02zz", "64 hex digits"),
             (" 6\n", " 6 7\n", "expected `key ID"),
         ] {
-            let error = Keyring::decode(path, &text.replacen(from, to, 1));
-            let error = error.unwrap_err().to_string();
+            let error = Keyring::decode(path, &text.replacen(from, to, 1)).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");
             assert!(!error.contains("0202"), "{error}");
         }

@@ -46,8 +46,7 @@ fn keyring_is_private_and_survives_a_restart_at_each_step_of_a_rotation() {
     let error = last.decrypt(b"place", &old).unwrap_err();
     let gone = encryptor.keys()[1].id;
     assert_eq!(error, CryptoError::NoKey(gone));
-    let error = last.to_error(error, Path::new("state"), "secrets/default/x");
-    let error = error.to_string();
+    let error = last.to_error(error, Path::new("state"), "secrets/default/x").to_string();
     assert!(
         error.contains(&gone.to_string()) && error.contains(KEYRING_FILE) && !error.contains('\n'),
         "{error}"

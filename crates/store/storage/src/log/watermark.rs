@@ -65,8 +65,11 @@ impl Watermark {
             return Ok(watermark);
         }
         let slots = [watermark.read_slot(0), watermark.read_slot(1)];
-        let newest = slots.into_iter().flatten().max_by_key(|slot| slot.sequence);
-        let newest = newest.ok_or_else(|| Error::damaged(path, "no slot is readable"))?;
+        let newest = slots
+            .into_iter()
+            .flatten()
+            .max_by_key(|slot| slot.sequence)
+            .ok_or_else(|| Error::damaged(path, "no slot is readable"))?;
         (watermark.sequence, watermark.mark) = (newest.sequence, newest.mark);
         Ok(watermark)
     }

@@ -40,8 +40,7 @@ pub(super) fn read_objects(
     };
     let n_threads = thread::available_parallelism().map_or(1, NonZero::get);
     let mut chunks = thread::scope(|scope| {
-        let helpers = (1..n_threads.min(THREADS)).map(|_| scope.spawn(work));
-        let helpers: Vec<_> = helpers.collect();
+        let helpers: Vec<_> = (1..n_threads.min(THREADS)).map(|_| scope.spawn(work)).collect();
         let mut chunks = work()?;
         for helper in helpers {
             chunks.extend(helper.join().expect("decoding does not panic")?);

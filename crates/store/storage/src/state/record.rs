@@ -108,8 +108,12 @@ pub(super) fn resource(key: &[u8]) -> Cow<'_, str> {
 
 /// A record's name for error messages, such as `secrets/default/x`.
 fn name(key: &[u8]) -> String {
-    let parts = key.get(1..).unwrap_or_default().split(|byte| *byte == 0);
-    let parts = parts.filter(|part| !part.is_empty());
-    let parts: Vec<_> = parts.map(String::from_utf8_lossy).collect();
+    let parts: Vec<_> = key
+        .get(1..)
+        .unwrap_or_default()
+        .split(|byte| *byte == 0)
+        .filter(|part| !part.is_empty())
+        .map(String::from_utf8_lossy)
+        .collect();
     parts.join("/")
 }
