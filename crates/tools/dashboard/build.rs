@@ -1,10 +1,12 @@
-//! Generates the table of the files in `assets/`, so that the binary embeds them all and nobody keeps a list.
+//! Generates the table of the files in `assets/`, so that the binary embeds them all without a list
+//! that must be maintained by hand.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-/// Browsers may not guess the type of an asset, so a file with another extension fails the build.
+/// Assets are served with `nosniff`, so each needs a content type. A file with another extension
+/// fails the build.
 const CONTENT_TYPES: &[(&str, &str)] = &[
     ("css", "text/css; charset=utf-8"),
     ("html", "text/html; charset=utf-8"),
@@ -28,8 +30,8 @@ fn main() -> io::Result<()> {
 
 /// `folder` is relative to `assets/`, and is empty or ends with a slash.
 fn add_folder(folder: &str, table: &mut String) -> io::Result<()> {
-    let entries = fs::read_dir(Path::new("assets").join(folder))?;
-    let mut entries = entries.collect::<io::Result<Vec<_>>>()?;
+    let mut entries =
+        fs::read_dir(Path::new("assets").join(folder))?.collect::<io::Result<Vec<_>>>()?;
     entries.sort_by_key(fs::DirEntry::file_name);
     for entry in entries {
         let name = entry.file_name().to_string_lossy().into_owned();

@@ -25,7 +25,7 @@ function currentPage() {
   const [first, ...names] = route.path;
   const section = SECTIONS.find(({ path }) => path === first);
   if (!section) return { title: 'Not found', body: empty('search', 'There is no view at this address') };
-  // The default namespace depends on this right.
+  // Wait until this right is known, because the default namespace depends on it.
   if (maySeeAll() === undefined) return { title: section.title, body: loading() };
   return section.page(...names);
 }

@@ -26,7 +26,7 @@ import { podsPage } from './views/pods.js';
  * @property {import('./ui/icons.js').IconName} icon
  * @property {string} shortcut The key that opens it after `g`.
  * @property {() => boolean | undefined} isVisible Whether the viewer's rights give it any content.
- * @property {(...names: string[]) => import('./ui/shell.js').Page} page Gets the other segments.
+ * @property {(...names: string[]) => import('./ui/shell.js').Page} page Gets the rest of the path.
  */
 
 /** @type {Section[]} */

@@ -17,7 +17,8 @@ use crate::{ROOT, respond};
 /// The path, content type and content of each file.
 const FILES: &[(&str, &str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/assets.rs"));
 
-/// No inline code, nothing from elsewhere, and no way to turn text into markup or script.
+/// The Content Security Policy: no inline code, nothing from other origins, and no way to turn text
+/// into markup or script.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; font-src 'self'; \
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";
@@ -50,8 +51,7 @@ pub fn serve(request: &Request) -> Response {
         return respond::error(&Status::new(Reason::NotFound, "the dashboard has no such file"));
     };
     // The header is a list, and a proxy that compresses may have marked the tag as weak.
-    let cached = request.headers().get(IF_NONE_MATCH);
-    let cached = cached.and_then(|tags| tags.to_str().ok());
+    let cached = request.headers().get(IF_NONE_MATCH).and_then(|tags| tags.to_str().ok());
     let (code, body) = if cached.is_some_and(|tags| tags.contains(&asset.etag)) {
         (StatusCode::NOT_MODIFIED, Body::empty())
     } else {

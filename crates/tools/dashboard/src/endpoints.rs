@@ -25,7 +25,7 @@ use crate::session::Viewer;
 
 /// The time limit of a request that has a slot, as for requests to the API.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The most differences that are sent for one version or object.
+/// The maximum number of differences that are sent for one version or object.
 const MAX_DIFFERENCES: usize = 2000;
 
 #[derive(Default)]
@@ -53,12 +53,13 @@ impl Endpoints {
     ) -> Result<Value, Status> {
         let viewer = Viewer::identify(&*transport).await?;
         let namespace = namespace.unwrap_or(viewer.home_namespace()).to_owned();
-        // Before the body is read, so that waiting requests hold little memory.
+        // Acquired before the body is read, so that waiting requests hold little memory.
         let slot = self.slots.acquire(&viewer.username).await?;
-        let call = tokio::time::timeout(TIMEOUT, Call::read(request)).await;
-        let call =
-            call.map_err(|_| Status::bad_request("timed out reading the request body"))??;
-        // A write goes on when the viewer leaves, so that closing a tab does not apply half of a plan.
+        let call = tokio::time::timeout(TIMEOUT, Call::read(request))
+            .await
+            .map_err(|_| Status::bad_request("timed out reading the request body"))??;
+        // A write continues if the viewer disconnects, so that closing a tab does not apply half of
+        // a plan.
         let is_write = matches!(call, Call::Undo(_) | Call::Apply(_));
         let abandoned = CancellationToken::new();
         let _abandon_on_drop = (!is_write).then(|| abandoned.clone().drop_guard());

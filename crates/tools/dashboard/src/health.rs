@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// Carries gRPC calls with the viewer's credentials.
 pub type Channel = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, tonic::Status>;
 
-/// Fails with `MethodNotAllowed` if the server does not speak gRPC, like a gateway.
+/// Fails with `MethodNotAllowed` if the server does not serve gRPC, as is the case for a gateway.
 pub async fn read(channel: Channel, origin: Uri) -> Result<Value, Status> {
     let mut cluster = ClusterServiceClient::with_origin(channel.clone(), origin.clone());
     let mut authorities = cluster.clone();
@@ -39,8 +39,7 @@ pub async fn read(channel: Channel, origin: Uri) -> Result<Value, Status> {
     let status = status.map_err(|status| from_grpc(&status))?.into_inner();
 
     let mut notes = Vec::new();
-    let certificates = certificates.map(tonic::Response::into_inner);
-    let certificates = certificates.unwrap_or_else(|status| {
+    let certificates = certificates.map(tonic::Response::into_inner).unwrap_or_else(|status| {
         notes.push(format!("certificates not checked: {}", status.message()));
         Default::default()
     });

@@ -37,7 +37,7 @@ use crate::endpoints::Endpoints;
 use crate::session::{self, Viewer};
 use crate::{ROOT, assets, respond};
 
-/// A browser opens six, not counting WebSockets.
+/// A browser opens six connections, not counting WebSockets.
 const MAX_CONNECTIONS: usize = 256;
 /// How long a connection may be idle, or take for the headers of a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -88,10 +88,10 @@ impl LocalDashboard {
         allowed_uids: Vec<u32>,
     ) -> Result<Self> {
         let upstream = Upstream::new(config)?;
-        let viewer = Viewer::identify(&upstream).await;
-        let viewer = viewer.map_err(|status| anyhow::anyhow!(status.message))?;
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
-        let listener = listener
+        let viewer =
+            Viewer::identify(&upstream).await.map_err(|status| anyhow::anyhow!(status.message))?;
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+            .await
             .with_context(|| format!("cannot listen on port {port}; choose another with --port"))?;
         let state = Arc::new(State {
             address: listener.local_addr()?,
@@ -206,7 +206,7 @@ impl State {
             return Ok(session::describe("link", None, "default"));
         }
         match Viewer::identify(&self.upstream).await {
-            // Another link would not help.
+            // Not reported as `Unauthorized`, because logging in with a new link would not help.
             Err(status) if status.reason == Reason::Unauthorized => {
                 let message = "the cluster no longer accepts the kubeconfig's credentials; renew them, and run `kontiki dashboard` again";
                 Err(Status::new(Reason::ServiceUnavailable, message))
@@ -219,8 +219,7 @@ impl State {
 /// Refuses a site whose name resolves to this machine (DNS rebinding), and requests that another origin has started. The port
 /// may differ from the listener's, as it does behind `ssh -L`.
 fn check_origin(headers: &HeaderMap) -> Result<(), Status> {
-    let host = headers.get(HOST).and_then(|host| host.to_str().ok());
-    let host = host.unwrap_or_default();
+    let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let is_loopback = |it: Authority| matches!(it.host(), "127.0.0.1" | "localhost" | "[::1]");
     let is_own = |origin: &http::HeaderValue| *origin == format!("http://{host}");
     if host.parse().is_ok_and(is_loopback) && headers.get(ORIGIN).is_none_or(is_own) {

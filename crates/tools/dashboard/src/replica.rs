@@ -74,7 +74,7 @@ impl Dashboard {
     }
 }
 
-/// The parts of a request that say who has sent it.
+/// The parts of a request that identify its sender.
 #[derive(Clone, Default)]
 struct Caller {
     headers: HeaderMap,
@@ -120,7 +120,7 @@ impl Caller {
     }
 }
 
-/// Makes the REST requests of one request of the page.
+/// Calls the replica's REST router directly, on behalf of one request of the page.
 struct InProcess {
     rest: Router,
     caller: Caller,

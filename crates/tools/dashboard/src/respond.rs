@@ -53,13 +53,14 @@ pub fn require_method(request: &Request, method: &Method) -> Result<(), Status> 
     Err(Status::new(Reason::MethodNotAllowed, message))
 }
 
-/// Reads the body of a POST. Another site cannot send this content type without a preflight request, which is never granted, so
-/// it cannot use a client certificate that the browser holds.
+/// Reads the JSON body of a POST. Another site cannot send this content type without a preflight
+/// request, which is never granted, so that site cannot act with a client certificate that the
+/// browser holds.
 pub async fn read_json<T: DeserializeOwned>(request: Request) -> Result<T, Status> {
     require_method(&request, &Method::POST)?;
     let (parts, body) = request.into_parts();
-    let content_type = parts.headers.get(CONTENT_TYPE);
-    let content_type = content_type.and_then(|value| value.to_str().ok()?.split(';').next());
+    let content_type =
+        parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
     if !content_type.is_some_and(|it| it.trim().eq_ignore_ascii_case(JSON)) {
         let message = format!("the content type must be {JSON}");
         return Err(Status::new(Reason::UnsupportedMediaType, message));

@@ -11,7 +11,7 @@ use crate::respond::to_status;
 const REVIEWS: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 const REVIEW: &str = r#"{"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"}"#;
 
-/// The user as whom the page acts.
+/// The user on whose behalf the page acts.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Viewer {

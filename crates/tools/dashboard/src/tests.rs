@@ -201,7 +201,7 @@ async fn dashboard_never_shows_secret_values() {
         let endpoint = format!("{endpoint}?kind=secret&name=a");
         answers.push(page.ok(ADMIN_TOKEN, &endpoint, Value::Null).await);
     }
-    // A new object is shown as its file has it.
+    // A new object is shown with the field names of its manifest.
     assert!(answers[0].to_string().contains("stringData.key"));
     assert!(answers[1..].iter().all(|it| it.to_string().contains("data.key")));
     for text in [
@@ -211,7 +211,7 @@ async fn dashboard_never_shows_secret_values() {
         answers.push(page.call(ADMIN_TOKEN, "plan", json!({"text": text})).await.1);
     }
     let shown = json!(answers).to_string();
-    // The second is `canary` in base64.
+    // `Y2FuYXJ5` is `canary` in base64.
     assert!(!shown.contains("canary") && !shown.contains("Y2FuYXJ5"), "{shown}");
 }
 

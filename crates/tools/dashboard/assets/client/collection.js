@@ -13,7 +13,10 @@ const FIRST_PAGE = 500;
 const PAGE = 2500;
 /** A silent watch is renewed after this time. */
 const IDLE_MS = 90_000;
-/** A browser hides why a WebSocket was refused. After this many refusals, a new list tells, or mends an expired revision. */
+/**
+ * A browser hides why a WebSocket was refused. After this many refusals, the collection is listed
+ * again, which reveals the error or replaces an expired revision.
+ */
 const MAX_REFUSALS = 3;
 /** How often the collection is listed for a user who may not watch it. */
 const RELIST_MS = 10_000;
@@ -30,7 +33,7 @@ export class Collection {
   /** @type {Map<string, T>} */
   #byUid = new Map();
   /**
-   * The items by namespace, until the next change.
+   * The cached results of `items`, by namespace. Every change clears them.
    * @type {Map<string, T[]>}
    */
   #snapshots = new Map();
@@ -49,7 +52,7 @@ export class Collection {
   }
 
   /**
-   * The items by name. The same array is returned until they change.
+   * The items, sorted by namespace and name. The same array is returned until they change.
    * @param {string} namespace Empty for all.
    */
   items(namespace) {
@@ -84,7 +87,10 @@ export class Collection {
     }
   }
 
-  /** Returns whether it succeeded. A later list replaces the items only once it is complete, so no row disappears meanwhile. */
+  /**
+   * Lists the collection, and returns whether that succeeded. A later list replaces the items only
+   * once it is complete, so no row disappears meanwhile.
+   */
   async #list() {
     const { path, fieldSelector, read } = this.#options;
     /** @type {Map<string, T>} */

@@ -8,7 +8,7 @@ import { may } from './rights.js';
 /** @import {Json} from './http.js' */
 /** @typedef {{group: string, version: string, plural: string}} Resource */
 /**
- * While the state is `loading`, the items may be the first of more.
+ * While the state is `loading`, the items may be incomplete.
  * @template T
  * @typedef {{state: 'loading' | 'ready' | 'forbidden' | 'failed', items: T[], error?: string}} Live
  */

@@ -13,7 +13,7 @@ import { stream } from './http.js';
 const TAIL_LINES = 200;
 const MAX_LINE_LENGTH = 16_384;
 const IDLE_MS = 90_000;
-/** A stream counts as interrupted after this many attempts that brought nothing. */
+/** A stream counts as interrupted after this many attempts without a new line. */
 const MAX_QUIET_FAILURES = 2;
 const STAMPED = /^(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d{1,9}))?Z (.*)$/s;
 // eslint-disable-next-line no-control-regex -- Terminals' colours and control characters are what this removes.
@@ -32,7 +32,7 @@ export class LogStream {
    * @param {string} path
    * @param {{container: string, previous: string}} query
    * @param {(line: Line) => void} onLine
-   * @param {LogStream} [earlier] The stream of the container's run before, which may have read on into this run.
+   * @param {LogStream} [earlier] The previous run's stream, which may have read lines of this run.
    */
   constructor(path, query, onLine, earlier) {
     this.#onLine = onLine;

@@ -1,4 +1,4 @@
-// Answers that cannot be watched, and are requested again for as long as they are on the page.
+// Polls endpoints that cannot be watched, for as long as the page shows their responses.
 
 import { use } from '../lib/pool.js';
 import { redraw } from '../lib/redraw.js';
@@ -10,7 +10,7 @@ const PAUSE_FACTOR = 3;
 const MAX_PAUSE_MS = 60_000;
 
 /**
- * `isOptional`: the page does not count as offline without this answer.
+ * `isOptional`: a failure of this request does not mark the page as offline.
  * @typedef {{everyMs: number, lingerMs?: number, body?: unknown, accept?: string, isOptional?: boolean}} Options
  */
 
@@ -67,7 +67,7 @@ export class Poll {
       redraw();
       const pause = Math.max(everyMs, Math.min(PAUSE_FACTOR * (performance.now() - start), MAX_PAUSE_MS));
       await sleep(failures ? backoff(failures) : pause, signal);
-      // Hidden tabs get no frames, so they do not poll.
+      // Hidden tabs get no animation frames, so they do not poll.
       await new Promise(requestAnimationFrame);
     }
   }

@@ -1,4 +1,5 @@
-// The viewer's rights. The page asks before it reads or offers anything, so that a user with few rights meets no errors.
+// The viewer's rights. The page asks before it reads or offers anything, so that a user with few
+// rights sees no errors.
 
 import { poll } from './poll.js';
 import { session } from './session.js';

@@ -16,7 +16,7 @@ export const session = {
    */
   login: '',
   version: '',
-  /** Where to look if the user may not list across namespaces. */
+  /** The namespace to show if the user may not list across namespaces. */
   namespace: 'default',
   /** @type {User | null} */
   user: null,

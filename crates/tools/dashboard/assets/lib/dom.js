@@ -2,8 +2,8 @@
 // values. Elements are kept across updates, so focus, selection and scroll positions survive live changes.
 
 /**
- * Attributes, and: `key` identifies an element among its siblings, `vars` sets CSS variables, `after` runs after each update,
- * and `onEVENT` is a listener.
+ * An element's attributes, and some special properties: `key` identifies an element among its
+ * siblings, `vars` sets CSS variables, `after` runs after each update, and `onEVENT` is a listener.
  * @typedef {Record<string, any>} Props
  */
 /** @typedef {VNode | string | number | boolean | null | undefined | Children} Child */
@@ -69,7 +69,7 @@ export function render(parent, children) {
 }
 
 /**
- * A child without a key is identified by its position, in which omitted siblings count too.
+ * A child without a key is identified by its position. Omitted siblings count towards the position.
  * @param {Children} children
  * @param {string} prefix
  * @param {[string, VNode | string][]} flat

@@ -1,8 +1,9 @@
-// Keeps a connection to the cluster open for as long as the page draws from it, so that views need no set-up and clean-up.
+// Keeps a connection to the cluster open for as long as the page uses its data, so that views need
+// no set-up and clean-up.
 
 /** @typedef {{isOffline: boolean, close(): void}} Source */
 
-/** The most sources that stay open although they are not on the page. */
+/** The maximum number of sources that stay open while the page does not use them. */
 const MAX_IDLE = 16;
 
 /**
@@ -16,7 +17,7 @@ const entries = new Map();
  * @template {Source} T
  * @param {string} key
  * @param {() => T} open
- * @param {number} [lingerMs] How long it stays open after its last use, for a quick return.
+ * @param {number} [lingerMs] How long the source stays open after its last use.
  * @returns {T}
  */
 export function use(key, open, lingerMs = 0) {
@@ -26,7 +27,7 @@ export function use(key, open, lingerMs = 0) {
   return /** @type {T} */ (source);
 }
 
-/** Ends a drawing: closes the sources that it no longer needs. */
+/** Called after each redraw: closes the sources that the page no longer needs. */
 export function sweep() {
   let idle = [...entries.values()].filter((entry) => !entry.isUsed).length;
   for (const [key, entry] of entries) {
@@ -44,7 +45,7 @@ export function closeAll() {
   entries.clear();
 }
 
-/** Whether anything that has been drawn since the last sweep has lost its connection. */
+/** Whether any source that was used since the last sweep has lost its connection. */
 export function isOffline() {
   return [...entries.values()].some((entry) => entry.isUsed && entry.source.isOffline);
 }

@@ -1,4 +1,5 @@
-// Applications: workloads joined with their pods and warnings, which yield each one's newest error.
+// Applications: workloads joined with their pods and warnings, from which each one's newest error
+// is derived.
 
 import { live } from '../client/live.js';
 import { reason } from '../lib/format.js';
@@ -44,7 +45,7 @@ const join = memo((/** @type {Pod[]} */ pods, /** @type {Event[]} */ events, /**
   const joined = workloads.map((workload) => {
     const jobs = jobsByOwner.get(`${workload.namespace}/${workload.id}`);
     if (!jobs) return assess(workload, podsOf(workload), eventsByUid);
-    // A CronJob is doing as well as its last run.
+    // A CronJob takes on the problem of its last Job.
     const last = jobs.reduce((a, b) => (b.created > a.created ? b : a));
     const { tone, status, problem } = assess(last, podsOf(last), eventsByUid);
     return { ...workload, ...(problem && { tone, status, problem }), pods: jobs.flatMap(podsOf) };

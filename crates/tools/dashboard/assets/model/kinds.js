@@ -20,7 +20,7 @@ export function kindId({ group, plural }) {
   return group ? `${plural}.${group}` : plural;
 }
 
-/** The kinds that can be watched, by name; undefined until they are known. */
+/** The kinds that can be watched, sorted by name; undefined until they are known. */
 export function kinds() {
   const [core, named] = ['/api', '/apis'].map((path) => poll(path, DISCOVERY).value);
   return core && named ? read(core, named) : undefined;

@@ -16,12 +16,12 @@ export const MAX_CONTAINERS = 30;
 export const MAX_LINES = 5000;
 
 export class LogFeed {
-  /** A node that is down interrupts its logs, but not the page's connection. */
+  /** Always false: a node that is down interrupts its logs, but not the page's connection. */
   isOffline = false;
   /** @type {Entry[]} */
   #entries = [];
   /**
-   * By the run of a container.
+   * The streams by pod, container and run.
    * @type {Map<string, {stream: LogStream, uid: string, name: string, series: number}>}
    */
   #streams = new Map();
@@ -35,7 +35,7 @@ export class LogFeed {
   }
 
   /**
-   * Follows exactly these containers from now on. The lines of others stay.
+   * Follows exactly these containers from now on. The lines of other containers are kept.
    * @param {Origin[]} origins
    */
   follow(origins) {

@@ -4,7 +4,7 @@ import { parseTime } from '../lib/time.js';
 
 /** @import {Json} from '../client/http.js' */
 /**
- * How something is doing, which decides its colour.
+ * The health of an object, which determines its colour.
  * @typedef {'ok' | 'busy' | 'warn' | 'bad' | 'idle'} Tone
  */
 /** @typedef {{text: string, time: number}} Problem */

@@ -48,7 +48,7 @@ function readWorkload(object, resource, progress) {
     /** `PLURAL/NAME`, by which pods name their owner. */
     id: `${resource.plural}/${metadata.name}`,
     cronJob: owner?.kind === 'CronJob' ? `cronjobs/${owner.name}` : '',
-    /** The Compose project or larger application that this belongs to. */
+    /** The Compose project or larger application that the workload belongs to. */
     partOf: String(metadata.labels?.['app.kubernetes.io/part-of'] ?? ''),
     images: containers.map(({ image }) => String(image)),
     schedule: String(spec.schedule ?? ''),

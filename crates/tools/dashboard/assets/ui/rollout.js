@@ -1,4 +1,4 @@
-// How far an application has got: its ready pods, and its updated ones during a rollout.
+// An application's progress bar: its ready pods, and its updated ones during a rollout.
 
 import { h } from '../lib/dom.js';
 import { number } from '../lib/format.js';

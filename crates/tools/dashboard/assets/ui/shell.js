@@ -28,7 +28,8 @@ import { otherTheme, switchTheme } from './theme.js';
  */
 
 /**
- * The replicas' addresses from the last answer, for the case that the page's own stops answering.
+ * The replicas' addresses from the last health report. They are offered as links if the page's own
+ * replica stops responding.
  * @type {string[]}
  */
 let replicas = [];

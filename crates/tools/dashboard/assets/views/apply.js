@@ -1,4 +1,5 @@
-// Paste, plan, apply. Only a text that has been planned can be applied, and only while its objects are unchanged.
+// The view in which a manifest is pasted, planned and applied. Only a text that has been planned
+// can be applied, and only while its objects are unchanged.
 
 import { apply, plan } from '../client/endpoints.js';
 import { ApiError } from '../client/http.js';

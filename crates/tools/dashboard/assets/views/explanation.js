@@ -13,7 +13,7 @@ const MAX_NODES = 50;
 
 /**
  * @param {Target} target A pod or a workload.
- * @param {import('../model/pods.js').State} state What the page knows itself, which is shown until the server has answered.
+ * @param {import('../model/pods.js').State} state Shown until the server has answered.
  */
 export function explanationCard(target, { tone, problem }) {
   const { value, error } = explain(target);
@@ -47,7 +47,7 @@ function causeContent({ summary, details, log, remedy }) {
 }
 
 /**
- * The nodes that come closest are listed first.
+ * The nodes with the fewest refusals are listed first.
  * @param {Verdict[]} nodes
  */
 function verdictTable(nodes) {

@@ -10,7 +10,10 @@ import { table } from '../ui/table.js';
 /** @import {Tone} from '../model/objects.js' */
 /** @typedef {{title: string, icon: import('../ui/icons.js').IconName, value: string, detail: string, tone: Tone}} Check */
 
-/** Renewal begins 30 days before the expiry, so a certificate with less than this has missed it. */
+/**
+ * Renewal begins 30 days before the expiry, so a certificate with fewer days left than this has
+ * missed its renewal.
+ */
 const CERTIFICATE_WARNING_DAYS = 21;
 
 /**

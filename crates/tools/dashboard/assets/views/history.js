@@ -1,4 +1,5 @@
-// Selects the object whose history is shown. The parameters `kind`, `namespace` and `name` name it.
+// Selects the object whose history is shown. The parameters `kind`, `namespace` and `name` identify
+// the object.
 
 import { pathOf } from '../client/live.js';
 import { poll } from '../client/poll.js';

@@ -12,16 +12,16 @@ import { empty } from '../ui/parts.js';
 /** @import {Entry} from '../model/log-feed.js' */
 
 const SERIES_COLOURS = 6;
-/** How close to the end still counts as the end. */
+/** A log that is scrolled to within this distance of its end counts as being at the end. */
 const SLACK_PX = 8;
 
 /**
- * A line never changes, so it is described once.
+ * A line never changes, so its VNode is built once.
  * @type {WeakMap<Entry, VNode>}
  */
 const described = new WeakMap();
 /**
- * Where the viewer has scrolled to. It is forgotten with its element.
+ * The scroll position of each log element. An entry is dropped with its element.
  * @type {WeakMap<Element, {top: number, isFollowing: boolean}>}
  */
 const positions = new WeakMap();
@@ -30,7 +30,7 @@ const positions = new WeakMap();
  * @param {string} key
  * @param {Entry[]} entries
  * @param {boolean} showsContainers
- * @param {string} none The text without lines.
+ * @param {string} none The text to show if there are no lines.
  */
 export function logLines(key, entries, showsContainers, none) {
   const current = document.querySelector('.log');
@@ -65,7 +65,8 @@ function follow(log) {
   const last = positions.get(log) ?? { top: 0, isFollowing: true };
   const isAtEnd = log.scrollHeight - log.scrollTop - log.clientHeight <= SLACK_PX;
   const isFollowing = isAtEnd || (last.isFollowing && log.scrollTop >= last.top);
-  // Without new lines there is nothing to do, and scrolling would interrupt the viewer's own.
+  // Without new lines there is nothing to do, and setting the position would interrupt the viewer's
+  // scrolling.
   if (isFollowing && !isAtEnd) log.scrollTop = log.scrollHeight;
   log.classList.toggle('paused', !isFollowing);
   positions.set(log, { top: log.scrollTop, isFollowing });

@@ -1,4 +1,5 @@
-// The followed logs of a pod, or of all pods of an application. The parameter `of` names it as `NAMESPACE/PLURAL/NAME`.
+// The followed logs of a pod, or of all pods of an application. The parameter `of` names the pod or
+// application as `NAMESPACE/PLURAL/NAME`.
 
 import { live } from '../client/live.js';
 import { h } from '../lib/dom.js';
@@ -19,7 +20,10 @@ import { logLines } from './log-lines.js';
 /** @import {Pod} from '../model/pods.js' */
 /** @import {Choice} from '../ui/controls.js' */
 
-/** The list offers no more pods without an application; others are reached from their own view. */
+/**
+ * The picker lists at most this many pods that belong to no application. The logs of further pods
+ * are reached from the pod's own view.
+ */
 const MAX_LISTED_PODS = 200;
 
 /** @returns {import('../ui/shell.js').Page} */

@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use crate::respond::require_method;
 
 const MAX_TEXT_BYTES: usize = 1 << 20;
-/// Each object takes a few requests to plan.
+/// The maximum number of pasted objects. Planning takes a few requests for each.
 const MAX_OBJECTS: usize = 200;
 /// Above the longest name that the API accepts for most kinds.
 const MAX_NAME_BYTES: usize = 1024;

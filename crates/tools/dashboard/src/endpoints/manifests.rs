@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{abridge, input};
 
-/// The JSON of all simulated pods together: some thousands of ordinary ones.
+/// The size limit for the JSON of all simulated pods. It allows some thousands of ordinary pods.
 const MAX_POD_BYTES: usize = 8 << 20;
 
 #[derive(Deserialize)]

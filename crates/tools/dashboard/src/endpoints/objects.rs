@@ -71,7 +71,8 @@ pub async fn explain(client: &ObjectClient, query: Query) -> Result<Value> {
     let explanation =
         Explanation::new(client, &object_ref, SystemClock::shared().unix_ms()).await?;
     let mut notes = explanation.notes.clone();
-    // The page shows no verdicts for a pod that has a node, and they would take a list of all pods every few seconds.
+    // The page shows no verdicts for a pod that has a node, and computing them would list all pods
+    // every few seconds.
     let report = if explanation.is_unscheduled() {
         explanation.report(client, &mut notes).await
     } else {
@@ -98,8 +99,7 @@ pub async fn history(client: &ObjectClient, query: Query) -> Result<Value> {
     let object_ref = find(client, &query.kind, &query.name, query.namespace)?;
     let history = read_history(client, &object_ref).await?;
     let n_omitted = history.versions.len().saturating_sub(MAX_VERSIONS);
-    let versions = history.versions.iter().enumerate().skip(n_omitted);
-    let versions = versions.map(|(idx, version)| {
+    let versions = history.versions.iter().enumerate().skip(n_omitted).map(|(idx, version)| {
         let (author, time) = version.author();
         json!({"revision": version.revision, "change": label(version.change), "by": author, "time": time,
             "differences": differences_json(history::differences_at(&history, idx))})
@@ -120,7 +120,7 @@ pub async fn diff(client: &ObjectClient, query: DiffQuery) -> Result<Value> {
 pub async fn undo(client: &ObjectClient, request: UndoRequest) -> Result<Value> {
     let object_ref = find(client, &request.kind, &request.name, request.namespace)?;
     let history = read_history(client, &object_ref).await?;
-    // A version of unknown origin has no lasting revision.
+    // Skip versions of unknown origin, because their revisions change between reads.
     let mut known = history.versions.iter().filter(|it| it.origin != Origin::Unknown);
     let newest = known.next_back().map(|it| it.revision);
     if request.current.is_some_and(|seen| Some(seen) < newest) {

@@ -1,4 +1,4 @@
-//! Limits how many endpoints run at once, in all and for each user.
+//! Limits how many endpoints run at once, in total and for each user.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -8,7 +8,7 @@ use kontiki_base::status::{Reason, Status};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Each running request may hold a copy of the cluster's pods.
+/// The number of concurrent requests is small, because each may hold a copy of the cluster's pods.
 const SLOTS: usize = 6;
 const SLOTS_PER_USER: usize = SLOTS / 2;
 const MAX_WAIT: Duration = Duration::from_secs(20);

@@ -19,7 +19,7 @@ impl Login {
         Self { code: watch::Sender::new(new_secret()), token: new_secret(), allowed_uids }
     }
 
-    /// The code that works now.
+    /// Subscribes to the currently valid code.
     pub fn codes(&self) -> watch::Receiver<String> {
         self.code.subscribe()
     }
@@ -31,7 +31,8 @@ impl Login {
     /// Returns the token. `owner` finds the user of the connecting process; there is none for a browser outside this kernel, as
     /// with WSL.
     pub fn redeem(&self, code: &str, owner: impl FnOnce() -> Option<u32>) -> Result<&str, Status> {
-        // The attempt of another user uses the code up too, so that it cannot be repeated until the owner is not found.
+        // Another user's attempt consumes the code too. Otherwise that user could retry until the
+        // lookup of the socket's owner happens to fail.
         let is_valid = self.code.send_if_modified(|current| {
             let is_valid = is_equal(code, current);
             if is_valid {

@@ -117,7 +117,7 @@ impl Upstream {
         self.0.lock().clone()
     }
 
-    /// Keeps to a replica that serves. Never returns.
+    /// Switches to another replica whenever the current one stops serving. Never returns.
     pub async fn follow(&self) {
         let switch = |config| match Replica::new(config) {
             Ok(replica) => std::mem::replace(&mut *self.0.lock(), replica).replaced.cancel(),
@@ -148,8 +148,8 @@ impl Upstream {
         outgoing.headers_mut().insert(USER_AGENT, agent);
 
         let replica = self.current();
-        let incoming = replica.exchange(replica.api.forward(outgoing)).await;
-        let mut incoming = incoming.map_err(to_status)?;
+        let mut incoming =
+            replica.exchange(replica.api.forward(outgoing)).await.map_err(to_status)?;
         let (code, mut headers) =
             (incoming.status(), select(incoming.headers(), &RESPONSE_HEADERS));
         let replaced = replica.replaced.clone();
@@ -200,8 +200,10 @@ async fn splice(browser: OnUpgrade, replica: OnUpgrade) {
 /// Ends a body with an error when its replica is replaced, so that the page does not take it for complete.
 fn until_replaced(body: Body, replaced: CancellationToken) -> Body {
     let chunks = futures::stream::try_unfold((body, replaced), |(mut body, replaced)| async move {
-        let frame = replaced.run_until_cancelled(body.frame()).await;
-        let frame = frame.ok_or_else(|| axum::Error::new("the replica stopped serving"))?;
+        let frame = replaced
+            .run_until_cancelled(body.frame())
+            .await
+            .ok_or_else(|| axum::Error::new("the replica stopped serving"))?;
         let data = frame.transpose()?.map(|frame| frame.into_data().unwrap_or_default());
         Ok::<_, axum::Error>(data.map(|data| (data, (body, replaced))))
     });
