@@ -19,8 +19,9 @@ pub const DEFAULT: &str = "default";
 /// Named clusters are not below the default one, because a purge deletes its whole directory.
 const NAMED: &str = kontiki_client::kubeconfig::NAMED_CLUSTERS;
 
-/// The home directory of this process's user. If sudo has kept the caller's, it is root's: the caller could not read a cluster
-/// there, and could redirect root's writes with symbolic links.
+/// The home directory of this process's user. If sudo has kept the caller's `HOME`, root's home is
+/// returned instead: in the caller's home, the caller could not read root's cluster, but could
+/// redirect root's writes with symbolic links.
 pub(crate) fn home() -> PathBuf {
     let mut home = files::default_data_dir();
     home.pop();
@@ -50,10 +51,14 @@ pub fn named(name: &str) -> Result<Layout> {
     Ok(Layout::new(&home().join(NAMED).join(name)))
 }
 
-/// The default cluster and the named ones, as far as they exist.
+/// All existing clusters: the default one and the named ones.
 pub fn all() -> Vec<Layout> {
-    let named = std::fs::read_dir(home().join(NAMED)).into_iter().flatten();
-    let mut named: Vec<PathBuf> = named.flatten().map(|entry| entry.path()).collect();
+    let mut named: Vec<PathBuf> = std::fs::read_dir(home().join(NAMED))
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
+        .collect();
     named.sort();
     let all = [default_dir()].into_iter().chain(named);
     // A directory that cannot be read may hold a cluster.
@@ -63,7 +68,7 @@ pub fn all() -> Vec<Layout> {
         .collect()
 }
 
-/// `None` for a cluster in a directory of the user's choice.
+/// The cluster's name; `None` for a cluster in a directory of the user's choice.
 pub fn name(layout: &Layout) -> Option<String> {
     let name = layout.dir().file_name()?.to_str()?;
     let is_this = |name: &&str| named(name).is_ok_and(|it| it.dir() == layout.dir());

@@ -16,7 +16,8 @@ use super::clusters;
 use super::layout::Layout;
 use super::settings::{Settings, loopback};
 
-/// Deletes the files of a start that was interrupted before it wrote the settings. An incomplete key pair would block the next.
+/// Deletes the files of a start that was interrupted before it wrote the settings. An incomplete
+/// key pair would block the next start.
 pub fn remove_unfinished(layout: &Layout) -> Result<()> {
     let data = layout.data("");
     let mut folders = std::fs::read_dir(&data).into_iter().flatten().flatten();
@@ -66,7 +67,7 @@ pub fn write(
         let previous =
             kontiki_config::load::<ServerConfig>(&layout.config(&Settings::server_name(idx)));
         let config = ServerConfig {
-            // No flag sets this key, so it is the user's edit.
+            // No flag sets this key, so keep the value that the user has written into the file.
             store_quota: previous.ok().and_then(|it| it.store_quota),
             pod_listen: pod_api.filter(|_| settings.containers.is_none()),
             pod_relay: pod_api.filter(|_| settings.containers.is_some()),
@@ -105,13 +106,14 @@ pub fn reissue_node(layout: &Layout, api: &Authority, name: &str, revision: u64)
     pair.save(&layout.data(name).join("pki"), "node")
 }
 
-/// Copies the authorities from a replica, because they may have been rotated or restored since the last start. A replica that
-/// has left the cluster has missed that, so the one that has written them last counts.
+/// Copies the authorities from a replica, because they may have been rotated or restored since the
+/// last start. A replica that has left the cluster has missed such changes, so the files that were
+/// written last are used.
 fn follow_rotation(layout: &Layout, settings: &Settings) -> Result<()> {
-    let folders =
-        (1..=settings.servers).map(|idx| layout.data(&Settings::server_name(idx)).join("pki"));
-    let folders: Vec<PathBuf> =
-        folders.filter(|pki| pki.join(kontiki_pki::TOKEN_KEY).exists()).collect();
+    let folders: Vec<PathBuf> = (1..=settings.servers)
+        .map(|idx| layout.data(&Settings::server_name(idx)).join("pki"))
+        .filter(|pki| pki.join(kontiki_pki::TOKEN_KEY).exists())
+        .collect();
     let last_write = |pki: &&PathBuf| {
         let written = |name| pki.join(name).metadata().ok()?.modified().ok();
         kontiki_pki::SERVER_FILES.iter().filter_map(written).max()

@@ -1,9 +1,10 @@
 //! Nodes in containers, for users who may use Docker but are not root.
 //!
-//! Pods run next to their node's container on the same engine, so they see its images. One idle container holds a network
-//! namespace that all nodes of the cluster share, as nodes without containers share the machine's. The nodes' data is in a volume.
-//! The replicas remain processes of the user, and `relay` connects both sides. All of this goes through the engine's API, because
-//! the engine may run in a virtual machine.
+//! Pods run next to their node's container on the same engine, so they see its images. One idle
+//! container holds a network namespace that all nodes of the cluster share, just as nodes without
+//! containers share the machine's namespace. The nodes' data is in a volume. The replicas remain
+//! processes of the user, and `relay` connects both sides. All of this goes through the engine's
+//! API, because the engine may run in a virtual machine.
 
 pub mod image;
 pub mod inside;
@@ -23,10 +24,10 @@ use self::image::NodeImage;
 pub use self::node::NodeTask;
 use crate::settings::{ContainerSettings, Settings};
 
-/// The label of everything that is created here. Its value is the cluster's id.
+/// The label of all Docker objects that this module creates. Its value is the cluster's id.
 const LABEL: &str = "kontiki.local-cluster";
 
-/// What a local cluster has in the engine.
+/// A local cluster's containers, network, volume and images in the Docker Engine.
 pub struct Containers {
     engine: Docker,
     settings: Settings,
@@ -49,8 +50,9 @@ impl Containers {
         format!("kontiki-{}", self.settings.cluster_id)
     }
 
-    /// The container that holds the nodes' network namespace. Agents can be restarted without harm to it.
-    fn holder(&self) -> String {
+    /// The container that holds the nodes' network namespace. The namespace thus survives restarts
+    /// of the agents.
+    fn network_container(&self) -> String {
         format!("{}-network", self.name())
     }
 
@@ -94,16 +96,17 @@ impl Containers {
         }
     }
 
-    /// The address of the nodes in the cluster's network; `None` unless that is up.
+    /// The address of the nodes in the cluster's network; `None` unless the network's container is
+    /// running.
     pub async fn address(&self) -> Result<Option<Ipv4Addr>> {
-        Ok(self.engine.address(&self.holder()).await?)
+        Ok(self.engine.address(&self.network_container()).await?)
     }
 
     /// Creates the nodes' network, and returns their address.
     pub async fn start_network(&self, image: &str) -> Result<Ipv4Addr> {
         let network = self.engine.ensure_network(&self.name(), self.labels()).await;
         network.context("failed to create a Docker network")?;
-        let mut holder = self.container(self.holder(), image, &["idle"]);
+        let mut holder = self.container(self.network_container(), image, &["idle"]);
         // While a container uses the volume, `docker volume prune` leaves it alone.
         holder.mounts.push(self.data_mount());
         if self.settings.cluster_cidr.contains(',') {
@@ -118,7 +121,7 @@ impl Containers {
             .with_context(|| format!("the container has ended; see `docker logs {}`", holder.name))
     }
 
-    /// Starts a container in place of any other of its name.
+    /// Starts a container, after removing any existing one with the same name.
     async fn replace(&self, container: &SystemContainer) -> kontiki_runtime::Result<()> {
         self.engine.remove(&container.name).await?;
         self.engine.create_system(container).await?;
@@ -140,7 +143,7 @@ impl Containers {
     ///
     /// The nodes must have been cleaned up: while their mounts exist, the volume contains folders that are not the cluster's.
     pub async fn remove(&self, purge: bool) -> Result<()> {
-        // Pods are only left if their node's data has been deleted.
+        // Containers of pods only remain at this point if their node's data has been deleted.
         for label in [labels::CLUSTER, LABEL] {
             let selector = vec![(label, self.settings.cluster_id.clone())];
             for container in self.engine.list(selector).await? {

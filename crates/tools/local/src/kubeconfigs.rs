@@ -1,6 +1,7 @@
-//! Hands a local cluster's kubeconfig to its user, and takes it back when the cluster is deleted.
+//! Installs a local cluster's kubeconfig for its user, and removes it when the cluster is deleted.
 //!
-//! Under sudo, the cluster's own file is out of the caller's reach, so the caller gets a copy in `~/.kube`.
+//! Under sudo, the caller cannot read the cluster's own file, so the caller gets a copy in
+//! `~/.kube`.
 
 use std::path::{Path, PathBuf};
 
@@ -13,14 +14,14 @@ use crate::layout::Layout;
 use crate::settings::{Settings, loopback};
 use crate::sudo::Caller;
 
-/// Where the user finds the cluster.
+/// The kubeconfig files through which the user can reach the cluster.
 #[derive(Debug)]
 pub struct Delivery {
     /// A kubeconfig for this cluster alone.
     pub own: PathBuf,
     /// The context, and the file that it was added to.
     pub shared: Option<(String, PathBuf)>,
-    /// What could not be done.
+    /// The error of a step that failed.
     pub problem: Option<anyhow::Error>,
 }
 
@@ -97,7 +98,7 @@ pub fn other_current_context(layout: &Layout) -> Option<String> {
             kontiki_pki::each_pem(&own.ca_pem).any(|it| current.ca_pem.contains(it.trim()));
         Some(has_port && has_authority)
     };
-    // Of a cluster whose files are damaged, only the name of the context is known.
+    // If the cluster's files are damaged, only the context's name can be compared.
     let is_same = is_same().unwrap_or_else(|| clusters::context(layout).as_ref() == Some(&name));
     (!is_same).then_some(name)
 }
@@ -161,7 +162,7 @@ fn copy_in(home: &Path, name: &str) -> PathBuf {
     home.join(format!(".kube/{name}.yaml"))
 }
 
-/// Whether this user has started a cluster of that name with sudo, so that it is root's.
+/// Whether this user has started a cluster of that name with sudo, so that it belongs to root.
 pub fn was_started_with_sudo(layout: &Layout) -> bool {
     clusters::context(layout).is_some_and(|name| copy_in(&clusters::home(), &name).exists())
 }

@@ -1,4 +1,4 @@
-//! This machine: the local clusters that `kontiki up` creates and `kontiki down` removes.
+//! The local clusters that `kontiki up` creates and `kontiki down` removes.
 
 pub mod clusters;
 pub mod configs;

@@ -30,7 +30,8 @@ struct Log {
     file: BufReader<File>,
     /// The next line, or as much of it as has been written.
     line: Vec<u8>,
-    /// The time of the last line that had one. Lines without a time stay behind that line.
+    /// The time of the last line that had one. Lines without a time are sorted directly after that
+    /// line.
     time: Vec<u8>,
 }
 
@@ -81,7 +82,7 @@ impl Log {
         }
         let room = (MAX_LINE_BYTES - self.line.len()) as u64;
         let n_read = (&mut self.file).take(room).read_until(b'\n', &mut self.line)?;
-        // Somebody has emptied the file.
+        // The file has been truncated, so start again from its beginning.
         if n_read == 0 && self.file.get_ref().metadata()?.len() < self.file.stream_position()? {
             self.file.rewind()?;
             self.line.clear();

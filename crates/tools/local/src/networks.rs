@@ -1,7 +1,8 @@
 //! Chooses pod and Service networks that take no addresses away from this machine.
 //!
-//! The kernel prefers the most specific route. So a network is in the way if it lies within ours, like another cluster or a LAN.
-//! A wider one, like the route of a VPN, only loses the part that ours covers.
+//! The kernel prefers the most specific route. So an existing network, such as another cluster's or
+//! a LAN, conflicts if it lies within the chosen one. A wider network, such as the route of a VPN,
+//! only loses the part that the chosen one covers.
 
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
@@ -35,7 +36,7 @@ impl UsedNetworks {
         used
     }
 
-    /// Also avoids the networks of a cluster that has no routes at the moment.
+    /// Marks the networks of another cluster as used, even if that cluster currently has no routes.
     pub fn add(&mut self, cidrs: &str) {
         self.routes.extend(ipv4(cidrs));
     }

@@ -84,8 +84,8 @@ impl Process {
             let process = Self::new(layout, &name);
             let pid = entry.file_name().to_string_lossy().into_owned();
             // In a container, the same path is a different file.
-            let is_in_container =
-                file(&pid, "root").is_some_and(|root| Some(root) != file("self", "root"));
+            let is_in_container = file_identity(&pid, "root")
+                .is_some_and(|root| Some(root) != file_identity("self", "root"));
             if process.config == config && !is_in_container && process.pid().is_none() {
                 files::create_private_dir(&layout.run())?;
                 process.write_pid_file(&pid)?;
@@ -102,7 +102,8 @@ impl Process {
         self.name.starts_with("node-")
     }
 
-    /// Whether this is another path of its config file, such as one with `..` or a symbolic link.
+    /// Whether `path` is another path to the process's config file, such as one with `..` or a
+    /// symbolic link.
     fn is_config(&self, path: &str) -> bool {
         let path = Path::new(path);
         path.is_absolute()
@@ -117,8 +118,7 @@ impl Process {
     /// The pid, if the process is running and the pid has not been reused by another program. A process has no command line while
     /// it starts or exits, but may hold its ports, so it counts as running until its last thread is gone.
     pub fn pid(&self) -> Option<Pid> {
-        let pid = fs::read_to_string(&self.pid_file).ok()?;
-        let pid: i32 = pid.trim().parse().ok()?;
+        let pid: i32 = fs::read_to_string(&self.pid_file).ok()?.trim().parse().ok()?;
         let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         let config = self.config.to_string_lossy();
         let command = String::from_utf8_lossy(&command);
@@ -134,8 +134,9 @@ impl Process {
         (is_ours && !has_ended).then(|| Pid::from_raw(pid))
     }
 
-    /// Whether it runs a different binary than this process, for example after a rebuild. One that `kontiki upgrade` has put into
-    /// the data directory does not count, because a restart would keep it.
+    /// Whether the process runs a different binary than this command, for example after a rebuild.
+    /// A binary that `kontiki upgrade` has put into the data directory does not count, because a
+    /// restart would keep it.
     pub fn runs_other_binary(&self) -> bool {
         let Some(pid) = self.pid() else {
             return false;
@@ -143,8 +144,8 @@ impl Process {
         let path = fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
         let upgrades = Path::new(&self.name).join("upgrade");
         let is_upgraded = path.parent().is_some_and(|it| it.ends_with(upgrades));
-        let binary = file(&pid.to_string(), "exe");
-        !is_upgraded && binary.is_some() && binary != file("self", "exe")
+        let binary = file_identity(&pid.to_string(), "exe");
+        !is_upgraded && binary.is_some() && binary != file_identity("self", "exe")
     }
 
     /// Starts the process unless it is running. Returns whether it was started.
@@ -212,8 +213,8 @@ impl Process {
         Ok(())
     }
 
-    /// Asks an agent to stop its pods, and waits until it has exited, which the pods' grace periods
-    /// bound. An agent that is still starting, or of an older version, exits at once.
+    /// Asks an agent to stop its pods, and waits until it has exited. The pods' grace periods limit
+    /// that wait. An agent that is still starting, or of an older version, exits at once.
     pub async fn halt(&self) -> Result<()> {
         if let Some(pid) = self.pid() {
             self.signal(pid, Signal::SIGUSR1)?;
@@ -254,7 +255,8 @@ impl Process {
     }
 }
 
-/// Resolves on the signal of [`Process::halt`]. From this call on, it no longer ends the process.
+/// Resolves on the signal of [`Process::halt`]. After this call, that signal no longer terminates
+/// the process.
 pub fn halt_signal() -> Result<impl Future<Output = ()> + Send + 'static> {
     let mut signal = tokio::signal::unix::signal(SignalKind::user_defined1())?;
     Ok(async move {
@@ -263,7 +265,7 @@ pub fn halt_signal() -> Result<impl Future<Output = ()> + Send + 'static> {
 }
 
 /// Device and inode of `/proc/PROCESS/NAME`.
-fn file(process: &str, name: &str) -> Option<(u64, u64)> {
+fn file_identity(process: &str, name: &str) -> Option<(u64, u64)> {
     let file = fs::metadata(format!("/proc/{process}/{name}")).ok()?;
     Some((file.dev(), file.ino()))
 }

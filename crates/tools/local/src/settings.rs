@@ -57,7 +57,7 @@ pub struct Folder {
     pub target: String,
 }
 
-/// What the user has stated about this machine. Whatever is `None` is detected.
+/// The user's overrides for this machine. Fields that are `None` are detected.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
 pub struct HostSettings {
@@ -86,7 +86,8 @@ const PORT_STEP: u16 = 10;
 const NODE_PREFIX_BITS: u8 = 24;
 
 impl Settings {
-    /// Chooses free networks, and ports from `base` upward or any for 0, and checks that the ports are free.
+    /// Chooses free networks and ports, and checks that the ports are free. They start at `base`,
+    /// or are random if `base` is 0.
     pub fn choose(cluster_id: String, servers: u32, nodes: u32, base: u16) -> Result<Self> {
         let networks = UsedNetworks::read().choose(None, None)?;
         Self::choose_ports(cluster_id, servers, nodes, base, networks)
@@ -130,8 +131,10 @@ impl Settings {
     /// Adds the IPv6 networks that are missing: unique local addresses (RFC 4193) that are derived from the cluster id.
     pub fn with_ipv6(mut self) -> Self {
         let id = format!("{:0>10}", self.cluster_id);
-        let id = id.get(..10).filter(|id| id.bytes().all(|it| it.is_ascii_hexdigit()));
-        let id = id.unwrap_or("0000000000");
+        let id = id
+            .get(..10)
+            .filter(|id| id.bytes().all(|it| it.is_ascii_hexdigit()))
+            .unwrap_or("0000000000");
         let prefix = format!("fd{}:{}:{}", &id[..2], &id[2..6], &id[6..]);
         for (cidrs, rest) in
             [(&mut self.cluster_cidr, "::/56"), (&mut self.service_cidr, ":ff00::/112")]

@@ -21,9 +21,10 @@ impl Caller {
         if uid.is_root() || !unistd::geteuid().is_root() {
             return None;
         }
-        // `sudo -E` keeps the variable.
-        let home = std::env::var_os("HOME").map(PathBuf::from);
-        let home = home.filter(|it| it.metadata().is_ok_and(|it| it.uid() == uid.as_raw()));
+        // `sudo -E` keeps the caller's `HOME`.
+        let home = std::env::var_os("HOME")
+            .map(PathBuf::from)
+            .filter(|it| it.metadata().is_ok_and(|it| it.uid() == uid.as_raw()));
         Some(Self {
             uid,
             gid: Gid::from_raw(id("SUDO_GID")?),
@@ -31,8 +32,8 @@ impl Caller {
         })
     }
 
-    /// Runs `work` with the caller's rights to files. What it creates belongs to the caller, and a symbolic link only leads
-    /// where the caller could go anyway.
+    /// Runs `work` with the caller's file permissions. The files that it creates belong to the
+    /// caller, and a symbolic link only leads where the caller could go anyway.
     pub fn act<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         // The ids for file access belong to a thread, but the groups to the whole process.
         let groups = unistd::getgroups()?;

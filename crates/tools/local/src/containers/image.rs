@@ -15,9 +15,9 @@ use tokio::sync::mpsc;
 
 const REPOSITORY: &str = "kontiki-node";
 const PROGRAM_DIR: &str = "kontiki";
-/// This program in the image.
+/// The path of the `kontiki` binary in the image.
 pub(super) const PROGRAM: &str = "/kontiki/kontiki";
-/// This program on this machine, even if its file has been replaced.
+/// The running `kontiki` binary, even if its file has been replaced.
 const OWN_PROGRAM: &str = "/proc/self/exe";
 /// Where `nft` is installed. Only root's `PATH` contains these.
 const SYSTEM_DIRS: [&str; 3] = ["/usr/local/sbin", "/usr/sbin", "/sbin"];
@@ -29,7 +29,8 @@ pub(super) fn library_path() -> String {
     format!("LD_LIBRARY_PATH=/{PROGRAM_DIR}")
 }
 
-/// The beginning of the references of a cluster's images. Clusters share none, so that each can delete its own.
+/// The prefix of the references of a cluster's images. Clusters share no images, so that each can
+/// delete its own.
 pub(super) fn prefix(cluster_id: &str) -> String {
     format!("{REPOSITORY}:{cluster_id}-")
 }
@@ -64,11 +65,11 @@ impl NodeImage {
                 _ => (at("ld.so"), loader.clone()),
             }));
         }
-        // Reading all files for a digest would slow down every start.
+        // Hash only the metadata, because reading all files would slow down every start.
         let mut hasher = DefaultHasher::new();
         for (name, path) in &files {
-            let found = path.metadata();
-            let found = found.with_context(|| format!("cannot read {}", path.display()))?;
+            let found =
+                path.metadata().with_context(|| format!("cannot read {}", path.display()))?;
             (name, found.len(), found.modified()?).hash(&mut hasher);
         }
         let tag = format!("{cluster_id}-{:016x}", hasher.finish());
@@ -129,7 +130,7 @@ impl Write for Chunks {
     }
 }
 
-/// What a program needs to start; nothing if it is linked statically.
+/// The dynamic loader and the shared libraries of a program; empty if it is linked statically.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Libraries {
     loader: Option<PathBuf>,
@@ -137,7 +138,8 @@ struct Libraries {
 }
 
 impl Libraries {
-    /// Asks the loader, as `ldd` does. A static program has none, and prints its version.
+    /// Asks the dynamic loader, as `ldd` does. A static program has no loader, and only prints its
+    /// version.
     async fn of(program: &Path) -> Result<Self> {
         let mut command = Command::new(program);
         command.arg("--version").env("LD_TRACE_LOADED_OBJECTS", "1");

@@ -1,4 +1,4 @@
-//! What this program does inside the containers of a local cluster.
+//! The parts of `kontiki` that run inside the containers of a local cluster.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,7 +17,7 @@ use tokio::net::unix::pipe;
 use super::tunnel::{self, Tunnel};
 use crate::settings::loopback;
 
-/// What an agent has to know about its container. Paths are those of the engine.
+/// The settings that tell an agent about its container. Paths refer to the engine's file system.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Placement {
     pub(super) container: String,
@@ -32,13 +32,14 @@ pub struct Placement {
     pub flags: Vec<String>,
 }
 
-/// Where a container has the folder with this index. Mounting it makes the engine share it with its virtual machine, if it has
-/// one, and tell its path there.
+/// The mount point of the folder with this index in a node's container. Mounting a folder makes the
+/// engine share it with its virtual machine, if there is one, and report the folder's path there.
 pub(super) fn folder_mount(idx: usize) -> String {
     format!("/folders/{idx}")
 }
 
-/// Keeps the container's own files within reach.
+/// Open handles that keep the container's own files accessible after the thread has left its mount
+/// namespace.
 pub struct ContainerFiles {
     _root: File,
     _namespace: File,
@@ -61,9 +62,10 @@ pub fn enter_engine_file_system() -> Result<ContainerFiles> {
 }
 
 impl Placement {
-    /// Tells the agent's parts about the container, and returns the engine's socket.
+    /// Registers the container for the agent's components, and returns the engine's socket.
     pub async fn apply(&self) -> Result<String> {
-        // An engine in a virtual machine has its socket at the usual path there. The right one knows this container.
+        // An engine in a virtual machine has its socket at the usual path there. The right socket
+        // is the one whose engine knows this container.
         for host in [self.docker_host.as_str(), DEFAULT_DOCKER_HOST] {
             let Ok(mounts) = Docker::new(host).mounts(&self.container).await else {
                 continue;
@@ -102,8 +104,8 @@ pub async fn offer_api(pod_api: SocketAddr, ports: &[u16]) -> Result<()> {
     let (tunnel, closed) = Tunnel::open(standard_streams()?).await?;
     let mut forwarders = Vec::new();
     for address in ports.iter().copied().map(loopback).chain([pod_api]) {
-        let listener = tunnel::listen(address);
-        let listener = listener.with_context(|| format!("cannot listen at {address}"))?;
+        let listener =
+            tunnel::listen(address).with_context(|| format!("cannot listen at {address}"))?;
         forwarders.push(tunnel.forward(listener, address.port()));
     }
     closed.await

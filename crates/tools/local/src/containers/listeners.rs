@@ -16,8 +16,11 @@ const LISTEN: &str = "0A";
 pub(super) type Ports = BTreeSet<u16>;
 
 pub(super) fn read() -> Ports {
-    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(File::open);
-    let tables = tables.into_iter().flatten().map(BufReader::new);
+    let tables = ["/proc/net/tcp", "/proc/net/tcp6"]
+        .map(File::open)
+        .into_iter()
+        .flatten()
+        .map(BufReader::new);
     tables.flat_map(parse).collect()
 }
 
@@ -26,13 +29,13 @@ pub(super) async fn wait_for_change(known: &Ports) -> Ports {
     let deadline = tokio::time::Instant::now() + MAX_WAIT;
     let mut last_counters = None;
     loop {
-        // Reading the tables can mean a walk through all of the kernel's buckets.
+        // Compare the counters first, because reading the tables can make the kernel walk its whole
+        // hash table of sockets.
         let counters = Some(counters());
         let is_due = tokio::time::Instant::now() >= deadline;
         if is_due || counters != last_counters {
             // This takes many milliseconds, and the caller's only thread carries all connections.
-            let ports = tokio::task::spawn_blocking(read).await;
-            let ports = ports.unwrap_or_else(|_| known.clone());
+            let ports = tokio::task::spawn_blocking(read).await.unwrap_or_else(|_| known.clone());
             if is_due || ports != *known {
                 return ports;
             }

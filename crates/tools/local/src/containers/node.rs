@@ -1,4 +1,5 @@
-//! Runs a node's agent in a container. A process on this machine stands for it, and has its pid file and its log.
+//! Runs a node's agent in a container. A process on this machine represents the agent, and owns its
+//! pid file and its log.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -19,9 +20,10 @@ use super::inside::{self, Placement};
 use super::{Containers, image};
 use crate::process::halt_signal;
 
-/// The volume in a container.
+/// The mount point of the data volume in a container.
 const DATA: &str = "/data";
-/// How long an agent may take to end. It is less than what `kontiki down` grants this process.
+/// How long an agent may take to end. It is shorter than the time that `kontiki down` gives this
+/// process to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(12);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,7 +64,7 @@ impl Containers {
         let folders = if is_run { &self.own.mounts[..] } else { &[] };
         let placement = Placement {
             container: name.to_owned(),
-            network: self.holder(),
+            network: self.network_container(),
             docker_host: self.own.docker_host.clone(),
             config: dir.join("agent.toml"),
             folders: folders.iter().map(|it| it.target.clone().into()).collect(),
@@ -81,7 +83,7 @@ impl Containers {
         let mut container = self.container(name.to_owned(), &image, &arguments);
         container.is_agent = true;
         container.network =
-            if is_run { format!("container:{}", self.holder()) } else { "none".into() };
+            if is_run { format!("container:{}", self.network_container()) } else { "none".into() };
         container.env.push(format!("DOCKER_CONFIG={}", dir.join("docker").display()));
         container.mounts.push(self.data_mount());
         let folders = folders.iter().enumerate().map(|(idx, it)| SystemMount {
@@ -125,7 +127,8 @@ impl Containers {
     }
 }
 
-/// The files that an agent needs from this machine, as an archive for the volume. `dir` is the node's directory for the engine.
+/// The files that an agent needs from this machine, as an archive for the volume. `dir` is the
+/// node's directory in the engine's file system.
 fn node_files(mut config: AgentConfig, dir: &Path, is_run: bool) -> Result<Bytes> {
     let mut files: Vec<(PathBuf, String)> = Vec::new();
     for name in ["ca.crt", "node.crt", "node.key"] {
@@ -138,12 +141,13 @@ fn node_files(mut config: AgentConfig, dir: &Path, is_run: bool) -> Result<Bytes
         *path = dir.join("resolv.conf");
     }
     // Credential helpers are left out, because they are programs of the user's session.
-    let logins = docker::read_json(&docker::config_dir().join("config.json"));
-    let logins = logins.and_then(|it| it.get("auths").cloned());
+    let logins = docker::read_json(&docker::config_dir().join("config.json"))
+        .and_then(|it| it.get("auths").cloned());
     let logins = json!({ "auths": logins.unwrap_or_else(|| json!({})) });
     files.push(("docker/config.json".into(), logins.to_string()));
     config.data_dir = dir.to_owned();
-    // The next binary would start in the engine's file system, without the container's.
+    // An upgraded binary would start in the engine's file system, without access to the container's
+    // files.
     config.remote_upgrade = Some(false);
     files.push(("agent.toml".into(), toml::to_string(&config)?));
 

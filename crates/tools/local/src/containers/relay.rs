@@ -1,7 +1,8 @@
 //! Connects this machine with the nodes' network, through commands that run in a container there.
 //!
-//! One tunnel brings the replicas' ports to agents and pods. The other opens each port that the nodes have at 127.0.0.1 on this
-//! machine too. Docker's published ports cannot do that, because they are fixed when a container is created.
+//! One tunnel brings the replicas' ports to agents and pods. The other makes each port that the
+//! nodes open at 127.0.0.1 available on this machine too. Docker's published ports cannot do that,
+//! because they are fixed when a container is created.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -22,14 +23,14 @@ use crate::settings::loopback;
 
 const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
-/// The most privileged ports that are open at a time. Each takes a container.
+/// The maximum number of privileged ports that are open at a time. Each needs a container.
 const MAX_PUBLISHED_PORTS: usize = 32;
 /// How long to wait after the engine has failed to publish a port.
 const PUBLISH_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// The label of the containers that publish ports. Its value is the cluster's id.
 const PUBLISHER: &str = "kontiki.published-port-of";
 
-/// The state of a port of the nodes on this machine.
+/// How a port of the nodes is exposed on this machine.
 enum Port {
     Forwarded {
         _task: AbortOnDropHandle<()>,
@@ -61,7 +62,7 @@ impl Containers {
 
     async fn connect(&self) -> Result<()> {
         let Some(address) = self.address().await? else {
-            bail!("the container {} does not run", self.holder());
+            bail!("the container {} does not run", self.network_container());
         };
         let replicas = self.settings.server_ports.iter().map(|(api, _)| *api);
         let api_ports: Ports = replicas.chain([self.settings.port]).collect();
@@ -86,7 +87,7 @@ impl Containers {
             stderr: true,
             tty: false,
         };
-        let exec = self.engine.exec_create(&self.holder(), &spec).await?;
+        let exec = self.engine.exec_create(&self.network_container(), &spec).await?;
         let streams = self.engine.exec_start(&exec, false).await?;
         let output = streams.output.map_err(io::Error::other).try_filter_map(|output| {
             std::future::ready(Ok(match output {
@@ -143,7 +144,7 @@ impl Containers {
         }
     }
 
-    /// Opens a port of the nodes on this machine. Also returns the reason if it stays closed.
+    /// Exposes a port of the nodes on this machine. Also returns the reason if it stays closed.
     async fn open(
         &self,
         tunnel: &Tunnel,
@@ -178,7 +179,7 @@ impl Containers {
                 "at most {MAX_PUBLISHED_PORTS} privileged ports can be open; use a port from 1024 upward"
             );
         }
-        let image = self.engine.inspect(&self.holder()).await?.image_id;
+        let image = self.engine.inspect(&self.network_container()).await?.image_id;
         let name = self.publisher(to.port());
         let mut container = self.container(name, &image, &["forward", &to.to_string()]);
         container.labels.insert(PUBLISHER.into(), self.settings.cluster_id.clone());

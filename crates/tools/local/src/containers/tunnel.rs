@@ -1,6 +1,7 @@
 //! Carries many TCP connections over one byte stream, such as the standard streams of a command in a container.
 //!
-//! The protocol is HTTP/2: `CONNECT` opens a port at the other end's 127.0.0.1, and `POST` waits for a change of the ports there.
+//! The protocol is HTTP/2: `CONNECT` connects to a port at the other end's 127.0.0.1, and `POST`
+//! waits for a change of the ports there.
 
 use std::io;
 use std::net::SocketAddr;
@@ -24,11 +25,12 @@ use tokio_util::task::AbortOnDropHandle;
 use super::listeners::{self, Ports};
 use crate::settings::loopback;
 
-/// The most connections of a tunnel; further ones wait.
+/// The maximum number of connections in a tunnel; further ones wait.
 const CONNECTIONS: u32 = 4096;
-/// The most connections of one port, and its listen backlog.
+/// The maximum number of connections to one port, and its listen backlog.
 const CONNECTIONS_PER_PORT: u32 = 1024;
-/// How much a connection may send ahead. The tunnel's window has room for all, so that a stalled one holds up no other.
+/// The flow-control window of one connection. The tunnel's window is the sum of all of them, so
+/// that a stalled connection blocks no other.
 const WINDOW_BYTES: u32 = 256 * 1024;
 const BUFFER_BYTES: usize = 32 * 1024;
 /// Enough for a list of all ports.
@@ -58,7 +60,8 @@ pub(super) async fn serve(io: impl Io, is_open: impl Fn(u16) -> bool + Send) -> 
         .max_concurrent_streams(CONNECTIONS)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(CONNECTIONS * WINDOW_BYTES)
-        // Clients that hang up are no attack, and must not end the connections of others.
+        // Clients that hang up reset their streams. Many resets must not count as an attack, which
+        // would close the whole tunnel.
         .max_pending_accept_reset_streams(CONNECTIONS as usize)
         .max_local_error_reset_streams(None)
         .serve_connection(TokioIo::new(io), service);
@@ -155,7 +158,7 @@ where
     }
 }
 
-/// Either side notices a failure when its connection closes.
+/// Copies data in both directions. Errors are ignored, because each side sees its connection close.
 async fn splice(mut stream: TcpStream, mut other: impl Io) {
     let _ = stream.set_nodelay(true);
     let _ =
@@ -189,7 +192,7 @@ mod tests {
         let mut client = TcpStream::connect(loopback(front_port)).await.unwrap();
         let (mut served, _) = server.accept().await.unwrap();
         let data: Vec<u8> = (0..=u8::MAX).cycle().take(4 * WINDOW_BYTES as usize).collect();
-        // The answer only follows the end of the request.
+        // The server only answers after the client has closed its side.
         let echo = async move {
             let mut request = Vec::new();
             served.read_to_end(&mut request).await.unwrap();
