@@ -32,7 +32,7 @@ pub fn config_dir() -> PathBuf {
     variable("DOCKER_CONFIG").map_or_else(default, PathBuf::from)
 }
 
-/// `None` if the file is missing or malformed.
+/// Reads a JSON file; `None` if it is missing or malformed.
 pub fn read_json(path: &Path) -> Option<Value> {
     serde_json::from_str(&files::read(path).ok()?).ok()
 }
@@ -129,8 +129,7 @@ mod tests {
 
     #[tokio::test]
     async fn missing_engine_error_says_how_to_install_it() {
-        let error = super::check("unix:///nonexistent.sock").await.unwrap_err();
-        let error = error.to_string();
+        let error = super::check("unix:///nonexistent.sock").await.unwrap_err().to_string();
         assert!(error.contains("apt-get install docker.io"), "{error}");
         let error = super::check("tcp://127.0.0.1:1").await.unwrap_err();
         assert!(error.to_string().contains("is not supported"), "{error}");
