@@ -214,8 +214,7 @@ pub fn has_converged(world: &World) -> bool {
     let Some(snapshot) = any_snapshot(world) else {
         return false;
     };
-    let pods = snapshot.list(PODS, None, None);
-    let pods: Vec<_> = pods.filter(|pod| !is_terminal(pod)).collect();
+    let pods: Vec<_> = snapshot.list(PODS, None, None).filter(|pod| !is_terminal(pod)).collect();
     let runs = |pod: &&Arc<Object>| {
         pod.header.field("status.phase") == Some("Running") && !pod.header.deleting
     };

@@ -43,11 +43,12 @@ const PARTS: u64 = 4;
 const ISOLATED_LEADER_SEEDS: u64 = 20;
 const DEPOSED_LEADER_SEEDS: u64 = 20;
 const SLOW_SEEDS: u64 = 3;
-/// Enough for leaders that exit and for leaders that go silent.
+/// Enough seeds to cover both leaders that exit and leaders that go silent.
 const LAN_FAILOVER_SEEDS: u64 = 20;
 const COMPRESSION_SEEDS: u64 = 20;
-/// Each known bug must be found within this many seeds. The rarest show in about one of a hundred, and any change of timing in
-/// the product deals all seeds anew. The search ends once one of the bug's checkers has found it.
+/// Each known bug must be found within this many seeds. The rarest bugs show in about one seed of a
+/// hundred, and any change of timing in the product changes which seeds those are. The search ends
+/// once one of the bug's checkers has found it.
 const SEEDS_PER_BUG: usize = 600;
 
 fn scenario(seed: u64) -> Scenario {
@@ -131,7 +132,8 @@ fn failover_on_a_lan_takes_one_lease_and_one_election_timeout() {
         let running = World::run_slowly(seed, Latency::default(), Duration::from_secs(1));
         let run = block_on(seed, running);
         eprintln!("seed {seed}: {run:?}");
-        // 800 ms each, a tick of openraft's timer, and the election and the write themselves.
+        // The lease and the election timeout take 800 ms each. The rest is for a tick of openraft's
+        // timer, the election and the write.
         assert!(run.failover < Duration::from_millis(2200), "seed {seed}");
     }
 }

@@ -138,7 +138,7 @@ impl Network {
             while let Some(response) = responses.next().await {
                 carry(&receiver.process, &self.0).await?;
                 let (follower, leader) = (receiver.process.id, self.0.id);
-                self.0.world.released_responses(follower, leader).await;
+                self.0.world.wait_while_responses_are_held(follower, leader).await;
                 let _ = reply.send(response);
             }
             Ok(())

@@ -45,7 +45,8 @@ const FIVE_REPLICAS_ONE_IN: u64 = 5;
 const SPARE_REPLICAS: u64 = 2;
 /// One in this many control plane runs also loses a node, which takes a simulated minute.
 const LOST_NODE_ONE_IN: u64 = 8;
-/// In one of this many runs, leaders have to confirm reads as with followers of release 0.1.0.
+/// In one of this many runs, followers answer like release 0.1.0, so leaders must confirm reads
+/// with heartbeats.
 const OLD_RELEASE_ONE_IN: u64 = 8;
 /// The leader lease, which is also the longest election timeout after it.
 pub const LEASE: Duration = Duration::from_millis(400);
@@ -239,8 +240,8 @@ impl World {
 
     /// Runs the control plane scenario, which continues after the faults until all desired pods run.
     async fn run_control_plane(self: Arc<Self>, stop: Instant) -> Stats {
-        let actors = control_plane::actors(&self, stop).into_iter();
-        let actors: Vec<_> = actors.map(spawn_with_signal).collect();
+        let actors: Vec<_> =
+            control_plane::actors(&self, stop).into_iter().map(spawn_with_signal).collect();
         self.run_faults(stop, Vec::new()).await;
         self.converge().await;
         if self.loses_node {

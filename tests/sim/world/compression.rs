@@ -1,4 +1,5 @@
-//! A cluster that agrees on compressed entries, and then has to survive the usual faults with them.
+//! A cluster that moves to the data format with compressed entries, and then has to survive the
+//! usual faults.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! A leader is replaced while its lease still runs, and then receives responses that its
-//! followers sent before.
+//! A leader is replaced while its lease still runs, and then receives responses that its followers
+//! sent before the election.
 
 use std::time::Duration;
 

@@ -114,7 +114,7 @@ impl World {
     }
 
     /// Waits while a follower's responses to entries are held back.
-    pub async fn released_responses(&self, follower: Id, leader: Id) {
+    pub async fn wait_while_responses_are_held(&self, follower: Id, leader: Id) {
         while self.held_responses.lock().contains(&(follower, leader)) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -300,8 +300,9 @@ impl World {
         self.restart_crashed().await;
     }
 
-    /// Waits until all replicas follow one leader and have applied the same index, and until each could bring a follower up to
-    /// date: its snapshot must reach to the start of its log.
+    /// Waits until all replicas follow one leader and have applied the same index, and until each
+    /// could bring a follower up to date, which requires that there is no gap between its snapshot
+    /// and its log.
     pub(super) async fn await_agreement(&self) {
         let status = |id| Some(self.running(id)?.consensus.status());
         let has_no_gap = |id| status(id).is_some_and(|it| it.purged_index <= it.snapshot_index);
