@@ -9,7 +9,7 @@ mod validate;
 pub(crate) use validate::validate_labels_map;
 pub use validate::{
     finalizer_warnings, validate, validate_annotations, validate_finalizer_domains,
-    validate_labels, validate_update,
+    validate_labels, validate_managed_fields, validate_update,
 };
 
 pub use crate::json::object_mut;

@@ -31,6 +31,5 @@ pub use configuration::{ConfigurationError, merge_configuration};
 pub use duplicates::duplicate_keys;
 pub use managed::{MAX_UPDATE_MANAGERS, equal_ignoring_timestamps};
 pub use shape::Shape;
-pub use text::ManagedFieldsJson;
 pub use versions::Converter;
 pub use writer::FieldManager;

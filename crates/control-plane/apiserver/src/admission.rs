@@ -25,6 +25,7 @@ use crate::server::ApiServer;
 mod certificates;
 mod chain;
 mod claim_resize;
+mod clients;
 mod components;
 mod expressions;
 mod external_ips;
@@ -120,6 +121,11 @@ pub(crate) trait Plugin: Sync {
     /// The only phase in which it does anything. It saves the other phase the call of an expensive `handles`.
     fn only_phase(&self) -> Option<Phase> {
         None
+    }
+
+    /// Whether it reads the managed fields of the new object. Other plugins may not find them there.
+    fn reads_managed_fields(&self) -> bool {
+        false
     }
 
     /// Whether it checks this request. This is called for every write, so it must be cheap and must not look at the object.

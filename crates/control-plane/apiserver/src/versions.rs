@@ -146,13 +146,13 @@ impl ApiServer {
         mut validated: Validated,
     ) -> Result<Encoded, Status> {
         if kind.definition().is_some() {
-            let object = std::mem::take(&mut validated.object);
-            let mut converted =
-                self.convert_by_webhook(kind, vec![object], kind.stored().api_version()).await?;
-            validated.object = converted
+            let object = validated.object.whole()?;
+            let version = kind.stored().api_version();
+            let mut converted = self.convert_by_webhook(kind, vec![object.take()], version).await?;
+            *object = converted
                 .pop()
                 .ok_or_else(|| Status::internal("the conversion returned no object"))?;
-            kind.prepare_storage(&mut validated.object);
+            kind.prepare_storage(object);
         }
         validated.encode()
     }

@@ -6,12 +6,12 @@ use kontiki_base::resources;
 use kontiki_base::status::{Reason, Status};
 use kontiki_controllers::EventRecord;
 use kontiki_kinds::core::pod;
-use kontiki_registry::{Component, set_pod_condition};
+use kontiki_registry::{Component, LazyObject, set_pod_condition};
 use kontiki_scheduler::{Decision, PodRef};
 use kontiki_scheme::kind::Subresource;
 use kontiki_scheme::managed_fields::FieldManager;
 use kontiki_state::{Object, Op};
-use serde_json::{Value, json};
+use serde_json::json;
 
 pub mod devices;
 mod volumes;
@@ -135,7 +135,8 @@ async fn unschedulable(
 /// Deletes a victim with its grace period, and records the reason in its status.
 async fn preempt(scheduler: &mut Component, victim: &Object) -> Result<Vec<Op>, Status> {
     let now = scheduler.registry.timestamp();
-    let add_condition = |victim: &mut Value| {
+    let add_condition = |victim: &mut LazyObject| -> Result<(), Status> {
+        let victim = victim.whole()?;
         let condition = json!({
             "type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler",
             "message": "default-scheduler: preempting to accommodate a higher priority pod",
@@ -146,8 +147,9 @@ async fn preempt(scheduler: &mut Component, victim: &Object) -> Result<Vec<Op>, 
         FieldManager::new(&pod::KIND, manager, &now)
             .with_subresource(Some(Subresource::Status))
             .update(Some(&old), victim);
+        Ok(())
     };
-    scheduler.delete_tracked(&pod::KIND, victim, add_condition).await
+    scheduler.delete(&pod::KIND, victim, None, None, add_condition).await
 }
 
 #[cfg(test)]

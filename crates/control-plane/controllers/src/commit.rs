@@ -9,7 +9,7 @@ use kontiki_apimachinery::meta::remove_finalizer;
 use kontiki_base::limits;
 use kontiki_base::status::{Reason, Status};
 use kontiki_kinds::Kinds;
-use kontiki_registry::Component;
+use kontiki_registry::{Component, LazyObject};
 use kontiki_state::quota::Reservation;
 use kontiki_state::{Key, Op};
 
@@ -183,10 +183,11 @@ impl Commit<'_> {
                 let propagation = (!stored.header.deleting
                     && propagation != Propagation::Background)
                     .then_some(propagation);
-                let release = |object: &mut _| {
+                let release = |object: &mut LazyObject| {
                     if let Some(finalizer) = releases {
                         remove_finalizer(object, finalizer);
                     }
+                    Ok(())
                 };
                 component.delete(kind, &stored, propagation, grace_seconds, release).await
             }

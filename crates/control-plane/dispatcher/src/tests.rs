@@ -18,7 +18,7 @@ use kontiki_proto::node::{
     Heartbeat, PodStatusUpdate, StatusBatch, TunnelEnd, TunnelHello, TunnelRequest,
 };
 use kontiki_registry::testing::update_op;
-use kontiki_registry::{Admission, Attributes};
+use kontiki_registry::{Admission, Attributes, LazyObject};
 use kontiki_replication::ProposeError;
 use kontiki_state::Op;
 use serde_json::{Value, json};
@@ -288,7 +288,7 @@ impl Admission for RejectOnce {
     fn mutate<'a>(
         &'a self,
         _: &'a Attributes<'a>,
-        _: &'a mut Value,
+        _: &'a mut LazyObject,
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(ready(Ok(())))
     }
@@ -296,7 +296,7 @@ impl Admission for RejectOnce {
     fn validate<'a>(
         &'a self,
         _: &'a Attributes<'a>,
-        new: Option<&'a Value>,
+        new: Option<&'a mut LazyObject>,
         _: &'a mut Vec<Op>,
     ) -> BoxFuture<'a, Result<(), Status>> {
         let is_target = new.is_some_and(|new| new["metadata"]["name"] == "web");

@@ -8,6 +8,8 @@ use kontiki_scheme::kind::{Kind, Subresource};
 use kontiki_state::Op;
 use serde_json::Value;
 
+use crate::lazy_object::LazyObject;
+
 /// The operation of an admission request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
@@ -83,7 +85,7 @@ pub struct Attributes<'a> {
     pub kind: &'a Kind,
     pub subresource: Option<Subresource>,
     pub namespace: &'a str,
-    /// Empty until a generated name has been chosen.
+    /// Empty for a create with a generated name, which the validating phase finds in the object.
     pub name: &'a str,
     /// The stored object of an update or delete. `Admission::handles` is called without it.
     pub old: Option<&'a Value>,
@@ -94,16 +96,11 @@ pub trait Admission: Send + Sync {
     /// Whether any plugin applies to the write. Called for every write, so it must be cheap.
     fn handles(&self, write: &Attributes<'_>) -> bool;
 
-    /// Whether a plugin may look at the managed fields of a new object. If not, the object is admitted without them.
-    fn reads_managed_fields(&self) -> bool {
-        true
-    }
-
     /// Runs the mutating phase.
     fn mutate<'a>(
         &'a self,
         write: &'a Attributes<'a>,
-        new: &'a mut Value,
+        new: &'a mut LazyObject,
     ) -> BoxFuture<'a, Result<(), Status>>;
 
     /// Runs the validating phase. `new` is `None` for a delete. Plugins add the updates of ResourceQuotas to `charges`, which
@@ -111,7 +108,7 @@ pub trait Admission: Send + Sync {
     fn validate<'a>(
         &'a self,
         write: &'a Attributes<'a>,
-        new: Option<&'a Value>,
+        new: Option<&'a mut LazyObject>,
         charges: &'a mut Vec<Op>,
     ) -> BoxFuture<'a, Result<(), Status>>;
 }
@@ -124,14 +121,10 @@ impl Admission for AdmitAll {
         false
     }
 
-    fn reads_managed_fields(&self) -> bool {
-        false
-    }
-
     fn mutate<'a>(
         &'a self,
         _: &'a Attributes<'a>,
-        _: &'a mut Value,
+        _: &'a mut LazyObject,
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async { Ok(()) })
     }
@@ -139,7 +132,7 @@ impl Admission for AdmitAll {
     fn validate<'a>(
         &'a self,
         _: &'a Attributes<'a>,
-        _: Option<&'a Value>,
+        _: Option<&'a mut LazyObject>,
         _: &'a mut Vec<Op>,
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async { Ok(()) })

@@ -1,5 +1,6 @@
 //! [`Component`]: the whole write path for controllers, the scheduler and agents.
 
+mod context;
 mod extended_resources;
 mod pods;
 #[cfg(test)]
@@ -10,17 +11,16 @@ use std::sync::Arc;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources;
 use kontiki_base::status::Status;
-use kontiki_scheme::admission::Requester;
 use kontiki_scheme::deletion::{Propagation, is_finalized};
 use kontiki_scheme::kind::{Kind, Subresource};
-use kontiki_scheme::managed_fields::{FieldManager, ManagedFieldsJson};
+use kontiki_scheme::managed_fields::FieldManager;
 use kontiki_state::quota::{Quota, Reservation, Writer};
 use kontiki_state::{Key, Object, Op, Snapshot};
 use serde_json::{Value, json};
 
 use crate::admission::{Actor, Admission, Attributes, Operation};
 use crate::deletion::Deletion;
-use crate::encoding::{detach_managed_fields, outline_like};
+use crate::lazy_object::LazyObject;
 use crate::registry::Registry;
 use crate::validation::differs;
 
@@ -50,17 +50,8 @@ pub struct Component {
 struct Defaulted {
     kind: Kind,
     ownership: Ownership,
-    needs_tree: bool,
     input: Value,
-    output: NewObject,
-}
-
-/// A new object with its defaults.
-#[derive(Clone)]
-struct NewObject {
-    object: Value,
-    /// `None` if they are in `object`.
-    managed_fields: Option<ManagedFieldsJson>,
+    output: LazyObject,
 }
 
 impl Component {
@@ -102,13 +93,13 @@ impl Component {
         {
             return Ok(Vec::new());
         }
-        let NewObject { mut object, managed_fields } = self.defaulted(kind, object, ownership);
+        let object = self.defaulted(kind, object, ownership);
         let name = Meta::new(&object).name().to_owned();
         // Before allocation, which would find the addresses of a Service taken by the Service itself.
         if self.snapshot().find(kind.resource(), &namespace, &name).is_some() {
             return Err(Status::already_exists(kind.group(), kind.plural(), &name));
         }
-        let write = Attributes {
+        let attributes = Attributes {
             actor: &self.actor,
             operation: Operation::Create,
             kind,
@@ -117,18 +108,12 @@ impl Component {
             name: &name,
             old: None,
         };
-        let has_plugins = self.admission.handles(&write);
-        self.mutate(&write, has_plugins, &mut object).await?;
-        self.registry.identify(&mut object);
-        let validated = self.registry.validate_create(kind, object, None)?;
-        let mut charges = self.charges.clone();
-        if has_plugins {
-            let write = Attributes { name: Meta::new(&validated.object).name(), ..write };
-            self.admission.validate(&write, Some(&validated.object), &mut charges).await?;
-        }
-        let ops = validated.encode_with(managed_fields.as_ref())?.create();
+        let mut write = self.begin(attributes, None)?;
+        let validated = write.admit(object, &mut Vec::new()).await?;
+        let charges = write.context.charges;
+        let ops = validated.encode()?.create();
         self.reserve(&ops)?;
-        self.charges = charges;
+        self.keep_charges(charges);
         Ok(ops)
     }
 
@@ -141,38 +126,22 @@ impl Component {
         mut new: Value,
         subresource: Option<Subresource>,
     ) -> Result<Vec<Op>, Status> {
-        let write = attributes(&self.actor, Operation::Update, kind, subresource, &stored.key);
-        let has_plugins = self.admission.handles(&write);
-        let outline = (!has_plugins).then(|| outline_like(stored, &new)).flatten();
-        let has_stored_entries = outline.is_some();
-        let mut old = outline.unwrap_or_else(|| stored.value());
+        let mut old = LazyObject::stored(stored)?;
         if kind.definition().is_none() && differs(&new, &old, &["metadata", "status"]) {
             kind.default(&mut new);
         }
         // The stored object too, which an older version may have written.
         kind.complete(&mut old);
         kind.complete(&mut new);
-        let is_unchanged =
-            if has_stored_entries { equal_without_managed_fields(&new, &old) } else { new == old };
-        if is_unchanged {
+        let now = self.registry.timestamp();
+        let writer = FieldManager::new(kind, self.actor.field_manager(), &now);
+        if !old.track_update(writer, subresource, &mut new)? {
             return Ok(Vec::new());
         }
-        if Meta::new(&new).has_managed_fields() {
-            let now = self.registry.timestamp();
-            let writer = FieldManager::new(kind, self.actor.field_manager(), &now)
-                .trusting_entries(has_stored_entries);
-            match subresource {
-                Some(_) => writer.with_subresource(subresource).update(Some(&old), &mut new),
-                None => writer.update_with_status(&old, &mut new),
-            }
-        }
-        let write = Attributes { old: Some(&old), ..write };
-        self.mutate(&write, has_plugins, &mut new).await?;
-        let validated = self.registry.validate_component_update(kind, subresource, new, &old)?;
-        let mut charges = self.charges.clone();
-        if has_plugins {
-            self.admission.validate(&write, Some(&validated.object), &mut charges).await?;
-        }
+        let attributes = attributes(&self.actor, Operation::Update, kind, subresource, &stored.key);
+        let mut write = self.begin(attributes, Some(&mut old))?;
+        let validated = write.admit(new.into(), &mut Vec::new()).await?;
+        let charges = write.context.charges;
         let ops = if is_finalized(&validated.object) {
             self.registry.remove(kind, stored, &old)
         } else {
@@ -181,64 +150,42 @@ impl Component {
         if subresource != Some(Subresource::Status) {
             self.reserve(&ops)?;
         }
-        self.charges = charges;
+        self.keep_charges(charges);
         Ok(ops)
     }
 
-    /// Deletes `stored`, honouring its grace period and finalizers. `edit` makes changes that belong to the delete. The
-    /// object that it gets can lack the managed fields and the `resourceVersion`.
+    /// Deletes `stored`, honouring its grace period and finalizers. `edit` makes changes that
+    /// belong to the delete.
     pub async fn delete(
         &mut self,
         kind: &Kind,
         stored: &Object,
         propagation: Option<Propagation>,
         grace_seconds: Option<i64>,
-        edit: impl FnOnce(&mut Value),
+        edit: impl FnOnce(&mut LazyObject) -> Result<(), Status>,
     ) -> Result<Vec<Op>, Status> {
-        let needs_tree = false;
-        self.edit_and_delete(kind, stored, propagation, grace_seconds, needs_tree, edit).await
-    }
-
-    /// Like [`Self::delete`] with the default options, for an `edit` that records its changes in the managed fields.
-    pub async fn delete_tracked(
-        &mut self,
-        kind: &Kind,
-        stored: &Object,
-        edit: impl FnOnce(&mut Value),
-    ) -> Result<Vec<Op>, Status> {
-        let needs_tree = true;
-        self.edit_and_delete(kind, stored, None, None, needs_tree, edit).await
-    }
-
-    async fn edit_and_delete(
-        &mut self,
-        kind: &Kind,
-        stored: &Object,
-        propagation: Option<Propagation>,
-        grace_seconds: Option<i64>,
-        needs_tree: bool,
-        edit: impl FnOnce(&mut Value),
-    ) -> Result<Vec<Op>, Status> {
-        let write = attributes(&self.actor, Operation::Delete, kind, None, &stored.key);
-        let has_plugins = self.admission.handles(&write);
-        // The delete itself does not change the managed fields, so they can usually stay text.
-        let detached = (!needs_tree && !has_plugins).then(|| detach_managed_fields(stored));
-        let (old, managed_fields) =
-            detached.and_then(Result::ok).unwrap_or_else(|| (stored.value(), None));
-        self.registry.admit_delete(kind, &old)?;
-        if has_plugins {
-            let write = Attributes { old: Some(&old), ..write };
-            self.admission.validate(&write, None, &mut self.charges).await?;
-        }
+        // An object that does not decode counts as empty, and so is removed at once. Otherwise it
+        // would keep its namespace or its owner from being deleted.
+        let mut old = LazyObject::stored(stored).unwrap_or_else(|_| stored.value().into());
+        let attributes = attributes(&self.actor, Operation::Delete, kind, None, &stored.key);
+        let mut write = self.begin(attributes, Some(&mut old))?;
+        write.admit_delete().await?;
+        let charges = write.context.charges;
         let mut new = old.clone();
-        edit(&mut new);
-        Ok(match self.registry.mark_deleted(kind, new, &old, propagation, grace_seconds) {
+        edit(&mut new)?;
+        let ops = match self.registry.mark_deleted(kind, new, &old, propagation, grace_seconds) {
             Deletion::Remove => self.registry.remove(kind, stored, &old),
-            Deletion::Mark(marked) => {
-                marked.encode_with(managed_fields.as_ref())?.update(stored.revision)
-            }
+            Deletion::Mark(marked) => marked.encode()?.update(stored.revision),
             Deletion::Unchanged => Vec::new(),
-        })
+        };
+        self.keep_charges(charges);
+        Ok(ops)
+    }
+
+    fn keep_charges(&mut self, charges: Option<Vec<Op>>) {
+        if let Some(charges) = charges {
+            self.charges = charges;
+        }
     }
 
     fn reserve(&mut self, ops: &[Op]) -> Result<(), Status> {
@@ -249,79 +196,41 @@ impl Component {
         Ok(())
     }
 
-    /// The mutating phase of admission: the kind's own hook, then the plugins.
-    async fn mutate(
-        &self,
-        write: &Attributes<'_>,
-        has_plugins: bool,
-        new: &mut Value,
-    ) -> Result<(), Status> {
-        self.registry.admit(write.kind, write.subresource, Requester::default(), new, write.old)?;
-        if has_plugins {
-            self.admission.mutate(write, new).await?;
-        }
-        Ok(())
-    }
-
     /// Adds the type, defaults and managed fields to a new object.
-    fn defaulted(&mut self, kind: &Kind, input: Value, ownership: Ownership) -> NewObject {
-        let needs_tree = self.admission.reads_managed_fields();
+    fn defaulted(&mut self, kind: &Kind, input: Value, ownership: Ownership) -> LazyObject {
         // An object with a name, such as an Event, never repeats, so it is not worth the copies.
         if !Meta::new(&input).name().is_empty() {
-            return self.new_object(kind, input, ownership, needs_tree);
+            return self.new_object(kind, input, ownership);
         }
         if let Some(last) = &self.last_created
-            && (&last.kind, last.ownership, last.needs_tree, &last.input)
-                == (kind, ownership, needs_tree, &input)
+            && (&last.kind, last.ownership, &last.input) == (kind, ownership, &input)
         {
             return last.output.clone();
         }
-        let output = self.new_object(kind, input.clone(), ownership, needs_tree);
-        self.last_created = Some(Defaulted {
-            kind: kind.clone(),
-            ownership,
-            needs_tree,
-            input,
-            output: output.clone(),
-        });
+        let output = self.new_object(kind, input.clone(), ownership);
+        self.last_created =
+            Some(Defaulted { kind: kind.clone(), ownership, input, output: output.clone() });
         output
     }
 
-    fn new_object(
-        &self,
-        kind: &Kind,
-        mut object: Value,
-        ownership: Ownership,
-        needs_tree: bool,
-    ) -> NewObject {
+    fn new_object(&self, kind: &Kind, mut object: Value, ownership: Ownership) -> LazyObject {
         object["apiVersion"] = kind.api_version().into();
         object["kind"] = kind.kind().into();
         kind.default(&mut object);
         kind.complete(&mut object);
         let now = self.registry.timestamp();
         let writer = FieldManager::new(kind, self.actor.field_manager(), &now);
-        let mut managed_fields = None;
         match ownership {
-            Ownership::AllFields if needs_tree => writer.update(None, &mut object),
-            Ownership::AllFields => managed_fields = writer.create_detached(&mut object),
+            Ownership::AllFields => LazyObject::created(writer, object),
             Ownership::Label(label) => {
                 let mut owned =
                     json!({"metadata": {"labels": {label: object["metadata"]["labels"][label]}}});
                 writer.update(None, &mut owned);
                 object["metadata"]["managedFields"] = owned["metadata"]["managedFields"].take();
+                object.into()
             }
         }
-        NewObject { object, managed_fields }
     }
-}
-
-fn equal_without_managed_fields(a: &Value, b: &Value) -> bool {
-    fn others<'a>(object: &'a Value, name: &str) -> impl Iterator<Item = (&'a String, &'a Value)> {
-        let fields = object.as_object().into_iter().flatten();
-        fields.filter(move |(other, _)| *other != name)
-    }
-    others(&a["metadata"], "managedFields").eq(others(&b["metadata"], "managedFields"))
-        && others(a, "metadata").eq(others(b, "metadata"))
 }
 
 fn attributes<'a>(

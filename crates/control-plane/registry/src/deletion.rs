@@ -5,6 +5,7 @@ use kontiki_scheme::kind::Kind;
 use kontiki_state::{Object, Op, Precondition};
 use serde_json::Value;
 
+use crate::lazy_object::LazyObject;
 use crate::registry::Registry;
 use crate::services;
 use crate::validation::Validated;
@@ -25,7 +26,7 @@ impl Registry {
     pub fn mark_deleted(
         &self,
         kind: &Kind,
-        mut new: Value,
+        mut new: LazyObject,
         old: &Value,
         propagation: Option<Propagation>,
         grace_seconds: Option<i64>,
@@ -36,7 +37,7 @@ impl Registry {
         deletion::mark_deleted(kind, &mut new, grace_seconds, self.now_ms);
         if deletion::is_finalized(&new) {
             Deletion::Remove
-        } else if new == *old {
+        } else if *new == *old {
             Deletion::Unchanged
         } else {
             Deletion::Mark(Validated { object: new, kind: kind.clone(), claims: Vec::new() })

@@ -1,7 +1,5 @@
 //! Encodes objects for the store: a key, a header with the indexed fields, and canonical JSON.
 
-mod managed_fields;
-
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,11 +10,9 @@ use kontiki_base::limits::OBJECT_BYTES;
 use kontiki_base::resources::PODS;
 use kontiki_base::status::{Reason, Status};
 use kontiki_scheme::kind::Kind;
-use kontiki_scheme::managed_fields::ManagedFieldsJson;
 use kontiki_state::{Header, Key, Object, Op, OpResult, Precondition, Revision};
 use serde_json::Value;
 
-pub(crate) use self::managed_fields::{detach_managed_fields, outline_like};
 use crate::errors::malformed;
 use crate::pod_header;
 use crate::validation::Validated;
@@ -25,7 +21,7 @@ use crate::validation::Validated;
 /// but managed fields add a few levels.
 const MAX_STORED_DEPTH: usize = 126;
 /// Enough for most objects, so that the buffer seldom grows.
-const TYPICAL_OBJECT_BYTES: usize = 4 * 1024;
+pub(crate) const TYPICAL_OBJECT_BYTES: usize = 4 * 1024;
 /// Enough for the status of most pods.
 const TYPICAL_MEMBER_BYTES: usize = 2 * 1024;
 
@@ -41,24 +37,12 @@ pub struct Encoded {
 impl Validated {
     /// Fails if the object is too large or too deep for the store.
     pub fn encode(self) -> Result<Encoded, Status> {
-        self.encode_with(None)
-    }
-
-    /// Like [`Self::encode`], for an object whose managed fields may have been kept beside it.
-    pub fn encode_with(
-        self,
-        managed_fields: Option<&ManagedFieldsJson>,
-    ) -> Result<Encoded, Status> {
         if Size::measure(&self.object).depth > MAX_STORED_DEPTH {
             let message = format!("the object would be nested deeper than {MAX_STORED_DEPTH}");
             return Err(Status::bad_request(message));
         }
         let (key, header) = (key_of(&self.kind, &self.object), header_of(&self.kind, &self.object));
-        let bytes = match managed_fields {
-            Some(entries) => managed_fields::canonical_json_with(self.object, entries),
-            None => canonical_json(self.object),
-        };
-        let encoded = Encoded::new(key, header, bytes)?;
+        let encoded = Encoded::new(key, header, self.object.into_json())?;
         Ok(Encoded { claims: self.claims, ..encoded })
     }
 }
@@ -179,7 +163,7 @@ pub(crate) fn json_of(value: &Value) -> Vec<u8> {
     json
 }
 
-fn remove_unstored_metadata(object: &mut Value) {
+pub(crate) fn remove_unstored_metadata(object: &mut Value) {
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("resourceVersion");
         metadata.remove("selfLink");

@@ -4,9 +4,10 @@
 //! default ▸ managed fields ▸ mutating admission ▸ name and uid ▸ prepare ▸ allocate ▸ validate ▸ validating admission ▸ encode
 //! ```
 //!
-//! [`Registry`] implements the steps. Operations can only be made from a [`Validated`] object, so no caller can skip
-//! validation. The API server calls the steps one by one for a client, because it adds authorization, version conversion and
-//! dry runs in between. Controllers, the scheduler and agents write through [`Component`], which runs them all.
+//! [`Registry`] implements the steps, and [`Write`] runs those from admission to validation in their
+//! order. Operations can only be made from a [`Validated`] object, so no caller can skip validation.
+//! The API server adds decoding, version conversion, dry runs and retries for a client. Controllers,
+//! the scheduler and agents write through [`Component`].
 //!
 //! Not here: the admission plugins (`kontiki-apiserver`, behind [`Admission`]), proposing the operations, I/O, clocks.
 
@@ -16,12 +17,14 @@ mod component;
 mod deletion;
 mod encoding;
 mod errors;
+mod lazy_object;
 mod names;
 pub mod pod_header;
 mod registry;
 mod services;
 pub mod testing;
 mod validation;
+mod write;
 
 pub use admission::{Actor, Admission, AdmitAll, Attributes, Operation};
 pub use binding::{copy_topology_labels, set_pod_condition, validate_binding};
@@ -29,7 +32,9 @@ pub use component::{Component, Ownership};
 pub use deletion::Deletion;
 pub use encoding::{Encoded, header_of, key_of, render};
 pub use errors::{MODIFIED, conflict, forbidden};
+pub use lazy_object::LazyObject;
 pub use names::{NAME_ALPHABET, generate_name};
 pub use registry::Registry;
 pub use services::{ServiceRanges, is_service};
 pub use validation::Validated;
+pub use write::{Write, WriteContext};

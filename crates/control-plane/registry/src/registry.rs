@@ -44,7 +44,7 @@ impl Registry {
     }
 
     /// Runs the kind's own admission hook for a create or update. It comes before the mutating plugins.
-    pub fn admit(
+    pub(crate) fn admit(
         &self,
         kind: &Kind,
         subresource: Option<Subresource>,
@@ -58,12 +58,12 @@ impl Registry {
     }
 
     /// Runs the kind's own admission hook for a delete.
-    pub fn admit_delete(&self, kind: &Kind, old: &Value) -> Result<(), Status> {
+    pub(crate) fn admit_delete(&self, kind: &Kind, old: &Value) -> Result<(), Status> {
         kind.admit_delete(old).map_err(|denied| denial(kind, old, &denied))
     }
 
     /// Sets the uid and the creation time of a new object.
-    pub fn identify(&self, object: &mut Value) {
+    pub(crate) fn identify(&self, object: &mut Value) {
         let metadata = metadata_mut(object);
         metadata.insert("uid".into(), self.random.uuid().into());
         metadata.insert("creationTimestamp".into(), self.timestamp().into());

@@ -7,6 +7,7 @@ use kontiki_scheme::kind::{Kind, Subresource};
 use kontiki_state::Op;
 use serde_json::Value;
 
+use crate::lazy_object::LazyObject;
 use crate::registry::Registry;
 use crate::services;
 
@@ -14,7 +15,7 @@ use crate::services;
 #[derive(Debug)]
 pub struct Validated {
     /// Callers may still convert it to its storage version, and fill in what the server generates.
-    pub object: Value,
+    pub object: LazyObject,
     pub(crate) kind: Kind,
     /// Claims and releases the addresses of a Service, in the same transaction as the object.
     pub(crate) claims: Vec<Op>,
@@ -22,10 +23,10 @@ pub struct Validated {
 
 impl Registry {
     /// Names, prepares and validates a new object. Warnings are only computed if the caller wants them.
-    pub fn validate_create(
+    pub(crate) fn validate_create(
         &self,
         kind: &Kind,
-        mut object: Value,
+        mut object: LazyObject,
         mut warnings: Option<&mut Vec<String>>,
     ) -> Result<Validated, Status> {
         self.assign_name(&mut object);
@@ -71,7 +72,7 @@ impl Registry {
         }
         let mut errors = update_errors(kind, subresource, &new, old);
         errors.extend(kind.validate_in_cluster(&new, Some(old), self));
-        self.accept(kind, new, claims, &errors)
+        self.accept(kind, new.into(), claims, &errors)
     }
 
     /// Validates an update by a component. Unlike a client, a component may change the status together with the rest of an
@@ -105,13 +106,13 @@ impl Registry {
             errors = update_errors(kind, Some(Subresource::Status), &new, old);
         }
         errors.extend(kind.validate_in_cluster(&new, Some(old), self));
-        self.accept(kind, new, claims, &errors)
+        self.accept(kind, new.into(), claims, &errors)
     }
 
     fn accept(
         &self,
         kind: &Kind,
-        mut object: Value,
+        mut object: LazyObject,
         claims: Vec<Op>,
         errors: &[FieldError],
     ) -> Result<Validated, Status> {

@@ -262,7 +262,7 @@ fn no_new_finalizers(meta: Meta<'_>, old: Meta<'_>) -> Option<FieldError> {
     })
 }
 
-fn validate_managed_fields(meta: Meta<'_>) -> Vec<FieldError> {
+pub fn validate_managed_fields(meta: Meta<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let entries = meta.get("managedFields").and_then(Value::as_array);
     for (idx, entry) in entries.into_iter().flatten().enumerate() {

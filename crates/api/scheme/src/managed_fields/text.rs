@@ -21,25 +21,11 @@ const MAX_MANAGER_BYTES: usize = 128;
 /// Deeper fields go into the tree, where they count towards the depth that the store allows.
 const MAX_DEPTH: usize = 64;
 
-/// The value of `metadata.managedFields` as canonical JSON. It stays beside an object until that is encoded.
-#[derive(Debug, Clone)]
-pub struct ManagedFieldsJson(Vec<u8>);
-
-impl ManagedFieldsJson {
-    /// The managed fields of a stored object, for a write that keeps them.
-    pub fn stored(json: Vec<u8>) -> Self {
-        Self(json)
-    }
-
-    pub fn as_bytes(&self) -> &[u8] {
-        &self.0
-    }
-}
-
 impl FieldManager<'_> {
-    /// Like [`Self::update`] for a create, but returns the managed fields instead of putting them into `new`. Returns `None`, and
-    /// does put them there, if a later step needs them: for custom kinds, converted versions, and entries that the client sent.
-    pub fn create_detached(&self, new: &mut Value) -> Option<ManagedFieldsJson> {
+    /// Like [`Self::update`] for a create, but returns the managed fields as canonical JSON instead
+    /// of putting them into `new`. Returns `None`, and does put them there, if a later step needs
+    /// them: for custom kinds, converted versions, and entries that the client sent.
+    pub fn create_detached(&self, new: &mut Value) -> Option<Vec<u8>> {
         let json = self.json_for(new);
         if json.is_none() {
             self.update(None, new);
@@ -47,7 +33,7 @@ impl FieldManager<'_> {
         json
     }
 
-    fn json_for(&self, new: &Value) -> Option<ManagedFieldsJson> {
+    fn json_for(&self, new: &Value) -> Option<Vec<u8>> {
         let is_plain = matches!(self.kind, Kind::BuiltIn(_))
             && self.kind.is_stored()
             && self.subresource.is_none()
@@ -66,7 +52,7 @@ impl FieldManager<'_> {
         out.raw(r#","operation":"Update","time":"#);
         out.string(self.time);
         out.raw("}]");
-        (owns_fields && out.max_depth <= MAX_DEPTH).then_some(ManagedFieldsJson(out.json))
+        (owns_fields && out.max_depth <= MAX_DEPTH).then_some(out.json)
     }
 }
 

@@ -1,8 +1,7 @@
 //! The list of admission plugins, and the two phases that run them.
 
-use kontiki_base::resources;
 use kontiki_base::status::Status;
-use kontiki_scheme::admission::Requester;
+use kontiki_registry::LazyObject;
 use serde_json::Value;
 
 use super::{
@@ -40,36 +39,15 @@ static PLUGINS: &[(&str, &dyn Plugin)] = &[
 
 impl Request<'_> {
     /// The mutating phase.
-    pub(crate) async fn mutate(
-        &self,
-        new: &mut Value,
-        effects: &mut Effects,
-    ) -> Result<(), Status> {
-        let user = &self.context.user;
-        let requester = Requester {
-            name: &user.name,
-            uid: &user.uid,
-            groups: &user.groups,
-            extra: Some(&user.extra),
-        };
-        self.server.registry().admit(
-            &self.target.kind,
-            self.target.subresource,
-            requester,
-            new,
-            self.old,
-        )?;
-        self.mutate_by_plugins(new, effects).await
-    }
-
     pub(crate) async fn mutate_by_plugins(
         &self,
-        new: &mut Value,
+        new: &mut LazyObject,
         effects: &mut Effects,
     ) -> Result<(), Status> {
         loop {
             for (name, plugin) in self.plugins(Some(Phase::Mutating)) {
-                let admitted = plugin.mutate(self, new, effects).await;
+                let object = shown_to(plugin, new)?;
+                let admitted = plugin.mutate(self, object, effects).await;
                 self.flush_annotations(effects);
                 admitted.inspect_err(|error| log_rejection(name, error))?;
             }
@@ -80,26 +58,17 @@ impl Request<'_> {
     }
 
     /// The validating phase. `new` is `None` for a deletion.
-    pub(crate) async fn validate(
-        &self,
-        new: Option<&Value>,
-        effects: &mut Effects,
-    ) -> Result<(), Status> {
-        if self.operation == Operation::Delete
-            && let Some(old) = self.old
-        {
-            self.server.registry().admit_delete(&self.target.kind, old)?;
-        }
-        self.validate_by_plugins(new, effects).await
-    }
-
     pub(crate) async fn validate_by_plugins(
         &self,
-        new: Option<&Value>,
+        mut new: Option<&mut LazyObject>,
         effects: &mut Effects,
     ) -> Result<(), Status> {
         for (name, plugin) in self.plugins(Some(Phase::Validating)) {
-            let admitted = plugin.validate(self, new, effects).await;
+            let object = match &mut new {
+                Some(new) => Some(&*shown_to(plugin, new)?),
+                None => None,
+            };
+            let admitted = plugin.validate(self, object, effects).await;
             self.flush_annotations(effects);
             admitted.inspect_err(|error| log_rejection(name, error))?;
         }
@@ -109,8 +78,10 @@ impl Request<'_> {
     /// Runs both phases for a request that stores no object itself. Returns the warnings.
     async fn admit(&self, body: &mut Value) -> Result<Vec<String>, Status> {
         let mut effects = Effects::for_request(self);
-        self.mutate_by_plugins(body, &mut effects).await?;
-        self.validate_by_plugins(Some(body), &mut effects).await?;
+        let mut object = LazyObject::from(body.take());
+        self.mutate_by_plugins(&mut object, &mut effects).await?;
+        self.validate_by_plugins(Some(&mut object), &mut effects).await?;
+        *body = object.into_whole()?;
         Ok(effects.warnings)
     }
 
@@ -155,24 +126,16 @@ impl Iterator for HandlingPlugins<'_> {
     }
 }
 
+/// The object as `plugin` gets it.
+fn shown_to<'o>(plugin: &dyn Plugin, object: &'o mut LazyObject) -> Result<&'o mut Value, Status> {
+    if plugin.reads_managed_fields() { object.whole() } else { Ok(&mut **object) }
+}
+
 fn log_rejection(plugin: &str, message: &Status) {
     tracing::debug!(plugin, error = message.message, "rejected by admission");
 }
 
 impl ApiServer {
-    /// Whether the cluster has admission webhooks or policies. Only these are shown whole objects, with their managed fields.
-    pub(crate) fn has_dynamic_admission(&self) -> bool {
-        let snapshot = self.store().snapshot();
-        [
-            resources::MUTATING_ADMISSION_POLICY_BINDINGS,
-            resources::MUTATING_WEBHOOK_CONFIGURATIONS,
-            resources::VALIDATING_ADMISSION_POLICY_BINDINGS,
-            resources::VALIDATING_WEBHOOK_CONFIGURATIONS,
-        ]
-        .into_iter()
-        .any(|resource| snapshot.count(resource) > 0)
-    }
-
     /// Admission of a POST to the subresources `binding`, `eviction` and `token`. Returns the warnings.
     pub(crate) async fn admit_action(
         &self,

@@ -1,10 +1,10 @@
 //! Runs the admission plugins for the writes of controllers, the scheduler and agents.
 
 use futures::future::BoxFuture;
+use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::Status;
-use kontiki_registry::{Actor, Admission, Attributes};
+use kontiki_registry::{Actor, Admission, Attributes, LazyObject, Operation};
 use kontiki_state::Op;
-use serde_json::Value;
 
 use super::{Effects, Request};
 use crate::request::{Context, Target, User};
@@ -56,14 +56,10 @@ impl Admission for ApiServer {
         ComponentRequest::new(write).request(self, write).is_handled()
     }
 
-    fn reads_managed_fields(&self) -> bool {
-        self.has_dynamic_admission()
-    }
-
     fn mutate<'a>(
         &'a self,
         write: &'a Attributes<'a>,
-        new: &'a mut Value,
+        new: &'a mut LazyObject,
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {
             let parts = ComponentRequest::new(write);
@@ -74,11 +70,16 @@ impl Admission for ApiServer {
     fn validate<'a>(
         &'a self,
         write: &'a Attributes<'a>,
-        new: Option<&'a Value>,
+        new: Option<&'a mut LazyObject>,
         charges: &'a mut Vec<Op>,
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {
-            let parts = ComponentRequest::new(write);
+            // Only the object has the name that was generated for it.
+            let name = match (write.operation, write.subresource, &new) {
+                (Operation::Create, None, Some(new)) => Meta::new(new).name(),
+                _ => write.name,
+            };
+            let parts = ComponentRequest::new(&Attributes { name, ..*write });
             let mut effects = Effects { ops: charges.clone(), ..Effects::default() };
             parts.request(self, write).validate_by_plugins(new, &mut effects).await?;
             *charges = effects.ops;

@@ -49,6 +49,10 @@ impl Plugin for Policies {
         Some(Phase::Validating)
     }
 
+    fn reads_managed_fields(&self) -> bool {
+        true
+    }
+
     fn handles(&self, request: &Request<'_>, snapshot: &Snapshot) -> bool {
         snapshot.count(resources::VALIDATING_ADMISSION_POLICY_BINDINGS) > 0
             && !matching::is_exempt(request)

@@ -49,6 +49,10 @@ fn has_any(request: &Request<'_>, snapshot: &Snapshot, resource: &ResourceId) ->
 }
 
 impl Plugin for Mutating {
+    fn reads_managed_fields(&self) -> bool {
+        true
+    }
+
     fn handles(&self, request: &Request<'_>, snapshot: &Snapshot) -> bool {
         has_any(request, snapshot, resources::MUTATING_WEBHOOK_CONFIGURATIONS)
     }
@@ -113,6 +117,10 @@ async fn mutate(
 impl Plugin for Validating {
     fn only_phase(&self) -> Option<Phase> {
         Some(Phase::Validating)
+    }
+
+    fn reads_managed_fields(&self) -> bool {
+        true
     }
 
     fn handles(&self, request: &Request<'_>, snapshot: &Snapshot) -> bool {

@@ -3,20 +3,17 @@
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources;
 use kontiki_base::status::{Reason, Status};
-use kontiki_registry::{Validated, is_service};
+use kontiki_registry::{LazyObject, Validated, is_service};
 use kontiki_scheme::kind::{Review, Subresource};
-use kontiki_scheme::managed_fields::ManagedFieldsJson;
 use kontiki_state::{Op, OpResult};
-use serde_json::Value;
 
-use crate::admission::{self, Effects, Request};
-use crate::authz::content::Operation;
+use crate::admission::{self, Request};
 use crate::errors::{
     MODIFIED, already_exists, conflict, definition_unavailable, namespace_not_found,
     namespace_terminating, not_supported,
 };
 use crate::request::body::Body;
-use crate::request::decode::{decode, match_namespace, recheck};
+use crate::request::decode::{decode, match_namespace};
 use crate::request::{Context, ResponseObject, Target, WriteOptions, WriteResponse};
 use crate::server::ApiServer;
 use crate::verbs::write::{definition_check, echo, field_manager, namespace_check, op_error};
@@ -79,30 +76,22 @@ impl ApiServer {
         match_namespace(target, &mut object)?;
         target.kind.try_default(&mut object)?;
         let (manager, now) = (field_manager(context, options), self.now_rfc3339());
-        let writer = self.writer(target, &manager, &now);
-        let managed_fields = if self.has_dynamic_admission() {
-            writer.update(None, &mut object);
-            None
-        } else {
-            writer.create_detached(&mut object)
-        };
+        let mut object = LazyObject::created(self.writer(target, &manager, &now), object);
         target.kind.to_stored(&mut object);
         let unknown = warnings.clone();
         let answer = self
-            .create_object(context, target, object, managed_fields.as_ref(), options, &mut warnings)
+            .create_object(context, target, object, options, &mut warnings)
             .await
             .map_err(|refused| refused.with_warnings(&unknown))?;
         Ok(WriteResponse::created(self.convert_response(&target.kind, answer).await?, warnings))
     }
 
-    /// Admits, validates and stores a new object. Its defaults are set already, and so are its managed fields unless they
-    /// are passed beside it.
+    /// Admits, validates and stores a new object. Its defaults and managed fields are set already.
     pub(crate) async fn create_object(
         &self,
         context: &Context,
         target: &Target,
-        mut object: Value,
-        managed_fields: Option<&ManagedFieldsJson>,
+        mut object: LazyObject,
         options: &WriteOptions,
         warnings: &mut Vec<String>,
     ) -> Result<ResponseObject, Status> {
@@ -126,15 +115,12 @@ impl ApiServer {
             dry_run: options.dry_run,
             options: Some(options.into()),
         };
-        let mut effects = Effects::for_request(&request);
-        request.mutate(&mut object, &mut effects).await?;
-        recheck(&target.kind, &mut object)?;
-        warnings.append(&mut effects.warnings);
-        self.registry().identify(&mut object);
-        self.authorize_content(context, target, Operation::Create(&object))?;
+        let mut write = request.begin();
+        write.mutate(&mut object).await?;
+        warnings.append(&mut write.context.effects.warnings);
         let revision = Meta::new(&object).get("resourceVersion");
         let revision = revision.filter(|_| options.dry_run).cloned();
-        let answer = self.name_and_store(&request, object, managed_fields, warnings).await?;
+        let answer = self.name_and_store(&request, object, warnings).await?;
         Ok(echo(answer, "resourceVersion", revision))
     }
 
@@ -143,13 +129,12 @@ impl ApiServer {
     async fn name_and_store(
         &self,
         request: &Request<'_>,
-        mut object: Value,
-        managed_fields: Option<&ManagedFieldsJson>,
+        mut object: LazyObject,
         warnings: &mut Vec<String>,
     ) -> Result<ResponseObject, Status> {
         let (context, target) = (request.context, request.target);
-        let base = Meta::new(&object).generate_name().to_owned();
-        let generates = Meta::new(&object).name().is_empty() && !base.is_empty();
+        let meta = Meta::new(&object);
+        let generates = meta.name().is_empty() && !meta.generate_name().is_empty();
         let may_choose_again = generates || is_service(&target.kind);
         let (mut n_taken, n_warnings) = (0, warnings.len());
         for _ in 0..MAX_CONFLICT_RETRIES {
@@ -158,16 +143,15 @@ impl ApiServer {
             // A copy is only needed if there may be another attempt: with another name or address, or with new quota usage.
             let attempt =
                 if may_choose_again { object.clone() } else { std::mem::take(&mut object) };
-            let mut validated =
-                self.registry().validate_create(&target.kind, attempt, Some(warnings))?;
-            let mut effects = Effects::for_request(request);
-            request.validate(Some(&validated.object), &mut effects).await?;
+            let mut write = request.begin();
+            let mut validated = write.validate(attempt, warnings).await?;
+            let mut effects = write.context.effects;
             warnings.append(&mut effects.warnings);
             if !effects.ops.is_empty() && !may_choose_again {
                 object = validated.object.clone();
             }
             self.fill_token_secret(context, target, &mut validated.object).await?;
-            match self.store_new(request, validated, managed_fields, effects.ops).await? {
+            match self.store_new(request, validated, effects.ops).await? {
                 Attempt::Created(answer) => return Ok(answer),
                 Attempt::NameTaken(status) if !generates => return Err(status),
                 Attempt::NameTaken(_) => {
@@ -179,10 +163,11 @@ impl ApiServer {
                 Attempt::Conflicted => self.read_barrier(context).await?,
             }
         }
+        let base = Meta::new(&object).generate_name();
         if !generates {
-            return Err(conflict(&target.kind, &base, MODIFIED));
+            return Err(conflict(&target.kind, base, MODIFIED));
         }
-        let mut status = already_exists(&target.kind, &base);
+        let mut status = already_exists(&target.kind, base);
         let message = ", the server was not able to generate a unique name for the object";
         status.message.push_str(message);
         Err(status)
@@ -194,14 +179,13 @@ impl ApiServer {
         &self,
         request: &Request<'_>,
         object: Validated,
-        managed_fields: Option<&ManagedFieldsJson>,
         admission_ops: Vec<Op>,
     ) -> Result<Attempt, Status> {
         let target = request.target;
-        let encoded = match managed_fields {
-            // Only built-in kinds have these, and they need no conversion.
-            Some(_) => object.encode_with(managed_fields)?,
-            None => Box::pin(self.encode(&target.kind, object)).await?,
+        // Only custom objects can need a conversion, whose future is large.
+        let encoded = match target.kind.definition() {
+            Some(_) => Box::pin(self.encode(&target.kind, object)).await?,
+            None => object.encode()?,
         };
         let named = Target { name: encoded.key().name.to_string(), ..target.clone() };
         if request.dry_run {

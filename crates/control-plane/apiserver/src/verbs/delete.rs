@@ -14,7 +14,7 @@ use kontiki_registry::{Deletion, Validated};
 use kontiki_state::{Object, Op, OpResult};
 use serde_json::{Value, json};
 
-use crate::admission::{self, Effects, Request, RequestOptions};
+use crate::admission::{self, Request, RequestOptions};
 use crate::authz::content::Operation;
 use crate::authz::node::node_of;
 use crate::errors::{MODIFIED, conflict, not_found};
@@ -110,18 +110,19 @@ impl ApiServer {
                 dry_run: options.dry_run,
                 options: Some(RequestOptions::Delete(options)),
             };
-            let mut effects = Effects::for_request(&request);
+            let mut write = request.begin();
             let mut base = old.clone();
             match precheck {
-                Some(precheck) => effects.ops = precheck(&mut base)?,
-                None => request.validate(None, &mut effects).await?,
+                Some(precheck) => write.context.effects.ops = precheck(&mut base)?,
+                None => write.admit_delete().await?,
             }
+            let effects = write.context.effects;
             let foreground = Meta::new(&base).finalizers().contains(&meta::FOREGROUND_FINALIZER);
             let default =
                 (target.kind.orphans_dependents() && !foreground).then_some(Propagation::Orphan);
             let marked = self.registry().mark_deleted(
                 &target.kind,
-                base,
+                base.into(),
                 &old,
                 options.propagation.or(default),
                 options.grace_period_seconds,

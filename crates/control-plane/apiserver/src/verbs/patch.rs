@@ -194,7 +194,7 @@ impl ApiServer {
         let mut new = self.writer(target, manager, &now).apply(None, config, true)?;
         self.apply_defaults(target, &target.kind, &mut new)?;
         target.kind.to_stored(&mut new);
-        self.create_object(context, target, new, None, options, warnings).await
+        self.create_object(context, target, new.into(), options, warnings).await
     }
 
     /// Decodes an applied configuration. Unknown fields are always rejected, because they could not have an owner.

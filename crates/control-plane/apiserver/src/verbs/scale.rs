@@ -3,6 +3,7 @@
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
 use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_base::status::Status;
+use kontiki_registry::LazyObject;
 use kontiki_scheme::kind::Kind;
 use kontiki_scheme::managed_fields::FieldManager;
 use kontiki_state::Object;
@@ -131,7 +132,7 @@ impl ApiServer {
         &self,
         request: &Request<'_>,
         old: &Value,
-        mut scale: Value,
+        scale: Value,
         writer: Option<FieldManager<'_>>,
         managed_fields: Option<Value>,
     ) -> Result<Admitted, Status> {
@@ -139,6 +140,7 @@ impl ApiServer {
         let old_scale = scale_to_change(kind, old)?;
         let request = Request { old: Some(&old_scale), ..*request };
         let mut effects = Effects::for_request(&request);
+        let mut scale = LazyObject::from(scale);
         request.mutate_by_plugins(&mut scale, &mut effects).await?;
         decode_scale(target, &mut scale, FieldValidation::Ignore)?;
         let mut new = old.clone();
@@ -157,8 +159,8 @@ impl ApiServer {
         recheck(kind, &mut new)?;
         let validated = self.registry().validate_update(kind, None, new, old)?;
         let mut warnings = kind.warnings(&validated.object, Some(old));
-        let scale = scale_of(kind, &validated.object)?;
-        request.validate_by_plugins(Some(&scale), &mut effects).await?;
+        let mut scale = LazyObject::from(scale_of(kind, &validated.object)?);
+        request.validate_by_plugins(Some(&mut scale), &mut effects).await?;
         warnings.append(&mut effects.warnings);
         Ok(Admitted { validated, ops: effects.ops, warnings, _quota_lock: effects.quota_lock })
     }

@@ -5,17 +5,16 @@ use std::collections::HashSet;
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
 use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_base::status::{Reason, Status};
-use kontiki_registry::Validated;
+use kontiki_registry::{LazyObject, Validated};
 use kontiki_scheme::kind::{Kind, Subresource};
 use kontiki_state::Op;
 use serde_json::Value;
 
 use crate::admission::namespace_locks::NamespaceGuard;
-use crate::admission::{self, Effects, Request};
-use crate::authz::content::Operation;
+use crate::admission::{self, Request};
 use crate::errors::{MODIFIED, conflict};
 use crate::request::body::Body;
-use crate::request::decode::{decode, match_name, match_namespace, recheck};
+use crate::request::decode::{decode, match_name, match_namespace};
 use crate::request::{Context, ResponseObject, Target, WriteOptions, WriteResponse};
 use crate::server::ApiServer;
 use crate::verbs::modify::Change;
@@ -101,9 +100,9 @@ impl ApiServer {
         let mut object = object.clone();
         metadata_mut(&mut object).remove("resourceVersion");
         let now = self.now_rfc3339();
-        self.writer(target, manager, &now).update(None, &mut object);
+        let mut object = LazyObject::created(self.writer(target, manager, &now), object);
         target.kind.to_stored(&mut object);
-        let created = self.create_object(context, target, object, None, options, warnings).await;
+        let created = self.create_object(context, target, object, options, warnings).await;
         match created {
             // Someone else has just created it, so it can be updated.
             Err(status) if status.has_local_reason(Reason::AlreadyExists) => Ok(None),
@@ -163,18 +162,9 @@ impl ApiServer {
             self.update_managed_fields(writer, &live, &mut new).await?;
         }
         kind.to_stored(&mut new);
-        let mut effects = Effects::for_request(&request);
-        request.mutate(&mut new, &mut effects).await?;
-        recheck(kind, &mut new)?;
-        self.authorize_content(context, target, Operation::Update(old, &new))?;
-        if target.subresource.is_none() {
-            warnings.extend(kind.dropped_warnings(&new));
-        }
-        let validated = self.registry().validate_update(kind, target.subresource, new, old)?;
-        if target.subresource.is_none() {
-            warnings.extend(kind.warnings(&validated.object, Some(old)));
-        }
-        request.validate(Some(&validated.object), &mut effects).await?;
+        let mut write = request.begin();
+        let validated = write.admit(new.into(), &mut warnings).await?;
+        let mut effects = write.context.effects;
         warnings.append(&mut effects.warnings);
         Ok(Admitted { validated, ops: effects.ops, warnings, _quota_lock: effects.quota_lock })
     }

@@ -4,7 +4,6 @@ use kontiki_apiserver::testing::{self, admin, collection, deployment, object, po
 use kontiki_apiserver::{Body, FieldValidation, WriteOptions};
 use kontiki_base::status::Reason;
 use kontiki_base::trace;
-use kontiki_registry::Admission as _;
 use serde_json::json;
 
 use super::{assert_contains, assert_status, create_error, exists, fetch, post, put};
@@ -205,11 +204,9 @@ async fn resource_version_is_rejected_except_in_dry_run() {
 #[tokio::test]
 async fn managed_fields_are_the_same_with_and_without_webhooks() {
     let server = testing::server().await;
-    assert!(!server.reads_managed_fields());
     let as_text = testing::create(&server, "pods", "default", testing::pod("a")).await;
     let webhooks = "validatingwebhookconfigurations.admissionregistration.k8s.io";
     crate::create_empty(&server, webhooks, "", "none").await;
-    assert!(server.reads_managed_fields());
     let as_tree = testing::create(&server, "pods", "default", testing::pod("b")).await;
     let entries = &as_text["metadata"]["managedFields"];
     assert!(entries[0]["fieldsV1"]["f:spec"].is_object(), "{entries}");

@@ -6,6 +6,7 @@ use kontiki_registry::testing::{component, create_op, ready};
 use kontiki_registry::{Actor, header_of, render};
 use kontiki_scheduler::ClaimUpdate;
 use kontiki_state::{Command, Proposal, State};
+use serde_json::Value;
 
 use super::devices::{Binding, allocate, group};
 use super::*;

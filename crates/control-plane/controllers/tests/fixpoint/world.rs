@@ -18,7 +18,7 @@ use kontiki_controllers::{
 };
 use kontiki_kinds::{Kinds, by_resource};
 use kontiki_registry::testing::{fixture_writer, ready, update_op};
-use kontiki_registry::{Actor, Admission, Attributes, Component, Operation, Registry};
+use kontiki_registry::{Actor, Admission, Attributes, Component, LazyObject, Operation, Registry};
 use kontiki_state::{
     Command, Key, Object, Op, OpResult, Precondition, Proposal, Snapshot, State, StatePosition,
 };
@@ -72,7 +72,7 @@ impl Admission for RejectCreates {
     fn mutate<'a>(
         &'a self,
         _: &'a Attributes<'a>,
-        _: &'a mut Value,
+        _: &'a mut LazyObject,
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async { Err(Status::new(Reason::Forbidden, "rejected by the test")) })
     }
@@ -80,7 +80,7 @@ impl Admission for RejectCreates {
     fn validate<'a>(
         &'a self,
         _: &'a Attributes<'a>,
-        _: Option<&'a Value>,
+        _: Option<&'a mut LazyObject>,
         _: &'a mut Vec<Op>,
     ) -> BoxFuture<'a, Result<(), Status>> {
         unreachable!("the mutating phase rejects the write")

@@ -18,6 +18,7 @@ use crate::admission::Operation;
 use crate::binding::copy_topology_labels;
 use crate::encoding::{Encoded, json_of};
 use crate::errors::malformed;
+use crate::lazy_object::LazyObject;
 use crate::pod_header::outdates_digest;
 
 const STATUS: Option<Subresource> = Some(Subresource::Status);
@@ -33,6 +34,7 @@ impl Component {
             "target": {"kind": "Node", "name": node},
         });
         copy_topology_labels(self.snapshot(), &mut binding);
+        let mut binding = LazyObject::from(binding);
         let write = attributes(
             &self.actor,
             Operation::Create,
@@ -42,7 +44,7 @@ impl Component {
         );
         if self.admission.handles(&write) {
             self.admission.mutate(&write, &mut binding).await?;
-            self.admission.validate(&write, Some(&binding), &mut self.charges).await?;
+            self.admission.validate(&write, Some(&mut binding), &mut self.charges).await?;
         }
         Ok(self.registry.bind(stored, &binding)?.update(stored.revision))
     }
@@ -100,8 +102,9 @@ impl Component {
             .and_then(|metadata| metadata.text("finalizers"))
             .is_some_and(|finalizers| !matches!(finalizers, b"[]" | b"null"));
         if has_finalizers || self.admission.handles(&write) {
-            let end_grace = |pod: &mut Value| {
-                drop(metadata_mut(pod).insert("deletionGracePeriodSeconds".into(), 0.into()))
+            let end_grace = |pod: &mut LazyObject| {
+                metadata_mut(pod).insert("deletionGracePeriodSeconds".into(), 0.into());
+                Ok(())
             };
             return self.delete(&pod::KIND, stored, None, None, end_grace).await;
         }

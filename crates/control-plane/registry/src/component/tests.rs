@@ -102,7 +102,7 @@ fn stored_invalid_pod_can_be_updated_and_deleted() {
     assert!(error.message.contains("yyy") && !error.message.contains("requests"), "{error:?}");
 
     cluster.apply(
-        ready(cluster.agent().delete(&pod::KIND, &cluster.pod(), None, None, |_| ())).unwrap(),
+        ready(cluster.agent().delete(&pod::KIND, &cluster.pod(), None, None, |_| Ok(()))).unwrap(),
     );
     cluster.apply(ready(cluster.agent().finish_pod_deletion(&cluster.pod())).unwrap());
     cluster.apply(cluster.update(|pod| pod["metadata"]["finalizers"] = json!([])).unwrap());
@@ -194,7 +194,7 @@ fn delete_has_the_same_bytes_with_managed_fields_as_text() {
     let (mut with_text, mut with_tree) = (cluster.agent(), cluster.agent());
     with_tree.admission = Arc::new(ExpectsManagedFields);
     let [text, tree] = [&mut with_text, &mut with_tree]
-        .map(|writer| ready(writer.delete(&pod::KIND, &cluster.pod(), None, None, |_| ())));
+        .map(|writer| ready(writer.delete(&pod::KIND, &cluster.pod(), None, None, |_| Ok(()))));
     let ops = text.unwrap();
     assert!(matches!(ops[..], [Op::Update { .. }]));
     assert_eq!(ops, tree.unwrap());
@@ -231,18 +231,21 @@ impl Admission for ExpectsManagedFields {
     fn mutate<'a>(
         &'a self,
         _: &'a Attributes<'a>,
-        new: &'a mut Value,
+        new: &'a mut LazyObject,
     ) -> BoxFuture<'a, Result<(), Status>> {
-        assert!(Meta::new(new).has_managed_fields());
+        assert!(Meta::new(new.whole().unwrap()).has_managed_fields());
         Box::pin(async { Ok(()) })
     }
 
     fn validate<'a>(
         &'a self,
-        _: &'a Attributes<'a>,
-        _: Option<&'a Value>,
+        write: &'a Attributes<'a>,
+        _: Option<&'a mut LazyObject>,
         _: &'a mut Vec<Op>,
     ) -> BoxFuture<'a, Result<(), Status>> {
+        if let Some(old) = write.old {
+            assert!(old["metadata"]["managedFields"][0]["fieldsV1"].is_object());
+        }
         Box::pin(async { Ok(()) })
     }
 }

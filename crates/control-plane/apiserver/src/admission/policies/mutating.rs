@@ -40,6 +40,10 @@ impl Plugin for MutatingPolicies {
         Some(Phase::Mutating)
     }
 
+    fn reads_managed_fields(&self) -> bool {
+        true
+    }
+
     fn handles(&self, request: &Request<'_>, snapshot: &Snapshot) -> bool {
         snapshot.count(resources::MUTATING_ADMISSION_POLICY_BINDINGS) > 0
             && !matching::is_exempt(request)

@@ -52,6 +52,7 @@ async fn validations_deny_with_configured_message() {
     let rule = |fields: Value| json!({"validations": [fields]});
     for (spec, expected) in [
         (rule(json!({"expression": "object.data.a == '1'"})), Ok(vec![])),
+        (rule(json!({"expression": "has(object.metadata.managedFields)"})), Ok(vec![])),
         (
             rule(json!({"expression": "object.data.a == '2'"})),
             denied(Reason::Invalid, "failed expression: object.data.a == '2'"),

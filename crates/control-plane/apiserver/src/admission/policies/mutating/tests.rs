@@ -49,6 +49,16 @@ async fn write(server: &ApiServer) -> Result<Value, Status> {
 }
 
 #[tokio::test]
+async fn mutation_sees_the_managed_fields_of_a_new_object() {
+    let server = server().await;
+    let label = "[JSONPatch{op: 'add', path: '/metadata/labels/operation',
+        value: object.metadata.managedFields[0].operation}]";
+    bind(&server, "label", json!({"mutations": [patch(label)]}), json!({})).await;
+    let stored = write(&server).await.expect("allowed");
+    assert_eq!(stored["metadata"]["labels"]["operation"], "Update");
+}
+
+#[tokio::test]
 async fn mutations_merge_by_key_and_see_earlier_changes_with_defaults() {
     let server = server().await;
     let sidecar = "Object{template: Object.template{spec: Object.template.spec{containers: [

@@ -25,6 +25,20 @@ pub(super) async fn recording_webhook() -> (Extension, Arc<Mutex<Vec<Value>>>) {
 }
 
 #[tokio::test]
+async fn webhooks_of_each_phase_see_the_managed_fields_of_a_new_object() {
+    for resource in ["mutatingwebhookconfigurations", "validatingwebhookconfigurations"] {
+        let (extension, seen) = recording_webhook().await;
+        let server = extension.server().await;
+        configure(&server, resource, "only", vec![hook(&extension, "/all", json!({}))]).await;
+        let stored = create(&server, "configmaps", "default", config_map("a")).await;
+        let entries = &stored["metadata"]["managedFields"];
+        assert!(entries.is_array(), "{stored}");
+        let request = seen.lock().pop().expect("a review");
+        assert_eq!(request["object"]["metadata"]["managedFields"], *entries, "{resource}");
+    }
+}
+
+#[tokio::test]
 async fn scale_review_contains_scale_object() {
     let (extension, seen) = recording_webhook().await;
     let server = extension.server().await;
