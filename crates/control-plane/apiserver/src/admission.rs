@@ -32,6 +32,7 @@ mod external_ips;
 mod limit_ranger;
 mod matcher;
 mod matching;
+mod mutation;
 pub(crate) mod namespace_locks;
 mod network_limits;
 mod pod_security;

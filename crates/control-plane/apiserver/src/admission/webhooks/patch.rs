@@ -1,20 +1,15 @@
 //! Applies the patch of a webhook in the version that was sent to it, and converts the result back.
 
-use kontiki_apimachinery::size::Size;
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;
 use serde_json::Value;
 
 use super::super::Request;
+use super::super::mutation::{Mutator, decode_mutated, internal};
 use super::super::review::Versioned;
 use super::call::WebhookResponse;
 use super::configuration::Webhook;
 use crate::patch::json;
-use crate::request::decode::{check_type, match_namespace, strict_errors};
-
-fn internal(message: impl std::fmt::Display) -> Status {
-    Status::internal(format!("Internal error occurred: {message}"))
-}
 
 /// Patches the object, which is in the storage version. Returns whether it changed.
 pub(super) fn apply(
@@ -36,18 +31,8 @@ pub(super) fn apply(
     let converted = Versioned::new(request, kind, Some(stored)).new;
     let mut new = converted.map(std::borrow::Cow::into_owned).unwrap_or_default();
     json::apply(&mut new, patch).map_err(|error| internal(error.message))?;
-    let patched = Size::measure(&new).check("the object that a webhook patched");
-    patched.map_err(internal)?;
-    // The body of a subresource, such as a Binding, does not have the schema of `kind`.
-    if stored["kind"] == kind.stored().kind() {
-        check_type(kind, &mut new).map_err(|error| internal(error.message))?;
-        let (server, target) = (request.server, request.target);
-        server.check_item_count(target, kind, &new)?;
-        strict_errors(kind, &mut new).map_err(internal)?;
-        match_namespace(target, &mut new).map_err(|error| internal(error.message))?;
-        server.apply_defaults(target, kind, &mut new)?;
-        kind.to_stored(&mut new);
-    }
+    let kind = Some(kind).filter(|kind| stored["kind"] == kind.stored().kind());
+    decode_mutated(request, Mutator::Webhook, kind, &mut new)?;
     let changed = *stored != new;
     *stored = new;
     Ok(changed)

@@ -1,7 +1,6 @@
 //! Evaluates one mutation, and applies its result: an apply configuration or a JSON patch.
 
 use kontiki_apimachinery::schema::Schema;
-use kontiki_apimachinery::size::Size;
 use kontiki_base::status::Status;
 use kontiki_cel::mutation::PatchType;
 use kontiki_cel::{Budget, EvalError, Variables};
@@ -10,9 +9,9 @@ use kontiki_scheme::managed_fields::{ConfigurationError, Shape, merge_configurat
 use serde_json::Value;
 
 use super::super::super::Request;
+use super::super::super::mutation::{Mutator, decode_mutated};
 use super::super::policy::Mutation;
 use crate::patch::json;
-use crate::request::decode::{check_type, match_namespace, strict_errors};
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
@@ -46,14 +45,7 @@ pub(super) fn apply<'v>(
         PatchType::ApplyConfiguration => merge(kind, object, patch)?,
         PatchType::JsonPatch => apply_json_patch(object, &patch)?,
     };
-    let size = Size::measure(&patched).check("the object that a policy mutated");
-    size.map_err(Status::from)?;
-    if !patched.is_object() {
-        return Err(internal("a policy has replaced the object by another value").into());
-    }
-    if let Some(kind) = kind {
-        decode(request, kind, &mut patched)?;
-    }
+    decode_mutated(request, Mutator::Policy, kind, &mut patched)?;
     Ok(patched)
 }
 
@@ -82,24 +74,4 @@ fn apply_json_patch(object: &Value, patch: &Value) -> Result<Value, Error> {
         Ok(patched) => Ok(patched.unwrap_or_else(|| object.clone())),
         Err(error) => Err(Error::JsonPatch(error.message)),
     }
-}
-
-fn internal(message: impl std::fmt::Display) -> Status {
-    Status::internal(format!("Internal error occurred: {message}"))
-}
-
-/// Treats the mutated object like a request's body, so that later mutations see its defaults.
-fn decode(request: &Request<'_>, kind: &Kind, object: &mut Value) -> Result<(), Status> {
-    let (server, target) = (request.server, request.target);
-    check_type(kind, object).map_err(|error| internal(error.message))?;
-    server.check_item_count(target, kind, object)?;
-    let unknown = strict_errors(kind, object).map_err(internal)?;
-    // The unknown fields of a custom resource are pruned.
-    if !unknown.is_empty() && kind.definition().is_none() {
-        return Err(internal(format!("strict decoding error: {}", unknown.join(", "))));
-    }
-    match_namespace(target, object)?;
-    server.apply_defaults(target, kind, object)?;
-    kind.to_stored(object);
-    Ok(())
 }

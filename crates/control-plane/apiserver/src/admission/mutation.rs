@@ -1,0 +1,57 @@
+//! The steps after a webhook or a policy has mutated an object. They treat it like the body of a
+//! request, so that later mutations see its defaults.
+
+use kontiki_apimachinery::size::Size;
+use kontiki_base::status::Status;
+use kontiki_scheme::kind::Kind;
+use serde_json::Value;
+
+use super::Request;
+use crate::request::decode::{check_type, match_namespace, strict_errors};
+
+/// What has mutated the object. The two differ in which results they reject, and with which code.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mutator {
+    Webhook,
+    Policy,
+}
+
+/// Checks and defaults a mutated object, and converts it from the version of `kind` to the stored
+/// one. `kind` is `None` for the body of a subresource, such as a Binding, which has another schema.
+pub(super) fn decode_mutated(
+    request: &Request<'_>,
+    mutator: Mutator,
+    kind: Option<&Kind>,
+    object: &mut Value,
+) -> Result<(), Status> {
+    let size = Size::measure(object);
+    match mutator {
+        Mutator::Webhook => size.check("the object that a webhook patched").map_err(internal)?,
+        Mutator::Policy => size.check("the object that a policy mutated")?,
+    }
+    if mutator == Mutator::Policy && !object.is_object() {
+        return Err(internal("a policy has replaced the object by another value"));
+    }
+    let Some(kind) = kind else {
+        return Ok(());
+    };
+    let (server, target) = (request.server, request.target);
+    check_type(kind, object).map_err(|error| internal(error.message))?;
+    server.check_item_count(target, kind, object)?;
+    let unknown = strict_errors(kind, object).map_err(internal)?;
+    // Unknown fields are pruned from a webhook's result, and from any custom resource.
+    if mutator == Mutator::Policy && !unknown.is_empty() && kind.definition().is_none() {
+        return Err(internal(format!("strict decoding error: {}", unknown.join(", "))));
+    }
+    match_namespace(target, object).map_err(|error| match mutator {
+        Mutator::Webhook => internal(error.message),
+        Mutator::Policy => error,
+    })?;
+    server.apply_defaults(target, kind, object)?;
+    kind.to_stored(object);
+    Ok(())
+}
+
+pub(super) fn internal(message: impl std::fmt::Display) -> Status {
+    Status::internal(format!("Internal error occurred: {message}"))
+}
