@@ -12,5 +12,6 @@ pub mod metrics;
 pub mod random;
 pub mod resources;
 pub mod status;
+pub mod storage_policy;
 pub mod task;
 pub mod trace;

@@ -8,6 +8,8 @@
 //! store in another process. `history` keeps the changes that users made, `format` says what all replicas can read, and
 //! `quota` decides whether there is room for a write.
 //!
+//! Where resources are treated differently, this crate follows the `StoragePolicy` of their id.
+//!
 //! Not here: tokio, a clock, randomness, disk, Kubernetes kinds, and objects stored as `serde_json::Value`.
 
 mod collection;

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use kontiki_base::resources::{DEPLOYMENTS, PODS, REPLICA_SETS};
+use kontiki_base::storage_policy::DecodedCache;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -49,8 +49,8 @@ pub struct Object {
     checksum: u32,
     /// The position at which `resourceVersion` is inserted, plus one; 0 before it is first needed.
     splice: AtomicU32,
-    /// The length as an item of a protobuf list; 0 before it is known.
-    protobuf_size: AtomicU32,
+    /// 0 before it is known.
+    served_size: AtomicU32,
     typed: OnceLock<Arc<TypedValues>>,
 }
 
@@ -154,7 +154,7 @@ impl Object {
             content,
             checksum,
             splice: AtomicU32::new(0),
-            protobuf_size: AtomicU32::new(0),
+            served_size: AtomicU32::new(0),
             typed: OnceLock::new(),
         }
     }
@@ -169,16 +169,17 @@ impl Object {
         self.content.size_bytes()
     }
 
-    /// The length as an item of a protobuf list in the stored version, if a reader has remembered it.
-    pub fn protobuf_size(&self) -> Option<usize> {
-        let size_bytes = self.protobuf_size.load(Ordering::Relaxed);
+    /// The length in an encoding other than JSON, if the reader that serves this encoding has
+    /// remembered it. Unlike a value of [`Self::project`], it takes no allocation and is never evicted.
+    pub fn served_size(&self) -> Option<usize> {
+        let size_bytes = self.served_size.load(Ordering::Relaxed);
         (size_bytes > 0).then_some(size_bytes as usize)
     }
 
-    /// Sets [`Self::protobuf_size`]. It only lives in memory.
-    pub fn remember_protobuf_size(&self, size_bytes: usize) {
+    /// Sets [`Self::served_size`]. It only lives in memory.
+    pub fn remember_served_size(&self, size_bytes: usize) {
         let size_bytes = u32::try_from(size_bytes).unwrap_or(0);
-        self.protobuf_size.store(size_bytes, Ordering::Relaxed);
+        self.served_size.store(size_bytes, Ordering::Relaxed);
     }
 
     pub(crate) fn has_bytes(&self, bytes: &[u8]) -> bool {
@@ -231,10 +232,10 @@ impl Object {
 
     /// The object as a `T`, without managed fields. It is decoded on first use and shared.
     pub fn typed<T: DeserializeOwned + Send + Sync + 'static>(&self) -> Result<Arc<T>, Error> {
-        let class = match &self.key.resource {
-            PODS => Class::DecodedPod,
-            DEPLOYMENTS | REPLICA_SETS => Class::DecodedWorkload,
-            _ => self.class(),
+        let class = match self.key.resource.storage_policy().decoded_cache {
+            DecodedCache::Shared => self.class(),
+            DecodedCache::Large => Class::Large,
+            DecodedCache::ShortLived => Class::ShortLived,
         };
         self.cached(class, |object| {
             serde_json::from_slice(&object.json_without_managed_fields()).map_err(|error| Error {
@@ -374,6 +375,8 @@ impl fmt::Debug for Object {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::resources::{NODES, PODS};
+
     use super::*;
 
     fn object(json: &str) -> Object {
@@ -426,19 +429,19 @@ mod tests {
     }
 
     #[test]
-    fn protobuf_size_belongs_to_one_revision() {
+    fn served_size_belongs_to_one_revision() {
         let object = object(r#"{"metadata":{"name":"web"}}"#);
-        assert_eq!(object.protobuf_size(), None);
-        object.remember_protobuf_size(13);
-        assert_eq!(object.protobuf_size(), Some(13));
-        assert_eq!(object.with_revision(100).protobuf_size(), None);
+        assert_eq!(object.served_size(), None);
+        object.remember_served_size(13);
+        assert_eq!(object.served_size(), Some(13));
+        assert_eq!(object.with_revision(100).served_size(), None);
     }
 
     #[test]
     fn typed_values_are_decoded_once_per_type() {
         // A node, because other tests may evict the values of namespaced objects at any time.
         let mut object = object(r#"{"metadata":{"name":"web"}}"#);
-        object.key = Key::new(kontiki_base::resources::NODES, "", "web");
+        object.key = Key::new(NODES, "", "web");
         let first = object.typed::<serde_json::Value>().unwrap();
         let second = object.typed::<serde_json::Value>().unwrap();
         assert!(Arc::ptr_eq(&first, &second));

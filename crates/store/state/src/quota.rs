@@ -6,7 +6,7 @@
 //! | write | is accepted up to |
 //! |---|---|
 //! | deletions, and updates that do not grow | any size |
-//! | the system's writes of Nodes | any size |
+//! | the system's writes of essential resources | any size |
 //! | updates that add at most `SMALL_GROWTH_BYTES` | 150% |
 //! | other writes of the system | 110% |
 //! | other writes of users | 100% |
@@ -20,8 +20,8 @@ mod tests;
 use std::sync::Arc;
 
 use kontiki_base::metrics::METRICS;
-use kontiki_base::resources::{EVENTS, NODES};
 use kontiki_base::status::{Cause, Details, Reason, Status};
+use kontiki_base::storage_policy::QuotaClass;
 use parking_lot::Mutex;
 
 use crate::{Header, Key, Object, Op, Snapshot};
@@ -142,7 +142,7 @@ impl Usage {
         let n_index_entries = header.labels.len() + header.owners.len();
         let size_bytes = json_bytes + OBJECT_OVERHEAD_BYTES + n_index_entries * INDEX_ENTRY_BYTES;
         let mut usage = Self::default();
-        if key.resource == EVENTS {
+        if key.resource.storage_policy().quota == QuotaClass::Events {
             usage.event_bytes = size_bytes;
         } else {
             usage.object_bytes = size_bytes;
@@ -257,8 +257,10 @@ impl Quota {
         };
         let is_small_update = growth.object_bytes <= SMALL_GROWTH_BYTES
             && !ops.iter().any(|op| matches!(op, Op::Create { .. }));
+        let is_essential =
+            |op: &Op| op.key().resource.storage_policy().quota == QuotaClass::Essential;
         let ceiling_bytes = match writer {
-            Writer::System if ops.iter().all(|op| op.key().resource == NODES) => usize::MAX,
+            Writer::System if ops.iter().all(is_essential) => usize::MAX,
             _ if is_small_update => with_reserve(SMALL_GROWTH_RESERVE_PERCENT),
             Writer::System => with_reserve(SYSTEM_RESERVE_PERCENT),
             Writer::User => limit.size_bytes,

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_base::resources::{ResourceId, SECRETS};
+use kontiki_base::resources::ResourceId;
 use lz4_flex::block;
 use serde::{Deserialize, Serialize};
 
@@ -34,8 +34,9 @@ impl Command {
     /// from [`format::COMPRESSION`](crate::format::COMPRESSION) on. `resources` must contain the
     /// [`Proposal::resources`](super::Proposal::resources) of every proposal in it, or a log may fail to encrypt it.
     ///
-    /// Returns `None` if it would not be smaller, and if the batch has a Secret or one of the `encrypted` resources: the length of
-    /// the result would tell how much their values have in common with the rest of the batch.
+    /// Returns `None` if it would not be smaller, and if the batch has a confidential resource or
+    /// one of the `encrypted` ones: the length of the result would tell how much their values have
+    /// in common with the rest of the batch.
     pub fn compress(
         encoded: &[u8],
         resources: &BTreeSet<ResourceId>,
@@ -45,7 +46,9 @@ impl Command {
         if !(MIN_BYTES..=EXPANDED_BYTES).contains(&encoded.len()) {
             return None;
         }
-        let is_sensitive = |it: &ResourceId| it == SECRETS || encrypted.contains(it.as_str());
+        let is_sensitive = |it: &ResourceId| {
+            it.storage_policy().is_confidential || encrypted.contains(it.as_str())
+        };
         if resources.iter().any(is_sensitive) {
             return None;
         }

@@ -13,11 +13,13 @@ use std::ops::RangeInclusive;
 use std::sync::{Arc, LazyLock, Weak};
 
 use bytes::{Buf as _, Bytes};
-use kontiki_base::resources::{EVENTS, REPLICA_SETS};
+use kontiki_base::resources::ResourceId;
+use kontiki_base::storage_policy::Similarity;
 use parking_lot::Mutex;
+use serde::Deserialize;
 
 use super::delta;
-use crate::{Header, Key, wire};
+use crate::{Header, Key, strings, wire};
 
 /// Sizes of the objects that are delta-compressed. Smaller ones would gain little.
 const SHARED_BYTES: RangeInclusive<usize> = 512..=delta::MAX_BYTES;
@@ -63,12 +65,10 @@ struct Family(u64);
 impl Family {
     fn new(key: &Key, header: &Header, size_bytes: usize) -> Self {
         let mut hasher = DefaultHasher::new();
-        let group = match &key.resource {
-            // The reason determines the source and most of the message.
-            EVENTS => header.field("reason"),
-            // Most are the only one of their owner, and would each be a base.
-            REPLICA_SETS => None,
-            _ => header.owners.first().map(|uid| &**uid),
+        let group = match key.resource.storage_policy().similarity {
+            Similarity::SameOwner => header.owners.first().map(|uid| &**uid),
+            Similarity::SameField(field) => header.field(field),
+            Similarity::All => None,
         };
         let size = size_bytes / SIZE_STEP_BYTES;
         (&key.resource, &key.namespace, group, size).hash(&mut hasher);
@@ -76,7 +76,12 @@ impl Family {
     }
 }
 
-/// The bytes of one object. Those of an Event are preceded by its encoded header, so that it can be packed (`packed`).
+/// The resource in the header of a `Content`. A field for it would make each packed object larger.
+#[derive(Deserialize)]
+struct Resource(#[serde(deserialize_with = "strings::resource")] ResourceId);
+
+/// The bytes of one object. If it is to be packed (`packed`), they are preceded by its encoded
+/// header and resource.
 #[derive(Clone)]
 pub(super) struct Content {
     /// The content itself if there is no `delta`.
@@ -101,8 +106,9 @@ impl Content {
             return Self::whole(bytes);
         }
         let family = Family::new(key, header, bytes.len());
-        if key.resource == EVENTS {
-            let mut both = wire::encode(header, header.size_bytes() + bytes.len());
+        if key.resource.storage_policy().is_packed {
+            let mut both =
+                wire::encode(&(header, &key.resource), header.size_bytes() + bytes.len());
             let header_bytes = both.len();
             both.extend_from_slice(&bytes);
             if SHARED_BYTES.contains(&both.len()) {
@@ -166,11 +172,12 @@ impl Content {
     }
 
     /// Requires `has_header`.
-    pub(super) fn header_and_bytes(&self) -> (Header, Bytes) {
+    pub(super) fn unpack(&self) -> (ResourceId, Header, Bytes) {
         let both = self.expand();
-        let header = wire::decode(&both[..usize::from(self.header_bytes)]);
-        let header = header.expect("the header was encoded by this process");
-        (header, self.skip_header(both))
+        let (header, Resource(resource)): (Header, Resource) =
+            wire::decode(&both[..usize::from(self.header_bytes)])
+                .expect("the header was encoded by this process");
+        (resource, header, self.skip_header(both))
     }
 
     /// The header, if there is one, and the bytes.

@@ -1,13 +1,11 @@
 //! The form in which a tree keeps an object.
 //!
-//! A busy cluster has ten times as many Events as pods, and most are never read. An `Object` and its header take more memory
-//! than an Event's delta, and the header only repeats what the JSON contains. So a tree keeps an Event *packed*: header and JSON are
-//! in one delta, and each read builds an `Object` from it.
+//! An `Object` and its header take more memory than the delta of a small object, and the header
+//! only repeats what the JSON contains. So a tree keeps an object *packed* if its storage policy
+//! asks for it: header and JSON are in one delta, and each read builds an `Object` from it.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
-
-use kontiki_base::resources::EVENTS;
 
 use super::content::Content;
 use super::{Object, checksum};
@@ -18,10 +16,10 @@ use crate::{Key, Revision};
 #[derive(Clone)]
 pub(crate) enum Entry {
     Plain(Arc<Object>),
-    Packed(Arc<PackedEvent>),
+    Packed(Arc<PackedObject>),
 }
 
-pub(crate) struct PackedEvent {
+pub(crate) struct PackedObject {
     revision: Revision,
     created: Revision,
     content: Content,
@@ -41,8 +39,7 @@ impl Entry {
         if !object.is_packable() {
             return Self::Plain(Arc::clone(object));
         }
-        debug_assert!(object.key.resource == EVENTS);
-        Self::Packed(Arc::new(PackedEvent {
+        Self::Packed(Arc::new(PackedObject {
             revision: object.revision,
             created: object.created,
             content: object.content.clone(),
@@ -57,7 +54,7 @@ impl Entry {
         }
     }
 
-    /// Like `object`, but a packed Event then takes the memory of both forms for as long as it is stored.
+    /// Like `object`, but a packed object then takes the memory of both forms for as long as it is stored.
     pub(crate) fn borrow_object(&self, path: &Path) -> &Arc<Object> {
         match self {
             Self::Plain(object) => object,
@@ -74,10 +71,10 @@ impl Entry {
     }
 }
 
-impl PackedEvent {
+impl PackedObject {
     fn unpack(&self, path: &Path) -> Arc<Object> {
-        let key = Key::new(EVENTS, Arc::clone(&path.namespace), Arc::clone(&path.name));
-        let (header, bytes) = self.content.header_and_bytes();
+        let (resource, header, bytes) = self.content.unpack();
+        let key = Key::new(resource, Arc::clone(&path.namespace), Arc::clone(&path.name));
         let checksum = checksum(&key, &header, &bytes);
         Arc::new(Object::from_content(
             key,
@@ -116,6 +113,7 @@ impl fmt::Debug for Entry {
 #[cfg(test)]
 mod tests {
     use kontiki_base::random::{Random as _, SeededRandom};
+    use kontiki_base::resources::EVENTS;
     use serde_json::json;
 
     use super::*;
@@ -155,7 +153,7 @@ mod tests {
         let [_base, object] = [1, 2].map(|seed| Arc::new(event("packed-size", seed, 7)));
         let (entry, path) = (Entry::new(&object), Path::from_key(&object.key));
         assert_eq!(Arc::strong_count(&object), 1);
-        assert!(size_of::<PackedEvent>() <= 64);
+        assert!(size_of::<PackedObject>() <= 64);
         // Two uids, which the header and the JSON share, and a name.
         let n_bytes = object.content.delta_bytes().unwrap();
         assert!(n_bytes < 140, "{n_bytes}");

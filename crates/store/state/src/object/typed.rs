@@ -12,20 +12,19 @@ use parking_lot::{Mutex, RwLock};
 
 /// The maximum number of namespaced objects with cached values. The oldest values are dropped first, and decoded again if needed.
 const MAX_CACHED: usize = 1 << 14;
-/// The maximum number of decoded pods, which take 13 KB or more each. It leaves room for a DaemonSet on 5,000 nodes, whose pods
-/// are all read in each reconcile.
-const MAX_DECODED_PODS: usize = 6 << 10;
-/// The maximum number of values decoded from Deployments and ReplicaSets, which are as large as pods, and are only read again
-/// while they change.
-const MAX_DECODED_WORKLOADS: usize = 2 << 10;
+/// The limit of `DecodedCache::Large`. A decoded pod takes 13 KB or more. This leaves room for a
+/// DaemonSet on 5,000 nodes, whose pods are all read in each reconcile.
+const MAX_LARGE: usize = 6 << 10;
+/// The limit of `DecodedCache::ShortLived`.
+const MAX_SHORT_LIVED: usize = 2 << 10;
 
 /// Decides which limit a value counts towards.
 #[derive(Clone, Copy)]
 pub(super) enum Class {
     ClusterScoped,
     Namespaced,
-    DecodedPod,
-    DecodedWorkload,
+    Large,
+    ShortLived,
 }
 
 /// Typed values of one revision of one object.
@@ -36,8 +35,8 @@ pub(super) struct TypedValues(RwLock<Vec<Arc<dyn Any + Send + Sync>>>);
 type Queue = Mutex<VecDeque<Weak<TypedValues>>>;
 
 static CACHED: Queue = Mutex::new(VecDeque::new());
-static DECODED_PODS: Queue = Mutex::new(VecDeque::new());
-static DECODED_WORKLOADS: Queue = Mutex::new(VecDeque::new());
+static LARGE: Queue = Mutex::new(VecDeque::new());
+static SHORT_LIVED: Queue = Mutex::new(VecDeque::new());
 
 impl TypedValues {
     pub(super) fn find<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
@@ -58,8 +57,8 @@ impl TypedValues {
         values.push(Arc::clone(&fresh) as Arc<dyn Any + Send + Sync>);
         drop(values);
         match class {
-            Class::DecodedPod => self.track(&DECODED_PODS, MAX_DECODED_PODS),
-            Class::DecodedWorkload => self.track(&DECODED_WORKLOADS, MAX_DECODED_WORKLOADS),
+            Class::Large => self.track(&LARGE, MAX_LARGE),
+            Class::ShortLived => self.track(&SHORT_LIVED, MAX_SHORT_LIVED),
             Class::Namespaced if is_first => self.track(&CACHED, MAX_CACHED),
             Class::Namespaced | Class::ClusterScoped => {}
         }
@@ -114,9 +113,9 @@ mod tests {
         // In the same test, because the queues are global.
         let pod = Arc::new(TypedValues::default());
         pod.keep(Arc::new(4_u8), Class::Namespaced);
-        pod.keep(Arc::new(5_u32), Class::DecodedPod);
-        for _ in 0..MAX_DECODED_PODS {
-            Arc::new(TypedValues::default()).keep(Arc::new(6_u32), Class::DecodedPod);
+        pod.keep(Arc::new(5_u32), Class::Large);
+        for _ in 0..MAX_LARGE {
+            Arc::new(TypedValues::default()).keep(Arc::new(6_u32), Class::Large);
         }
         assert!(pod.find::<u32>().is_none());
         assert_eq!(secret.find::<u32>().as_deref(), Some(&3));

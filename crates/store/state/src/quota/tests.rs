@@ -1,6 +1,6 @@
 //! Tests of what the quota counts, and of which writes it accepts at which size.
 
-use kontiki_base::resources::{CONFIG_MAPS, ResourceId};
+use kontiki_base::resources::{CONFIG_MAPS, EVENTS, NODES, ResourceId};
 
 use super::Writer::{System, User};
 use super::*;

@@ -102,16 +102,16 @@ impl ItemEncoder {
     }
 
     fn remembered_size(&self, object: &Object) -> Option<usize> {
-        object.protobuf_size().filter(|_| self.is_as_stored(object))
+        object.served_size().filter(|_| self.is_as_stored(object))
     }
 
     fn remember_size(&self, object: &Object, size_bytes: usize) {
         if !self.is_as_stored(object) {
             return;
         }
-        match object.protobuf_size() {
+        match object.served_size() {
             Some(remembered) => debug_assert_eq!(remembered, size_bytes, "{object:?}"),
-            None => object.remember_protobuf_size(size_bytes),
+            None => object.remember_served_size(size_bytes),
         }
     }
 
