@@ -12,7 +12,7 @@ use kontiki_base::status::{Reason, Status};
 use kontiki_kinds::Kinds;
 use kontiki_registry::{Encoded, Validated, header_of, render};
 use kontiki_scheme::kind::Kind;
-use kontiki_state::Object;
+use kontiki_state::{Object, Revision};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -126,11 +126,15 @@ impl ApiServer {
     }
 
     /// The value that a change starts from: the stored one, or for a custom resource the one in the version of `kind`.
-    pub(crate) async fn working_copy(&self, kind: &Kind, object: &Object) -> Result<Value, Status> {
-        let mut value = object.value();
+    pub(crate) async fn working_copy(
+        &self,
+        kind: &Kind,
+        mut value: Value,
+        revision: Revision,
+    ) -> Result<Value, Status> {
         // An older version may have stored the object without its zero values.
         kind.stored().complete(&mut value);
-        if kind.definition().is_none() || kind.can_serve_as_stored(object.revision) {
+        if kind.definition().is_none() || kind.can_serve_as_stored(revision) {
             return Ok(value);
         }
         let mut values = self.convert_by_webhook(kind, vec![value], kind.api_version()).await?;

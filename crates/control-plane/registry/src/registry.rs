@@ -85,6 +85,8 @@ fn denial(kind: &Kind, object: &Value, denied: &Denied) -> Status {
     forbidden(kind.group(), kind.plural(), name, &denied.0)
 }
 
+/// An object that does not decode counts as missing, so that one broken class or namespace does not
+/// block the writes that need another.
 impl ObjectReader for Registry {
     fn get(&self, resource: &ResourceId, namespace: &str, name: &str) -> Option<Arc<Value>> {
         self.snapshot.find(resource, namespace, name)?.typed().ok()

@@ -40,6 +40,7 @@ pub fn of<'a>(objects: impl IntoIterator<Item = &'a Arc<Object>>) -> Format {
     let is_setting = |key: &Key| key.resource == CONFIGURATION && &*key.name == SETTING;
     let setting = objects.into_iter().find(|it| is_setting(&it.key));
     let format = setting.and_then(|it| serde_json::from_slice(&it.bytes()).ok());
+    // Every replica reads the first format, so it is also safe if the setting does not decode.
     format.unwrap_or(FIRST)
 }
 

@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use kontiki_base::status::Status;
 use kontiki_base::storage_policy::DecodedCache;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -61,6 +62,12 @@ pub struct Error {
     pub key: Key,
     pub revision: Revision,
     pub reason: String,
+}
+
+impl From<Error> for Status {
+    fn from(error: Error) -> Self {
+        Self::internal(error.to_string())
+    }
 }
 
 /// The persisted form: only append fields.
@@ -225,9 +232,19 @@ impl Object {
         out.into()
     }
 
-    /// Decodes the whole object, including `resourceVersion`. Meant for writers, which are about to change it.
+    /// Decodes the whole object, including `resourceVersion`.
+    pub fn try_value(&self) -> Result<serde_json::Value, Error> {
+        serde_json::from_slice(&self.json()).map_err(|error| self.decode_error(&error))
+    }
+
+    /// Like [`Self::try_value`], but null if the bytes do not decode, so that a reader of many
+    /// objects finds no field in a broken one and goes on. Do not base an update on it.
     pub fn value(&self) -> serde_json::Value {
-        serde_json::from_slice(&self.json()).unwrap_or_default()
+        self.try_value().unwrap_or_default()
+    }
+
+    fn decode_error(&self, error: &serde_json::Error) -> Error {
+        Error { key: self.key.clone(), revision: self.revision, reason: error.to_string() }
     }
 
     /// The object as a `T`, without managed fields. It is decoded on first use and shared.
@@ -238,11 +255,8 @@ impl Object {
             DecodedCache::ShortLived => Class::ShortLived,
         };
         self.cached(class, |object| {
-            serde_json::from_slice(&object.json_without_managed_fields()).map_err(|error| Error {
-                key: object.key.clone(),
-                revision: object.revision,
-                reason: error.to_string(),
-            })
+            serde_json::from_slice(&object.json_without_managed_fields())
+                .map_err(|error| object.decode_error(&error))
         })
     }
 
@@ -426,6 +440,14 @@ mod tests {
             cut.json(),
             "truncated JSON must be left unchanged"
         );
+    }
+
+    #[test]
+    fn broken_json_is_an_error_that_names_the_object() {
+        let broken = object(r#"{"metadata":{"#);
+        let status = Status::from(broken.try_value().unwrap_err());
+        assert!(status.message.contains("pods/default/web at revision 42"), "{status}");
+        assert!(broken.value().is_null());
     }
 
     #[test]

@@ -99,7 +99,8 @@ impl ApiServer {
         }
         for _ in 0..MAX_CONFLICT_RETRIES {
             let object = self.find_or_catch_up(context, target).await?;
-            let old = self.working_copy(&target.kind, &object).await?;
+            // An object that does not decode counts as empty, so that it can still be deleted.
+            let old = self.working_copy(&target.kind, object.value(), object.revision).await?;
             check_preconditions(target, options, &object)?;
             let request = Request {
                 server: self,
@@ -184,7 +185,7 @@ impl ApiServer {
         object: &Object,
         extra: Vec<Op>,
     ) -> Result<Option<WriteResponse>, Status> {
-        let old = self.working_copy(&target.kind, object).await?;
+        let old = self.working_copy(&target.kind, object.value(), object.revision).await?;
         if options.dry_run {
             return Ok(Some(write_response(deleted(target, old), Vec::new())));
         }

@@ -95,7 +95,7 @@ impl ApiServer {
     ) -> Result<Modified, Status> {
         for _ in 0..limits::UPDATE_RETRIES {
             let object = self.find_or_catch_up(context, target).await?;
-            let old = self.working_copy(&target.kind, &object).await?;
+            let old = self.working_copy(&target.kind, object.try_value()?, object.revision).await?;
             let change = change(&old, &object)?;
             let has_revision = change.has_revision;
             let self_link = Meta::new(&change.value).get("selfLink").cloned();

@@ -43,7 +43,7 @@ fn invalid_scale(target: &Target, errors: &[FieldError]) -> Status {
 impl ApiServer {
     /// The Scale of a stored workload.
     pub(crate) async fn scale_of(&self, kind: &Kind, object: &Object) -> Result<Value, Status> {
-        scale_of(kind, &self.working_copy(kind, object).await?)
+        scale_of(kind, &self.working_copy(kind, object.try_value()?, object.revision).await?)
     }
 
     pub(crate) async fn update_scale(

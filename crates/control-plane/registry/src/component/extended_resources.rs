@@ -23,14 +23,14 @@ impl Component {
         let claim_status = claim["status"].clone();
         let created =
             written(self.create(&resource_claim::KIND, claim, Ownership::AllFields).await?, 0)?;
-        let mut new = created.value();
+        let mut new = created.try_value()?;
         new["status"] = claim_status;
         let allocated =
             self.update(&resource_claim::KIND, &created, new, Some(Subresource::Status)).await?;
         let Some(Op::Update { key, header, bytes, .. }) = allocated.into_iter().next() else {
             return Err(not_written());
         };
-        let mut new = stored.value();
+        let mut new = stored.try_value()?;
         new["status"]["extendedResourceClaimStatus"] = pod_status;
         let named = self.update(&pod::KIND, stored, new, Some(Subresource::Status)).await?;
         let mut ops = if named.is_empty() {

@@ -76,7 +76,7 @@ impl Component {
             || !pod::KIND.validate_status(&new, &old).is_empty()
             || outdates_digest(&stored.header, &members, &old["status"], &new["status"])
         {
-            let mut whole = stored.value();
+            let mut whole = stored.try_value()?;
             whole["status"] = new["status"].take();
             return self.update(&pod::KIND, stored, whole, STATUS).await;
         }

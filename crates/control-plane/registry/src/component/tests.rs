@@ -110,6 +110,18 @@ fn stored_invalid_pod_can_be_updated_and_deleted() {
 }
 
 #[test]
+fn object_that_does_not_decode_can_be_deleted_but_not_updated() {
+    let cluster = Cluster::with_pod(valid_pod());
+    let pod = cluster.pod();
+    let (key, header) = (pod.key.clone(), pod.header.clone());
+    let broken = Object::new(key, pod.revision, pod.created, header, "{".into());
+    let updated = ready(cluster.agent().update(&pod::KIND, &broken, valid_pod(), None));
+    assert_eq!(updated.unwrap_err().reason, Reason::InternalError);
+    let deleted = ready(cluster.agent().delete(&pod::KIND, &broken, None, None, |_| Ok(())));
+    assert!(matches!(deleted.unwrap()[..], [Op::Delete { .. }]));
+}
+
+#[test]
 fn partial_status_update_equals_a_full_one() {
     let cluster = Cluster::with_pod(valid_pod());
     let status = json!({"phase": "Running", "podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.1"}]});

@@ -46,6 +46,7 @@ struct BalancedPorts(Vec<u64>);
 
 fn balanced_ports(service: &Object) -> Arc<BalancedPorts> {
     let Ok(ports) = service.project(|service| {
+        // A Service that does not decode gets no rules on the nodes, so it holds no port there.
         let value = service.value();
         let ports = value["status"]["loadBalancer"]["ingress"][0]["ports"].as_array();
         let numbers = ports.into_iter().flatten().filter_map(|it| it["port"].as_u64());

@@ -51,6 +51,7 @@ pub(super) fn networks(ranges: &ServiceRanges, snapshot: &Snapshot, family: &str
     };
     let mut all = vec![Network::new(own)];
     for object in snapshot.list(resources::SERVICE_CIDRS, None, None) {
+        // A ServiceCIDR that does not decode counts as not ready, and leaves the others usable.
         let value = object.value();
         if !is_ready(&object, &value) {
             continue;
