@@ -3,6 +3,7 @@
 //! `requests` and `totals` both sum up a pod's resources. `requests` uses saturating integers and accounts for resizes, for
 //! placing pods. `totals` keeps exact quantities and their formats, for values that appear in the API.
 
+pub mod constraint_fields;
 pub mod host_ports;
 pub mod image;
 mod phase;

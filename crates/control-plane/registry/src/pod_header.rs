@@ -4,6 +4,7 @@
 //! Bindings and status updates copy the header instead of building it again, also on replicas that do not know these fields. So
 //! the fields only describe what those writes cannot change: the owners, and the spec apart from `nodeName`.
 
+use kontiki_apimachinery::pod::constraint_fields::{CONTAINER_FIELDS, SPEC_FIELDS};
 use kontiki_state::{Header, JsonMembers};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -21,19 +22,6 @@ const MAX_CONTAINERS: usize = 64;
 /// Longer references to a controller are not copied into the header.
 const MAX_REFERENCE_BYTES: usize = 512;
 
-/// The fields from which the scheduler derives its `PodConstraints`, besides the namespace and the labels.
-const SPEC_FIELDS: [&str; 9] = [
-    "affinity",
-    "hostNetwork",
-    "nodeSelector",
-    "overhead",
-    "priority",
-    "resources",
-    "schedulerName",
-    "tolerations",
-    "topologySpreadConstraints",
-];
-const CONTAINER_FIELDS: [&str; 3] = ["ports", "resources", "restartPolicy"];
 const CONTAINER_LISTS: [&str; 2] = ["containers", "initContainers"];
 /// The kinds of volumes that the scheduler keeps track of.
 const TRACKED_VOLUMES: [&str; 6] = [
@@ -225,6 +213,11 @@ mod tests {
             let changed = digest_with(part, field, value);
             assert!(changed.is_some() && changed != original, "{field}");
         }
+    }
+
+    #[test]
+    fn digest_is_the_one_that_stored_pods_have() {
+        assert_eq!(digest(&web()).as_deref(), Some("b987ed34d59b999c5fff31e7a202545ff30ea14a"));
     }
 
     #[test]

@@ -192,6 +192,7 @@ impl Metadata for PartialPod {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_apimachinery::pod::constraint_fields::{CONTAINER_FIELDS, SPEC_FIELDS};
     use kontiki_apimachinery::volumes::pod_claim_names;
 
     use super::*;
@@ -243,6 +244,19 @@ mod tests {
         let volumes = spec.volumes.as_mut().unwrap();
         volumes.retain(|volume| volume.projected.is_none());
         assert_eq!(*partial, whole);
+    }
+
+    #[test]
+    fn has_every_field_of_the_scheduling_constraints() {
+        let partial: PartialPod = serde_json::from_str(POD).unwrap();
+        let spec = serde_json::to_value(&partial.spec).unwrap();
+        for field in SPEC_FIELDS {
+            assert!(!spec[field].is_null(), "{field}");
+        }
+        for field in CONTAINER_FIELDS {
+            let values = ["containers", "initContainers"].map(|list| &spec[list][0][field]);
+            assert!(values.iter().any(|value| !value.is_null()), "{field}");
+        }
     }
 
     #[test]

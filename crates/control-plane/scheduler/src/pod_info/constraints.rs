@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{
     Container, NodeSelectorTerm, Pod, PodAffinityTerm, PodSpec, TopologySpreadConstraint,
     WeightedPodAffinityTerm,
 };
+use kontiki_apimachinery::pod::constraint_fields::{same_container_fields, same_spec_fields};
 use kontiki_apimachinery::pod::host_ports::{HostPort, host_ports};
 use kontiki_apimachinery::pod::requests::{Resources, is_resize_infeasible, pod_requests};
 
@@ -115,16 +116,8 @@ pub fn have_same_constraints(one: &Pod, other: &Pod) -> bool {
             spec.init_containers.as_deref().unwrap_or_default(),
             others.init_containers.as_deref().unwrap_or_default(),
         )
-        && spec.affinity == others.affinity
-        && spec.topology_spread_constraints == others.topology_spread_constraints
-        && spec.tolerations == others.tolerations
-        && spec.node_selector == others.node_selector
-        && spec.scheduler_name == others.scheduler_name
+        && same_spec_fields(spec, others)
         && spec.scheduling_gates == others.scheduling_gates
-        && spec.priority == others.priority
-        && spec.host_network == others.host_network
-        && spec.resources == others.resources
-        && spec.overhead == others.overhead
         && status_requests(one).eq(status_requests(other))
         && is_resize_infeasible(one) == is_resize_infeasible(other)
         && (one.metadata.labels == other.metadata.labels
@@ -147,17 +140,14 @@ fn status_requests(pod: &Pod) -> impl Iterator<Item = impl PartialEq + '_> {
 
 fn same_containers(some: &[Container], others: &[Container]) -> bool {
     let same = |(one, other): (&Container, &Container)| {
-        one.name == other.name
-            && one.resources == other.resources
-            && one.ports == other.ports
-            && one.restart_policy == other.restart_policy
+        one.name == other.name && same_container_fields(one, other)
     };
     some.len() == others.len() && some.iter().zip(others).all(same)
 }
 
 impl PodConstraints {
-    /// Every field that is read here must be compared in `have_same_constraints`, and covered by the digest in the registry's
-    /// `pod_header`.
+    /// Every field of the spec that is read here must be listed in `constraint_fields`, except for
+    /// the scheduling gates: a pod with gates has no digest.
     pub fn new(pod: &Pod) -> Self {
         let (requests, non_zero_requests) = pod_requests(pod);
         let empty_labels = Labels::new();
