@@ -124,7 +124,7 @@ pub(crate) trait Plugin: Sync {
         None
     }
 
-    /// Whether it reads the managed fields of the new object. Other plugins may not find them there.
+    /// Whether it reads the managed fields of the new object. If not, it may not get them.
     fn reads_managed_fields(&self) -> bool {
         false
     }

@@ -4,10 +4,10 @@
 //! default ▸ managed fields ▸ mutating admission ▸ name and uid ▸ prepare ▸ allocate ▸ validate ▸ validating admission ▸ encode
 //! ```
 //!
-//! [`Registry`] implements the steps, and [`Write`] runs those from admission to validation in their
-//! order. Operations can only be made from a [`Validated`] object, so no caller can skip validation.
-//! The API server adds decoding, version conversion, dry runs and retries for a client. Controllers,
-//! the scheduler and agents write through [`Component`].
+//! [`Registry`] implements the steps, and [`Write`] runs those from admission to validation in
+//! their order. Operations can only be made from a [`Validated`] object, so no caller can skip
+//! validation. The API server adds decoding, version conversion, dry runs and retries for a client.
+//! Controllers, the scheduler and agents write through [`Component`].
 //!
 //! Not here: the admission plugins (`kontiki-apiserver`, behind [`Admission`]), proposing the operations, I/O, clocks.
 

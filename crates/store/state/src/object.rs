@@ -177,7 +177,7 @@ impl Object {
     }
 
     /// The length in an encoding other than JSON, if the reader that serves this encoding has
-    /// remembered it. Unlike a value of [`Self::project`], it takes no allocation and is never evicted.
+    /// remembered it. Unlike [`Self::project`], this allocates nothing and is never evicted.
     pub fn served_size(&self) -> Option<usize> {
         let size_bytes = self.served_size.load(Ordering::Relaxed);
         (size_bytes > 0).then_some(size_bytes as usize)

@@ -128,8 +128,8 @@ impl Snapshot {
         self.trees.iter().filter(|(_, tree)| !tree.objects.is_empty()).map(|(resource, _)| resource)
     }
 
-    /// All objects, by resource, namespace and name. Unlike `list`, this leaves packed objects unpacked,
-    /// which doubles their memory. So it is meant for tests and offline tools.
+    /// All objects, by resource, namespace and name. Unlike `list`, this leaves packed objects
+    /// unpacked, which doubles their memory. So it is meant for tests and offline tools.
     pub fn objects(&self) -> impl Iterator<Item = &Arc<Object>> {
         let entries = self.trees.values().flat_map(|tree| &tree.objects);
         entries.map(|(path, entry)| entry.borrow_object(path))

@@ -17,7 +17,7 @@ pub(super) enum Mutator {
 }
 
 /// Checks and defaults a mutated object, and converts it from the version of `kind` to the stored
-/// one. `kind` is `None` for the body of a subresource, such as a Binding, which has another schema.
+/// one. `kind` is `None` for the body of a subresource, which has another schema.
 pub(super) fn decode_mutated(
     request: &Request<'_>,
     mutator: Mutator,
