@@ -13,6 +13,7 @@ pub mod random;
 pub mod resource_pattern;
 pub mod resources;
 pub mod status;
+pub mod storage_policy;
 pub mod task;
 pub mod trace;
 pub mod tunnel;

@@ -19,7 +19,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use kontiki_base::resources::{DEPLOYMENTS, PODS, REPLICA_SETS};
+use kontiki_base::status::Status;
+use kontiki_base::storage_policy::DecodedCache;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -49,8 +50,8 @@ pub struct Object {
     checksum: u32,
     /// The position at which `resourceVersion` is inserted, plus one; 0 before it is first needed.
     splice: AtomicU32,
-    /// The length as an item of a protobuf list; 0 before it is known.
-    protobuf_size: AtomicU32,
+    /// 0 before it is known.
+    served_size: AtomicU32,
     typed: OnceLock<Arc<TypedValues>>,
 }
 
@@ -61,6 +62,12 @@ pub struct Error {
     pub key: Key,
     pub revision: Revision,
     pub reason: String,
+}
+
+impl From<Error> for Status {
+    fn from(error: Error) -> Self {
+        Self::internal(error.to_string())
+    }
 }
 
 /// The persisted form: only append fields.
@@ -154,7 +161,7 @@ impl Object {
             content,
             checksum,
             splice: AtomicU32::new(0),
-            protobuf_size: AtomicU32::new(0),
+            served_size: AtomicU32::new(0),
             typed: OnceLock::new(),
         }
     }
@@ -169,16 +176,17 @@ impl Object {
         self.content.size_bytes()
     }
 
-    /// The length as an item of a protobuf list in the stored version, if a reader has remembered it.
-    pub fn protobuf_size(&self) -> Option<usize> {
-        let size_bytes = self.protobuf_size.load(Ordering::Relaxed);
+    /// The length in an encoding other than JSON, if the reader that serves this encoding has
+    /// remembered it. Unlike [`Self::project`], this allocates nothing and is never evicted.
+    pub fn served_size(&self) -> Option<usize> {
+        let size_bytes = self.served_size.load(Ordering::Relaxed);
         (size_bytes > 0).then_some(size_bytes as usize)
     }
 
-    /// Sets [`Self::protobuf_size`]. It only lives in memory.
-    pub fn remember_protobuf_size(&self, size_bytes: usize) {
+    /// Sets [`Self::served_size`]. It only lives in memory.
+    pub fn remember_served_size(&self, size_bytes: usize) {
         let size_bytes = u32::try_from(size_bytes).unwrap_or(0);
-        self.protobuf_size.store(size_bytes, Ordering::Relaxed);
+        self.served_size.store(size_bytes, Ordering::Relaxed);
     }
 
     pub(crate) fn has_bytes(&self, bytes: &[u8]) -> bool {
@@ -224,24 +232,31 @@ impl Object {
         out.into()
     }
 
-    /// Decodes the whole object, including `resourceVersion`. Meant for writers, which are about to change it.
+    /// Decodes the whole object, including `resourceVersion`.
+    pub fn try_value(&self) -> Result<serde_json::Value, Error> {
+        serde_json::from_slice(&self.json()).map_err(|error| self.decode_error(&error))
+    }
+
+    /// Like [`Self::try_value`], but null if the bytes do not decode, so that a reader of many
+    /// objects finds no field in a broken one and goes on. Do not base an update on it.
     pub fn value(&self) -> serde_json::Value {
-        serde_json::from_slice(&self.json()).unwrap_or_default()
+        self.try_value().unwrap_or_default()
+    }
+
+    fn decode_error(&self, error: &serde_json::Error) -> Error {
+        Error { key: self.key.clone(), revision: self.revision, reason: error.to_string() }
     }
 
     /// The object as a `T`, without managed fields. It is decoded on first use and shared.
     pub fn typed<T: DeserializeOwned + Send + Sync + 'static>(&self) -> Result<Arc<T>, Error> {
-        let class = match &self.key.resource {
-            PODS => Class::DecodedPod,
-            DEPLOYMENTS | REPLICA_SETS => Class::DecodedWorkload,
-            _ => self.class(),
+        let class = match self.key.resource.storage_policy().decoded_cache {
+            DecodedCache::Shared => self.class(),
+            DecodedCache::Large => Class::Large,
+            DecodedCache::ShortLived => Class::ShortLived,
         };
         self.cached(class, |object| {
-            serde_json::from_slice(&object.json_without_managed_fields()).map_err(|error| Error {
-                key: object.key.clone(),
-                revision: object.revision,
-                reason: error.to_string(),
-            })
+            serde_json::from_slice(&object.json_without_managed_fields())
+                .map_err(|error| object.decode_error(&error))
         })
     }
 
@@ -374,6 +389,8 @@ impl fmt::Debug for Object {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::resources::{NODES, PODS};
+
     use super::*;
 
     fn object(json: &str) -> Object {
@@ -426,19 +443,27 @@ mod tests {
     }
 
     #[test]
-    fn protobuf_size_belongs_to_one_revision() {
+    fn broken_json_is_an_error_that_names_the_object() {
+        let broken = object(r#"{"metadata":{"#);
+        let status = Status::from(broken.try_value().unwrap_err());
+        assert!(status.message.contains("pods/default/web at revision 42"), "{status}");
+        assert!(broken.value().is_null());
+    }
+
+    #[test]
+    fn served_size_belongs_to_one_revision() {
         let object = object(r#"{"metadata":{"name":"web"}}"#);
-        assert_eq!(object.protobuf_size(), None);
-        object.remember_protobuf_size(13);
-        assert_eq!(object.protobuf_size(), Some(13));
-        assert_eq!(object.with_revision(100).protobuf_size(), None);
+        assert_eq!(object.served_size(), None);
+        object.remember_served_size(13);
+        assert_eq!(object.served_size(), Some(13));
+        assert_eq!(object.with_revision(100).served_size(), None);
     }
 
     #[test]
     fn typed_values_are_decoded_once_per_type() {
         // A node, because other tests may evict the values of namespaced objects at any time.
         let mut object = object(r#"{"metadata":{"name":"web"}}"#);
-        object.key = Key::new(kontiki_base::resources::NODES, "", "web");
+        object.key = Key::new(NODES, "", "web");
         let first = object.typed::<serde_json::Value>().unwrap();
         let second = object.typed::<serde_json::Value>().unwrap();
         assert!(Arc::ptr_eq(&first, &second));
