@@ -1,7 +1,7 @@
 //! The building blocks of the Kubernetes API, named after upstream's `k8s.io/apimachinery`.
 //!
 //! - Values: [`quantity`], [`time`], [`ip`], [`cluster_network`], [`semver`], [`pattern`], [`selector`], [`label_selector`],
-//!   [`pem_blocks`].
+//!   [`pem_blocks`], [`duration`].
 //! - Objects of any kind: [`meta`], [`json`], [`schema`], [`protobuf`], [`size`].
 //! - Validation: [`field_error`], [`field_path`], [`names`], [`conditions`].
 //! - Rules that several components share: [`pod`], [`scheduling`], [`volumes`], [`network_policy`], [`request_info`],
@@ -13,6 +13,7 @@ pub mod certificates;
 pub mod cluster_network;
 pub mod conditions;
 pub mod devices;
+pub mod duration;
 pub mod field_error;
 pub mod field_path;
 pub mod ip;

@@ -9,7 +9,6 @@ use kontiki_base::limits::NESTING_DEPTH;
 use serde_json::{Map, Value};
 
 mod decode;
-mod duration;
 mod encode;
 mod field_index;
 mod special;

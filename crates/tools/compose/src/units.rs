@@ -1,32 +1,17 @@
 //! Durations and sizes as Compose files write them.
 
 use anyhow::{Context, Result, bail};
+use kontiki_apimachinery::duration;
 
 /// Parses a duration such as `1m30s` into seconds, rounded up.
 pub fn seconds(text: &str) -> Result<i64> {
-    let (mut total_ms, mut rest) = (0.0, text);
-    while !rest.is_empty() {
-        let end = rest.find(|c: char| c.is_alphabetic()).unwrap_or(rest.len());
-        let number: f64 =
-            rest[..end].parse().with_context(|| format!("invalid duration {text:?}"))?;
-        rest = &rest[end..];
-        let units = [
-            ("ms", 1.0),
-            ("us", 1e-3),
-            ("µs", 1e-3),
-            ("ns", 1e-6),
-            ("s", 1e3),
-            ("m", 6e4),
-            ("h", 3.6e6),
-        ];
-        let Some((unit, ms)) = units.into_iter().find(|(unit, _)| rest.starts_with(unit)) else {
-            bail!("invalid duration {text:?}: expected a unit, as in 10s");
-        };
-        rest = &rest[unit.len()..];
-        total_ms += number * ms;
-    }
+    let nanos = match duration::parse_nanos(text) {
+        Ok(nanos) => nanos.max(0).unsigned_abs(),
+        Err(duration::Error::Invalid) => bail!("invalid duration {text:?}"),
+        Err(_) => bail!("invalid duration {text:?}: expected a unit, as in 10s"),
+    };
     // The API has 32 bits for most durations.
-    Ok(((total_ms / 1000.0).ceil() as i32).max(0).into())
+    Ok(i32::try_from(nanos.div_ceil(1_000_000_000)).unwrap_or(i32::MAX).into())
 }
 
 /// Parses a size such as `1.5gb`, `512m` or `1024` into bytes.

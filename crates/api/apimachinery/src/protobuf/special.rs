@@ -7,7 +7,8 @@ use serde_json::Value;
 use super::decode::{Decoder, descend};
 use super::table::{self, Content};
 use super::wire::{Reader, Writer as _};
-use super::{Error, duration, encode, timestamp};
+use super::{Error, encode, timestamp};
+use crate::duration;
 
 /// Kinds of an `IntOrString`.
 pub(super) const INT: u64 = 0;
@@ -26,7 +27,7 @@ pub(super) fn read(
         Content::IntOrString => int_or_string(bytes),
         Content::Time => timestamp::decode(bytes, timestamp::Precision::Seconds),
         Content::MicroTime => timestamp::decode(bytes, timestamp::Precision::Micros),
-        Content::Duration => duration::decode(bytes),
+        Content::Duration => decode_duration(bytes),
         Content::Json => json(bytes, name, depth),
         Content::Items => items(decoder, bytes),
         Content::SchemaOrBool | Content::SchemaOrArray | Content::SchemaOrStrings => {
@@ -91,6 +92,18 @@ fn exceeds_depth(value: &Value, depth: usize) -> bool {
         Value::Object(fields) => fields.values().any(inner),
         _ => false,
     }
+}
+
+/// A `Duration` is nanoseconds in protobuf, and Go's notation in JSON.
+fn decode_duration(bytes: &[u8]) -> Result<Value, Error> {
+    let mut nanos = 0;
+    let mut reader = Reader::new(bytes);
+    while let Some((number, raw)) = reader.next()? {
+        if number == 1 {
+            nanos = raw.varint("duration")? as i64;
+        }
+    }
+    Ok(duration::format(nanos).into())
 }
 
 fn items(decoder: &mut Decoder, bytes: &[u8]) -> Result<Value, Error> {
@@ -173,7 +186,8 @@ pub(super) fn write(
             out.delimited(number, |out| stamp.write(content, out));
         }
         Content::Duration => {
-            let nanos = duration::parse(value.as_str().ok_or_else(invalid)?).ok_or_else(invalid)?;
+            let nanos = value.as_str().and_then(|text| duration::parse_nanos(text).ok());
+            let nanos = nanos.ok_or_else(invalid)?;
             out.delimited(number, |out| out.varint(1, nanos as u64));
         }
         Content::Json => {

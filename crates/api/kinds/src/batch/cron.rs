@@ -9,6 +9,7 @@ use std::str::FromStr;
 use chrono::{DateTime, SecondsFormat, TimeZone, Utc};
 use chrono_tz::Tz;
 use croner::Cron;
+use kontiki_apimachinery::duration;
 
 /// An invalid schedule or time zone. The message is shown to users.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -203,40 +204,15 @@ fn parse_number(text: &str) -> Result<u32, String> {
     })
 }
 
-/// The maximum of Go's `time.Duration`, about 292 years.
-const MAX_EVERY_MS: f64 = 9_223_372_036_854.0;
-
 /// Parses `@every 1h30m`, with Go's duration syntax. The period is at least one second.
 fn parse_every(descriptor: &str) -> Result<Recurrence, String> {
     let Some(text) = descriptor.strip_prefix("@every ") else {
         return Err(format!("unrecognized descriptor: {descriptor}"));
     };
-    let failed =
-        |reason: &str| format!("failed to parse duration {descriptor}: time: {reason} {text:?}");
-    let mut rest = text;
-    let mut total_ms = 0f64;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
-        let number: f64 = rest[..digits].parse().map_err(|_error| failed("invalid duration"))?;
-        rest = &rest[digits..];
-        let letters = rest.find(|c: char| c.is_ascii_digit()).unwrap_or(rest.len());
-        total_ms += number
-            * match &rest[..letters] {
-                "h" => 3_600_000.0,
-                "m" => 60_000.0,
-                "s" => 1000.0,
-                "ms" => 1.0,
-                "us" | "µs" => 0.001,
-                "ns" => 0.000_001,
-                "" => return Err(failed("missing unit in duration")),
-                _ => return Err(failed("unknown unit in duration")),
-            };
-        rest = &rest[letters..];
-    }
-    if text.is_empty() || total_ms.is_nan() || total_ms > MAX_EVERY_MS {
-        return Err(failed("invalid duration"));
-    }
-    Ok(Recurrence::Every(((total_ms / 1000.0) as u64).max(1) * 1000))
+    let period = duration::parse(text).map_err(|error| {
+        format!("failed to parse duration {descriptor}: time: {error} {text:?}")
+    })?;
+    Ok(Recurrence::Every(period.as_secs().max(1) * 1000))
 }
 
 #[cfg(test)]
@@ -297,6 +273,7 @@ mod tests {
             ("*/0 * * * *", None, "step of range should be a positive number: */0"),
             ("x * * * *", None, "failed to parse int from x: strconv.Atoi: parsing \"x\": invalid syntax"),
             ("L * * * *", None, "failed to parse int from L: strconv.Atoi: parsing \"L\": invalid syntax"),
+            ("@every 5", None, "failed to parse duration @every 5: time: missing unit in duration \"5\""),
             ("@fortnightly", None, "unrecognized descriptor: @fortnightly"),
             ("* * * * *", Some("Mars/Olympus"), "unknown time zone Mars/Olympus"),
         ] {

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use kontiki_apimachinery::duration;
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
 use kontiki_apiserver::{
     DeleteOptions, GetOptions, ListOptions, LogOptions, RevisionMatch, WatchOptions, WriteOptions,
@@ -68,42 +69,14 @@ impl Query {
         let Some(text) = self.get("timeout").filter(|text| !text.is_empty()) else {
             return Ok(None);
         };
-        let invalid = || {
+        duration::parse(text).map(Some).map_err(|_| {
             Status::bad_request(format!("invalid timeout specified in the request URL: {text:?}"))
-        };
-        parse_go_duration(text).map(Some).ok_or_else(invalid)
+        })
     }
 }
 
 fn parse_bool(text: &str) -> bool {
     !text.eq_ignore_ascii_case("false") && text != "0"
-}
-
-/// Parses a Go duration, such as `1m30s` or `7.5s`.
-fn parse_go_duration(text: &str) -> Option<Duration> {
-    if text == "0" {
-        return Some(Duration::ZERO);
-    }
-    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
-    let (mut rest, mut total) = (text, Duration::ZERO);
-    while !rest.is_empty() {
-        let (number, after) = rest.split_at(rest.find(|c: char| !is_numeric(c))?);
-        let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
-        let unit_seconds = match unit {
-            "h" => 3600.0,
-            "m" => 60.0,
-            "s" => 1.0,
-            "ms" => 1e-3,
-            "us" | "µs" | "μs" => 1e-6,
-            "ns" => 1e-9,
-            _ => return None,
-        };
-        let number: f64 = number.parse().ok()?;
-        let part = Duration::try_from_secs_f64(number * unit_seconds).ok()?;
-        total = total.checked_add(part)?;
-        rest = after;
-    }
-    Some(total)
 }
 
 pub fn get_options(query: &Query) -> GetOptions {
@@ -304,10 +277,11 @@ mod tests {
             ["a", "b", "c", "d", "e", "f", "g"].into_iter().filter(|key| flags.flag(key)).collect();
         assert_eq!(on, ["a", "d", "f"]);
         for (text, ms) in [("1m30s", 90_000), ("53.5s", 53_500), ("1h0m0.5s", 3_600_500)] {
-            assert_eq!(parse_go_duration(text), Some(Duration::from_millis(ms)), "{text}");
+            let timeout = query(&format!("timeout={text}")).timeout().unwrap();
+            assert_eq!(timeout, Some(Duration::from_millis(ms)), "{text}");
         }
         for invalid in ["5", "x", "1w", ".", "s", ".s", "1.2.3s", "-1s"] {
-            assert_eq!(parse_go_duration(invalid), None, "{invalid}");
+            assert!(query(&format!("timeout={invalid}")).timeout().is_err(), "{invalid}");
         }
     }
 }

@@ -1,11 +1,13 @@
 //! Parses the strings that stand for flags, durations, sizes, commands and hosts, by the rules of Compose's libraries.
 
 use anyhow::{Context, Result, bail};
+use kontiki_apimachinery::duration::{format as format_duration, parse_nanos_with_units};
 use serde_json::Value;
 
 use super::{scalar, tree};
 
-const SECOND: u128 = 1_000_000_000;
+/// The units that Compose adds to those of Go, with their nanoseconds.
+const LONG_UNITS: [(&str, i64); 2] = [("d", 86_400_000_000_000), ("w", 604_800_000_000_000)];
 /// Maximum length of a name in `extra_hosts`, which is that of DNS.
 const MAX_HOST_BYTES: usize = 255;
 
@@ -20,54 +22,7 @@ pub fn flag(value: &Value) -> Option<bool> {
 
 /// Rewrites a duration such as `90s` or `1d` as Go prints it: `1m30s`, `24h0m0s`.
 pub fn duration(text: &str) -> Option<String> {
-    let total = nanoseconds(text.strip_prefix(['+', '-']).unwrap_or(text))?;
-    let sign = if text.starts_with('-') && total > 0 { "-" } else { "" };
-    let decimal = |amount: u128, digits: usize| {
-        let unit = 10_u128.pow(digits as u32);
-        let text = format!("{}.{:0digits$}", amount / unit, amount % unit);
-        text.trim_end_matches('0').trim_end_matches('.').to_owned()
-    };
-    let (minutes, seconds) = (total / (60 * SECOND), decimal(total % (60 * SECOND), 9));
-    Some(match (total, minutes) {
-        (1..1_000, _) => format!("{sign}{total}ns"),
-        (1_000..1_000_000, _) => format!("{sign}{}µs", decimal(total, 3)),
-        (1_000_000..SECOND, _) => format!("{sign}{}ms", decimal(total, 6)),
-        (_, 0) => format!("{sign}{seconds}s"),
-        (_, 1..60) => format!("{sign}{minutes}m{seconds}s"),
-        _ => format!("{sign}{}h{}m{seconds}s", minutes / 60, minutes % 60),
-    })
-}
-
-fn nanoseconds(mut rest: &str) -> Option<u128> {
-    if rest == "0" {
-        return Some(0);
-    }
-    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
-    let mut total = 0;
-    loop {
-        let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c))?);
-        let unit;
-        (unit, rest) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
-        let unit = match unit {
-            "ns" => 1,
-            "us" | "µs" | "μs" => 1_000,
-            "ms" => 1_000_000,
-            "s" => SECOND,
-            "m" => 60 * SECOND,
-            "h" => 3_600 * SECOND,
-            "d" => 86_400 * SECOND,
-            "w" => 604_800 * SECOND,
-            _ => return None,
-        };
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        let fraction = &fraction[..fraction.len().min(18)];
-        let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
-        total =
-            (digits.checked_mul(unit)? / 10_u128.pow(fraction.len() as u32)).checked_add(total)?;
-        if rest.is_empty() {
-            return i64::try_from(total).is_ok().then_some(total);
-        }
-    }
+    parse_nanos_with_units(text, &LONG_UNITS).ok().map(format_duration)
 }
 
 /// Parses a size such as `1.5g`, `512MB` or `1GiB` into bytes. All units are powers of 1024.

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use k8s_openapi::api::autoscaling::v2::{CrossVersionObjectReference, MetricIdentifier};
 use kontiki_apimachinery::quantity::Quantity;
 use kontiki_apimachinery::selector::LabelSelector;
-use kontiki_apimachinery::time;
+use kontiki_apimachinery::{duration, time};
 use kontiki_base::resources::API_SERVICES;
 use serde_json::Value;
 
@@ -70,10 +70,10 @@ impl<'a> MetricsClient<'a> {
                 containers.filter(|it| container.is_empty() || it["name"] == container).collect();
             let used = selected.iter().map(|it| milli(it["usage"][resource].as_str()?));
             let value = used.sum::<Option<i64>>().filter(|_| !selected.is_empty())?;
-            let window = pod["window"].as_str().and_then(duration_ms);
+            let window = pod["window"].as_str().and_then(|text| duration::parse(text).ok());
             Some((
                 pod["metadata"]["name"].as_str()?.to_owned(),
-                sample(value, pod, window.unwrap_or(0)),
+                sample(value, pod, window.map_or(0, |window| window.as_millis() as u64)),
             ))
         };
         Ok(items.iter().filter_map(read).collect())
@@ -202,33 +202,4 @@ fn selector_param(
 pub fn milli(text: &str) -> Option<i64> {
     let quantity: Quantity = text.parse().ok()?;
     Some(i64::try_from(quantity.milli_value()).unwrap_or(i64::MAX))
-}
-
-/// Parses a Go duration such as `1m30s`.
-fn duration_ms(text: &str) -> Option<u64> {
-    let (mut total, mut rest) = (0.0, text);
-    while !rest.is_empty() {
-        let end = rest.find(|c: char| c.is_ascii_alphabetic())?;
-        let number: f64 = rest[..end].parse().ok()?;
-        rest = &rest[end..];
-        let units = [("ms", 1.0), ("s", 1e3), ("m", 6e4), ("h", 3.6e6)];
-        let (unit, ms) = units.into_iter().find(|(unit, _)| rest.starts_with(unit))?;
-        rest = &rest[unit.len()..];
-        total += number * ms;
-    }
-    Some(total as u64)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parses_go_durations() {
-        for (text, ms) in [("10s", Some(10_000)), ("1m0.5s", Some(60_500)), ("250ms", Some(250))] {
-            assert_eq!(duration_ms(text), ms, "{text}");
-        }
-        assert_eq!(duration_ms("10"), None);
-        assert_eq!(duration_ms("ten s"), None);
-    }
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
+use kontiki_apimachinery::duration;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -165,33 +166,7 @@ impl TryFrom<String> for GoDuration {
     type Error = InvalidDuration;
 
     fn try_from(text: String) -> Result<Self, InvalidDuration> {
-        parse_duration(&text).map(Self).ok_or(InvalidDuration(text))
-    }
-}
-
-fn parse_duration(mut text: &str) -> Option<Duration> {
-    if text == "0" {
-        return Some(Duration::ZERO);
-    }
-    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
-    let mut seconds = 0.0;
-    loop {
-        let (number, rest) = text.split_at(text.find(|c| !is_numeric(c))?);
-        let (unit, rest) = rest.split_at(rest.find(is_numeric).unwrap_or(rest.len()));
-        let unit = match unit {
-            "h" => 3600.0,
-            "m" => 60.0,
-            "s" => 1.0,
-            "ms" => 1e-3,
-            "us" | "µs" => 1e-6,
-            "ns" => 1e-9,
-            _ => return None,
-        };
-        seconds += number.parse::<f64>().ok()? * unit;
-        if rest.is_empty() {
-            return Duration::try_from_secs_f64(seconds).ok();
-        }
-        text = rest;
+        duration::parse(&text).map(Self).map_err(|_| InvalidDuration(text))
     }
 }
 
@@ -249,15 +224,5 @@ providers:
         let twice = load(&[("a.yaml", CONFIG), ("b.yml", CONFIG)]).err();
         assert!(twice.unwrap().to_string().contains("configured twice"));
         assert!(load(&[]).is_err());
-    }
-
-    #[test]
-    fn parses_go_durations() {
-        for (text, ms) in [("0", 0), ("0s", 0), ("1h0m1.5s", 3_601_500), ("250ms", 250)] {
-            assert_eq!(parse_duration(text), Some(Duration::from_millis(ms)));
-        }
-        for text in ["", "1", "h", "1d", "1h1", "-1s", "99999999999999999999h"] {
-            assert_eq!(parse_duration(text), None, "{text}");
-        }
     }
 }
