@@ -80,10 +80,19 @@ mod tests {
     fn dual_stack_network_round_trips_and_invalid_ones_are_rejected() {
         let network: ClusterNetwork = "10.96.0.0/16, fd00::/112".parse().unwrap();
         assert_eq!(network.to_string(), "10.96.0.0/16,fd00::/112");
+        assert_eq!(
+            "10.96.0.0/16".parse::<ClusterNetwork>().ok(),
+            Some(ClusterNetwork::DEFAULT_SERVICES)
+        );
         assert_eq!(network.dns_ip(), Ipv4Addr::new(10, 96, 0, 10));
-        for text in
-            ["10.96.0.0", "10.96.0.0/29", "fd00::/112", "10.96.0.0/16,", "10.96.0.0/16,fd00::/121"]
-        {
+        for text in [
+            "10.96.0.0",
+            "10.96.0.0/29",
+            "fd00::/112",
+            "10.96.0.0/16,",
+            "10.96.0.0/16,fd00::/121",
+            "10.0.0.0/8,11.0.0.0/8",
+        ] {
             assert!(text.parse::<ClusterNetwork>().is_err(), "{text}");
         }
     }

@@ -2,71 +2,36 @@
 //!
 //! Lenient parsing accepts leading zeros in IPv4, IPv4-mapped IPv6 addresses, and networks with host bits, with a warning each.
 
-use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 
 use crate::field_error::go_quote;
-use crate::field_path::{Errors, Path};
 
 pub(crate) const BAD_IP: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
-pub(crate) const BAD_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
+const BAD_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
 
-/// An address with a prefix length. It differs from [`IpNet`], which does its arithmetic, in parsing like Go.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Cidr {
-    /// The address as written.
-    pub ip: IpAddr,
-    /// The address without host bits.
-    pub network: IpAddr,
-    /// The prefix length in bits.
-    pub prefix: u8,
+/// Parses a network leniently, and keeps its host bits. As in Go, an IPv4-mapped IPv6 address
+/// becomes an IPv4 address.
+pub fn parse_cidr(text: &str) -> Option<IpNet> {
+    let (address, bits) = text.split_once('/')?;
+    let is_digits = !bits.is_empty() && bits.bytes().all(|byte| byte.is_ascii_digit());
+    let mut prefix: u8 = bits.parse().ok().filter(|_| is_digits)?;
+    let ip = parse(address)?;
+    let written_bits = if address.contains(':') { 128 } else { 32 };
+    if prefix > written_bits {
+        return None;
+    }
+    if ip.is_ipv4() && written_bits == 128 {
+        prefix = prefix.saturating_sub(96);
+    }
+    IpNet::new(ip, prefix).ok()
 }
 
-impl Cidr {
-    /// Parses leniently. As in Go, an IPv4-mapped IPv6 address becomes an IPv4 address.
-    pub fn parse(text: &str) -> Option<Self> {
-        let (address, bits) = text.split_once('/')?;
-        let is_digits = !bits.is_empty() && bits.bytes().all(|byte| byte.is_ascii_digit());
-        let mut prefix: u8 = bits.parse().ok().filter(|_| is_digits)?;
-        let ip = parse(address)?;
-        let written_bits = if address.contains(':') { 128 } else { 32 };
-        if prefix > written_bits {
-            return None;
-        }
-        if ip.is_ipv4() && written_bits == 128 {
-            prefix = prefix.saturating_sub(96);
-        }
-        IpNet::new(ip, prefix).ok().map(Self::from)
-    }
-
-    /// Parses like Go's `netip.ParsePrefix`, and also rejects IPv4-mapped IPv6 addresses. Host bits are allowed.
-    pub fn parse_strict(text: &str) -> Option<Self> {
-        Self::parse(text).filter(|_| !has_leading_zeros(text) && !has_mapped_address(text))
-    }
-
-    pub fn contains(&self, ip: IpAddr) -> bool {
-        IpNet::new(self.ip, self.prefix).is_ok_and(|net| net.contains(&ip))
-    }
-
-    /// Clears the host bits.
-    #[must_use]
-    pub fn masked(self) -> Self {
-        Self { ip: self.network, ..self }
-    }
-}
-
-impl From<IpNet> for Cidr {
-    fn from(net: IpNet) -> Self {
-        Self { ip: net.addr(), network: net.network(), prefix: net.prefix_len() }
-    }
-}
-
-impl fmt::Display for Cidr {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.ip, self.prefix)
-    }
+/// Parses a network like Go's `netip.ParsePrefix`, and also rejects IPv4-mapped IPv6 addresses.
+/// Host bits are allowed.
+pub fn parse_strict_cidr(text: &str) -> Option<IpNet> {
+    parse_cidr(text).filter(|_| !has_leading_zeros(text) && !has_mapped_address(text))
 }
 
 /// Parses an address leniently.
@@ -117,7 +82,7 @@ pub fn validate_strict(text: &str) -> Vec<String> {
 
 /// Validates a network in a strictly parsed field, and returns the error messages.
 pub fn validate_strict_cidr(text: &str) -> Vec<String> {
-    let Some(cidr) = Cidr::parse(text) else {
+    let Some(cidr) = parse_cidr(text) else {
         return vec![BAD_CIDR.to_owned()];
     };
     if has_leading_zeros(text) {
@@ -126,7 +91,7 @@ pub fn validate_strict_cidr(text: &str) -> Vec<String> {
     if has_mapped_address(text) {
         return vec!["must not have an IPv4-mapped IPv6 address".to_owned()];
     }
-    if cidr.ip != cidr.network {
+    if cidr.addr() != cidr.network() {
         return vec!["must not have bits set beyond the prefix length".to_owned()];
     }
     require_canonical(text, &cidr.to_string())
@@ -134,7 +99,7 @@ pub fn validate_strict_cidr(text: &str) -> Vec<String> {
 
 /// Validates an interface address with its prefix length, such as `192.168.1.5/24`, and returns the error messages.
 pub fn validate_interface_address(text: &str) -> Vec<String> {
-    let Some(cidr) = Cidr::parse(text) else {
+    let Some(cidr) = parse_cidr(text) else {
         let message = "must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)";
         return vec![message.to_owned()];
     };
@@ -157,22 +122,6 @@ fn has_leading_zeros(cidr: &str) -> bool {
         let padded = bits.len() > 1 && bits.starts_with('0');
         padded || address.parse::<IpAddr>().is_err()
     })
-}
-
-/// Validates an address in a leniently parsed field (upstream's `IsValidIPForLegacyField`).
-pub fn validate_legacy(errors: &mut Errors, path: Path<'_>, text: &str) {
-    if parse(text).is_none() {
-        errors.invalid(path, text, BAD_IP);
-    }
-}
-
-/// Validates and returns a network in a leniently parsed field.
-pub fn validate_legacy_cidr(errors: &mut Errors, path: Path<'_>, text: &str) -> Option<Cidr> {
-    let cidr = Cidr::parse(text);
-    if cidr.is_none() {
-        errors.invalid(path, text, BAD_CIDR);
-    }
-    cidr
 }
 
 /// Warnings for an address in a leniently parsed field that a future Kubernetes release will reject.
@@ -199,14 +148,14 @@ pub fn warnings(path: &str, text: &str) -> Vec<String> {
 
 /// Warnings for a network in a leniently parsed field that a future Kubernetes release will reject.
 pub fn cidr_warnings(path: &str, text: &str) -> Vec<String> {
-    let Some(cidr) = Cidr::parse(text) else {
+    let Some(cidr) = parse_cidr(text) else {
         return Vec::new();
     };
     let mut warnings = Vec::new();
-    let (quoted, canonical) = (go_quote(text), go_quote(&cidr.masked().to_string()));
-    if cidr.ip != cidr.network {
-        let bits = if cidr.ip.is_ipv4() { 32 } else { 128 };
-        let single = go_quote(&format!("{}/{bits}", cidr.ip));
+    let (quoted, canonical) = (go_quote(text), go_quote(&cidr.trunc().to_string()));
+    if cidr.addr() != cidr.network() {
+        let bits = if cidr.addr().is_ipv4() { 32 } else { 128 };
+        let single = go_quote(&format!("{}/{bits}", cidr.addr()));
         warnings.push(format!(
             "{path}: CIDR value {quoted} is ambiguous in this context (should be {canonical} or {single}?)"
         ));
@@ -217,7 +166,7 @@ pub fn cidr_warnings(path: &str, text: &str) -> Vec<String> {
              {canonical}"
         ));
     }
-    if warnings.is_empty() && cidr.ip.is_ipv6() && cidr.to_string() != text {
+    if warnings.is_empty() && cidr.addr().is_ipv6() && cidr.to_string() != text {
         warnings.push(format!(
             "{path}: IPv6 CIDR value {quoted} should be in RFC 5952 canonical format ({canonical})"
         ));
@@ -259,10 +208,10 @@ mod tests {
 
     #[test]
     fn legacy_fields_are_parsed_leniently_with_warnings() {
-        let cidr = Cidr::parse("192.012.002.8/024").unwrap();
-        assert_eq!(cidr.network.to_string(), "192.12.2.0");
-        assert!(cidr.contains(parse("192.12.2.200").unwrap()));
-        assert!(!cidr.contains(parse("::1").unwrap()));
+        let cidr = parse_cidr("192.012.002.8/024").unwrap();
+        assert_eq!(cidr.network().to_string(), "192.12.2.0");
+        assert!(cidr.contains(&parse("192.12.2.200").unwrap()));
+        assert!(!cidr.contains(&parse("::1").unwrap()));
         assert_eq!(
             cidr_warnings("p", "192.12.2.8/24"),
             [

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use chrono::{DateTime, TimeDelta, Utc};
-use kontiki_apimachinery::ip::Cidr;
+use ipnet::IpNet;
 use kontiki_apimachinery::quantity::Quantity;
 use kontiki_apimachinery::semver::Version;
 use serde_json::Value as Json;
@@ -45,7 +45,7 @@ pub enum Value<'a> {
     Type(Arc<str>),
     Url(Arc<Url>),
     Ip(IpAddr),
-    Cidr(Cidr),
+    Cidr(IpNet),
     Quantity(Quantity),
     Semver(Arc<Version>),
     Format(&'static Format),

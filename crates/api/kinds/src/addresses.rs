@@ -5,8 +5,9 @@
 
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::ip::{self, Cidr};
+use kontiki_apimachinery::ip;
 
 /// Validates an address, and returns it if it is valid.
 pub fn validate_ip(errors: &mut Errors, path: Path<'_>, text: &str) -> Option<IpAddr> {
@@ -19,8 +20,8 @@ pub fn validate_ip(errors: &mut Errors, path: Path<'_>, text: &str) -> Option<Ip
 }
 
 /// Validates a network, and returns it if it is valid.
-pub fn validate_cidr(errors: &mut Errors, path: Path<'_>, text: &str) -> Option<Cidr> {
-    let cidr = Cidr::parse_strict(text).filter(|cidr| cidr.ip == cidr.network);
+pub fn validate_cidr(errors: &mut Errors, path: Path<'_>, text: &str) -> Option<IpNet> {
+    let cidr = ip::parse_strict_cidr(text).filter(|cidr| cidr.addr() == cidr.network());
     if cidr.is_none() {
         errors.check(path, text, ip::validate_strict_cidr);
     }

@@ -378,8 +378,7 @@ fn api_options(
             },
         },
         service_ranges: kontiki_registry::ServiceRanges {
-            ipv4: services.ipv4,
-            ipv6: services.ipv6,
+            network: services,
             node_ports: config.node_port_first..=config.node_port_last,
         },
         allow_service_external_ips: config.allow_service_external_ips,

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use kontiki_apimachinery::meta::POD_NETWORK_ANNOTATION;
-use kontiki_network::{DualStackCidr, Error, NodeNetwork, PodNetwork, Result, Warning};
+use kontiki_network::{Error, NodeNetwork, PodNetwork, Result, Warning};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -96,7 +96,7 @@ impl NetworkManager {
     }
 
     pub fn is_dual_stack(&self) -> bool {
-        self.settings.lock().cluster_cidr.is_some_and(DualStackCidr::is_dual_stack)
+        self.settings.lock().cluster_cidr.is_some_and(|network| network.ipv6.is_some())
     }
 
     /// The node's IPv6 address, if the cluster is dual-stack.

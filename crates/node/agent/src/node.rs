@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use kontiki_apimachinery::cluster_network::ClusterNetwork;
 use kontiki_base::clock::SharedClock;
 use kontiki_base::random::Random;
-use kontiki_network::DualStackCidr;
 use kontiki_proto::node::Welcome;
 use kontiki_runtime::labels;
 use tokio::sync::watch;
@@ -18,8 +18,8 @@ use crate::config::{Capacity, Thresholds};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClusterSettings {
     /// The addresses of all pods.
-    pub cluster_cidr: Option<DualStackCidr>,
-    pub service_cidr: Option<DualStackCidr>,
+    pub cluster_cidr: Option<ClusterNetwork>,
+    pub service_cidr: Option<ClusterNetwork>,
     /// The cluster IP of the DNS Service.
     pub dns: Option<Ipv4Addr>,
     /// The DNS domain, such as `cluster.local`.

@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use crate::address::Address;
 
@@ -50,6 +50,18 @@ impl<A: Address> Cidr<A> {
     }
 }
 
+impl From<Ipv4Net> for Cidr {
+    fn from(net: Ipv4Net) -> Self {
+        Self::new(net.addr(), net.prefix_len())
+    }
+}
+
+impl From<Ipv6Net> for Cidr<Ipv6Addr> {
+    fn from(net: Ipv6Net) -> Self {
+        Self::new(net.addr(), net.prefix_len())
+    }
+}
+
 impl<A> fmt::Display for Cidr<A> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(formatter)
@@ -72,32 +84,6 @@ impl<A: Address> FromStr for Cidr<A> {
     }
 }
 
-/// The pod or Service network of a cluster, written as one prefix or as two with a comma between them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DualStackCidr {
-    pub v4: Cidr,
-    pub v6: Option<Cidr<Ipv6Addr>>,
-}
-
-impl DualStackCidr {
-    pub fn is_dual_stack(self) -> bool {
-        self.v6.is_some()
-    }
-}
-
-impl FromStr for DualStackCidr {
-    type Err = ParseError;
-
-    fn from_str(text: &str) -> Result<Self, ParseError> {
-        let (v4, v6) = match text.split_once(',') {
-            None => (text, None),
-            Some((v6, v4)) if v6.contains(':') => (v4, Some(v6)),
-            Some((v4, v6)) => (v4, Some(v6)),
-        };
-        Ok(Self { v4: v4.trim().parse()?, v6: v6.map(|v6| v6.trim().parse()).transpose()? })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -106,6 +92,7 @@ mod tests {
     fn ipv4_prefixes_parse_print_and_contain_addresses() {
         let cidr: Cidr = "10.244.3.7/24".parse().unwrap();
         assert_eq!(cidr.to_string(), "10.244.3.0/24");
+        assert_eq!(Cidr::from("10.244.3.7/24".parse::<Ipv4Net>().unwrap()), cidr);
         assert!(cidr.contains(Ipv4Addr::new(10, 244, 3, 255)));
         assert!(!cidr.contains(Ipv4Addr::new(10, 244, 4, 0)));
         assert_eq!(cidr.nth(1), Some(Ipv4Addr::new(10, 244, 3, 1)));
@@ -125,15 +112,5 @@ mod tests {
         assert_eq!(cidr.offset("fd00:0:0:8::2".parse().unwrap()), None);
         assert_eq!("::/0".parse::<Cidr<Ipv6Addr>>().unwrap().size(), u64::MAX);
         assert!("10.0.0.0/8".parse::<Cidr<Ipv6Addr>>().is_err());
-    }
-
-    #[test]
-    fn dual_stack_cidr_parses_in_either_order_and_requires_ipv4() {
-        let parse = str::parse::<DualStackCidr>;
-        assert!(!parse("10.244.0.0/16").unwrap().is_dual_stack());
-        let both = parse("10.244.0.0/16, fd00::/56").unwrap();
-        assert!(both.is_dual_stack());
-        assert_eq!(parse("fd00::/56,10.244.0.0/16"), Ok(both));
-        assert!(parse("fd00::/56").is_err() && parse("10.0.0.0/8,11.0.0.0/8").is_err());
     }
 }

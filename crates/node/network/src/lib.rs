@@ -30,7 +30,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
 pub use address::{Address, SocketAddress};
-pub use cidr::{Cidr, DualStackCidr};
+pub use cidr::Cidr;
 use futures::future::BoxFuture;
 pub use isolation::{Isolation, NamedPorts};
 pub use paths::{Announcement, Backend, Obstacle, Path, PublicKey, VxlanEnd, WireGuardEnd};

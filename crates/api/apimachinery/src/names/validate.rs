@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use ipnet::IpNet;
-
 use super::{dns1123_subdomain, path_segment, qualified_name, regex_error};
 use crate::field_path::{Errors, Path};
-use crate::ip::{BAD_CIDR, BAD_IP};
+use crate::ip::BAD_IP;
 use crate::meta;
 
 pub fn validate_label_key(errors: &mut Errors, path: Path<'_>, key: &str) {
@@ -87,14 +85,6 @@ pub fn validate_csi_driver_name(errors: &mut Errors, path: Path<'_>, name: &str)
 pub fn validate_ip(errors: &mut Errors, path: Path<'_>, address: &str) {
     if address.parse::<IpAddr>().is_err() {
         errors.invalid(path, address, BAD_IP);
-    }
-}
-
-pub fn validate_cidr(errors: &mut Errors, path: Path<'_>, text: &str) {
-    let parse =
-        |(address, bits): (&str, &str)| IpNet::new(address.parse().ok()?, bits.parse().ok()?).ok();
-    if text.split_once('/').and_then(parse).is_none() {
-        errors.invalid(path, text, BAD_CIDR);
     }
 }
 

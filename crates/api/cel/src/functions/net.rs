@@ -3,7 +3,8 @@
 
 use std::net::IpAddr;
 
-use kontiki_apimachinery::ip::Cidr;
+use ipnet::IpNet;
+use kontiki_apimachinery::ip::parse_strict_cidr;
 
 use super::overload::{CallContext, Implementation, Overload, global, member, no_such_overload};
 use crate::error::EvalError;
@@ -36,15 +37,15 @@ pub(super) fn table() -> Vec<Overload> {
             _ => no_such_overload(),
         }),
         member("ip", "cidr", "ip", |args, _| match args {
-            [Value::Cidr(cidr)] => Ok(Value::Ip(cidr.ip)),
+            [Value::Cidr(cidr)] => Ok(Value::Ip(cidr.addr())),
             _ => no_such_overload(),
         }),
         member("masked", "cidr", "cidr", |args, _| match args {
-            [Value::Cidr(cidr)] => Ok(Value::Cidr(cidr.masked())),
+            [Value::Cidr(cidr)] => Ok(Value::Cidr(cidr.trunc())),
             _ => no_such_overload(),
         }),
         member("prefixLength", "cidr", "int", |args, _| match args {
-            [Value::Cidr(cidr)] => Ok(Value::Int(i64::from(cidr.prefix))),
+            [Value::Cidr(cidr)] => Ok(Value::Int(i64::from(cidr.prefix_len()))),
             _ => no_such_overload(),
         }),
     ];
@@ -117,8 +118,8 @@ fn parse_ip(text: &str) -> Result<IpAddr, EvalError> {
     }
 }
 
-fn parse_cidr(text: &str) -> Result<Cidr, EvalError> {
-    Cidr::parse_strict(text).ok_or_else(|| {
+fn parse_cidr(text: &str) -> Result<IpNet, EvalError> {
+    parse_strict_cidr(text).ok_or_else(|| {
         EvalError::failed(format!(
             "network address parse error during conversion from string: netip.ParsePrefix({text:?}): invalid"
         ))
@@ -131,7 +132,7 @@ fn contains_ip<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a
         [Value::Cidr(cidr), Value::String(text)] => (cidr, parse_ip(text)?),
         _ => return no_such_overload(),
     };
-    Ok(Value::Bool(cidr.contains(ip)))
+    Ok(Value::Bool(cidr.contains(&ip)))
 }
 
 fn contains_cidr<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a> {
@@ -140,5 +141,5 @@ fn contains_cidr<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<
         [Value::Cidr(cidr), Value::String(text)] => (cidr, parse_cidr(text)?),
         _ => return no_such_overload(),
     };
-    Ok(Value::Bool(cidr.contains(other.ip) && cidr.prefix <= other.prefix))
+    Ok(Value::Bool(cidr.contains(&other)))
 }

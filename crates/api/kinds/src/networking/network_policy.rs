@@ -8,7 +8,6 @@ use k8s_openapi::api::networking::v1::{
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
-use kontiki_apimachinery::ip::Cidr;
 use kontiki_apimachinery::json::{
     decode, default_if_null, ensure_object, items_mut, list, object_mut, text,
 };
@@ -169,7 +168,7 @@ fn validate_ip_block(
 ) {
     let network = |errors: &mut Errors, path: Path<'_>, text: &str| {
         if old_cidrs.contains(text) {
-            Cidr::parse(text)
+            ip::parse_cidr(text)
         } else {
             addresses::validate_cidr(errors, path, text)
         }
@@ -185,7 +184,7 @@ fn validate_ip_block(
         let Some(except_cidr) = network(errors, path, text) else {
             continue;
         };
-        if !cidr.contains(except_cidr.network) || cidr.prefix >= except_cidr.prefix {
+        if !cidr.contains(&except_cidr.network()) || cidr.prefix_len() >= except_cidr.prefix_len() {
             errors.invalid(path, text.as_str(), "must be a strict subset of `cidr`");
         }
     }

@@ -4,7 +4,6 @@ use k8s_openapi::api::networking::v1::{ServiceCIDR, ServiceCIDRSpec};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, to_value};
 use kontiki_apimachinery::ip;
-use kontiki_apimachinery::ip::Cidr;
 use kontiki_apimachinery::json::decode;
 use kontiki_apimachinery::meta::StatusMetadata;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
@@ -73,8 +72,8 @@ fn validate_cidrs(errors: &mut Errors, networks: &[String]) {
         errors.check(path.index(i), network, ip::validate_strict_cidr);
     }
     if let [one, other] = networks
-        && let (Some(one), Some(other)) = (Cidr::parse(one), Cidr::parse(other))
-        && one.network.is_ipv4() == other.network.is_ipv4()
+        && let (Some(one), Some(other)) = (ip::parse_cidr(one), ip::parse_cidr(other))
+        && one.addr().is_ipv4() == other.addr().is_ipv4()
     {
         let detail = "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64";
         errors.invalid(path, networks, detail);

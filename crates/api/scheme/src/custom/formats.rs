@@ -4,7 +4,7 @@ use std::net::Ipv6Addr;
 use std::sync::LazyLock;
 
 use k8s_openapi::jiff::civil::Date;
-use kontiki_apimachinery::ip::Cidr;
+use kontiki_apimachinery::ip::parse_cidr;
 use kontiki_apimachinery::names;
 use regex::Regex;
 
@@ -72,7 +72,7 @@ fn check(format: &str, text: &str) -> Option<bool> {
         }
         "ipv4" => text.contains('.') && is_ip(text),
         "ipv6" => text.parse::<Ipv6Addr>().is_ok(),
-        "cidr" => Cidr::parse(text).is_some(),
+        "cidr" => parse_cidr(text).is_some(),
         "mac" => matches(&MAC),
         "uuid" => matches(&UUID),
         "uuid3" => matches(&UUID) && has_version(text, '3'),

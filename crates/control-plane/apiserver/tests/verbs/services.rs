@@ -152,7 +152,7 @@ async fn dual_stack_follows_policy_and_cluster_ranges() {
 
     let options = Options {
         service_ranges: kontiki_registry::ServiceRanges {
-            ipv6: Some("fd00:1::/112".parse().unwrap()),
+            network: "10.96.0.0/16,fd00:1::/112".parse().unwrap(),
             ..Default::default()
         },
         ..Options::default()

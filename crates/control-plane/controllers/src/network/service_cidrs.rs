@@ -4,9 +4,10 @@
 
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::{ServiceCIDR, ServiceCIDRSpec};
-use kontiki_apimachinery::ip::Cidr;
+use kontiki_apimachinery::ip::parse_cidr;
 use kontiki_apimachinery::meta::{Meta, metadata_mut, remove_finalizer};
 use kontiki_base::resources::{SERVICE_CIDRS, SERVICES};
 use serde_json::json;
@@ -79,10 +80,10 @@ impl Controller for ServiceCidrs {
     }
 }
 
-fn networks(cidr: &ServiceCIDR) -> Vec<Cidr> {
+fn networks(cidr: &ServiceCIDR) -> Vec<IpNet> {
     let spec = cidr.spec.as_ref();
     let texts = spec.into_iter().flat_map(|spec| spec.cidrs.iter().flatten());
-    texts.filter_map(|text| Cidr::parse(text)).collect()
+    texts.filter_map(|text| parse_cidr(text)).collect()
 }
 
 /// Whether a Service has an address that lies in this ServiceCIDR and in no other.
@@ -90,8 +91,8 @@ fn is_needed(view: &View<'_>, cidr: &Stored<ServiceCIDR>) -> bool {
     let own = networks(cidr);
     let others = view.list_decodable::<ServiceCIDR>(None);
     let others = others.iter().filter(|other| !other.object.header.deleting);
-    let others: Vec<Cidr> = others.flat_map(|other| networks(other)).collect();
-    let has = |networks: &[Cidr], ip: IpAddr| networks.iter().any(|it| it.contains(ip));
+    let others: Vec<IpNet> = others.flat_map(|other| networks(other)).collect();
+    let has = |networks: &[IpNet], ip: IpAddr| networks.iter().any(|it| it.contains(&ip));
     let (services, undecodable) = view.list_with_undecodable::<Service>(None);
     let ips = services.iter().filter_map(|service| service.spec.as_ref()?.cluster_ips.as_ref());
     let mut ips = ips.flatten().filter_map(|ip| ip.parse::<IpAddr>().ok());

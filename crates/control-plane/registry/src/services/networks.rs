@@ -3,8 +3,9 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
-use ipnet::{Ipv4Net, Ipv6Net};
-use kontiki_apimachinery::ip::Cidr;
+use ipnet::IpNet;
+use kontiki_apimachinery::cluster_network::ClusterNetwork;
+use kontiki_apimachinery::ip::parse_cidr;
 use kontiki_base::resources;
 use kontiki_state::{Object, Snapshot};
 use serde_json::Value;
@@ -12,19 +13,13 @@ use serde_json::Value;
 /// The configured ranges that Services get their addresses and ports from.
 #[derive(Debug, Clone)]
 pub struct ServiceRanges {
-    pub ipv4: Ipv4Net,
-    /// Set in a dual-stack cluster.
-    pub ipv6: Option<Ipv6Net>,
+    pub network: ClusterNetwork,
     pub node_ports: RangeInclusive<u16>,
 }
 
 impl Default for ServiceRanges {
     fn default() -> Self {
-        Self {
-            ipv4: Ipv4Net::new_assert(Ipv4Addr::new(10, 96, 0, 0), 16),
-            ipv6: None,
-            node_ports: 30000..=32767,
-        }
+        Self { network: ClusterNetwork::DEFAULT_SERVICES, node_ports: 30000..=32767 }
     }
 }
 
@@ -40,11 +35,7 @@ pub(super) struct Network {
 /// The networks of a family, `IPv4` or `IPv6`, starting with the configured one.
 pub(super) fn networks(ranges: &ServiceRanges, snapshot: &Snapshot, family: &str) -> Vec<Network> {
     let is_v4 = family == "IPv4";
-    let own = if is_v4 {
-        Some((ranges.ipv4.addr().into(), ranges.ipv4.prefix_len()))
-    } else {
-        ranges.ipv6.map(|net| (net.addr().into(), net.prefix_len()))
-    };
+    let own = ranges.network.networks().find(|net| net.addr().is_ipv4() == is_v4);
     // A ServiceCIDR cannot add a family, because nodes only serve the configured ones.
     let Some(own) = own else {
         return Vec::new();
@@ -56,9 +47,9 @@ pub(super) fn networks(ranges: &ServiceRanges, snapshot: &Snapshot, family: &str
             continue;
         }
         let texts = value["spec"]["cidrs"].as_array().into_iter().flatten();
-        let cidrs = texts.filter_map(|text| Cidr::parse(text.as_str()?));
-        for cidr in cidrs.filter(|cidr| cidr.network.is_ipv4() == is_v4) {
-            let network = Network::new((cidr.network, cidr.prefix));
+        let cidrs = texts.filter_map(|text| parse_cidr(text.as_str()?));
+        for cidr in cidrs.filter(|cidr| cidr.addr().is_ipv4() == is_v4) {
+            let network = Network::new(cidr.trunc());
             if !all.contains(&network) {
                 all.push(network);
             }
@@ -76,9 +67,9 @@ fn is_ready(object: &Object, value: &Value) -> bool {
 }
 
 impl Network {
-    fn new((address, prefix): (IpAddr, u8)) -> Self {
-        let bits = if address.is_ipv4() { 32 } else { 128 };
-        let size = 1_u32.checked_shl(bits - u32::from(prefix).min(bits));
+    fn new(net: IpNet) -> Self {
+        let (address, prefix) = (net.addr(), net.prefix_len());
+        let size = 1_u32.checked_shl(u32::from(net.max_prefix_len() - prefix));
         Self { address, prefix, last: size.unwrap_or(u32::MAX).saturating_sub(1) }
     }
 

@@ -429,16 +429,16 @@ pub fn network(network: &NetworkManager) -> Option<NodeNetwork> {
     let ipv6 = || {
         Some(Ipv6Config {
             pod_cidr: ipv6?,
-            cluster_cidr: cluster_cidr.v6?,
-            service_cidr: service_cidr.v6?,
+            cluster_cidr: cluster_cidr.ipv6?.into(),
+            service_cidr: service_cidr.ipv6?.into(),
             node_ip: network.node_ipv6()?,
         })
     };
     Some(NodeNetwork {
         pod_cidr,
         ipv6: ipv6(),
-        cluster_cidr: cluster_cidr.v4,
-        service_cidr: service_cidr.v4,
+        cluster_cidr: cluster_cidr.ipv4.into(),
+        service_cidr: service_cidr.ipv4.into(),
         dns_ip: settings.dns?,
         domain: settings.domain,
         node_ip: network.node.ip(),
