@@ -9,6 +9,7 @@ pub mod concurrency;
 pub mod guarded_io;
 pub mod limits;
 pub mod metrics;
+pub mod procfs;
 pub mod random;
 pub mod resource_pattern;
 pub mod resources;

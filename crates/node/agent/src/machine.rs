@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::LazyLock;
 
+use kontiki_base::procfs;
 use nix::sys::statvfs::{Statvfs, statvfs};
 
 use crate::config::{Capacity, DEFAULT_PODS};
@@ -28,11 +29,7 @@ pub fn capacity(data_dir: &Path) -> Capacity {
 
 /// A line of `/proc/meminfo`, in bytes.
 pub fn memory_bytes(name: &str) -> u64 {
-    let text = read("/proc/meminfo");
-    let line =
-        text.lines().find(|line| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(':')));
-    let number = line.and_then(|line| line.split_whitespace().nth(1));
-    number.and_then(|number| number.parse::<u64>().ok()).unwrap_or(0) * 1024
+    procfs::size_bytes(&read("/proc/meminfo"), name).unwrap_or(0)
 }
 
 /// The CPU time that the machine has used since it booted.

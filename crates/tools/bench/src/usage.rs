@@ -5,6 +5,7 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use kontiki_base::procfs;
 use kontiki_local::layout::Layout;
 use kontiki_local::process::Process;
 use parking_lot::Mutex;
@@ -176,8 +177,8 @@ impl Usage {
         let status = fs::read_to_string(format!("/proc/{id}/status")).ok()?;
         Some(Self {
             cpu: TICK * ticks(&stat)?,
-            resident_bytes: status_bytes(&status, "VmRSS:")?,
-            peak_bytes: status_bytes(&status, "VmHWM:")?,
+            resident_bytes: procfs::size_bytes(&status, "VmRSS")?,
+            peak_bytes: procfs::size_bytes(&status, "VmHWM")?,
         })
     }
 
@@ -194,12 +195,6 @@ impl Usage {
             ("bytesPerOperation", grown / n_operations),
         ]
     }
-}
-
-fn status_bytes(status: &str, field: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix(field))?;
-    let kib: u64 = line.trim().strip_suffix(" kB")?.parse().ok()?;
-    Some(kib * 1024)
 }
 
 fn ticks(stat: &str) -> Option<u32> {
@@ -219,13 +214,6 @@ mod tests {
         let stat = "7 (a) (b) S 1 7 7 0 -1 4194304 100 0 0 0 250 50 9 9 20 0 4 0 100 1 1";
         assert_eq!(ticks(stat), Some(300));
         assert_eq!(ticks("nonsense"), None);
-    }
-
-    #[test]
-    fn parses_resident_memory_from_status() {
-        let status = "VmPeak:\t   90 kB\nVmRSS:\t   42 kB\nRssAnon:\t 30 kB\n";
-        assert_eq!(status_bytes(status, "VmRSS:"), Some(42 * 1024));
-        assert_eq!(status_bytes("Threads:\t4\n", "VmRSS:"), None);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use http::{Method, StatusCode};
 use kontiki_apimachinery::version::{MINOR, VERSION};
 use kontiki_apiserver::metric_labels;
 use kontiki_base::metrics::{METRICS, Request};
+use kontiki_base::procfs;
 
 use crate::encoding::respond::{self, Response};
 use crate::health::Check;
@@ -112,8 +113,7 @@ fn cpu_seconds(stat: &str) -> Option<f64> {
 }
 
 fn resident_bytes(status: &str) -> Option<f64> {
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    Some(line.split_whitespace().next()?.parse::<f64>().ok()? * 1024.0)
+    procfs::size_bytes(status, "VmRSS").map(|bytes| bytes as f64)
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
+use kontiki_base::procfs;
 
 use crate::{AgentConfig, PKI, ServerConfig, load};
 
@@ -65,13 +66,8 @@ impl Machine<'_> {
         let path = self.0.join("proc/meminfo");
         let text =
             fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        let total_kib = text
-            .lines()
-            .find_map(|line| {
-                line.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse::<u64>().ok()
-            })
-            .with_context(|| format!("{} has no MemTotal", path.display()))?;
-        Ok(total_kib << 10)
+        procfs::size_bytes(&text, "MemTotal")
+            .with_context(|| format!("{} has no MemTotal", path.display()))
     }
 
     /// The lowest memory limit of this process's cgroup and its ancestors. In a container, the root

@@ -162,9 +162,8 @@ pub fn disk_space(report: &mut Report, place: &str, free_bytes: u64) {
 
 fn available_memory() -> Result<u64> {
     let info = files::read(Path::new("/proc/meminfo"))?;
-    let value = info.lines().find_map(|it| it.strip_prefix("MemAvailable:"));
-    let value = value.context("/proc/meminfo has no MemAvailable")?;
-    Ok(value.trim_end_matches("kB").trim().parse::<u64>()? << 10)
+    kontiki_base::procfs::size_bytes(&info, "MemAvailable")
+        .context("/proc/meminfo has no MemAvailable")
 }
 
 pub fn default_port(report: &mut Report, config_dir: &Path) {
