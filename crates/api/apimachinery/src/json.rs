@@ -6,6 +6,7 @@
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
+pub mod lenient;
 mod write;
 
 pub use write::{write_string, write_value};

@@ -12,6 +12,7 @@ pub use validate::{
     validate_labels, validate_update,
 };
 
+use crate::json::lenient::fields;
 pub use crate::json::object_mut;
 
 /// Annotation with the SHA-256 of the CA certificates after a rotation. On the Service `default/kubernetes` it identifies the CAs
@@ -290,9 +291,6 @@ pub fn prepare_finalize(new: &mut Value, old: &Value) {
 /// Increments the generation if anything other than metadata and status differs from `old`.
 pub fn update_generation(new: &mut Value, old: &Value) {
     let counted = |field: &str| !matches!(field, "metadata" | "status" | "kind" | "apiVersion");
-    fn fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
-        object.as_object().into_iter().flatten()
-    }
     let counts = |(field, value): &(&String, &Value)| counted(field) && !value.is_null();
     let same = fields(new).filter(counts).eq(fields(old).filter(counts));
     if !same {

@@ -10,6 +10,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use kontiki_apimachinery::field_error::FieldError;
+use kontiki_apimachinery::json::lenient::fields;
 use kontiki_apimachinery::meta;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::schema::{self, Schema};
@@ -131,9 +132,6 @@ impl CustomKind {
     pub(crate) fn update_generation(&self, new: &mut Value, old: &Value) {
         let counted =
             |field: &str| field != "metadata" && !(self.has_status() && field == "status");
-        fn fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
-            object.as_object().into_iter().flatten()
-        }
         let counts = |(field, _): &(&String, &Value)| counted(field);
         if !fields(new).filter(counts).eq(fields(old).filter(counts)) {
             let generation = Meta::new(old).generation() + 1;

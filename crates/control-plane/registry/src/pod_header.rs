@@ -4,6 +4,7 @@
 //! Bindings and status updates copy the header instead of building it again, also on replicas that do not know these fields. So
 //! the fields only describe what those writes cannot change: the owners, and the spec apart from `nodeName`.
 
+use kontiki_apimachinery::json::lenient::items;
 use kontiki_state::{Header, JsonMembers};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -94,10 +95,6 @@ pub(crate) fn outdates_digest(
     let is_unchanged = !has_pending_resize(new) && reported(old).eq(reported(new));
     let is_confirmed = || pod.value("spec").is_ok_and(|spec| confirms(new, &spec));
     !(is_unchanged || is_confirmed())
-}
-
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
 }
 
 fn controller(pod: &Value) -> Option<String> {

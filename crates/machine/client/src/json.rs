@@ -1,14 +1,7 @@
 //! Reads optional fields of untyped objects, in which an absent field means the same as an empty one.
 
+pub use kontiki_apimachinery::json::lenient::{items, text};
 use serde_json::Value;
-
-pub fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
-}
-
-pub fn text(string: &Value) -> &str {
-    string.as_str().unwrap_or_default()
-}
 
 /// The condition of this type in an object's status, if it is `True`.
 pub fn true_condition<'a>(object: &'a Value, type_: &str) -> Option<&'a Value> {

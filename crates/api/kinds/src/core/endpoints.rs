@@ -5,6 +5,7 @@
 use k8s_openapi::api::core::v1::Endpoints;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
+use kontiki_apimachinery::json::lenient::{items, text};
 use kontiki_apimachinery::meta::object_mut;
 use kontiki_apimachinery::{ip, names};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
@@ -31,15 +32,6 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::new::<Endpoints>()
 });
 
-/// The array at `field`.
-pub(crate) fn items<'a>(object: &'a Value, field: &str) -> &'a [Value] {
-    object[field].as_array().map_or(&[], Vec::as_slice)
-}
-
-pub(crate) fn text<'a>(object: &'a Value, field: &str) -> &'a str {
-    object[field].as_str().unwrap_or_default()
-}
-
 fn default(object: &mut Value) {
     let subsets = object.get_mut("subsets").and_then(Value::as_array_mut);
     for subset in subsets.into_iter().flatten() {
@@ -52,22 +44,22 @@ fn default(object: &mut Value) {
 
 fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    for (idx, subset) in items(new, "subsets").iter().enumerate() {
+    for (idx, subset) in items(&new["subsets"]).iter().enumerate() {
         let path = format!("subsets[{idx}]");
         let lists = ["addresses", "notReadyAddresses"];
-        if lists.iter().all(|list| items(subset, list).is_empty()) {
+        if lists.iter().all(|list| items(&subset[list]).is_empty()) {
             let detail = "must specify `addresses` or `notReadyAddresses`";
             errors.push(FieldError::required(&path, detail));
         }
         for list in lists {
-            for (idx, address) in items(subset, list).iter().enumerate() {
+            for (idx, address) in items(&subset[list]).iter().enumerate() {
                 errors.extend(validate_address(address, &format!("{path}.{list}[{idx}]")));
             }
         }
-        let ports = items(subset, "ports");
+        let ports = items(&subset["ports"]);
         for (idx, port) in ports.iter().enumerate() {
             let path = format!("{path}.ports[{idx}]");
-            let name = text(port, "name");
+            let name = text(&port["name"]);
             if !name.is_empty() {
                 errors.extend(FieldError::check(
                     &format!("{path}.name"),
@@ -89,9 +81,9 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
 
 fn validate_address(address: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    validate_endpoint_ip(&mut errors, Path::root(path).child("ip"), text(address, "ip"));
+    validate_endpoint_ip(&mut errors, Path::root(path).child("ip"), text(&address["ip"]));
     let mut errors = errors.0;
-    let host = text(address, "hostname");
+    let host = text(&address["hostname"]);
     if !host.is_empty() {
         let path = format!("{path}.hostname");
         errors.extend(FieldError::check(&path, host, names::dns1123_label));
@@ -106,7 +98,7 @@ fn validate_address(address: &Value, path: &str) -> Vec<FieldError> {
 /// Validates a port's `protocol` and `appProtocol`.
 pub(crate) fn validate_protocol(port: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let protocol = text(port, "protocol");
+    let protocol = text(&port["protocol"]);
     if port["protocol"].is_null() {
         errors.push(FieldError::required(format!("{path}.protocol"), ""));
     } else if !PROTOCOLS.contains(&protocol) {
@@ -132,11 +124,11 @@ pub(crate) fn truncated_list(items: &[String], otherwise: &str) -> String {
 
 fn warnings(endpoints: &Value, _: Option<&Value>) -> Vec<String> {
     let mut warnings = Vec::new();
-    for (i, subset) in items(endpoints, "subsets").iter().enumerate() {
+    for (i, subset) in items(&endpoints["subsets"]).iter().enumerate() {
         for list in ["addresses", "notReadyAddresses"] {
-            for (j, address) in items(subset, list).iter().enumerate() {
+            for (j, address) in items(&subset[list]).iter().enumerate() {
                 let path = format!("subsets[{i}].{list}[{j}].ip");
-                warnings.extend(ip::warnings(&path, text(address, "ip")));
+                warnings.extend(ip::warnings(&path, text(&address["ip"])));
             }
         }
     }
@@ -145,9 +137,9 @@ fn warnings(endpoints: &Value, _: Option<&Value>) -> Vec<String> {
 
 fn row(object: &Value, _: u64) -> Vec<Value> {
     let mut endpoints = Vec::new();
-    for subset in items(object, "subsets") {
-        let addresses = || items(subset, "addresses").iter().map(|address| text(address, "ip"));
-        let ports = items(subset, "ports");
+    for subset in items(&object["subsets"]) {
+        let addresses = || items(&subset["addresses"]).iter().map(|address| text(&address["ip"]));
+        let ports = items(&subset["ports"]);
         if ports.is_empty() {
             endpoints.extend(addresses().map(str::to_owned));
         }

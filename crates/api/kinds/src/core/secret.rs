@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::api::core::v1::Secret;
 use kontiki_apimachinery::field_error::{FieldError, MAX_ERRORS};
 use kontiki_apimachinery::json::default_if_empty;
+use kontiki_apimachinery::json::lenient::text;
 use kontiki_apimachinery::meta::{Meta, object_mut};
 use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
@@ -16,7 +17,6 @@ use kontiki_scheme::table;
 use serde_json::{Map, Value};
 
 use super::config_map::{MAX_DATA_BYTES, decoded_len};
-use super::endpoints::text;
 
 const OPAQUE: &str = "Opaque";
 const TLS: &str = "kubernetes.io/tls";
@@ -67,9 +67,9 @@ fn default(object: &mut Value) {
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let kind = text(new, "type");
+    let kind = text(&new["type"]);
     if let Some(old) = old {
-        if kind != text(old, "type") {
+        if kind != text(&old["type"]) {
             errors.push(FieldError::invalid("type", kind, "field is immutable"));
         }
         errors.extend(immutable_errors(new, old, &["data"]));
@@ -167,11 +167,11 @@ pub(crate) fn entries<'a>(
 }
 
 fn row(object: &Value, _: u64) -> Vec<Value> {
-    vec![text(object, "type").into(), table::count(object, "/data").into()]
+    vec![text(&object["type"]).into(), table::count(object, "/data").into()]
 }
 
 fn fields(object: &Value) -> Vec<(&'static str, String)> {
-    vec![("type", text(object, "type").to_owned())]
+    vec![("type", text(&object["type"]).to_owned())]
 }
 
 /// Shorter values are not redacted: they are hardly secret and would match many messages by chance.

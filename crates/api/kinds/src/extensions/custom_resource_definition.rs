@@ -4,6 +4,7 @@
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kontiki_apimachinery::field_error::FieldError;
+use kontiki_apimachinery::json::lenient::text;
 use kontiki_apimachinery::json::{child_mut, items_mut, list};
 use kontiki_apimachinery::meta::{AGE_DESCRIPTION, Meta, StatusMetadata, object_mut};
 use kontiki_scheme::custom::naming;
@@ -21,7 +22,7 @@ mod validate;
 mod versions;
 mod warnings;
 
-use kontiki_scheme::custom::structural_validation::{text, versions_of};
+use kontiki_scheme::custom::structural_validation::versions_of;
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "customresourcedefinition",
@@ -59,7 +60,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 
 fn storage_version(definition: &Value) -> Option<&str> {
     let stored = versions_of(definition).iter().find(|version| version["storage"] == true);
-    Some(text(stored?, "name"))
+    Some(text(&stored?["name"]))
 }
 
 fn default(object: &mut Value) {
@@ -139,18 +140,18 @@ fn row(object: &Value, _: u64) -> Vec<Value> {
         .filter(|version| version["served"] == true)
         .map(|version| {
             let mark = if version["storage"] == true { "(storage)" } else { "" };
-            format!("{}{mark}", text(version, "name"))
+            format!("{}{mark}", text(&version["name"]))
         })
         .collect();
     versions.sort();
     let short_names = list(spec, "/names/shortNames").iter();
     let short_names: Vec<&str> = short_names.filter_map(Value::as_str).collect();
     vec![
-        text(spec, "scope").into(),
+        text(&spec["scope"]).into(),
         versions.join(",").into(),
         created.into(),
-        text(spec, "group").into(),
-        text(&spec["names"], "kind").into(),
+        text(&spec["group"]).into(),
+        text(&spec["names"]["kind"]).into(),
         short_names.join(",").into(),
         is_established(object).into(),
     ]

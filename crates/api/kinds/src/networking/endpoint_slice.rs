@@ -6,13 +6,14 @@ use std::net::IpAddr;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
+use kontiki_apimachinery::json::lenient::{items, text};
 use kontiki_apimachinery::meta::{Meta, metadata_mut, object_mut};
 use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::Value;
 
 use crate::addresses::validate_endpoint_ip;
-use crate::core::endpoints::{items, text, truncated_list, validate_protocol};
+use crate::core::endpoints::{truncated_list, validate_protocol};
 
 const ADDRESS_TYPES: &[&str] = &["FQDN", "IPv4", "IPv6"];
 const MAX_ENDPOINTS: usize = 1000;
@@ -64,9 +65,9 @@ fn default(object: &mut Value) {
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let address_type = text(new, "addressType");
+    let address_type = text(&new["addressType"]);
     if let Some(old) = old
-        && text(old, "addressType") != address_type
+        && text(&old["addressType"]) != address_type
     {
         let detail = "field is immutable";
         errors.push(FieldError::invalid("addressType", address_type, detail));
@@ -76,8 +77,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     } else if !ADDRESS_TYPES.contains(&address_type) {
         errors.push(FieldError::not_supported("addressType", address_type, ADDRESS_TYPES));
     }
-    errors.extend(validate_endpoints(items(new, "endpoints"), address_type));
-    errors.extend(validate_ports(items(new, "ports")));
+    errors.extend(validate_endpoints(items(&new["endpoints"]), address_type));
+    errors.extend(validate_ports(items(&new["ports"])));
     errors
 }
 
@@ -88,7 +89,7 @@ fn validate_endpoints(endpoints: &[Value], address_type: &str) -> Vec<FieldError
     let mut errors = Vec::new();
     for (idx, endpoint) in endpoints.iter().enumerate() {
         let path = format!("endpoints[{idx}]");
-        let addresses = items(endpoint, "addresses");
+        let addresses = items(&endpoint["addresses"]);
         let list = format!("{path}.addresses");
         if addresses.is_empty() {
             let detail = "must contain at least 1 address";
@@ -156,7 +157,7 @@ fn validate_details(endpoint: &Value, path: &str) -> Vec<FieldError> {
         ("forZones", names::label_value as fn(&str) -> Vec<String>),
         ("forNodes", names::dns1123_subdomain),
     ] {
-        let list = endpoint.get("hints").map_or(&[][..], |item| items(item, hints));
+        let list = endpoint.get("hints").map_or(&[][..], |item| items(&item[hints]));
         let path = format!("{path}.hints.{hints}");
         if list.len() > MAX_HINTS {
             errors.push(FieldError::too_many(path, list.len(), MAX_HINTS));
@@ -164,7 +165,7 @@ fn validate_details(endpoint: &Value, path: &str) -> Vec<FieldError> {
         }
         let mut seen = HashSet::new();
         for (idx, hint) in list.iter().enumerate() {
-            let name = text(hint, "name");
+            let name = text(&hint["name"]);
             let path = format!("{path}[{idx}].name");
             if !seen.insert(name) {
                 errors.push(FieldError::duplicate(&path, name));
@@ -183,7 +184,7 @@ fn validate_ports(ports: &[Value]) -> Vec<FieldError> {
     let mut seen = HashSet::new();
     for (idx, port) in ports.iter().enumerate() {
         let path = format!("ports[{idx}]");
-        let name = text(port, "name");
+        let name = text(&port["name"]);
         let name_path = format!("{path}.name");
         if !name.is_empty() {
             errors.extend(FieldError::check(&name_path, name, names::dns1123_label));
@@ -197,25 +198,25 @@ fn validate_ports(ports: &[Value]) -> Vec<FieldError> {
 }
 
 fn warnings(slice: &Value, old: Option<&Value>) -> Vec<String> {
-    if old.is_none() && text(slice, "addressType") == "FQDN" {
+    if old.is_none() && text(&slice["addressType"]) == "FQDN" {
         return vec!["spec.addressType: FQDN endpoints are deprecated".to_owned()];
     }
     Vec::new()
 }
 
 fn row(object: &Value, _: u64) -> Vec<Value> {
-    let ports = items(object, "ports").iter().map(|port| {
+    let ports = items(&object["ports"]).iter().map(|port| {
         let number = port.get("port").and_then(Value::as_i64);
         let name = port.get("name").and_then(Value::as_str).unwrap_or("*");
         number.map_or_else(|| name.to_owned(), |number| number.to_string())
     });
-    let addresses = items(object, "endpoints")
+    let addresses = items(&object["endpoints"])
         .iter()
-        .flat_map(|endpoint| items(endpoint, "addresses"))
+        .flat_map(|endpoint| items(&endpoint["addresses"]))
         .filter_map(Value::as_str)
         .map(str::to_owned);
     vec![
-        text(object, "addressType").into(),
+        text(&object["addressType"]).into(),
         truncated_list(&ports.collect::<Vec<_>>(), "<unset>").into(),
         truncated_list(&addresses.collect::<Vec<_>>(), "<unset>").into(),
     ]

@@ -4,12 +4,11 @@
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::rbac::v1::RoleBinding;
 use kontiki_apimachinery::field_error::FieldError;
+use kontiki_apimachinery::json::lenient::text;
 use kontiki_apimachinery::meta::object_mut;
 use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::Value;
-
-use crate::core::endpoints::text;
 
 const ROLE: &str = "RoleRef can reference a Role in the current namespace or a ClusterRole in the global namespace. If \
                     the RoleRef cannot be resolved, the Authorizer must return an error. This field is immutable.";
@@ -33,14 +32,14 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 /// Defaults the `apiGroup` of the role reference, and of users and groups.
 pub(crate) fn default(binding: &mut Value) {
     let set_group = |reference: &mut Value| {
-        if text(reference, "apiGroup").is_empty() {
+        if text(&reference["apiGroup"]).is_empty() {
             object_mut(reference).insert("apiGroup".to_owned(), RoleBinding::GROUP.into());
         }
     };
     set_group(object_mut(binding).entry("roleRef").or_insert(Value::Null));
     let subjects = binding.get_mut("subjects").and_then(Value::as_array_mut);
     for subject in subjects.into_iter().flatten() {
-        if matches!(text(subject, "kind"), "User" | "Group") {
+        if matches!(text(&subject["kind"]), "User" | "Group") {
             set_group(subject);
         }
     }
@@ -63,7 +62,7 @@ pub(crate) fn validate(new: &Value, old: Option<&Value>, namespaced: bool) -> Ve
 
 fn validate_reference(reference: &Value, namespaced: bool) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let (group, kind) = (text(reference, "apiGroup"), text(reference, "kind"));
+    let (group, kind) = (text(&reference["apiGroup"]), text(&reference["kind"]));
     if group != RoleBinding::GROUP {
         errors.push(FieldError::not_supported("roleRef.apiGroup", group, &[RoleBinding::GROUP]));
     }
@@ -71,7 +70,7 @@ fn validate_reference(reference: &Value, namespaced: bool) -> Vec<FieldError> {
     if !kinds.contains(&kind) {
         errors.push(FieldError::not_supported("roleRef.kind", kind, kinds));
     }
-    match text(reference, "name") {
+    match text(&reference["name"]) {
         "" => errors.push(FieldError::required("roleRef.name", "")),
         name => errors.extend(FieldError::invalid_each(
             "roleRef.name",
@@ -84,18 +83,18 @@ fn validate_reference(reference: &Value, namespaced: bool) -> Vec<FieldError> {
 
 fn validate_subject(subject: &Value, namespaced: bool, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let (name, group) = (text(subject, "name"), text(subject, "apiGroup"));
+    let (name, group) = (text(&subject["name"]), text(&subject["apiGroup"]));
     let field_path = |field: &str| format!("{path}.{field}");
     if name.is_empty() {
         errors.push(FieldError::required(field_path("name"), ""));
     }
-    let expected_group = match text(subject, "kind") {
+    let expected_group = match text(&subject["kind"]) {
         "ServiceAccount" => {
             if !name.is_empty() {
                 let messages = names::name_is_dns_subdomain(name, false);
                 errors.extend(FieldError::invalid_each(&field_path("name"), name, messages));
             }
-            if !namespaced && text(subject, "namespace").is_empty() {
+            if !namespaced && text(&subject["namespace"]).is_empty() {
                 errors.push(FieldError::required(field_path("namespace"), ""));
             }
             ""
@@ -115,18 +114,18 @@ fn validate_subject(subject: &Value, namespaced: bool, path: &str) -> Vec<FieldE
 
 pub(crate) fn row(binding: &Value, _: u64) -> Vec<Value> {
     let reference = &binding["roleRef"];
-    let role = format!("{}/{}", text(reference, "kind"), text(reference, "name"));
+    let role = format!("{}/{}", text(&reference["kind"]), text(&reference["name"]));
     let subjects = binding.get("subjects").and_then(Value::as_array);
     let subjects_of_kind = |kind: &str| -> Value {
         let names: Vec<String> = subjects
             .into_iter()
             .flatten()
-            .filter(|subject| text(subject, "kind") == kind)
+            .filter(|subject| text(&subject["kind"]) == kind)
             .map(|subject| match kind {
                 "ServiceAccount" => {
-                    format!("{}/{}", text(subject, "namespace"), text(subject, "name"))
+                    format!("{}/{}", text(&subject["namespace"]), text(&subject["name"]))
                 }
-                _ => text(subject, "name").to_owned(),
+                _ => text(&subject["name"]).to_owned(),
             })
             .collect();
         names.join(", ").into()

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::rules::Rules;
 use super::scale::ScalePaths;
 use super::structural::Structural;
+use super::structural_validation::versions_of;
 use super::{CustomKind, Version, columns, merge_schema, versions};
 use crate::kind::{Kind, Subresource};
 use crate::managed_fields::fieldset::FieldSet;
@@ -61,7 +62,7 @@ impl Definition {
         let meta = Meta::new(object);
         let (group, kind) = (text(&spec["group"]), text(&accepted["kind"]));
         let versions =
-            versions_of(object).map(|version| Version::new(object, version, &group, &kind));
+            versions_of(object).iter().map(|version| Version::new(object, version, &group, &kind));
         Self {
             versions: versions.collect(),
             uid: meta.uid().into(),
@@ -98,9 +99,11 @@ pub fn kinds_from_crd(object: &Value, revision: u64) -> CustomKinds {
         Kind::Custom(Arc::new(kind))
     };
     let stored = versions_of(object)
+        .iter()
         .position(|version| version["storage"] == true)
         .map(|index| make(index, None));
     let served = versions_of(object)
+        .iter()
         .enumerate()
         .filter(|(_, version)| version["served"] == true)
         .map(|(index, version)| match &stored {
@@ -108,10 +111,6 @@ pub fn kinds_from_crd(object: &Value, revision: u64) -> CustomKinds {
             stored => make(index, stored.clone()),
         });
     CustomKinds { served: served.collect(), stored: stored.clone() }
-}
-
-fn versions_of(definition: &Value) -> impl Iterator<Item = &Value> {
-    definition["spec"]["versions"].as_array().into_iter().flatten()
 }
 
 impl CustomKind {
@@ -187,6 +186,7 @@ fn deprecation(definition: &Value, version: &Value, group: &str, kind: &str) -> 
     }
     let name = version["name"].as_str().unwrap_or_default();
     let others = versions_of(definition)
+        .iter()
         .filter(|other| other["served"] == true && other["deprecated"] != true)
         .filter_map(|other| other["name"].as_str());
     let best = others.max_by(|a, b| versions::compare(a, b));

@@ -2,6 +2,7 @@
 //! outside of `allOf` and similar keywords, and metadata is not restricted.
 
 use kontiki_apimachinery::field_error::{FieldError, MAX_ERRORS};
+use kontiki_apimachinery::json::lenient::{items, text};
 use kontiki_apimachinery::pattern::{MAX_PROGRAM_BYTES, compile};
 use serde_json::{Value, json};
 
@@ -30,7 +31,7 @@ fn validate_invariants(path: &str, schema: &Value, level: Level, errors: &mut Ve
     if errors.len() >= MAX_ERRORS {
         return;
     }
-    let kind = text(schema, "type");
+    let kind = text(&schema["type"]);
     let is_embedded = flag(schema, "x-kubernetes-embedded-resource");
     let preserves = flag(schema, "x-kubernetes-preserve-unknown-fields");
     let int_or_string = flag(schema, "x-kubernetes-int-or-string");
@@ -112,12 +113,12 @@ fn metadata(path: &str, schema: &Value, level: Level, errors: &mut Vec<FieldErro
     for keyword in ["kind", "apiVersion"] {
         if let Some(child_schema) = schema["properties"]
             .get(keyword)
-            .filter(|child_schema| text(child_schema, "type") != "string")
+            .filter(|child_schema| text(&child_schema["type"]) != "string")
         {
             let child_path = format!("{path}.properties[{keyword}].type");
             errors.push(FieldError::invalid(
                 child_path,
-                text(child_schema, "type"),
+                text(&child_schema["type"]),
                 "must be string",
             ));
         }
@@ -126,9 +127,9 @@ fn metadata(path: &str, schema: &Value, level: Level, errors: &mut Vec<FieldErro
         return;
     };
     let child_path = format!("{path}.properties[metadata]");
-    if text(child_schema, "type") != "object" {
+    if text(&child_schema["type"]) != "object" {
         let child_path = format!("{child_path}.type");
-        errors.push(FieldError::invalid(child_path, text(child_schema, "type"), "must be object"));
+        errors.push(FieldError::invalid(child_path, text(&child_schema["type"]), "must be object"));
     }
     if level != Level::Root {
         return;
@@ -176,7 +177,7 @@ fn validate_value_rules(
     if let Some(child_schema @ Value::Object(_)) = schema.get("not") {
         validate_nested(&format!("{path}.not"), child_schema, false, errors);
     }
-    let pattern = text(schema, "pattern");
+    let pattern = text(&schema["pattern"]);
     if !pattern.is_empty()
         && let (Err(why), _) = compile(pattern, MAX_PROGRAM_BYTES)
     {
@@ -309,7 +310,7 @@ pub(crate) fn violations(definition: &Value) -> Vec<String> {
 }
 
 pub fn versions_of(definition: &Value) -> &[Value] {
-    definition["spec"]["versions"].as_array().map_or(&[], Vec::as_slice)
+    items(&definition["spec"]["versions"])
 }
 
 /// The versions with distinct values of a field, and the field's path. If it is the same in all versions, upstream reports it
@@ -336,8 +337,4 @@ pub fn schemas(definition: &Value) -> impl Iterator<Item = (String, &Value)> {
         let schema = version["schema"].get("openAPIV3Schema")?;
         Some((format!("{path}.openAPIV3Schema"), schema))
     })
-}
-
-pub fn text<'a>(value: &'a Value, field: &str) -> &'a str {
-    value[field].as_str().unwrap_or_default()
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use kontiki_apimachinery::json::lenient::items;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources;
 use kontiki_base::status::Status;
@@ -96,10 +97,8 @@ async fn apply_account(request: &Request<'_>, pod: &mut Value) -> Result<Arc<Val
         mount_token(request, pod);
     }
     let pull_secrets = &account["imagePullSecrets"];
-    if items(&pod["spec"]["imagePullSecrets"]).next().is_none()
-        && items(pull_secrets).next().is_some()
-    {
-        let names = items(pull_secrets).map(|secret| json!({"name": secret["name"]}));
+    if items(&pod["spec"]["imagePullSecrets"]).is_empty() && !items(pull_secrets).is_empty() {
+        let names = items(pull_secrets).iter().map(|secret| json!({"name": secret["name"]}));
         pod["spec"]["imagePullSecrets"] = names.collect();
     }
     Ok(account)
@@ -132,8 +131,9 @@ fn check_secrets(request: &Request<'_>, account: &Value, pod: &Value) -> Result<
 
 /// A mirror pod represents a static pod of a node, which cannot use any objects of the API.
 fn mirror_pod_violation(pod: &Value) -> Option<&'static str> {
-    let mut sources =
-        items(&pod["spec"]["volumes"]).flat_map(|volume| items(&volume["projected"]["sources"]));
+    let mut sources = items(&pod["spec"]["volumes"])
+        .iter()
+        .flat_map(|volume| items(&volume["projected"]["sources"]));
     if !account_name(pod).is_empty() {
         Some("a mirror pod may not reference service accounts")
     } else if PodReferences::find(pod).names(resources::SECRETS).next().is_some() {
@@ -221,14 +221,14 @@ fn mount_token(request: &Request<'_>, pod: &mut Value) {
 /// An existing token volume, as in a pod that was copied from another pod's manifest.
 fn token_volume_of(pod: &Value) -> Option<&str> {
     let volumes = items(&pod["spec"]["volumes"]);
-    let projected = volumes.filter(|volume| volume["projected"].is_object());
+    let projected = volumes.iter().filter(|volume| volume["projected"].is_object());
     let mut names = projected.filter_map(|volume| volume["name"].as_str());
     names.find(|name| name.starts_with(VOLUME_PREFIX) && name.len() <= VOLUME_NAME_BYTES)
 }
 
 /// Returns false if the container already has a mount at the token's path.
 fn add_mount(container: &mut Value, volume: &str) -> bool {
-    if items(&container["volumeMounts"]).any(|mount| mount["mountPath"] == MOUNT_PATH) {
+    if items(&container["volumeMounts"]).iter().any(|mount| mount["mountPath"] == MOUNT_PATH) {
         return false;
     }
     let mount = json!({"name": volume, "readOnly": true, "mountPath": MOUNT_PATH});
@@ -268,8 +268,4 @@ fn unnamed_token_volume() -> Value {
             ],
         },
     })
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use kontiki_apimachinery::json::lenient::items;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources::{self, ResourceId};
 use kontiki_policy::rbac::RequestAttributes;
@@ -320,9 +321,9 @@ impl PodReferences {
         for secret in items(&spec["imagePullSecrets"]) {
             references.add(resources::SECRETS, &secret["name"]);
         }
-        items(&spec["volumes"]).for_each(|volume| references.volume(volume, pod));
+        items(&spec["volumes"]).iter().for_each(|volume| references.volume(volume, pod));
         for list in ["initContainers", "containers", "ephemeralContainers"] {
-            items(&spec[list]).for_each(|container| references.container(container));
+            items(&spec[list]).iter().for_each(|container| references.container(container));
         }
         references
     }
@@ -381,8 +382,4 @@ impl PodReferences {
         let of_resource = self.0.iter().filter(move |(other, _)| *other == resource);
         of_resource.map(|(_, name)| name.as_str())
     }
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use http::HeaderMap;
+use kontiki_apimachinery::json::lenient::fields;
 use kontiki_apiserver::extensions::aggregation::OpenApiDocument;
 use kontiki_kinds::Kinds;
 use kontiki_kinds::discovery::group_versions;
@@ -118,10 +119,6 @@ fn document(versions: impl Iterator<Item = Value>) -> Value {
         }
     }
     json!({"swagger": "2.0", "info": info, "paths": paths, "definitions": definitions})
-}
-
-fn fields(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    value.as_object().into_iter().flatten()
 }
 
 fn path(source: &Value) -> Value {

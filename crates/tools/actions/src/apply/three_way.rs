@@ -6,6 +6,7 @@
 
 use std::collections::{HashMap, HashSet};
 
+use kontiki_apimachinery::json::lenient::fields;
 use kontiki_apimachinery::schema::{List, ListKind, Merge, Schema};
 use kontiki_client::json::items;
 use serde_json::{Map, Value, json};
@@ -187,10 +188,6 @@ impl<'a> Versions<'a> {
         let all = modified.iter().chain(foreign).cloned();
         all.chain([json!({"$patch": "replace"})]).collect()
     }
-}
-
-fn fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    object.as_object().into_iter().flatten()
 }
 
 fn add_list(patch: &mut Fields, name: String, list: Vec<Value>) {

@@ -119,6 +119,7 @@ fn check_service(service: &Value) -> Result<()> {
     }
     let needs_target = |watch: &Value| text(&watch["action"]).starts_with("sync");
     if items(&service["develop"]["watch"])
+        .iter()
         .any(|watch| needs_target(watch) && watch.get("target").is_none())
     {
         bail!("develop.watch: the action sync needs a target");
@@ -126,7 +127,7 @@ fn check_service(service: &Value) -> Result<()> {
     let mut targets = BTreeSet::new();
     let tmpfs = tree::texts(&service["tmpfs"]).filter_map(|entry| entry.split(':').next());
     match tmpfs
-        .chain(items(&service["volumes"]).map(|mount| text(&mount["target"])))
+        .chain(items(&service["volumes"]).iter().map(|mount| text(&mount["target"])))
         .find(|it| !targets.insert(*it))
     {
         Some(target) => bail!("{target:?} is mounted twice"),
@@ -140,14 +141,14 @@ fn references(service: &Value) -> [(&'static str, Vec<&str>); 5] {
         text(&mount["source"])
     }
     let keys = |section: &str| fields(&service[section]).map(|(key, _)| key.as_str()).collect();
-    let volumes = items(&service["volumes"]).filter(|mount| mount["type"] == "volume");
-    let secrets = items(&service["secrets"]).chain(items(&service["build"]["secrets"]));
+    let volumes = items(&service["volumes"]).iter().filter(|mount| mount["type"] == "volume");
+    let secrets = items(&service["secrets"]).iter().chain(items(&service["build"]["secrets"]));
     [
         ("networks", keys("networks")),
         ("models", keys("models")),
         ("volumes", volumes.map(source).filter(|name| !name.is_empty()).collect()),
         ("secrets", secrets.map(source).collect()),
-        ("configs", items(&service["configs"]).map(source).collect()),
+        ("configs", items(&service["configs"]).iter().map(source).collect()),
     ]
 }
 

@@ -127,7 +127,7 @@ impl Shape {
             List(shape) | Set(shape) | Several(shape) => {
                 expect(value.is_array(), "a list")?;
                 let mut seen = HashSet::new();
-                for (idx, item) in tree::items(value).enumerate() {
+                for (idx, item) in tree::items(value).iter().enumerate() {
                     shape.check(item, &format!("{path}[{idx}]"))?;
                     if matches!(self, Set(_)) && !seen.insert(item) {
                         bail!("{path}[{idx}]: the list has this entry twice");

@@ -1,6 +1,7 @@
 //! Walks documents whose shape is not checked yet: whatever has another type than expected counts as empty.
 
 use anyhow::{Context, Result};
+pub use kontiki_apimachinery::json::lenient::{fields, items, text};
 use serde_json::{Map, Value};
 
 /// The path of a key for messages, such as `services.web`.
@@ -51,22 +52,9 @@ fn descend(
     }
 }
 
-pub fn fields(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    value.as_object().into_iter().flatten()
-}
-
-pub fn items(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
-}
-
 /// The strings of a list, or a single string.
 pub fn texts(value: &Value) -> impl Iterator<Item = &str> {
-    items(value).chain([value]).filter_map(Value::as_str)
-}
-
-/// A string, or else the empty one.
-pub fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
+    items(value).iter().chain([value]).filter_map(Value::as_str)
 }
 
 pub fn into_fields(value: Value) -> Map<String, Value> {

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::admissionregistration::v1::WebhookClientConfig;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
+use kontiki_apimachinery::json::lenient::text;
 use kontiki_apimachinery::json::list;
 use kontiki_apimachinery::names::dns1035_label;
 use serde_json::Value;
 
-use super::text;
 use crate::admissionregistration::common::client;
 use crate::validation::decode_field;
 
@@ -21,7 +21,7 @@ const VERSIONS: Path<'static> = Path::root("spec.conversion.conversionReviewVers
 
 pub(super) fn validate(spec: &Value) -> Vec<FieldError> {
     let (conversion, mut errors) = (&spec["conversion"], Errors::default());
-    let strategy = text(conversion, "strategy");
+    let strategy = text(&conversion["strategy"]);
     errors.one_of(Path::root("spec.conversion.strategy"), strategy, &["None", "Webhook"]);
     let config = &conversion["webhook"]["clientConfig"];
     let versions = list(conversion, "/webhook/conversionReviewVersions");

@@ -1,15 +1,14 @@
 //! Validates the keywords that say how lists and maps are merged: `x-kubernetes-list-type` and its kin.
 
 use kontiki_apimachinery::field_error::FieldError;
+use kontiki_apimachinery::json::lenient::text;
 use serde_json::Value;
-
-use super::text;
 
 /// Requires the schema's type to be `expected` because it uses `keyword`.
 fn require_type(path: &str, schema: &Value, expected: &str, keyword: &str) -> Option<FieldError> {
     let field_path = format!("{path}.type");
     let detail = format!("must be {expected} if {keyword} is specified");
-    match text(schema, "type") {
+    match text(&schema["type"]) {
         "" => Some(FieldError::required(field_path, detail)),
         kind if kind != expected => Some(FieldError::invalid(field_path, kind, detail)),
         _ => None,
@@ -80,9 +79,9 @@ fn validate_map_list_items(
         errors.push(FieldError::required(format!("{path}.items"), detail));
         return;
     }
-    if text(items, "type") != "object" {
+    if text(&items["type"]) != "object" {
         let detail = "must be object if parent array's x-kubernetes-list-type is map";
-        let kind = text(items, "type");
+        let kind = text(&items["type"]);
         let field = format!("{path}.items.type");
         return errors.push(FieldError::invalid(field, kind, detail));
     }
@@ -99,9 +98,9 @@ fn validate_map_list_items(
             continue;
         };
         let child = format!("{path}.items.properties[{key}]");
-        if matches!(text(subschema, "type"), "array" | "object") {
+        if matches!(text(&subschema["type"]), "array" | "object") {
             let detail = "must be a scalar type if parent array's x-kubernetes-list-type is map";
-            let kind = text(subschema, "type");
+            let kind = text(&subschema["type"]);
             errors.push(FieldError::invalid(format!("{child}.type"), kind, detail));
         }
         if subschema["nullable"] == true {
@@ -117,7 +116,7 @@ fn validate_map_list_items(
 }
 
 fn validate_set_items(path: &str, items: &Value, errors: &mut Vec<FieldError>) {
-    let (keyword, detail) = match text(items, "type") {
+    let (keyword, detail) = match text(&items["type"]) {
         "array" => (
             "x-kubernetes-list-type",
             "must be atomic as item of a list with x-kubernetes-list-type=set",

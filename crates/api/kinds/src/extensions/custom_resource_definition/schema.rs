@@ -2,6 +2,7 @@
 //! rules are only checked in a schema that is otherwise sound.
 
 use kontiki_apimachinery::field_error::{FieldError, MAX_ERRORS};
+use kontiki_apimachinery::json::lenient::text;
 use kontiki_apimachinery::schema::DROPPED_IF_EMPTY;
 use kontiki_scheme::custom::structural::Structural;
 use kontiki_scheme::custom::{rules, structural_validation};
@@ -10,7 +11,6 @@ use serde_json::Value;
 use super::costs::{Cardinality, Costs};
 use super::defaults::{self, DefaultsBudget};
 use super::lists::{validate_list_type, validate_map_type};
-use super::text;
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
 /// Keywords that are not allowed in structural schemas.
@@ -134,7 +134,7 @@ fn has_unsupported_keyword(schema: &Value) -> bool {
 }
 
 fn validate_root_with_status(path: &str, schema: &Value) -> Option<FieldError> {
-    let kind = text(schema, "type");
+    let kind = text(&schema["type"]);
     if !kind.is_empty() && kind != "object" {
         let detail = "only \"object\" is allowed as the type at the root of the schema if the status subresource is enabled";
         return Some(FieldError::invalid(format!("{path}.type"), kind, detail));
@@ -275,7 +275,7 @@ fn validate_keywords(path: &str, schema: &Value, errors: &mut Vec<FieldError>) {
         let detail = "additionalProperties and properties are mutual exclusive";
         errors.push(FieldError::forbidden(format!("{path}.additionalProperties"), detail));
     }
-    let kind = text(schema, "type");
+    let kind = text(&schema["type"]);
     if !kind.is_empty() && !TYPES.contains(&kind) {
         errors.push(FieldError::not_supported(format!("{path}.type"), kind, &TYPES));
     }

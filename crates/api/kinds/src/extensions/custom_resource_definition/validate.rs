@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use kontiki_apimachinery::field_error::{FieldError, MAX_ERRORS};
+use kontiki_apimachinery::json::lenient::text;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_scheme::custom::naming::{APPROVAL_ANNOTATION, Approval, approval, is_protected};
 use serde_json::Value;
 
-use super::{conversion, is_established, names, text, versions, versions_of};
+use super::{conversion, is_established, names, versions, versions_of};
 
 const IMMUTABLE: &str = "field is immutable";
 const APPROVAL_PAGE: &str = "https://github.com/kubernetes/enhancements/pull/1111";
@@ -36,7 +37,7 @@ pub(super) fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
 fn validate_spec(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let spec = &new["spec"];
     let mut errors: Vec<FieldError> = names::validate_group(spec).into_iter().collect();
-    match text(spec, "scope") {
+    match text(&spec["scope"]) {
         "" => errors.push(FieldError::required("spec.scope", "")),
         "Cluster" | "Namespaced" => {}
         scope => {
@@ -79,7 +80,7 @@ fn validate_status_fields(new: &Value) -> Vec<FieldError> {
     let status = &new["status"];
     let mut errors = names::validate_format("status.acceptedNames", &status["acceptedNames"]);
     let supported: BTreeSet<&str> =
-        versions_of(new).iter().map(|version| text(version, "name")).collect();
+        versions_of(new).iter().map(|version| text(&version["name"])).collect();
     let stored_versions = &status["storedVersions"];
     let stored: Vec<&str> =
         stored_versions.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
@@ -112,7 +113,7 @@ fn validate_status_fields(new: &Value) -> Vec<FieldError> {
 
 /// A definition in a protected Kubernetes group needs the API approval annotation.
 fn validate_approval(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-    let group = text(&new["spec"], "group");
+    let group = text(&new["spec"]["group"]);
     let annotation =
         |object: &Value| Meta::new(object).annotation(APPROVAL_ANNOTATION).map(str::to_owned);
     if !is_protected(group) || old.is_some_and(|old| annotation(old) == annotation(new)) {

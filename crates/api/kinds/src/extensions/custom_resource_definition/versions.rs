@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use kontiki_apimachinery::field_error::{FieldError, MAX_ERRORS};
+use kontiki_apimachinery::json::lenient::text;
 use kontiki_apimachinery::names::dns1035_label;
 use kontiki_scheme::custom::field_path;
 use kontiki_scheme::custom::structural::Structural;
@@ -10,7 +11,7 @@ use kontiki_scheme::custom::structural_validation::{distinct_versions, schemas};
 use serde_json::Value;
 
 use super::defaults::DefaultsBudget;
-use super::{bounds, joined_error, schema, text, versions_of};
+use super::{bounds, joined_error, schema, versions_of};
 
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
 const COLUMN_FORMATS: [&str; 8] =
@@ -79,7 +80,7 @@ fn validate_names_and_storage(definition: &Value) -> Vec<FieldError> {
     let (mut errors, versions) = (Vec::new(), versions_of(definition));
     let mut names: Vec<&str> = Vec::new();
     for (idx, version) in versions.iter().enumerate() {
-        let (name, path) = (text(version, "name"), format!("spec.versions[{idx}]"));
+        let (name, path) = (text(&version["name"]), format!("spec.versions[{idx}]"));
         errors.extend(joined_error(format!("{path}.name"), name, &dns1035_label(name), ""));
         errors.extend(validate_deprecation_warning(&path, version));
         names.push(name);
@@ -143,7 +144,7 @@ fn validate_scale(base_path: &str, scale: &Value) -> Vec<FieldError> {
         ("labelSelectorPath", ".status.", false),
     ] {
         let path = format!("{base_path}.scale.{field}");
-        let value = text(scale, field);
+        let value = text(&scale[field]);
         match value {
             "" if is_required => errors.push(FieldError::required(path, "")),
             "" => {}
@@ -169,10 +170,10 @@ fn validate_scale(base_path: &str, scale: &Value) -> Vec<FieldError> {
 
 fn validate_printer_column(path: &str, column: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    if text(column, "name").is_empty() {
+    if text(&column["name"]).is_empty() {
         errors.push(FieldError::required(format!("{path}.name"), ""));
     }
-    match text(column, "type") {
+    match text(&column["type"]) {
         "" => {
             let detail = format!("must be one of {}", COLUMN_TYPES.join(","));
             errors.push(FieldError::required(format!("{path}.type"), detail));
@@ -183,7 +184,7 @@ fn validate_printer_column(path: &str, column: &Value) -> Vec<FieldError> {
         }
         _ => {}
     }
-    let format = text(column, "format");
+    let format = text(&column["format"]);
     if !format.is_empty() && !COLUMN_FORMATS.contains(&format) {
         let detail = format!("must be one of {}", COLUMN_FORMATS.join(","));
         let field = format!("{path}.format");
@@ -191,7 +192,7 @@ fn validate_printer_column(path: &str, column: &Value) -> Vec<FieldError> {
     }
     // This is the name of the field in upstream's internal version.
     let field_path = format!("{path}.JSONPath");
-    match text(column, "jsonPath") {
+    match text(&column["jsonPath"]) {
         "" => errors.push(FieldError::required(field_path, "")),
         value => errors.extend(validate_simple_path(field_path, value)),
     }
@@ -215,7 +216,7 @@ fn validate_selectable_fields(base_path: &str, version: &Value) -> Vec<FieldErro
     let schema = &Structural::from_json(schema);
     let mut seen: Vec<&str> = Vec::new();
     for (idx, field) in fields.iter().enumerate().take(MAX_SELECTABLE + 1) {
-        let (path, value) = (format!("{base_path}[{idx}].jsonPath"), text(field, "jsonPath"));
+        let (path, value) = (format!("{base_path}[{idx}].jsonPath"), text(&field["jsonPath"]));
         if value.is_empty() {
             errors.push(FieldError::required(path, ""));
             continue;

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use kontiki_apimachinery::field_error::go_quote;
+use kontiki_apimachinery::json::lenient::text;
 use kontiki_apimachinery::json::list;
 use kontiki_scheme::custom::formats;
 use kontiki_scheme::custom::json_path::JsonPath;
@@ -10,7 +11,7 @@ use kontiki_scheme::custom::structural_validation::schemas;
 use serde_json::Value;
 
 use super::schema::any_schema;
-use super::{text, versions_of};
+use super::versions_of;
 
 /// An update only warns about what it adds.
 pub(super) fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
@@ -27,11 +28,11 @@ fn all_warnings(definition: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     for (_, schema) in schemas(definition) {
         any_schema(schema, &mut |schema| {
-            let format = text(schema, "format");
-            if !format.is_empty() && !formats::is_recognized(text(schema, "type"), format) {
+            let format = text(&schema["format"]);
+            if !format.is_empty() && !formats::is_recognized(text(&schema["type"]), format) {
                 warnings.push(format!("unrecognized format {}", go_quote(format)));
             }
-            let item = text(&schema["items"], "type");
+            let item = text(&schema["items"]["type"]);
             if schema["x-kubernetes-list-type"] == "set" && matches!(item, "object" | "array") {
                 warnings.push(format!(
                     "x-kubernetes-list-type: set for items of type \"{item}\" is not supported by server-side apply or CEL \
@@ -43,8 +44,8 @@ fn all_warnings(definition: &Value) -> Vec<String> {
     }
     let versions = versions_of(definition).iter();
     for column in versions.flat_map(|version| list(version, "/additionalPrinterColumns")) {
-        if let Err(error) = JsonPath::parse(text(column, "jsonPath")) {
-            let name = go_quote(text(column, "name"));
+        if let Err(error) = JsonPath::parse(text(&column["jsonPath"])) {
+            let name = go_quote(text(&column["name"]));
             warnings.push(format!(
                 "the column {name} will be empty, because its jsonPath is invalid: {error}"
             ));

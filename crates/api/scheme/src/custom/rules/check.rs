@@ -1,6 +1,7 @@
 //! Validates the rules of a new schema: their fields, and then their expressions, whose costs are estimated on the way.
 
 use kontiki_apimachinery::field_error::FieldError;
+use kontiki_apimachinery::json::lenient::text;
 use kontiki_cel::{CompileError, Environment, Program, Type};
 use serde_json::Value;
 
@@ -9,7 +10,6 @@ use super::types::strict_type_of;
 use super::{compile_condition, environments};
 use crate::custom::field_path;
 use crate::custom::structural::Structural;
-use crate::custom::structural_validation::text;
 use crate::custom::validate::MAX_REPORTED;
 
 const REASONS: [&str; 4] =
@@ -42,13 +42,14 @@ pub fn validate_rule_fields(schema: &Structural, path: &str) -> Vec<FieldError> 
 }
 
 fn field_errors(schema: &Structural, path: &str, rule: &Value) -> Vec<FieldError> {
-    let is_blank = |name: &str| !text(rule, name).is_empty() && text(rule, name).trim().is_empty();
+    let is_blank =
+        |name: &str| !text(&rule[name]).is_empty() && text(&rule[name]).trim().is_empty();
     let has_line_breaks = |text: &str| text.contains(['\n', '\r']);
     let invalid = |name: &str, detail| {
-        FieldError::invalid(format!("{path}.{name}"), text(rule, name), detail)
+        FieldError::invalid(format!("{path}.{name}"), text(&rule[name]), detail)
     };
     let required = |name: &str, detail| FieldError::required(format!("{path}.{name}"), detail);
-    let (source, message) = (text(rule, "rule").trim(), text(rule, "message").trim());
+    let (source, message) = (text(&rule["rule"]).trim(), text(&rule["message"]).trim());
     let mut errors = Vec::new();
     if source.is_empty() {
         errors.push(required("rule", "rule is not specified"));
@@ -67,7 +68,7 @@ fn field_errors(schema: &Structural, path: &str, rule: &Value) -> Vec<FieldError
     if let Some(reason) = rule["reason"].as_str().filter(|reason| !REASONS.contains(reason)) {
         errors.push(FieldError::not_supported(format!("{path}.reason"), reason, &REASONS));
     }
-    let target = text(rule, "fieldPath");
+    let target = text(&rule["fieldPath"]);
     if is_blank("fieldPath") {
         errors.push(invalid("fieldPath", BLANK));
     }
@@ -105,7 +106,7 @@ pub fn compile_rules(
             costs.push(ExpressionCost { path, field, cost });
         };
         let environments = environments(rule, &ty, Environment::new().strict());
-        let (program, is_transition) = compile_condition(text(rule, "rule"), &environments);
+        let (program, is_transition) = compile_condition(text(&rule["rule"]), &environments);
         match program {
             Ok(program) => count("rule", &program),
             Err(error) => {
@@ -114,7 +115,7 @@ pub fn compile_rules(
                 continue;
             }
         }
-        let source = text(rule, "messageExpression");
+        let source = text(&rule["messageExpression"]);
         if !source.is_empty() {
             match Program::compile_expecting(source, &environments.1, &[Type::String]) {
                 Ok(program) => count("messageExpression", &program),
@@ -152,7 +153,7 @@ fn old_self_error(
         let detail = format!(
             "oldSelf cannot be used on the uncorrelatable portion of the schema within {list}"
         );
-        return Some(FieldError::invalid(format!("{path}.rule"), text(rule, "rule"), detail));
+        return Some(FieldError::invalid(format!("{path}.rule"), text(&rule["rule"]), detail));
     }
     let is_optional = rule["optionalOldSelf"].as_bool()?;
     let detail = "may not be set if oldSelf is not used in rule";

@@ -1,5 +1,6 @@
 //! A ValidatingAdmissionPolicy or a MutatingAdmissionPolicy, compiled once per revision.
 
+use kontiki_apimachinery::json::lenient::{items, text};
 use kontiki_base::status::Reason;
 use kontiki_cel::admission::{
     compile_condition, policy_conditions_env, policy_env, without_authorizer,
@@ -53,10 +54,9 @@ impl<'de> Deserialize<'de> for Policy {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let object = Value::deserialize(deserializer)?;
         let spec = &object["spec"];
-        let param_kind = spec["paramKind"].as_object().map(|kind| {
-            let text = |field: &str| kind.get(field).and_then(Value::as_str).unwrap_or_default();
-            (text("apiVersion").to_owned(), text("kind").to_owned())
-        });
+        let param_kind = Some(&spec["paramKind"])
+            .filter(|kind| kind.is_object())
+            .map(|kind| (text(&kind["apiVersion"]).to_owned(), text(&kind["kind"]).to_owned()));
         let has_params = param_kind.is_some();
         let conditions = policy_conditions_env(has_params);
         let mut compiled = Self {
@@ -79,29 +79,21 @@ impl<'de> Deserialize<'de> for Policy {
     }
 }
 
-fn text<'a>(value: &'a Value, field: &str) -> &'a str {
-    value[field].as_str().unwrap_or_default()
-}
-
-fn items<'a>(spec: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
-    spec[field].as_array().into_iter().flatten()
-}
-
 impl Policy {
     fn compile(&mut self, spec: &Value, mut environment: Environment) -> Result<(), CompileError> {
-        for variable in items(spec, "variables") {
-            let name = text(variable, "name");
-            let program = Program::compile(text(variable, "expression"), &environment)?;
+        for variable in items(&spec["variables"]) {
+            let name = text(&variable["name"]);
+            let program = Program::compile(text(&variable["expression"]), &environment)?;
             environment.add_lazy(name, program.result_type().clone());
             self.variables.push((name.to_owned(), program));
         }
-        for validation in items(spec, "validations") {
+        for validation in items(&spec["validations"]) {
             self.validations.push(Validation::new(validation, &environment)?);
         }
-        for annotation in items(spec, "auditAnnotations") {
-            let source = text(annotation, "valueExpression");
+        for annotation in items(&spec["auditAnnotations"]) {
+            let source = text(&annotation["valueExpression"]);
             self.annotations.push(Annotation {
-                key: text(annotation, "key").to_owned(),
+                key: text(&annotation["key"]).to_owned(),
                 program: Program::compile_expecting(
                     source,
                     &environment,
@@ -109,11 +101,11 @@ impl Policy {
                 )?,
             });
         }
-        for mutation in items(spec, "mutations") {
+        for mutation in items(&spec["mutations"]) {
             // Validation rejects other types. For one of them, compiling the missing expression fails.
             let patch_type =
-                PatchType::from_name(text(mutation, "patchType")).unwrap_or(PatchType::JsonPatch);
-            let expression = text(&mutation[patch_type.field()], "expression");
+                PatchType::from_name(text(&mutation["patchType"])).unwrap_or(PatchType::JsonPatch);
+            let expression = text(&mutation[patch_type.field()]["expression"]);
             self.mutations.push(Mutation {
                 patch_type,
                 expression: expression.to_owned(),
@@ -126,18 +118,18 @@ impl Policy {
 
 impl Validation {
     fn new(validation: &Value, environment: &Environment) -> Result<Self, CompileError> {
-        let expression = text(validation, "expression");
-        let message = text(validation, "messageExpression");
+        let expression = text(&validation["expression"]);
+        let message = text(&validation["messageExpression"]);
         let for_messages = without_authorizer(environment);
         Ok(Self {
             expression: expression.trim().to_owned(),
             program: compile_condition(expression, environment)?,
-            message: text(validation, "message").trim().to_owned(),
+            message: text(&validation["message"]).trim().to_owned(),
             message_program: match message {
                 "" => None,
                 source => Some(Program::compile_expecting(source, &for_messages, &[Type::String])?),
             },
-            reason: match text(validation, "reason") {
+            reason: match text(&validation["reason"]) {
                 "Unauthorized" => Reason::Unauthorized,
                 "Forbidden" => Reason::Forbidden,
                 "RequestEntityTooLarge" => Reason::RequestEntityTooLarge,

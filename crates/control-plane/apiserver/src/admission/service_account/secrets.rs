@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use kontiki_apimachinery::json::lenient::{items, text};
 use kontiki_apimachinery::meta::Meta;
 use serde_json::Value;
-
-use super::items;
 
 const ENFORCE: &str = "kubernetes.io/enforce-mountable-secrets";
 
@@ -22,7 +21,7 @@ pub(super) fn check_pod(account: &Value, pod: &Value) -> Result<(), String> {
         return Ok(());
     };
     let spec = &pod["spec"];
-    items(&spec["volumes"]).try_for_each(|volume| limits.volume(volume))?;
+    items(&spec["volumes"]).iter().try_for_each(|volume| limits.volume(volume))?;
     limits.containers("init container", &spec["initContainers"])?;
     limits.containers("container", &spec["containers"])?;
     limits.pull_secrets(&spec["imagePullSecrets"])
@@ -96,7 +95,7 @@ impl<'a> AllowedSecrets<'a> {
     }
 
     fn pull_secrets(&self, secrets: &Value) -> Result<(), String> {
-        let names = items(secrets).map(|secret| text(&secret["name"]));
+        let names = items(secrets).iter().map(|secret| text(&secret["name"]));
         match names.enumerate().find(|(_, name)| !self.pull.contains(name)) {
             None => Ok(()),
             Some((idx, name)) => Err(format!(
@@ -109,11 +108,7 @@ impl<'a> AllowedSecrets<'a> {
 }
 
 fn names(list: &Value) -> BTreeSet<&str> {
-    items(list).map(|item| text(&item["name"])).collect()
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
+    items(list).iter().map(|item| text(&item["name"])).collect()
 }
 
 /// Go's `strconv.ParseBool`.

@@ -1,6 +1,7 @@
 //! SubjectAccessReview and its two variants, LocalSubjectAccessReview and SelfSubjectAccessReview.
 
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
+use kontiki_apimachinery::json::lenient::text;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::Status;
 use kontiki_kinds::auth::subject_access_review::{evaluation_error, validate_selectors};
@@ -82,14 +83,11 @@ impl ApiServer {
 
 /// The attributes that a review's spec asks about.
 fn attributes<'a>(user: &'a User, spec: &'a Value) -> Attributes<'a> {
-    fn text<'a>(value: &'a Value, field: &str) -> &'a str {
-        value[field].as_str().unwrap_or_default()
-    }
     let (resource, path) = (&spec[RESOURCE], &spec[PATH]);
     if path.is_object() {
         let ask = RequestAttributes {
-            verb: text(path, "verb"),
-            path: Some(text(path, "path")),
+            verb: text(&path["verb"]),
+            path: Some(text(&path["path"])),
             ..RequestAttributes::default()
         };
         return Attributes { user, namespace: "", ask, node_name: None };
@@ -102,13 +100,13 @@ fn attributes<'a>(user: &'a User, spec: &'a Value) -> Attributes<'a> {
     });
     Attributes {
         user,
-        namespace: text(resource, "namespace"),
+        namespace: text(&resource["namespace"]),
         ask: RequestAttributes {
-            verb: text(resource, "verb"),
-            group: text(resource, "group"),
-            resource: text(resource, "resource"),
-            subresource: text(resource, "subresource"),
-            name: text(resource, "name"),
+            verb: text(&resource["verb"]),
+            group: text(&resource["group"]),
+            resource: text(&resource["resource"]),
+            subresource: text(&resource["subresource"]),
+            name: text(&resource["name"]),
             path: None,
         },
         node_name,

@@ -2,9 +2,10 @@
 //!
 //! Encoded by hand, because few of its messages are needed. Responses are omitted: no consumer of this format reads them.
 
+use kontiki_apimachinery::json::lenient::fields;
 use serde_json::Value;
 
-use super::{OPERATIONS, fields};
+use super::OPERATIONS;
 
 /// Field numbers of the operations, in the order of [`OPERATIONS`].
 const OPERATION_FIELDS: [u32; 5] = [2, 3, 4, 5, 8];

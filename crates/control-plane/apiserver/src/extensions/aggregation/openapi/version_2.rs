@@ -1,6 +1,7 @@
 //! Converts the OpenAPI v2 document of one version to v3, which has different places for references, bodies and parameters
 //! (upstream's `openapiconv`).
 
+use kontiki_apimachinery::json::lenient::{fields, items};
 use serde_json::{Map, Value, json};
 
 const OPERATIONS: [&str; 7] = ["get", "put", "post", "delete", "options", "head", "patch"];
@@ -20,21 +21,13 @@ pub(super) fn to_v3(document: &Value, prefix: &str) -> Value {
     })
 }
 
-fn fields(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    value.as_object().into_iter().flatten()
-}
-
-fn items(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
-}
-
 fn path_item(v2: &Value) -> Value {
     let operations = OPERATIONS.into_iter().filter_map(|name| {
         let v2 = v2.get(name)?;
         Some((name.to_owned(), operation(v2)))
     });
     let mut item: Map<String, Value> = operations.collect();
-    let parameters: Vec<Value> = items(&v2["parameters"]).map(parameter).collect();
+    let parameters: Vec<Value> = items(&v2["parameters"]).iter().map(parameter).collect();
     if !parameters.is_empty() {
         item.insert("parameters".to_owned(), parameters.into());
     }
@@ -47,7 +40,7 @@ fn operation(v2: &Value) -> Value {
         operation.remove(name);
     }
     let (bodies, others): (Vec<&Value>, Vec<&Value>) =
-        items(&v2["parameters"]).partition(|item| item["in"] == "body");
+        items(&v2["parameters"]).iter().partition(|item| item["in"] == "body");
     if !others.is_empty() {
         let others: Vec<Value> = others.into_iter().map(parameter).collect();
         operation.insert("parameters".to_owned(), others.into());
@@ -76,7 +69,7 @@ fn operation(v2: &Value) -> Value {
 /// The same schema in each media type.
 fn content(media_types: &Value, value_schema: &Value) -> Value {
     let mut named: Vec<&str> =
-        items(media_types).filter_map(Value::as_str).filter(|name| *name != "*/*").collect();
+        items(media_types).iter().filter_map(Value::as_str).filter(|name| *name != "*/*").collect();
     if named.is_empty() {
         named.push(JSON);
     }
