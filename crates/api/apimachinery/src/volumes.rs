@@ -227,6 +227,19 @@ pub fn find_matching_volume<'a>(
     found
 }
 
+/// A path without `.`, `..` and extra slashes. A relative one starts at the root.
+pub fn clean_path(path: &str) -> String {
+    let mut parts = Vec::new();
+    for part in path.split('/') {
+        match part {
+            "" | "." => {}
+            ".." => drop(parts.pop()),
+            part => parts.push(part),
+        }
+    }
+    format!("/{}", parts.join("/"))
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -302,5 +315,18 @@ mod tests {
         let mut other = claim("1Gi");
         other.spec.as_mut().unwrap().storage_class_name = None;
         assert_eq!(mismatch_reason(&small, &other), Some("storageClassName does not match"));
+    }
+
+    #[test]
+    fn paths_become_absolute_and_clean() {
+        for (path, expected) in [
+            ("data", "/data"),
+            ("./a//b/", "/a/b"),
+            ("/a/../../b/.", "/b"),
+            ("/a:b,c", "/a:b,c"),
+            (".", "/"),
+        ] {
+            assert_eq!(clean_path(path), expected);
+        }
     }
 }

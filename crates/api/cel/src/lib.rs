@@ -42,6 +42,6 @@ pub use formats::is_base64;
 pub use program::{Program, Variables};
 pub use schema_types::type_of_schema;
 pub use time::parse_schema_duration;
-pub use types::{ListSemantics, Type, escape_property};
+pub use types::{ListSemantics, Type, escape_property, is_reserved_word};
 pub use url::is_request_uri;
 pub use value::Value;

@@ -71,14 +71,14 @@ pub struct Field {
     pub value: Type,
 }
 
-/// Whether a property name is a reserved word, which is escaped as `__name__`.
-fn is_escaped(name: &str) -> bool {
+/// Whether a name is a keyword or a reserved word of CEL. Such a property is escaped as `__name__`.
+pub fn is_reserved_word(name: &str) -> bool {
     is_reserved(name) || ["true", "false", "null", "in"].contains(&name)
 }
 
 /// Escapes a property name as a CEL identifier. Returns `None` if expressions cannot select the property.
 pub fn escape_property(property: &str) -> Option<String> {
-    if is_escaped(property) {
+    if is_reserved_word(property) {
         return Some(format!("__{property}__"));
     }
     let has_valid_start = property.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
@@ -157,7 +157,9 @@ impl Type {
     pub(super) fn escaped_field(&self, field: &str) -> Option<String> {
         match self {
             Self::Optional(value) => value.escaped_field(field),
-            Self::Object(object) if is_escaped(field) && !object.fields.contains_key(field) => {
+            Self::Object(object)
+                if is_reserved_word(field) && !object.fields.contains_key(field) =>
+            {
                 escape_property(field).filter(|name| object.fields.contains_key(name))
             }
             _ => None,

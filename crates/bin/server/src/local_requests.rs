@@ -1,5 +1,6 @@
 //! Sends the requests of controllers to this replica's own REST API, with the identity of the service account that upstream's
 //! controller has, or as the server itself for requests to a node's agent and for migrations.
+//! Also defines the identity with which the server makes its own requests.
 
 use std::sync::Arc;
 
@@ -7,7 +8,7 @@ use axum::Router;
 use axum::body::{Body, to_bytes};
 use http::header::{ACCEPT, CONTENT_TYPE, HeaderValue, USER_AGENT};
 use http::{Method, Request};
-use kontiki_apiserver::User;
+use kontiki_apiserver::{Context, User};
 use kontiki_controller_manager::ApiClient;
 use kontiki_controllers::ApiRequest;
 use kontiki_pki::ADMIN_GROUP;
@@ -21,14 +22,30 @@ const USER: &str = "system:serviceaccount:kube-system:horizontal-pod-autoscaler"
 const GROUPS: [&str; 3] =
     ["system:serviceaccounts", "system:serviceaccounts:kube-system", "system:authenticated"];
 
+/// The context for the server's own requests, with administrator rights.
+pub(crate) fn server_context() -> Context {
+    Context {
+        user: User {
+            name: "system:kontiki".into(),
+            groups: vec![ADMIN_GROUP.into()],
+            ..User::default()
+        },
+        user_agent: "kontiki".into(),
+        ..Context::default()
+    }
+}
+
 /// The user that a request is made as.
 fn requester(api_request: &ApiRequest) -> User {
-    let (name, groups) = match api_request.body {
-        None => (USER, GROUPS.map(str::to_owned).to_vec()),
+    match api_request.body {
+        None => User {
+            name: USER.to_owned(),
+            groups: GROUPS.map(str::to_owned).to_vec(),
+            ..User::default()
+        },
         // No upstream controller role grants access to a node's agent.
-        Some(_) => ("system:kontiki", vec![ADMIN_GROUP.to_owned()]),
-    };
-    User { name: name.to_owned(), groups, ..User::default() }
+        Some(_) => server_context().user,
+    }
 }
 
 /// Serves the requests of controllers from the REST router.

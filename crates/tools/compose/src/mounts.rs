@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
+use kontiki_apimachinery::volumes::clean_path;
 use kontiki_client::json::items;
 use serde_json::{Value, json};
 
@@ -25,19 +26,6 @@ pub struct Mounts<'a> {
     pub pod: &'a mut Pod,
 }
 
-/// An absolute path without `.`, `..` and extra slashes.
-pub fn clean(path: &str) -> String {
-    let mut parts = Vec::new();
-    for part in path.split('/') {
-        match part {
-            "" | "." => {}
-            ".." => drop(parts.pop()),
-            part => parts.push(part),
-        }
-    }
-    format!("/{}", parts.join("/"))
-}
-
 /// Resolves `volumes_from` of a service. It has to be resolved in the services that it names.
 pub fn inherit(services: &mut Value, name: &str) {
     let mut all = Vec::new();
@@ -53,7 +41,7 @@ pub fn inherit(services: &mut Value, name: &str) {
     }
     all.extend_from_slice(items(&services[name]["volumes"]));
     // Of two mounts at one path, the later wins.
-    let target = |mount: &Value| mount["target"].as_str().map(clean);
+    let target = |mount: &Value| mount["target"].as_str().map(clean_path);
     let is_last =
         |idx: &usize| all[idx + 1..].iter().all(|later| target(later) != target(&all[*idx]));
     let kept: Vec<Value> = (0..all.len()).filter(is_last).map(|idx| all[idx].clone()).collect();
@@ -118,7 +106,7 @@ impl Mounts<'_> {
     fn add_memory(&mut self, target: &str, size: Option<i64>) {
         let mut memory = json!({"medium": "Memory"});
         set(&mut memory, "sizeLimit", size.map(|size| size.to_string()));
-        self.add(json!({"emptyDir": memory}), json!({"mountPath": clean(target)}));
+        self.add(json!({"emptyDir": memory}), json!({"mountPath": clean_path(target)}));
     }
 
     /// Adds an item of `volumes`. Returns its source if that is a path of the node.
@@ -132,7 +120,7 @@ impl Mounts<'_> {
                 "{target:?} is read as a path on a Windows drive; give the volume a name of more than one letter"
             );
         }
-        let target = clean(&target);
+        let target = clean_path(&target);
         let is_read_only = keys.flag("read_only")?;
         let mut mount = json!({"mountPath": target});
         set(&mut mount, "readOnly", is_read_only.then_some(true));
@@ -158,7 +146,7 @@ impl Mounts<'_> {
                 self.add(source, mount);
             }
             ("bind", Some(source)) => {
-                let source = self.bind(&clean(&source), &mut options, &mut mount)?;
+                let source = self.bind(&clean_path(&source), &mut options, &mut mount)?;
                 host_path = source["hostPath"]["path"].as_str().map(str::to_owned);
                 self.pod.is_exclusive |= !is_read_only;
                 self.add(source, mount);
@@ -230,7 +218,7 @@ impl Mounts<'_> {
         let key = keys.text("source")?.context("source is missing")?;
         let target = keys.text("target")?.unwrap_or_else(|| key.clone());
         let folder = if target.starts_with('/') { "" } else { folder };
-        let path = clean(&format!("{folder}/{target}"));
+        let path = clean_path(&format!("{folder}/{target}"));
         let mut mount = json!({"mountPath": path, "readOnly": true});
         let found = self.shared.files.get(&(section, key.clone()));
         let source = match found.with_context(|| format!("{key:?} is not defined"))? {

@@ -2,12 +2,12 @@
 
 use anyhow::Result;
 use kontiki_apimachinery::names::{is_sysctl, unix_id};
+use kontiki_apimachinery::volumes::clean_path;
 use kontiki_client::json::items;
 use kontiki_runtime::compose::{HostDevice, ULIMITS, is_device_path};
 use serde_json::{Value, json};
 
 use crate::mapping::{Mapping, append, set};
-use crate::mounts::clean;
 use crate::pod::{Container, Pod};
 
 /// The starts of the sysctls that every node allows.
@@ -192,7 +192,7 @@ fn devices(service: &mut Mapping<'_>, container: &mut Container, pod: &mut Pod) 
         let permissions = device.text("permissions")?;
         let read_only = permissions.is_some_and(|it| !it.contains('w'));
         let volume = pod.add_volume(json!({"hostPath": {"path": source}}));
-        let target = clean(&device.text("target")?.unwrap_or(source));
+        let target = clean_path(&device.text("target")?.unwrap_or(source));
         // Nodes only grant a device that the container mounts. Of two at one path, the first stays.
         if container.options.devices.iter().all(|it| it.target != target) {
             let mut mount = json!({"name": volume, "mountPath": target});

@@ -8,6 +8,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use anyhow::{Context, Result};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kontiki_apimachinery::volumes::clean_path;
 use serde_json::{Value, json};
 
 use crate::mapping::Mapping;
@@ -197,9 +198,7 @@ fn mounted_source(options: &BTreeMap<String, String>) -> Option<Value> {
     let device = options.get("device")?;
     let flags: Vec<&str> = options.get("o").map_or("", String::as_str).split(',').collect();
     if flags.contains(&"bind") && device.starts_with('/') {
-        return Some(
-            json!({"hostPath": {"path": crate::mounts::clean(device), "type": "Directory"}}),
-        );
+        return Some(json!({"hostPath": {"path": clean_path(device), "type": "Directory"}}));
     }
     let (host, path) = device.rsplit_once(':')?;
     let address = flags.iter().find_map(|flag| flag.strip_prefix("addr="));

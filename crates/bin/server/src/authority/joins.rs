@@ -18,8 +18,7 @@ use futures::future::BoxFuture;
 use kontiki_apimachinery::names::dns1123_subdomain;
 use kontiki_apiserver::authn::revocation::{OpenConnections, Record};
 use kontiki_apiserver::{
-    ApiServer, Context, DeleteOptions, GetOptions, ListOptions, ResponseObject, Target, User,
-    WriteOptions,
+    ApiServer, DeleteOptions, GetOptions, ListOptions, ResponseObject, Target, WriteOptions,
 };
 use kontiki_base::resources::{ResourceId, SECRETS};
 use kontiki_base::status::{Reason, Status};
@@ -31,7 +30,7 @@ use kontiki_grpc::{
     RotationStep, ServerIdentity, TokenInfo,
 };
 use kontiki_kinds::built_in::by_resource;
-use kontiki_pki::{ADMIN_GROUP, Subject, Token};
+use kontiki_pki::{Subject, Token};
 use kontiki_proto::cluster as proto;
 use kontiki_replication::Member;
 use serde_json::{Value, json};
@@ -39,6 +38,7 @@ use serde_json::{Value, json};
 use self::names::ValidToken;
 use super::{Authorities, lock};
 use crate::address::is_loopback;
+use crate::local_requests::server_context;
 
 const NAMESPACE: &str = "kube-system";
 const SECRET_TYPE: &str = "kontiki.io/join-token";
@@ -101,7 +101,7 @@ impl JoinService {
         let invalid = || Status::new(Reason::Unauthorized, reason);
         let token = Token::parse(text).map_err(|_| invalid())?;
         let target = target(SECRETS, &format!("{SECRET_PREFIX}{}", token.id))?;
-        let (context, options) = (context(), GetOptions::default());
+        let (context, options) = (server_context(), GetOptions::default());
         let stored = self.api.get(&context, &target, &options).await;
         let (stored, created) = match stored {
             Ok(ResponseObject::Object(object)) => (object.value(), object.created),
@@ -204,7 +204,8 @@ impl JoinService {
                 "expires": text(&expires_unix_s.unwrap_or(0).to_string()),
             },
         });
-        let (context, target, options) = (context(), target(SECRETS, "")?, WriteOptions::default());
+        let (context, target, options) =
+            (server_context(), target(SECRETS, "")?, WriteOptions::default());
         let created = self.api.create(&context, &target, secret.into(), &options);
         created.await?;
         let info = TokenInfo { id: token.id.clone(), role, expires_unix_s };
@@ -217,7 +218,7 @@ impl JoinService {
             field_selector: Some(format!("type={SECRET_TYPE}")),
             ..ListOptions::default()
         };
-        let page = self.api.list(&context(), &target, &options).await?;
+        let page = self.api.list(&server_context(), &target, &options).await?;
         let tokens = page.items.iter().filter_map(|it| info(&it.value()));
         Ok(tokens.collect())
     }
@@ -225,7 +226,7 @@ impl JoinService {
     async fn remove_token(&self, id: &str) -> Result<(), Status> {
         let target = target(SECRETS, &format!("{SECRET_PREFIX}{id}"))?;
         let options = DeleteOptions::default();
-        self.api.delete(&context(), &target, &options).await?;
+        self.api.delete(&server_context(), &target, &options).await?;
         Ok(())
     }
 }
@@ -359,19 +360,6 @@ fn check_host(host: &str, service_ip: IpAddr) -> Result<(), String> {
     match dns1123_subdomain(host).into_iter().next() {
         Some(reason) => Err(reason),
         None => Ok(()),
-    }
-}
-
-/// The context for the server's own requests, with administrator rights.
-fn context() -> Context {
-    Context {
-        user: User {
-            name: "system:kontiki".into(),
-            groups: vec![ADMIN_GROUP.into()],
-            ..User::default()
-        },
-        user_agent: "kontiki".into(),
-        ..Context::default()
     }
 }
 

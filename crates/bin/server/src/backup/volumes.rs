@@ -20,17 +20,17 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, anyhow};
 use kontiki_apimachinery::time;
 use kontiki_apimachinery::volumes::claim_reference;
-use kontiki_apiserver::{ApiServer, Context, Target, User, WriteOptions};
+use kontiki_apiserver::{ApiServer, Target, WriteOptions};
 use kontiki_base::clock::{SharedClock, SystemClock};
 use kontiki_base::resources::{EVENTS, ResourceId};
 use kontiki_base::status::Reason;
 use kontiki_consensus::Consensus;
-use kontiki_pki::ADMIN_GROUP;
 use serde_json::{Value, json};
 
 use self::claims::LocalClaim;
 use super::Schedule;
 use super::policy::VolumePolicy;
+use crate::local_requests::server_context;
 
 pub struct VolumeBackups {
     /// `None` if this replica has no `[backup.volumes]`. It can still report the claims' status.
@@ -70,15 +70,6 @@ impl VolumeBackups {
 
     /// Creates an object, unless it exists.
     async fn create(&self, resource: &ResourceId, namespace: &str, object: Value) -> Result<()> {
-        let context = Context {
-            user: User {
-                name: "system:kontiki".into(),
-                groups: vec![ADMIN_GROUP.into()],
-                ..User::default()
-            },
-            user_agent: "kontiki".into(),
-            ..Context::default()
-        };
         let kind = kontiki_kinds::by_resource(resource).context("unknown resource")?;
         let target = Target {
             kind: kind.clone(),
@@ -86,7 +77,7 @@ impl VolumeBackups {
             name: String::new(),
             subresource: None,
         };
-        let options = WriteOptions::default();
+        let (context, options) = (server_context(), WriteOptions::default());
         match self.api.create(&context, &target, object.into(), &options).await {
             Err(status) if status.reason != Reason::AlreadyExists => Err(anyhow!(status.message)),
             _ => Ok(()),

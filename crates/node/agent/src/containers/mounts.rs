@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use k8s_openapi::api::core::v1::{Container, Pod, Volume, VolumeDevice};
+use kontiki_apimachinery::volumes::clean_path;
 use kontiki_runtime::{ContainerSpec, Device, ImageMount, Mount, RecursiveReadOnly};
 use nix::sys::statvfs::{FsFlags, statvfs};
 
@@ -38,7 +39,7 @@ pub fn add_volumes(
             Some(expression) => expand_sub_path(expression, lookup)?,
             None => mount.sub_path.clone().unwrap_or_default(),
         };
-        let mount_path = absolute(&mount.mount_path);
+        let mount_path = clean_path(&mount.mount_path);
         if mount_path == "/" {
             return Err(Error::MountAtRoot(mount.name.clone()));
         }
@@ -116,19 +117,6 @@ fn expand_sub_path(
     }
 }
 
-/// A path in a container without `.`, `..` and extra slashes. A relative one starts at the root.
-fn absolute(path: &str) -> String {
-    let mut parts = Vec::new();
-    for part in path.split('/') {
-        match part {
-            "" | "." => {}
-            ".." => drop(parts.pop()),
-            part => parts.push(part),
-        }
-    }
-    format!("/{}", parts.join("/"))
-}
-
 /// Whether the files of a volume may get a container's SELinux label. Those of the host and of file servers keep theirs, and a
 /// file system that is mounted read-only cannot be changed.
 fn may_relabel(node: &NodeInfo, pod: &Pod, volume: &Volume, source: &Path) -> bool {
@@ -155,7 +143,7 @@ pub fn add_files(
     // As with containerd, only these two files are read-only if the root file system is.
     let read_only = spec.read_only_root;
     let hostname = (etc.join("hostname"), "/etc/hostname", read_only);
-    let message_path = absolute(message_path(container));
+    let message_path = clean_path(message_path(container));
     let files = [
         (etc.join("hosts"), "/etc/hosts", false),
         (etc.join("resolv.conf"), "/etc/resolv.conf", read_only),
@@ -223,19 +211,6 @@ mod tests {
 
     use super::*;
     use crate::testing::{TempDir, node_info};
-
-    #[test]
-    fn paths_become_absolute_and_clean() {
-        for (path, expected) in [
-            ("data", "/data"),
-            ("./a//b/", "/a/b"),
-            ("/a/../../b/.", "/b"),
-            ("/a:b,c", "/a:b,c"),
-            (".", "/"),
-        ] {
-            assert_eq!(absolute(path), expected);
-        }
-    }
 
     #[test]
     fn sub_path_needs_all_of_its_variables() {

@@ -6,37 +6,12 @@ use kontiki_apimachinery::json::{
     child_mut, default_if_null, ensure_object, list, object_mut, semantic_eq, text,
 };
 use kontiki_apimachinery::names;
-use kontiki_cel::{CompileError, Environment, Program, Type, admission};
+use kontiki_cel::{CompileError, Environment, Program, Type, admission, is_reserved_word};
 use serde_json::Value;
 
 use super::webhooks::FAILURE_POLICIES;
 use super::{defaults, match_conditions, params, resources};
 use crate::validation::SPEC;
-
-/// Reserved words of CEL.
-const RESERVED: &[&str] = &[
-    "as",
-    "break",
-    "const",
-    "continue",
-    "else",
-    "false",
-    "for",
-    "function",
-    "if",
-    "import",
-    "in",
-    "let",
-    "loop",
-    "namespace",
-    "null",
-    "package",
-    "return",
-    "true",
-    "var",
-    "void",
-    "while",
-];
 
 pub fn default_policy(policy: &mut Value) {
     let spec = ensure_object(object_mut(policy), "spec");
@@ -131,7 +106,7 @@ fn is_identifier(name: &str) -> bool {
     !name.starts_with(|c: char| c.is_ascii_digit())
         && !name.is_empty()
         && name.bytes().all(word)
-        && !RESERVED.contains(&name)
+        && !is_reserved_word(name)
 }
 
 /// Reports an expression that does not compile. Missing expressions are reported elsewhere.

@@ -11,7 +11,8 @@ use kontiki_grpc::{CertificateRenewal, ClientIdentity, JoinAuthority as _};
 use kontiki_pki::{ADMIN_GROUP, NODE_GROUP, Subject};
 use serde_json::json;
 
-use super::{GatewayPoll, JoinService, bad_request, check_host, context, target};
+use super::{GatewayPoll, JoinService, bad_request, check_host, target};
+use crate::local_requests::server_context;
 
 /// The groups whose certificates are renewed.
 const RENEWABLE: [&str; 3] = [NODE_GROUP, GATEWAYS, ADMIN_GROUP];
@@ -94,7 +95,7 @@ impl JoinService {
         let target = Target { namespace: String::new(), ..target(NODES, name)? };
         let patch = json!({ "metadata": { "annotations": { AUTHORITIES_ANNOTATION: ca_digest } } });
         let options = WriteOptions::default();
-        let (context, patch) = (context(), patch.into());
+        let (context, patch) = (server_context(), patch.into());
         let patched = self.api.patch(&context, &target, PatchType::Merge, patch, &options);
         patched.await.map(|_| ())
     }

@@ -6,7 +6,8 @@ use kontiki_base::status::{Reason, Status};
 use kontiki_pki::rotation::Step;
 
 use super::super::rotation;
-use super::{JoinService, context, internal, target};
+use super::{JoinService, internal, target};
+use crate::local_requests::server_context;
 
 impl JoinService {
     pub(super) async fn advance_rotation(&self) -> Result<Step, Status> {
@@ -43,7 +44,7 @@ impl JoinService {
                 Some((secret.key.clone(), patch))
             })
             .collect();
-        let (context, options) = (context(), WriteOptions::default());
+        let (context, options) = (server_context(), WriteOptions::default());
         for (key, patch) in patches {
             let target =
                 Target { namespace: key.namespace.to_string(), ..target(SECRETS, &key.name)? };
