@@ -1,5 +1,8 @@
 //! Simulated nodes. They speak the agents' protocol, but have no pod workers and keep none of the objects that they receive, so
 //! that thousands of them can share a few cores with the replicas.
+//!
+//! The hollow nodes of `kontiki agent --hollow` cannot replace them, because their real pod workers
+//! would need over 10 GB of memory for the 150,000 pods of the benchmark `cluster`.
 
 mod machine;
 mod pod;
