@@ -5,6 +5,7 @@
 //! the fields only describe what those writes cannot change: the owners, and the spec apart from `nodeName`.
 
 use kontiki_apimachinery::pod::constraint_fields::{CONTAINER_FIELDS, SPEC_FIELDS};
+use kontiki_apimachinery::json::lenient::items;
 use kontiki_state::{Header, JsonMembers};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -82,10 +83,6 @@ pub(crate) fn outdates_digest(
     let is_unchanged = !has_pending_resize(new) && reported(old).eq(reported(new));
     let is_confirmed = || pod.value("spec").is_ok_and(|spec| confirms(new, &spec));
     !(is_unchanged || is_confirmed())
-}
-
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
 }
 
 fn controller(pod: &Value) -> Option<String> {
