@@ -1,4 +1,4 @@
-//! What `kontiki volume` and replicas exchange.
+//! The REST API for volume backups, which `kontiki volume` calls on replicas.
 //!
 //! | request | body | result |
 //! |---|---|---|
@@ -57,7 +57,7 @@ pub struct BackupRequest {
     pub is_final: bool,
 }
 
-/// Creates a directory on a node. It fails if the directory exists.
+/// A request to restore a backup into a new directory on a node. It fails if the directory exists.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreRequest {

@@ -17,8 +17,8 @@ use crate::files::{File, Files};
 /// Blobs are too small for a request each, so whole packs are read, and this many bytes of them are kept.
 const CACHED_PACK_BYTES: usize = 64 << 20;
 
-/// The first error of a job. `rustic_core` skips files that it cannot read and saves a snapshot without them, so errors are also
-/// recorded here. Setting one cancels the job.
+/// The first error of a job. `rustic_core` skips files that it cannot read and saves a snapshot
+/// without them, so errors are also recorded here. Setting an error cancels the job.
 #[derive(Clone, Default)]
 pub struct Failure(Arc<OnceLock<String>>);
 
@@ -34,7 +34,8 @@ impl Failure {
         }
     }
 
-    /// Converts a result of `rustic_core`, whose errors often only describe a consequence of the first one.
+    /// Converts a result of `rustic_core`, whose errors often only describe a consequence of the
+    /// job's first error.
     pub(crate) fn explain<T>(&self, result: RusticResult<T>) -> Result<T> {
         self.check()?;
         result.map_err(|error| {

@@ -9,7 +9,8 @@ use kontiki_backup_store::Store;
 use rustic_core::{FileType, Id};
 use serde::{Deserialize, Serialize};
 
-/// A file of a repository. A node sends this instead of a path, so it cannot name any other file.
+/// A file of a repository. Nodes send this instead of a path, so they cannot name files outside of
+/// the repository.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct File {
     pub kind: FileType,

@@ -1,4 +1,4 @@
-//! The password of a repository, and the keys that follow from it.
+//! The password of a repository, and the keys that are derived from it.
 
 use ring::hmac;
 use rustic_core::repofile::MasterKey;
@@ -19,8 +19,9 @@ impl Password {
         &self.0
     }
 
-    /// restic generates this key at random, and unlocks it with scrypt, which takes 128 MiB and half a second. A random password
-    /// needs no such protection, so the key is derived from it, and only restic reads the repository's key file.
+    /// Derives the repository's master key. restic generates that key at random and unlocks it with
+    /// scrypt, which takes 128 MiB and half a second. A random password needs no such protection,
+    /// so the key is derived from the password, and only restic reads the repository's key file.
     pub(crate) fn master_key(&self) -> MasterKey {
         let mut key = MasterKey::new();
         key.encrypt = derive(&self.0, "encrypt");

@@ -1,8 +1,9 @@
 //! The protocol between a replica and an agent, on an upgraded HTTP connection through a tunnel.
 //!
-//! The replica sends a [`Job`]. The agent then sends requests for the files of the job's repository, one at a time, and finally
-//! the [`Outcome`]. A message is a JSON header and a body, each after its length in four bytes. Processes of different versions
-//! speak this, so fields may only be added, with defaults.
+//! The replica sends a [`Job`]. The agent then sends requests for the files of the job's
+//! repository, one at a time, and finally the [`Outcome`]. A message is a JSON header and a body,
+//! each prefixed with its length in four bytes. Processes of different versions speak this
+//! protocol, so fields may only be added, with defaults.
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ const MAX_BODY_BYTES: usize = 256 << 20;
 /// Replicas decompress snapshot files to list them, so a node may only write small ones.
 const MAX_SNAPSHOT_BYTES: usize = 16 << 10;
 const KEEP_ALIVE_PERIOD: Duration = Duration::from_secs(2);
-/// How long a replica waits for a request to arrive, or for its response to be taken.
+/// How long a replica waits for a request to arrive, or for the agent to read the response.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// How long an agent waits for a response. It covers the destination's retries.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20 * 60);
@@ -111,8 +112,7 @@ pub async fn serve(
     let sent = timeout(TRANSFER_TIMEOUT, send(&mut connection, job, &[])).await;
     sent.context(silent)??;
     loop {
-        let received = timeout(TRANSFER_TIMEOUT, receive(&mut connection)).await;
-        let received = received.context(silent)?;
+        let received = timeout(TRANSFER_TIMEOUT, receive(&mut connection)).await.context(silent)?;
         let (request, body) = received.context("the connection to the node broke")?;
         if let Request::Finish(outcome) = request {
             return Ok(outcome);

@@ -25,16 +25,19 @@ use crate::source::{ROOT, Source};
 /// store most of the volume again.
 const MIN_CHUNK_BYTES: usize = 16 << 10;
 const MAX_CHUNK_BYTES: usize = 1 << 20;
-/// A backup takes some hundred bytes of memory for each chunk, so a volume that would have more than this many gets larger ones.
+/// A backup takes some hundred bytes of memory for each chunk, so a volume that would have more
+/// chunks than this gets larger chunks.
 const TARGET_CHUNKS: u64 = 1 << 20;
 /// A pack is in memory as a whole, on the node and on the replica.
 const PACK_BYTES: u32 = 8 << 20;
-/// Pruning reads the trees of all backups, so it only follows every so many backups.
+/// Pruning reads the trees of all backups, so it only runs once in this many backups, or in `keep`
+/// backups if that is fewer.
 const MAX_BACKUPS_PER_PRUNE: u64 = 24;
-/// Replicas only accept small snapshot files, so the labels of a claim with very many are left out.
+/// Replicas only accept small snapshot files, so a claim's labels are left out if the details
+/// exceed this size.
 const MAX_DETAILS_BYTES: usize = 8 << 10;
 
-/// What it takes to create a claim again.
+/// The fields that are needed to recreate a PersistentVolumeClaim.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Claim {
@@ -64,19 +67,20 @@ pub struct Backup {
     pub size_bytes: u64,
     /// The bytes of the packs that it added to the repository.
     pub added_bytes: u64,
-    /// Whether no file changed while the backup ran, so that it shows one moment.
+    /// Whether no file changed while the backup ran, so that the backup shows a single point in
+    /// time.
     pub is_consistent: bool,
 }
 
 pub struct BackupOptions {
     pub volume: PathBuf,
-    /// The directory of the volume that is backed up in its place; empty for the whole volume.
+    /// A subdirectory to back up instead of the whole volume; empty for the whole volume.
     pub within: PathBuf,
     pub cluster: String,
     pub node: String,
     pub claim: Claim,
     pub unix_ms: u64,
-    /// Reads all files, whatever their times say, and fails if one changes meanwhile.
+    /// Reads all files, whatever their timestamps, and fails if one changes meanwhile.
     pub is_strict: bool,
 }
 
@@ -142,8 +146,12 @@ impl Repository {
         if let Some(chunk_bytes) = larger_chunks(self.inner.config(), before.size_bytes) {
             failure.explain(self.inner.apply_config(&config(chunk_bytes)?))?;
         }
-        let handle = options.volume.file_name().context("the volume has no name")?;
-        let handle = handle.to_string_lossy().into_owned();
+        let handle = options
+            .volume
+            .file_name()
+            .context("the volume has no name")?
+            .to_string_lossy()
+            .into_owned();
         let earlier = self.backups()?;
         let mut archiving = rustic_core::BackupOptions::default();
         // The times of files are only comparable within one directory of one node.
@@ -189,9 +197,10 @@ impl Repository {
         Ok(describe(id.into(), &snapshot))
     }
 
-    /// Removes all but `keep` backups of the claim of `newest`; 0 keeps all. The backups of an earlier claim with the same name
-    /// stay, so that the empty successor of a claim that was deleted by mistake does not displace them. So do those of
-    /// the cluster that this one was restored from, which may still be running.
+    /// Removes all but the last `keep` backups of the claim that `newest` belongs to; 0 keeps all.
+    /// Backups of an earlier claim with the same name stay, so that an empty claim that replaces
+    /// one deleted by mistake does not displace them. Backups by the cluster that this one was
+    /// restored from stay too, because that cluster may still be running.
     pub fn apply_retention(&self, newest: &Backup, keep: usize) -> Result<()> {
         if keep == 0 {
             return Ok(());
@@ -201,12 +210,15 @@ impl Repository {
             backup.claim.uid == newest.claim.uid && backup.cluster == newest.cluster
         });
         own.truncate(own.len().saturating_sub(keep));
-        let ids = own.iter().map(|backup| self.failure.explain(backup.id.parse()));
-        let ids: Vec<SnapshotId> = ids.collect::<Result<_>>()?;
+        let ids: Vec<SnapshotId> = own
+            .iter()
+            .map(|backup| self.failure.explain(backup.id.parse()))
+            .collect::<Result<_>>()?;
         self.failure.explain(self.inner.delete_snapshots(&ids))?;
         let period = MAX_BACKUPS_PER_PRUNE.min(keep as u64);
         if !ids.is_empty() && newest.number.is_multiple_of(period) {
-            // By default, packs are only deleted 23 hours after a prune has marked them, so it is safe beside other jobs.
+            // By default, packs are only deleted 23 hours after a prune has marked them, so pruning
+            // is safe while other jobs run.
             let options = PruneOptions::default();
             let plan = self.failure.explain(self.inner.prune_plan(&options))?;
             self.failure.explain(self.inner.prune(&options, plan))?;
@@ -223,7 +235,7 @@ impl Repository {
         Ok(describe(id, &snapshot))
     }
 
-    /// Another handle, since loading the index consumes one.
+    /// Opens another handle to the repository, because loading the index consumes a handle.
     fn reopen(&self) -> Result<rustic_core::Repository<OpenStatus>> {
         let key = Credentials::Masterkey(self.inner.key());
         self.failure.explain(closed(&self.backend, &self.failure)?.open(&key))
@@ -235,7 +247,8 @@ impl Repository {
     }
 }
 
-/// What restic's format has no field for. It is stored as the snapshot's description.
+/// The properties of a backup that restic's format has no field for. They are stored as the
+/// snapshot's description.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Details {
@@ -284,8 +297,8 @@ fn config(chunk_bytes: usize) -> Result<ConfigOptions> {
     Ok(options)
 }
 
-/// The size of chunks for a volume that has outgrown the current one. It grows in large steps, because each stores the changed
-/// files anew.
+/// The new chunk size, if a volume has outgrown the current size. The size grows in large steps,
+/// because after each step, changed files are stored again in full.
 fn larger_chunks(config: &ConfigFile, volume_bytes: u64) -> Option<usize> {
     let mut chunk_bytes = MIN_CHUNK_BYTES;
     while chunk_bytes < MAX_CHUNK_BYTES && volume_bytes > chunk_bytes as u64 * TARGET_CHUNKS {

@@ -83,7 +83,8 @@ pub(crate) fn restore(
 }
 
 impl Restorer<'_> {
-    /// Every call fails if the path exists, so no link of the snapshot is ever followed.
+    /// Creates an entry and its descendants. Each system call fails if its path exists, so no
+    /// symbolic link in the snapshot is ever followed.
     fn create(&mut self, path: PathBuf, node: Node, depth: usize) -> Result<()> {
         self.failure.check()?;
         self.n_files += 1;
@@ -131,7 +132,7 @@ impl Restorer<'_> {
         Ok(())
     }
 
-    /// Creates a file that consists of a hole, and notes its chunks.
+    /// Creates a sparse file of the final size, and records the chunks to write into it.
     fn create_file(&mut self, path: &Path, node: &Node) -> Result<()> {
         let mut file_offset = 0;
         for id in node.content.iter().flatten() {

@@ -27,10 +27,10 @@ use crate::backend::Failure;
 
 /// The name of the volume's directory in a snapshot.
 pub(crate) const ROOT: &str = "volume";
-/// Each level takes a file descriptor here, and stack in a restore.
+/// Each directory level takes a file descriptor in a backup, and a stack frame in a restore.
 pub(crate) const MAX_DEPTH: usize = 256;
 pub(crate) const MAX_FILES: u64 = 10_000_000;
-/// Holes count too, because they are read like data.
+/// The holes of sparse files count too, because they are read like data.
 pub(crate) const MAX_VOLUME_BYTES: u64 = 4 << 40;
 /// Leaves room below `PATH_MAX` for the directory that a restore writes to.
 const MAX_PATH_BYTES: usize = 3500;
@@ -126,7 +126,7 @@ impl ReadSource for Source {
 
 /// Visits a directory depth first and in the order of names, as restic's trees require.
 pub(crate) struct Walk {
-    /// `None` once it has been visited.
+    /// `None` once the root has been visited.
     root: Option<Arc<File>>,
     levels: Vec<Level>,
     n_files: u64,
@@ -162,7 +162,7 @@ impl Walk {
             let path = level.path.join(&name);
             match open_at(&level.dir, &name, OFlags::empty()) {
                 Ok(handle) => return self.visit(path, Arc::new(handle)).map(Some),
-                // A pod has removed it since the directory was read.
+                // A pod has removed the entry since the directory was read.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error).with_context(|| unreadable(&path)),
             }
@@ -246,7 +246,8 @@ impl Found {
             }
         }
         let modified = timestamp(found.mtime(), found.mtime_nsec())?;
-        // The next backup skips a file whose times have not changed. A wrong time makes it read this one again.
+        // The next backup skips a file whose times have not changed. So a recently changed file is
+        // recorded with a wrong ctime, which makes the next backup read it again.
         let changed = if found.ctime() > now.as_second() - UNSETTLED_S {
             now
         } else {
@@ -310,13 +311,13 @@ fn unreadable(path: &Path) -> String {
     format!("cannot read {path:?}")
 }
 
-/// Gets a handle that does not open the file itself, which would have side effects if it is a device or a pipe.
+/// Returns an `O_PATH` handle, because really opening a device or a pipe would have side effects.
 fn open_at(dir: &File, name: &OsStr, flags: OFlags) -> io::Result<File> {
     let flags = flags | OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     Ok(rustix::fs::openat(dir, name, flags, Mode::empty())?.into())
 }
 
-/// A path that leads to the handle's file, wherever that has been moved.
+/// A path that leads to the handle's file, even if the file has been moved.
 fn path_of(handle: &File) -> String {
     format!("/proc/self/fd/{}", handle.as_raw_fd())
 }

@@ -126,7 +126,7 @@ fn kontiki_and_restic_restore_contents_and_metadata() {
     rustix::fs::mknodat(CWD, volume.join("pipe"), fifo, Mode::RUSR, 0).unwrap();
     rustix::fs::setxattr(volume.join("a"), "user.kind", b"seed", XattrFlags::empty()).unwrap();
     for (name, mode) in [("", 0o2770), ("a/data", 0o4750), ("a/empty", 0o1777)] {
-        // Only root can do this, and the rest of the test is of use without it.
+        // Only root can change owners, and the rest of the test is useful without that.
         let _ = lchown(volume.join(name), Some(999), Some(998));
         fs::set_permissions(volume.join(name), Permissions::from_mode(mode)).unwrap();
     }
