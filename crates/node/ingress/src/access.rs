@@ -1,6 +1,7 @@
 //! Decides whether a request may reach a pod: rate limits, source ranges, basic and external authentication.
 //!
-//! A request must satisfy the policy of its rule and those of its guards (see `MatchedRule`). Every failure refuses it.
+//! A request must satisfy the policy of its rule and those of its guards (see `MatchedRule`). Any
+//! failed check refuses the request.
 
 mod basic;
 mod external;
@@ -26,7 +27,7 @@ pub struct Admission {
     reserved_headers: Vec<HeaderName>,
     /// Request headers from authentication services.
     identity: HeaderMap,
-    /// Their cookies, such as a renewed session.
+    /// Cookies from authentication services, such as a renewed session.
     cookies: Vec<HeaderValue>,
     always_set_cookies: bool,
 }
@@ -62,7 +63,8 @@ pub fn check_open(matched: &MatchedRule) -> Result<(), Response<Body>> {
     Ok(())
 }
 
-/// Enforces all restrictions, and then adapts the request's headers. The error is the refusal.
+/// Enforces all restrictions, and then adapts the request's headers. The error is the response that
+/// refuses the request.
 pub async fn admit(
     proxy: &Proxy,
     head: &mut Head,
@@ -91,7 +93,7 @@ async fn enforce(
     let client = head.origin.address;
     if let Some(limits) = policy.limits.as_ref().filter(|it| !contains(&it.exempt, client)) {
         let permit = proxy.0.limiter.acquire(&policy.name, client, limits);
-        // ingress-nginx's status, which clients of existing Ingresses know.
+        // ingress-nginx responds with 503 too, so clients of existing Ingresses expect it.
         let refusal =
             || respond(StatusCode::SERVICE_UNAVAILABLE, "too many requests from this address");
         admission.permits.push(permit.ok_or_else(refusal)?);

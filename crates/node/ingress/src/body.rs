@@ -25,7 +25,7 @@ pub enum Error {
     Silent,
 }
 
-/// The thing that a request is waiting for.
+/// What a request is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
     /// More of the body from the client.
@@ -168,7 +168,7 @@ pub struct ResponseBody {
     read_timeout: Option<Duration>,
     /// Runs while the proxy waits for the pod, but not while it waits for a slow client.
     timer: Option<Pin<Box<Sleep>>>,
-    /// In a streaming call, a client that still sends breaks the silence too.
+    /// In a streaming call, data from the client also extends the timer.
     request: Arc<Mutex<Progress>>,
     /// The request counts against its client's limits until the response ends.
     _permits: Vec<Permit>,

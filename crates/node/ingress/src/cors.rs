@@ -39,7 +39,8 @@ impl<'a> Verdict<'a> {
         self.is_options && self.allowed.is_some()
     }
 
-    /// Sets the headers of a response. They replace the pod's, because browsers reject duplicates.
+    /// Sets the headers of a response. They replace the pod's own CORS headers, because browsers
+    /// reject duplicates.
     pub fn apply(self, headers: &mut HeaderMap) {
         if self.allowed.as_deref() != Some("*") {
             headers.append(header::VARY, HeaderValue::from_static("Origin"));

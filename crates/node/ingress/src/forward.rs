@@ -1,6 +1,7 @@
 //! Handles one request: finds its rule, enforces the policy, applies the filters, and hands the request to `upstream`.
 //!
-//! The steps have nginx's order, so that redirects and CORS preflights need no credentials.
+//! The steps run in the same order as in nginx, so that redirects and CORS preflights need no
+//! credentials.
 
 use std::convert::identity;
 use std::time::Duration;
@@ -45,7 +46,7 @@ pub struct Head {
     /// Whether the rules for port 443 apply.
     pub secure: bool,
     pub origin: Origin,
-    /// Whether the proxy itself asks an authentication service with this request.
+    /// Whether this is the proxy's own request to an authentication service.
     pub is_subrequest: bool,
 }
 
@@ -104,8 +105,11 @@ pub async fn route(
     if let Err(response) = access::check_open(&matched) {
         return response;
     }
-    let cors = matched.policy.as_ref().and_then(|it| it.cors.as_ref());
-    let cors = cors.map(|cors| cors::Verdict::new(cors, &head.parts));
+    let cors = matched
+        .policy
+        .as_ref()
+        .and_then(|it| it.cors.as_ref())
+        .map(|cors| cors::Verdict::new(cors, &head.parts));
     let mut response = if cors.as_ref().is_some_and(cors::Verdict::is_preflight) {
         cors::preflight_response()
     } else {
@@ -144,8 +148,7 @@ async fn forward(
     if let Some(policy) = policy {
         rewrite(&mut head, matched, policy)?;
     }
-    let filters = matched.rule.filters.iter().chain(&backend.filters);
-    let filters: Vec<&Filter> = filters.collect();
+    let filters: Vec<&Filter> = matched.rule.filters.iter().chain(&backend.filters).collect();
     head.authority =
         apply_request_filters(&mut head.parts, &filters, head.authority, matched.prefix_bytes);
     let client_side = upgrade.map(|upgrade| {

@@ -55,13 +55,13 @@ struct Shared {
 }
 
 impl Proxy {
-    /// Creates a proxy that believes the `X-Forwarded-*` headers of clients in `trusted_proxies`.
+    /// Creates a proxy that trusts the `X-Forwarded-*` headers of clients in `trusted_proxies`.
     pub fn new(trusted_proxies: Vec<IpNet>) -> Self {
         Self(Arc::new(Shared { trusted_proxies, ..Shared::default() }))
     }
 
-    /// Sets the certificate for clients that ask for a host without one, or for no host. After an error, the previous one
-    /// remains in use.
+    /// Sets the certificate for clients that name no host, or a host that has no certificate. After
+    /// an error, the previous certificate remains in use.
     pub fn set_default_certificate(
         &self,
         chain_pem: &[u8],

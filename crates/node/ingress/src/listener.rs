@@ -25,7 +25,8 @@ use crate::{Proxy, forward, tls};
 const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// How long shutdown waits for requests in flight.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
-/// How long shutdown waits for the first requests of new connections. Clients do not repeat those, as they do on idle ones.
+/// How long shutdown waits for the first requests of new connections. Clients retry a request if an
+/// idle connection closes, but not if a new one does.
 const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
 /// The pause after an accept error such as running out of file descriptors, so that the loop does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

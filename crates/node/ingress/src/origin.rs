@@ -44,7 +44,8 @@ impl Origin {
             let items = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
             items.map(|item| str::from_utf8(item).unwrap_or_default().trim())
         };
-        // Each proxy appends its peer, so the last address that is not a trusted proxy is the first that cannot be forged.
+        // Each proxy appends its peer, so the last address that is not a trusted proxy is the
+        // earliest one that cannot be forged.
         let (mut address, mut forwarded_for) = (peer.address, peer.address.to_string());
         for hop in forwarded("x-forwarded-for").rev().take(MAX_HOPS).map_while(parse_address) {
             (address, forwarded_for) = (hop, format!("{hop}, {forwarded_for}"));

@@ -10,7 +10,7 @@ use crate::forward::Head;
 use crate::response::{Body, redirect_to};
 use crate::variables::Variables;
 
-/// Fails with the redirect that a rule's filters or policy ask for.
+/// Returns a redirect as the error if the rule's filters or policy ask for one.
 pub fn check(proxy: &Proxy, head: &Head, matched: &MatchedRule) -> Result<(), Response<Body>> {
     let mut filters = matched.rule.filters.iter();
     if let Some(filter) = filters.find_map(|it| it.request_redirect.as_ref()) {
@@ -43,7 +43,8 @@ pub fn check(proxy: &Proxy, head: &Head, matched: &MatchedRule) -> Result<(), Re
         let location = variables.expand("https://$host$request_uri");
         return Err(redirect_to(StatusCode::PERMANENT_REDIRECT, &location));
     }
-    // As in nginx, a rewrite to a whole URL is a redirect. The template decides that, never the client's path.
+    // As in nginx, a rewrite to a whole URL is a redirect. Only the template is tested, so that the
+    // client's path cannot cause a redirect.
     let is_url =
         |target: &str| ["http://", "https://", "$scheme"].iter().any(|it| target.starts_with(it));
     if policy.rewrite_target.as_deref().is_some_and(is_url)

@@ -54,8 +54,10 @@ async fn describe_request(
             let (mut reader, mut writer) = tokio::io::split(TokioIo::new(upgraded.await.unwrap()));
             drop(tokio::io::copy(&mut reader, &mut writer).await);
         });
-        let response = Response::builder().status(101).header("upgrade", "echo");
-        let response = response.header("connection", "upgrade");
+        let response = Response::builder()
+            .status(101)
+            .header("upgrade", "echo")
+            .header("connection", "upgrade");
         return Ok(response.body(Empty::new().boxed()).unwrap());
     }
     let header_value = |name: &str| {

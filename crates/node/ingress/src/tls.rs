@@ -71,7 +71,7 @@ impl Certificates {
         found.or_else(|| self.default.load_full())
     }
 
-    /// Whether a certificate names a host, as opposed to serving all hosts.
+    /// Whether some certificate is specifically for this host, as opposed to all hosts.
     pub fn has_specific(&self, host: &str) -> bool {
         let by_host = self.by_host.load();
         by_host.find(host).count() > by_host.find("").count()

@@ -48,7 +48,7 @@ pub struct Upstream<'a> {
 }
 
 impl<'a> Upstream<'a> {
-    /// With the default time-outs, and without TLS.
+    /// An upstream with the default time-outs, and without TLS.
     pub fn new(endpoints: &'a Endpoints) -> Self {
         Self {
             endpoints,
@@ -66,7 +66,8 @@ impl<'a> Upstream<'a> {
         }
     }
 
-    /// With the protocol and time-outs of a rule. `secure` tells whether the client is connected over TLS.
+    /// An upstream with the protocol and time-outs of a rule. `secure` tells whether the client is
+    /// connected over TLS.
     pub fn for_rule(matched: &MatchedRule, endpoints: &'a Endpoints, secure: bool) -> Self {
         let policy = matched.policy.as_deref();
         let (is_http2, is_tls) = match policy.and_then(|policy| policy.protocol) {
@@ -91,7 +92,7 @@ impl<'a> Upstream<'a> {
             is_tls,
             connect_timeout: limit(timeouts.connect_s, CONNECT_TIMEOUT),
             silence: SilenceLimits {
-                // Whoever raises a limit for a streaming call means the client's pauses too.
+                // A limit that was raised for a streaming call must cover the client's pauses too.
                 client: send.max(read).max(default_silence),
                 send,
                 read,
@@ -132,7 +133,7 @@ pub async fn send(
                 };
             body.check_size()?;
             n_left -= 1;
-            // That a pooled connection was closed is no reason to leave a pod.
+            // If only a pooled connection was closed, the retry goes to the pinned pod again.
             pinned = pinned.filter(|_| was_pooled && n_left > 1);
             let can_retry = (is_unsent && body.is_unread()) || (was_pooled && is_repeatable);
             if !can_retry || n_left == 0 {

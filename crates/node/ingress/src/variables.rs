@@ -24,7 +24,7 @@ const IN_PATH: &AsciiSet = &CONTROLS
     .add(b'{')
     .add(b'|')
     .add(b'}');
-/// The same for the value of a query parameter.
+/// The bytes that must be encoded in the value of a query parameter.
 const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 pub struct Variables<'a> {
@@ -42,7 +42,7 @@ impl Variables<'_> {
                     let encoding = if text.contains('?') { IN_QUERY } else { IN_PATH };
                     text.push_str(&self.value(variable, encoding));
                 }
-                // The control plane has refused the template, unless it is newer than this agent.
+                // Only a control plane that is newer than this agent sends unknown variables.
                 Part::Unknown(_) => {}
             }
         }

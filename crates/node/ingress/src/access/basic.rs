@@ -20,7 +20,7 @@ use crate::filters::set_header;
 use crate::response::{Body, respond};
 
 const MAX_RUNNING: usize = 2;
-/// Further requests with passwords that are not remembered get a 503.
+/// Beyond this many waiting requests, those whose passwords are not remembered get a 503.
 const MAX_WAITING: usize = 1024;
 /// When this many correct passwords are remembered, all are forgotten.
 const MAX_REMEMBERED: usize = 4096;
@@ -63,7 +63,8 @@ impl PasswordChecker {
         if is_remembered() {
             return Ok(());
         }
-        // The permit moves along, because the computation continues if the client disconnects.
+        // The blocking task holds the permit, because the computation continues if the client
+        // disconnects.
         let verified =
             tokio::task::spawn_blocking(move || (password::verify(&password, &hash), running));
         let Ok((true, _running)) = verified.await else {

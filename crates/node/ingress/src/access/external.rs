@@ -43,7 +43,8 @@ enum Error {
     Status(StatusCode),
 }
 
-/// Fails with the response for the client unless the service admits the request.
+/// Asks the service whether it admits the request. If not, the error is the response for the
+/// client.
 pub async fn check(
     proxy: &Proxy,
     auth: &ExternalAuth,
@@ -132,7 +133,8 @@ fn subrequest(auth: &ExternalAuth, variables: &Variables<'_>) -> Option<Parts> {
     if !parts.method.is_safe() {
         parts.headers.insert(header::CONTENT_LENGTH, 0.into());
     }
-    // Services differ in which of these they decide by, so the client must control none of them.
+    // Each service may base its decision on any of these headers, so the client must control none
+    // of them.
     for (name, template) in [
         ("x-original-url", "$scheme://$http_host$request_uri"),
         ("x-original-uri", "$request_uri"),
@@ -148,7 +150,8 @@ fn subrequest(auth: &ExternalAuth, variables: &Variables<'_>) -> Option<Parts> {
     Some(parts)
 }
 
-/// Follows the proxy's own rules for the request's host, whose public address this node may be unable to reach.
+/// Routes a subrequest by the proxy's own rules, because this node may be unable to reach the
+/// host's public address.
 fn route_locally(proxy: &Proxy, head: Head) -> BoxFuture<'_, Response<Body>> {
     Box::pin(forward::route(proxy, head, None, None))
 }

@@ -11,7 +11,8 @@ use kontiki_routes::policy::Limits;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// When this many clients are known, the half that is closest to an empty bucket is forgotten, but for requests in flight.
+/// When this many clients are known, the half with the emptiest buckets is forgotten, except for
+/// clients with requests in flight.
 const MAX_CLIENTS: usize = 32_768;
 
 #[derive(Default)]

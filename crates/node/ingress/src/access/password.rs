@@ -12,7 +12,7 @@ const MD5_CRYPT_ROUNDS: usize = 1000;
 const CRYPT_ALPHABET: &[u8; 64] =
     b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
-/// This may take a second.
+/// Checks a password against a hash, which may take a second.
 pub fn verify(password: &[u8], hash: &str) -> bool {
     match Hash::parse(hash) {
         None => false,
