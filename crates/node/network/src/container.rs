@@ -1,7 +1,9 @@
-//! What differs if the agent runs in a node container: it has a network namespace of its own, but the file system of the engine's
-//! machine, which need not have `nft` and whose resolvers may be out of reach. Both come from the container's own files instead.
+//! Support for an agent that runs in a node container. Such an agent has a network namespace of its
+//! own, but uses the file system of the engine's machine. That machine may lack `nft`, and its
+//! resolvers may be unreachable, so `nft` and `resolv.conf` come from the container's own files
+//! instead.
 //!
-//! Namespaces belong to the whole process, so this is recorded once for all of it.
+//! Namespaces belong to the whole process, so the container's root is a global setting.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;

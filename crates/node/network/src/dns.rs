@@ -1,5 +1,6 @@
-//! The DNS server of the node. Pods send queries to the cluster's DNS address, which the node translates to a free port at the address
-//! of its bridge. Port 53 is never used, because a server that binds it at all addresses, as most do, could not start then.
+//! The DNS server of the node. Pods send queries to the cluster's DNS address, which the node
+//! translates to a free port at the address of its bridge. Port 53 is never used, because that
+//! would keep another DNS server on the machine from binding it at all addresses, as most do.
 //!
 //! Each node answers its own pods from the Services that it already knows, so no DNS pod is needed. Only queries for external
 //! names leave the node, to the machine's resolvers.
@@ -37,7 +38,7 @@ use self::wire::{Received, Reply, Request};
 
 const CONNECTIONS: usize = 256;
 /// The maximum number of queries of one connection that are resolved at the same time.
-const PIPELINE: usize = 8;
+const MAX_PIPELINED_QUERIES: usize = 8;
 /// Timeout between two queries on a connection, and for writing a response.
 const IDLE: Duration = Duration::from_secs(10);
 /// The maximum length of a CNAME chain.
@@ -174,8 +175,10 @@ async fn serve_stream(stream: TcpStream, responder: &Responder) -> io::Result<()
         let bytes = timeout(IDLE, wire::read(&mut reader)).await.ok()?.ok()??;
         Some((Received::read(&bytes)?, reader))
     });
-    let responses = received.map(|received| responder.answer_over_tcp(received));
-    let mut responses = responses.buffer_unordered(PIPELINE).boxed();
+    let mut responses = received
+        .map(|received| responder.answer_over_tcp(received))
+        .buffer_unordered(MAX_PIPELINED_QUERIES)
+        .boxed();
     while let Some(response) = responses.next().await {
         timeout(IDLE, wire::write(&mut writer, response.bytes())).await??;
     }

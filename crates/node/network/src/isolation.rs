@@ -1,6 +1,7 @@
-//! Translates NetworkPolicies into nftables rules. The chain of an isolated pod jumps to one chain for each of its policies, and
-//! that to one for each of the policy's rules. A rule's chain first returns for other peers and then accepts its ports, so its
-//! size is the sum of both, not their product.
+//! Translates NetworkPolicies into nftables rules. The chain of an isolated pod jumps to one chain
+//! for each of its policies, and a policy's chain jumps to one for each of its rules. A rule's
+//! chain first returns if the peer does not match, and then accepts the rule's ports, so its size
+//! is the sum of peers and ports, not their product.
 //!
 //! The rules apply after the translation of service addresses, and only to packets that open a connection, so existing
 //! connections are not interrupted. A pod can always be reached from its own node, and can always reach itself and the node's
@@ -47,7 +48,8 @@ pub type NamedPorts = Arc<[(String, String, u16)]>;
 pub struct PolicyRules {
     /// Isolates the pods, and allows nothing.
     pub base: Rules,
-    /// What each policy allows, by its name. These rules replace empty chains of `base`.
+    /// The rules that allow each policy's traffic, by policy name. These rules replace empty chains
+    /// of `base`.
     pub allowed: BTreeMap<String, Rules>,
     /// The policies that are missing from `allowed`.
     pub warnings: Vec<Warning>,
@@ -72,8 +74,9 @@ pub struct Addresses<'a, A> {
     pub pod: &'a dyn Fn(&str) -> Option<A>,
     /// Translates the IPv4 address by which policies identify a peer.
     pub peer: &'a dyn Fn(Ipv4Addr) -> Option<A>,
-    /// The addresses of other nodes, sorted, each with the peer that the node is in tunnels. The Ingress proxy, NodePorts and pods
-    /// on the host network connect from the latter, so an `ipBlock` that allows a node has to allow it too.
+    /// The address of each other node, sorted, with the node's source address in tunnels (as a
+    /// peer's IPv4 address). The Ingress proxy, NodePorts and pods on the host network connect from
+    /// the tunnel address, so an `ipBlock` that allows a node has to allow that address too.
     pub tunnels: Vec<(A, Ipv4Addr)>,
 }
 
@@ -203,8 +206,9 @@ impl<'a, 'p, A: Address> Builder<'a, 'p, A> {
         Ok(())
     }
 
-    /// The conditions that all hold for a packet of any other peer; none if there are no peers. Pod addresses go into a set, which
-    /// can be updated without touching the chain.
+    /// The conditions that together match a packet whose peer is not in `peers`; empty if `peers`
+    /// has no addresses. Pod addresses go into a set, which can be updated without touching the
+    /// chain.
     fn other_peers(
         &mut self,
         set: &str,
@@ -304,7 +308,7 @@ fn accept_endpoints<A: Address>(protocol: &str, endpoints: &BTreeSet<(A, u16)>) 
             |(to, port): &(A, u16)| format!("{ip} daddr {to} {protocol} dport {port} accept");
         return endpoints.iter().map(line).collect();
     }
-    let pairs = endpoints.iter().map(|(to, port)| format!("{to} . {port}"));
-    let pairs = pairs.collect::<Vec<_>>().join(", ");
+    let pairs =
+        endpoints.iter().map(|(to, port)| format!("{to} . {port}")).collect::<Vec<_>>().join(", ");
     vec![format!("{ip} daddr . {protocol} dport {{ {pairs} }} accept")]
 }

@@ -94,7 +94,7 @@ pub struct Ipv6Config {
 
 impl NodeNetwork {
     /// The other nodes that are on other machines.
-    pub fn elsewhere(&self) -> impl Iterator<Item = &Peer> {
+    pub fn remote_peers(&self) -> impl Iterator<Item = &Peer> {
         self.peers.iter().filter(|peer| peer.node_ip != self.node_ip)
     }
 
@@ -150,7 +150,7 @@ pub struct PodAttachment {
     pub address: Option<Ipv4Addr>,
     /// They stay open until the pod's address is released.
     pub host_ports: Vec<HostPort>,
-    /// Whether its sysctls turn IPv6 off, so that it gets no `::1`.
+    /// Whether the pod's sysctls turn IPv6 off, so that it gets no `::1`.
     pub disables_ipv6: bool,
 }
 
@@ -163,7 +163,8 @@ pub trait PodNetwork: Send + Sync + 'static {
     fn ipv6_address(&self, address: Ipv4Addr) -> Option<Ipv6Addr>;
     /// Records the address of a pod that is already running.
     fn adopt(&self, pod_uid: &str, address: Ipv4Addr);
-    /// Records the host ports of such a pod, so that the first rules of a restarted agent keep them open.
+    /// Records the host ports of a pod that is already running, so that the first rules of a
+    /// restarted agent keep them open.
     fn adopt_host_ports(&self, _pod_uid: &str, _ports: Vec<HostPort>) {}
     /// Releases a pod's address, host ports and CNI resources.
     fn release(&self, pod_uid: &str);
@@ -184,11 +185,13 @@ pub trait PodNetwork: Send + Sync + 'static {
     fn apply_policies(&self, policies: Vec<Isolation>) -> BoxFuture<'_, Result<()>>;
     /// Removes all links, routes and rules of this node.
     fn cleanup(&self) -> BoxFuture<'_, Result<()>>;
-    /// Finds out what the kernel supports, and gets ready to receive by it. Call this before the announcement is published.
+    /// Detects which tunnels the kernel supports, and gets ready to receive packets through them.
+    /// Call this before the announcement is published.
     fn prepare(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }
-    /// What other nodes have to know about this one. It does not change once the network is prepared.
+    /// The backend and tunnel endpoints that this node publishes to other nodes. They do not change
+    /// once the network is prepared.
     fn announcement(&self) -> Option<Announcement> {
         None
     }
@@ -196,11 +199,12 @@ pub trait PodNetwork: Send + Sync + 'static {
     fn path_to(&self, _pod_cidr: Cidr) -> Option<Path> {
         None
     }
-    /// What the last configuration could not achieve although the node's own pods are connected, in whole sentences.
+    /// The failures of the last configuration that did not disconnect the node's own pods, in whole
+    /// sentences.
     fn problems(&self) -> Vec<String> {
         Vec::new()
     }
-    /// The Services and NetworkPolicies that are not applied as they ask. All others work.
+    /// The Services and NetworkPolicies that are not applied as specified. All others work.
     fn warnings(&self) -> Vec<Warning> {
         Vec::new()
     }

@@ -380,7 +380,8 @@ impl PodNetwork for Linux {
             }
         }
         if let Some(plugins) = self.plugins.clone() {
-            // Only the current records, because the pod may be connected again in the meantime.
+            // Undo only the records that exist now, because the pod may be connected again in the
+            // meantime.
             let records = plugins.records(pod_uid);
             spawn(TaskKind::Network, async move {
                 plugins.undo(records).await;

@@ -105,8 +105,9 @@ fn published(catalog: &Catalog) -> BTreeMap<u16, u16> {
     ports
 }
 
-/// The host ports that get a listener. Rules serve them, so they only need one in a node container, where the relay to the
-/// user's machine finds ports by their listeners.
+/// The host ports that get a listener. nftables rules serve host ports, so a listener is only
+/// needed in a node container, where the relay to the user's machine finds ports by their
+/// listeners.
 pub fn relayed<'a>(host_ports: impl Iterator<Item = &'a HostPort>) -> Vec<u16> {
     let is_relayed = |it: &&HostPort| {
         let is_local = it.ip.is_none_or(|ip| ip == Ipv4Addr::LOCALHOST);

@@ -1,7 +1,8 @@
 //! Decides how the pods of two nodes reach each other.
 //!
-//! Each node announces what it asks for and what its kernel can do. The choice is a symmetric function of the two
-//! announcements, so both ends of a pair agree without talking to each other.
+//! Each node announces the backend that it asks for and the tunnels that its kernel supports. The
+//! choice is a symmetric function of the two announcements, so both ends of a pair agree without
+//! talking to each other.
 
 use std::fmt;
 use std::str::FromStr;
@@ -52,8 +53,8 @@ pub struct Announcement {
     /// Absent if the kernel has no VXLAN.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub vxlan: Option<VxlanEnd>,
-    /// Absent if the kernel has no WireGuard. Nodes with other backends publish it too, so that a cluster can change to
-    /// WireGuard node by node.
+    /// Absent if the kernel has no WireGuard. Nodes with other backends publish their key too, so
+    /// that a cluster can change to WireGuard node by node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wireguard: Option<WireGuardEnd>,
 }
@@ -195,8 +196,9 @@ pub(crate) struct Choice {
     pub tunnel: Result<Tunnel, Obstacle>,
 }
 
-/// The stricter wish of the two nodes wins. A node without an announcement runs an agent that predates them, which uses routes,
-/// and across routers VXLAN with `cluster_end`.
+/// Chooses the path to a peer. The stricter of the two nodes' backends wins. A peer without an
+/// announcement runs an older agent, which uses direct routes on the same link, and VXLAN with
+/// `cluster_end` across routers.
 pub(crate) fn choose(
     own: &Announcement,
     peer: Option<&Announcement>,

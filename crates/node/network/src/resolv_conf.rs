@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 pub const DEFAULT_PATH: &str = "/etc/resolv.conf";
 
-/// The file for the network namespace of this process.
+/// The path of the `resolv.conf` that applies to the network namespace of this process.
 pub fn default_path() -> std::path::PathBuf {
     crate::container::root().map_or_else(|| DEFAULT_PATH.into(), |it| it.join("etc/resolv.conf"))
 }
@@ -54,10 +54,12 @@ impl ResolvConf {
                     server if server_ip(server).is_some() => config.servers.push(server.into()),
                     other => config.invalid_servers.push(other.into()),
                 },
-                // systemd-resolved writes `search .` for an empty list. After other domains, it stops musl from finding names.
+                // systemd-resolved writes `search .` for an empty list. A `.` that follows other
+                // domains keeps musl from resolving names, so it is dropped.
                 Some("search") => {
-                    let domains = words.map(|domain| domain.trim_end_matches('.'));
-                    let domains = domains.filter(|domain| !domain.is_empty());
+                    let domains = words
+                        .map(|domain| domain.trim_end_matches('.'))
+                        .filter(|domain| !domain.is_empty());
                     config.searches = domains.map(str::to_owned).collect();
                 }
                 Some("options") => words.for_each(|option| config.set_option(option.into())),

@@ -106,7 +106,7 @@ pub struct Port<A = Ipv4Addr> {
 /// The names of a service of a Compose project.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Networks {
-    /// Its names on each network that it is attached to, in lower case.
+    /// The service's names on each network that it is attached to, in lower case.
     pub names: BTreeMap<String, BTreeSet<String>>,
     /// Names that only this service can resolve, and the names that they stand for.
     pub links: BTreeMap<String, String>,

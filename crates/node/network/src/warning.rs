@@ -1,4 +1,4 @@
-//! Reports of objects that a node does not apply as they ask. The agent records them as events.
+//! Warnings about objects that a node cannot apply as specified. The agent records them as events.
 
 use std::fmt::Display;
 

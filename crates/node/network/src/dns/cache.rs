@@ -32,8 +32,9 @@ pub struct Cache {
 impl Cache {
     pub fn get(&self, key: &[u8]) -> Option<Message> {
         let entry = self.young.get(key).or_else(|| self.old.get(key))?;
-        let age = u32::try_from(entry.since.elapsed().as_secs()).ok();
-        let age = age.filter(|age| *age < entry.seconds)?;
+        let age = u32::try_from(entry.since.elapsed().as_secs())
+            .ok()
+            .filter(|age| *age < entry.seconds)?;
         let mut response = entry.response.clone();
         response.age(age);
         Some(response)
@@ -59,8 +60,9 @@ impl Cache {
     }
 }
 
-/// The seconds for which all records of a response are valid. A negative answer needs an SOA record, whose last field also
-/// limits them (RFC 2308). Signatures of transactions have a TTL of 0, so signed responses are not cached.
+/// The seconds for which all records of a response are valid. A negative answer needs an SOA
+/// record, whose MINIMUM field also limits the lifetime (RFC 2308). Transaction signatures (TSIG)
+/// have a TTL of 0, so signed responses are not cached.
 fn lifetime(response: &Message) -> Option<u32> {
     let is_soa = |it: &RecordView| it.section == Section::Authority && it.kind == kind::SOA;
     let has_soa = response.records().any(|record| is_soa(&record));
@@ -74,9 +76,10 @@ fn lifetime(response: &Message) -> Option<u32> {
         return None;
     }
     let seconds = |record: RecordView| {
-        let minimum = response.bytes()[record.data.clone()].last_chunk();
-        let minimum = minimum.filter(|_| is_soa(&record));
-        let minimum = minimum.map_or(u32::MAX, |bytes| u32::from_be_bytes(*bytes));
+        let minimum = response.bytes()[record.data.clone()]
+            .last_chunk()
+            .filter(|_| is_soa(&record))
+            .map_or(u32::MAX, |bytes| u32::from_be_bytes(*bytes));
         // A TTL with the highest bit set means 0 (RFC 2181).
         let is_valid = i32::try_from(record.ttl).is_ok();
         if is_valid { record.ttl.min(minimum) } else { 0 }

@@ -11,10 +11,11 @@ use tokio::time::timeout;
 use super::message::{HEADER_BYTES, Message, PAYLOAD_BYTES, flag};
 use super::wire;
 
-/// The time after which a datagram is sent again. The retries of clients join the pending query, so they do not do that.
-const RESEND: Duration = Duration::from_millis(1500);
+/// The time after which a datagram is sent again. A client's retry only joins the pending query, so
+/// it sends nothing to the resolver.
+const RESEND_INTERVAL: Duration = Duration::from_millis(1500);
 /// Many networks drop DNS over TCP, so a connection gets only a part of a query's time.
-const CONNECT: Duration = Duration::from_millis(1500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Transport {
@@ -22,7 +23,8 @@ pub enum Transport {
     Tcp,
 }
 
-/// Gets a resolver's response, by the other transport if the preferred one does not yield all of it. The caller limits the time.
+/// Gets a resolver's response. Falls back to the other transport if TCP fails, or if a response
+/// over UDP is truncated. The caller limits the time.
 pub async fn exchange(
     server: SocketAddr,
     query: &Message,
@@ -54,7 +56,7 @@ async fn over_udp(server: SocketAddr, query: &Message) -> io::Result<Message> {
     socket.connect(server).await?;
     loop {
         socket.send(query.bytes()).await?;
-        if let Ok(response) = timeout(RESEND, receive(&socket, query)).await {
+        if let Ok(response) = timeout(RESEND_INTERVAL, receive(&socket, query)).await {
             return response;
         }
     }
@@ -66,8 +68,8 @@ async fn receive(socket: &UdpSocket, query: &Message) -> io::Result<Message> {
     loop {
         let length = socket.recv(&mut buffer).await?;
         let received = &buffer[..length];
-        let response = Message::parse(received.to_vec());
-        let response = response.or_else(|| without_records(received, length == buffer.len()));
+        let response = Message::parse(received.to_vec())
+            .or_else(|| without_records(received, length == buffer.len()));
         if let Some(response) = response.filter(|response| response.answers(query)) {
             return Ok(response);
         }
@@ -86,7 +88,7 @@ fn without_records(datagram: &[u8], fills_buffer: bool) -> Option<Message> {
 }
 
 async fn over_tcp(server: SocketAddr, query: &Message) -> io::Result<Message> {
-    let mut stream = timeout(CONNECT, TcpStream::connect(server)).await??;
+    let mut stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(server)).await??;
     wire::write(&mut stream, query.bytes()).await?;
     let response = wire::read(&mut stream).await?.and_then(Message::parse);
     response

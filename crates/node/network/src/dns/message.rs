@@ -1,7 +1,8 @@
 //! DNS messages as bytes, with the positions of their parts.
 //!
-//! A forwarder must relay record types, flags and options that it does not know (RFC 3597, RFC 5625), and signatures only stay
-//! valid if it changes nothing. So this finds the boundaries of records and leaves their data alone.
+//! A forwarder must relay record types, flags and options that it does not know (RFC 3597, RFC
+//! 5625), and signatures only stay valid if the message is unchanged. So this module finds the
+//! boundaries of records and leaves their data alone.
 
 use std::ops::Range;
 
@@ -11,8 +12,8 @@ pub const PAYLOAD_BYTES: u16 = 4096;
 /// The largest datagram for a client without EDNS (RFC 1035).
 const PLAIN_BYTES: u16 = 512;
 const NAME_BYTES: usize = 255;
-/// The maximum number of compression pointers in a name, which is that of its labels.
-const POINTERS: usize = 127;
+/// The maximum number of compression pointers in a name: one for each label that a name can have.
+const MAX_POINTERS: usize = 127;
 /// The type, class, TTL and length between a record's name and its data.
 const FIELDS_BYTES: usize = 10;
 
@@ -69,7 +70,7 @@ pub struct RecordView {
     pub kind: u16,
     pub class: u16,
     pub ttl: u32,
-    /// The offset of its name.
+    /// The offset of the record's name.
     pub start: usize,
     pub data: Range<usize>,
 }
@@ -223,7 +224,8 @@ impl Message {
         query.bytes.into()
     }
 
-    /// Gives this response the id of a query with the same identity, and its spelling of the name, which some clients check.
+    /// Adapts this response to another query with the same `identity`: copies the query's id, and
+    /// its spelling of the name, which some clients check.
     pub fn address_to(&mut self, query: &Self) {
         self.set_id(query.id());
         if self.name().eq_ignore_ascii_case(query.name()) {
@@ -386,7 +388,7 @@ fn record_at(bytes: &[u8], start: usize, section: Section) -> Option<RecordView>
 /// The uncompressed name at an offset, and the offset behind it.
 fn read_name(bytes: &[u8], mut at: usize) -> Option<(Vec<u8>, usize)> {
     let (mut name, mut end, mut n_pointers) = (Vec::new(), None, 0);
-    while name.len() < NAME_BYTES && n_pointers <= POINTERS {
+    while name.len() < NAME_BYTES && n_pointers <= MAX_POINTERS {
         match *bytes.get(at)? {
             0 => {
                 name.push(0);

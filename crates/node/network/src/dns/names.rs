@@ -7,7 +7,7 @@
 //! | `_PORT._PROTOCOL.SERVICE.NAMESPACE.svc` | ports (SRV) |
 //! | `HOST.SERVICE.NAMESPACE.svc` | one endpoint |
 //! | `1-2-3-4.NAMESPACE.pod` | the address itself |
-//! | `NAME.SERVICE.NAMESPACE.compose` | what a service of a Compose project knows by this name |
+//! | `NAME.SERVICE.NAMESPACE.compose` | `NAME`, as the Compose service `SERVICE` resolves it |
 //!
 //! In a dual-stack cluster, each address family answers from its own catalog, and the answers are merged.
 
@@ -28,7 +28,8 @@ use crate::{Address, Cidr};
 
 /// The TTL is short, so that names follow their Services closely. Repeated queries are cheap, because they stay on the node.
 const TTL: u32 = 5;
-/// The maximum number of records in one family's answer. No more fit into a message, so the answer is marked as truncated.
+/// The maximum number of records in one family's answer. An answer this long already exceeds a
+/// message, so it is marked as truncated.
 const MAX_RECORDS: usize = 4096;
 /// Version of the specification that the names follow.
 const VERSION: &str = "1.1.0";
@@ -122,8 +123,7 @@ impl Zone {
             }
             [inner @ .., service, namespace, "svc"] => {
                 let ipv4 = self.ipv4.service(namespace, service);
-                let ipv6 = self.ipv6.as_ref();
-                let ipv6 = ipv6.and_then(|ipv6| ipv6.service(namespace, service));
+                let ipv6 = self.ipv6.as_ref().and_then(|ipv6| ipv6.service(namespace, service));
                 merge(
                     ipv4.map(|found| lookup.service(&found, inner)),
                     ipv6.map(|found| lookup.service(&found, inner)),
@@ -319,8 +319,7 @@ impl Lookup<'_> {
                 continue;
             }
             for end in port.endpoints.iter().filter(|end| end.ready).take(room) {
-                let host = service.host_at(end.ip);
-                let host = host.map(|host| self.zone.host_name(service, host));
+                let host = service.host_at(end.ip).map(|host| self.zone.host_name(service, host));
                 targets.extend(host.map(|host| (end.port, host, end.ip)));
             }
         }

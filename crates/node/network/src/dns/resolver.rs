@@ -1,7 +1,8 @@
 //! One of the machine's resolvers, and its health.
 //!
-//! A query can fail because of its name alone, and the order of resolvers matters if only the first knows internal names. So a
-//! failure merely starts a check, which decides. Resolvers that work are never checked.
+//! A query can fail because of its name alone, and the order of resolvers matters if only the first
+//! knows internal names. So a failed query only starts a health check, and only that check demotes
+//! the resolver. Resolvers that work are never checked.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,7 +25,8 @@ const CHECK_PERIOD: Duration = Duration::from_secs(3);
 pub enum Health {
     #[default]
     Working,
-    /// It forwards queries back to this server. It may have other upstream servers too, so it is still of some use.
+    /// The resolver forwards queries back to this server. It may have other upstream servers too,
+    /// so it is still of some use.
     Looping,
     Dead,
 }
@@ -57,7 +59,8 @@ impl Resolver {
         self.state.lock().health
     }
 
-    /// Whether a query is this resolver's own probe, which is then recorded.
+    /// Whether a query is the probe that was sent to this resolver. If so, records that it has
+    /// looped back.
     pub fn catch_probe(&self, query: &Message) -> bool {
         let is_probe = query.name().eq_ignore_ascii_case(&self.probe_name);
         if is_probe {
@@ -81,8 +84,9 @@ impl Resolver {
         }));
     }
 
-    /// Any response shows that the resolver lives. It needs no other server for the first query, so that one also works in a
-    /// network without the Internet.
+    /// Sends two queries; any response shows that the resolver is alive. The resolver can answer
+    /// the query for the root without other servers, so the check also works without Internet
+    /// access.
     async fn probe(&self, transport: Transport) -> Health {
         let root = Message::query(&[0], kind::NS, 0);
         let unique = Message::query(&self.probe_name, kind::HINFO, flag::RECURSION_DESIRED);

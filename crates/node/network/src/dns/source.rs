@@ -6,8 +6,9 @@ use std::path::PathBuf;
 use super::upstream::{Settings, Source};
 use crate::resolv_conf::ResolvConf;
 
-/// The maximum number of resolvers, as in CoreDNS. libc stops at three, but a fourth is better than none that works.
-const RESOLVERS: usize = 15;
+/// The maximum number of resolvers, as in CoreDNS. libc stops at three, but a fourth helps if those
+/// three fail.
+const MAX_RESOLVERS: usize = 15;
 
 /// Follows the file at `path`. `own` is the cluster's DNS address, which a machine may list to resolve the names of Services.
 pub fn file(path: PathBuf, own: Ipv4Addr) -> Source {
@@ -38,7 +39,9 @@ pub fn file(path: PathBuf, own: Ipv4Addr) -> Source {
 fn settings(config: &ResolvConf, own: Ipv4Addr) -> Settings {
     let mut servers: Vec<SocketAddr> = Vec::new();
     for server in config.socket_addresses() {
-        if servers.len() < RESOLVERS && server.ip() != IpAddr::V4(own) && !servers.contains(&server)
+        if servers.len() < MAX_RESOLVERS
+            && server.ip() != IpAddr::V4(own)
+            && !servers.contains(&server)
         {
             servers.push(server);
         }

@@ -1,4 +1,4 @@
-//! Forwards queries for other names to the resolvers of the machine.
+//! Forwards queries for names outside of the cluster to the resolvers of the machine.
 //!
 //! Identical queries share one exchange. That also ends every forwarding loop: a query that comes back waits for itself, until
 //! the next resolver answers or its time is up.
@@ -22,7 +22,7 @@ use super::resolver::{Health, Resolver};
 /// The maximum number of queries that wait for a resolver.
 const MAX_QUERIES: usize = 1024;
 /// The time after which the next resolver is asked too.
-const PATIENCE: Duration = Duration::from_secs(2);
+const NEXT_RESOLVER_DELAY: Duration = Duration::from_secs(2);
 /// The time for all resolvers together. A client of libc waits for 5 s, and should get the failure before it gives up.
 const TIMEOUT: Duration = Duration::from_millis(4800);
 /// The minimum time between two reads of the settings.
@@ -99,8 +99,7 @@ impl Upstream {
             if pending.len() > 2 * MAX_QUERIES {
                 pending.retain(|_, shared| shared.strong_count() > 0);
             }
-            let shared = pending.get(&key).and_then(Weak::upgrade);
-            let shared = shared.unwrap_or_default();
+            let shared = pending.get(&key).and_then(Weak::upgrade).unwrap_or_default();
             pending.insert(key.clone(), Arc::downgrade(&shared));
             shared
         };
@@ -171,7 +170,7 @@ impl Pool {
                 if let Some((_, resolver)) = untried.next_if(is_worth_waiting) {
                     running.push(self.attempt(resolver, query, of_client));
                 }
-                match timeout(PATIENCE, running.next()).await {
+                match timeout(NEXT_RESOLVER_DELAY, running.next()).await {
                     Ok(None) => return None,
                     Ok(Some(Some(response))) => match response.rcode() {
                         rcode::SERVER_FAILURE | rcode::REFUSED => refusal = Some(response),
@@ -197,8 +196,9 @@ impl Pool {
         let mut exchanging = std::pin::pin!(exchanging);
         let outcome = tokio::select! {
             outcome = &mut exchanging => outcome,
-            // This is before the next resolver is asked, whose response would cancel this attempt.
-            () = sleep(PATIENCE / 2) => {
+            // Start the check before the next resolver is asked, whose response would cancel this
+            // attempt.
+            () = sleep(NEXT_RESOLVER_DELAY / 2) => {
                 check();
                 exchanging.await
             }

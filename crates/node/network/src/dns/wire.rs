@@ -9,8 +9,9 @@ use super::message::{self, HEADER_BYTES, Message, PAYLOAD_BYTES, Section, flag, 
 pub type Name = simple_dns::Name<'static>;
 pub type Record = simple_dns::ResourceRecord<'static>;
 
-/// The records that a query may have: EDNS, a signature, and the SOA record of an incremental transfer.
-const QUERY_RECORDS: usize = 3;
+/// The maximum number of records in a query: EDNS, a signature, and the SOA record of an
+/// incremental transfer.
+const MAX_QUERY_RECORDS: usize = 3;
 
 #[derive(Debug, Clone)]
 pub struct Query {
@@ -56,7 +57,7 @@ impl Received {
         let message = Some(bytes)
             .filter(|bytes| bytes.len() <= usize::from(PAYLOAD_BYTES))
             .and_then(|bytes| Message::parse(bytes.to_vec()))
-            .filter(|message| message.records().count() <= QUERY_RECORDS);
+            .filter(|message| message.records().count() <= MAX_QUERY_RECORDS);
         let fields = message.as_ref().and_then(Message::question_fields);
         let (Some(message), Some((number, class))) = (message, fields) else {
             return reject(rcode::FORMAT_ERROR);

@@ -76,8 +76,8 @@ impl Plugins {
 
     /// The record files of a pod, one per sandbox.
     pub fn records(&self, pod_uid: &str) -> Vec<PathBuf> {
-        let all = fs::read_dir(&self.paths.state_dir);
-        let all = all.into_iter().flatten().flatten().map(|it| it.path());
+        let all =
+            fs::read_dir(&self.paths.state_dir).into_iter().flatten().flatten().map(|it| it.path());
         let is_own = |record_path: &PathBuf| {
             record_path.extension().is_some_and(|extension| extension == "json")
                 && pod_of(record_path).is_some_and(|uid| uid.starts_with(pod_uid))
@@ -200,8 +200,9 @@ impl Plugins {
             .kill_on_drop(true)
             .spawn()
             .map_err(|error| failed(format!("{kind}: {error}")))?;
-        let output = super::programs::communicate(child, request.as_bytes(), TIMEOUT).await;
-        let output = output.map_err(|error| failed(format!("{kind}: {error}")))?;
+        let output = super::programs::communicate(child, request.as_bytes(), TIMEOUT)
+            .await
+            .map_err(|error| failed(format!("{kind}: {error}")))?;
         let output_json: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         if output.status.success() {
             return Ok(output_json);

@@ -18,7 +18,7 @@ const TABLE_HANDLE: u16 = 4;
 /// `NFPROTO_INET`.
 pub const INET: u8 = 1;
 
-/// What firewalls have to let through.
+/// The traffic that firewalls have to let through.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Openings {
     pub bridge: String,
@@ -39,7 +39,8 @@ pub struct Openings {
 pub struct NftTables(BTreeMap<(u8, String), u64>);
 
 impl NftTables {
-    /// Empty if the kernel does not tell. The agent's own rules then fail with a better message.
+    /// Lists the tables; empty if the request fails. Applying the agent's own rules then fails too,
+    /// with a better message.
     pub fn list() -> Self {
         let all = Attributes::default();
         let answer = netlink::request(NETLINK_NETFILTER, GET_TABLES, netlink::DUMP, [0; 4], &all);
@@ -60,13 +61,15 @@ impl NftTables {
     }
 }
 
-/// The names of the tables of iptables-legacy, one per line. Running that program to ask would create them.
+/// The names of the tables of iptables-legacy, one per line. They are read from `/proc`, because
+/// running iptables-legacy would create them.
 pub fn legacy_tables(family: &Family) -> String {
     let path = Path::new("/proc/thread-self/net").join(family.legacy_list);
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
-/// Changes when a firewall is started, reloaded or flushed. It is cheap to take, unlike a listing of the rules.
+/// A value that changes when a firewall is started, reloaded or flushed. It is cheap to compute,
+/// unlike a listing of the rules.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fingerprint(NftTables, [String; 2]);
 
@@ -82,14 +85,15 @@ pub struct Firewall {
 }
 
 impl Firewall {
-    /// `data_dir` holds the record of what was added to firewalld.
+    /// `data_dir` holds the record of the entries that were added to firewalld.
     pub fn new(data_dir: &Path) -> Self {
         Self { firewalld: tokio::sync::Mutex::new(Firewalld::new(data_dir)) }
     }
 
-    /// Fails if the node's pods have no network, and adds lesser failures to `problems`.
+    /// Opens the firewalls. Fails if the node's pods have no network, and adds less serious
+    /// failures to `problems`.
     pub async fn open(&self, openings: &Openings, problems: &mut Vec<String>) -> Result<()> {
-        // A node container's network has no firewall, and the machine's programs would find none there.
+        // A node container's network namespace has no firewall to open.
         if container::root().is_some() {
             return Ok(());
         }
@@ -98,8 +102,8 @@ impl Firewall {
         if openings.ipv6.is_some() {
             forwarding::ensure(&IPV6, &tables, openings, openings.ipv6, problems).await?;
         }
-        // The table shows that firewalld runs, and in this network namespace. With its iptables backend it has none, and the
-        // rules above come before its own.
+        // The table shows that firewalld runs in this network namespace. With its iptables backend,
+        // firewalld has no such table, but then the iptables rules above precede its own.
         if let Some(handle) = tables.handle(INET, "firewalld")
             && let Err(error) = self.firewalld.lock().await.open(openings, handle).await
         {

@@ -1,8 +1,9 @@
 //! firewalld rejects what its zones do not allow, whatever other tables accept. So the node's links join the zone `trusted`,
 //! and the tunnels' ports are opened in the zones of the uplinks.
 //!
-//! Each entry is made in the running and in the permanent configuration, so that firewalld never has to be reloaded, and a
-//! reload changes nothing. Entries cannot be marked as ours, so a file records them; those that were there before are left alone.
+//! Each entry is made in the running and in the permanent configuration, so that firewalld never
+//! has to be reloaded, and a reload changes nothing. Entries cannot be marked as ours, so a file
+//! records them; entries that existed before are left alone.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
@@ -79,7 +80,7 @@ pub struct Firewalld {
     /// `None` for a node without a data directory, which remembers its entries only while it runs.
     file: Option<PathBuf>,
     added: BTreeSet<Entry>,
-    /// The last success: what was opened, the handle of firewalld's table, and when.
+    /// The openings, the handle of firewalld's table and the time of the last successful `open`.
     opened: Option<(Openings, u64, Instant)>,
 }
 
@@ -97,14 +98,17 @@ impl Firewalld {
         }
         self.opened = None;
         self.load()?;
-        // Each call starts a Python interpreter while Services wait, so only what is missing costs further calls.
+        // Each call of `firewall-cmd` starts a Python interpreter and delays Services, so the
+        // entries are listed once, and only missing ones are added.
         let (running, permanent) = futures::try_join!(
             require(PROGRAM, &["--list-all-zones"]),
             require(PROGRAM, &["--permanent", "--list-all-zones"]),
         )?;
         let (running, permanent) = (parse_zones(&running), parse_zones(&permanent));
         let desired = entries(openings, &uplink_zones(openings, &running).await?);
-        // Recorded first, so that a crash leaves nothing behind that a purge would miss. Interfaces are this node's own anyway.
+        // Entries are recorded before they are added, so that a purge finds them even after a
+        // crash. An entry for an interface is ours even if it exists, because the interface is this
+        // node's.
         let is_ours = |it: &&Entry| it.kind == Kind::Interface || !permanent.contains(it);
         let n_recorded = self.added.len();
         self.added.extend(desired.iter().filter(is_ours).cloned());

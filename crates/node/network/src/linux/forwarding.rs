@@ -12,7 +12,7 @@ pub struct Family {
     default: &'static str,
     legacy: &'static str,
     nft: &'static str,
-    /// Its number in nftables.
+    /// The family's number in nftables.
     number: u8,
     /// The file of `/proc/net` that lists the legacy tables in use.
     pub legacy_list: &'static str,
@@ -38,8 +38,8 @@ pub const IPV6: Family = Family {
 };
 
 impl Family {
-    /// The default program, and the other variant if it is in use too. Both filter the same packets then, which happens if
-    /// Docker comes with an iptables of its own.
+    /// The default program, and the other variant if it is in use too. That happens if Docker comes
+    /// with an iptables of its own, and then both variants filter the same packets.
     fn programs(&self, nft_tables: &NftTables) -> Vec<&'static str> {
         let has_legacy = legacy_tables(self).lines().any(|it| it == "filter");
         let has_nft = nft_tables.handle(self.number, "filter").is_some();
@@ -106,8 +106,9 @@ fn rules<A: Address>(
             // Other nodes probe the bridge's address.
             format!("INPUT -s {cluster_cidr} -d {gateway} {ping} {tag} -j ACCEPT"),
         ]);
-        // Docker 28, which introduced this chain, drops packets to its containers' addresses in the raw table unless the machine
-        // itself sends them. Pods can reach those addresses under earlier versions, and keep that.
+        // Docker 28, which introduced the chain DOCKER-FORWARD, drops packets to its containers'
+        // addresses in the raw table unless the machine itself sends them. Pods can reach those
+        // addresses under earlier versions, and this rule keeps it so.
         if has("-N DOCKER-FORWARD") {
             rules.raw.push(format!("PREROUTING {from} -j ACCEPT"));
         }
@@ -115,8 +116,8 @@ fn rules<A: Address>(
     rules
 }
 
-/// Adds the missing rules, and removes those that are no longer needed. Fails if the pods have no network, and adds lesser
-/// failures to `problems`.
+/// Adds the missing rules, and removes those that are no longer needed. Fails if the pods have no
+/// network, and adds less serious failures to `problems`.
 pub async fn ensure<A: Address>(
     family: &Family,
     nft_tables: &NftTables,
@@ -139,7 +140,7 @@ pub async fn ensure<A: Address>(
         failures.extend(filter.prune(&openings.bridge, &desired).await.err());
         if !rules.raw.is_empty()
             && let Some(raw) = Table::list(program, "raw").await?
-            // Docker does without the table too if the kernel does not have it.
+            // If the kernel has no raw table, Docker has no rules in it either.
             && !raw.listed.is_empty()
         {
             failures.extend(raw.insert(&rules.raw).await);
@@ -198,7 +199,7 @@ impl Table {
         failures
     }
 
-    /// Deletes the node's rules but for `desired`.
+    /// Deletes the node's rules, except for those in `desired`.
     async fn prune(&self, bridge: &str, desired: &[String]) -> Result<()> {
         let is_ours = |rule: &&str| is_ours(rule, bridge);
         let ours: Vec<&str> = self.rules().filter(is_ours).collect();

@@ -1,5 +1,5 @@
-//! The nftables table that goes with the paths to other nodes: it keeps strangers out of the tunnels, and makes connections fit
-//! into them.
+//! The nftables table for the traffic between nodes. It drops tunnel packets from unknown senders
+//! and pod traffic that should have been encrypted, and clamps the TCP MSS to the route's MTU.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -31,11 +31,12 @@ impl Guard {
         let Names { table, bridge, .. } = names;
         let senders = match &self.vxlan_senders {
             None => String::new(),
-            // The ID follows the UDP header and four bytes of flags. Other nodes on the machine share the port.
+            // The rule matches the VXLAN ID, because other nodes on the machine share the port. The
+            // ID follows the UDP header and four bytes of flags.
             Some((VxlanEnd { id }, nodes)) => {
-                let strangers = list(nodes).map(|nodes| format!("ip saddr != {nodes} "));
-                let strangers = strangers.unwrap_or_default();
-                format!("udp dport {VXLAN_PORT} @th,96,24 {id} {strangers}drop")
+                let other_senders =
+                    list(nodes).map(|nodes| format!("ip saddr != {nodes} ")).unwrap_or_default();
+                format!("udp dport {VXLAN_PORT} @th,96,24 {id} {other_senders}drop")
             }
         };
         let mut clear_text = refuse_clear_text(&self.encrypted, network.pod_cidr);
@@ -78,7 +79,7 @@ pub async fn remove(table: &str) -> Result<()> {
     programs::remove_table(FAMILY, table).await
 }
 
-/// An anonymous set, which cannot be empty.
+/// An anonymous nftables set; `None` without items, because such a set cannot be empty.
 fn list<T: Display>(items: impl IntoIterator<Item = T>) -> Option<String> {
     let items: Vec<String> = items.into_iter().map(|it| it.to_string()).collect();
     (!items.is_empty()).then(|| format!("{{ {} }}", items.join(", ")))
@@ -90,7 +91,8 @@ fn refuse_clear_text<A: Address>(sources: &[Cidr<A>], pod_cidr: Cidr<A>) -> Stri
     list(sources).map(rule).unwrap_or_default()
 }
 
-/// A program that is bound to the node's address must use the tunnel's, or the reply would bypass the tunnel.
+/// Masquerades packets from the node's own address to the tunnel's address. Otherwise, replies
+/// would bypass the tunnel.
 fn masquerade_own<A: Address>(names: &Names, cluster_cidr: Cidr<A>) -> String {
     let (ip, vxlan, wireguard) = (A::NFT_FAMILY, &names.vxlan, &names.wireguard);
     let tunnels = format!("oifname {{ \"{vxlan}\", \"{wireguard}\" }}");

@@ -1,7 +1,8 @@
 //! Finds the machine's own addresses, and follows them when they change.
 //!
-//! As for a kubelet, the best address is that of the interface with the default route in the main table. So a VPN that takes all
-//! traffic by two half routes, or by a table of its own, does not count. `choice` decides when a running node changes its address.
+//! As for a kubelet, the best address is that of the interface with the default route in the main
+//! table. So a VPN that takes all traffic by two /1 routes, or by a table of its own, does not
+//! count. `choice` decides when a running node changes its address.
 
 mod choice;
 
@@ -20,7 +21,8 @@ use super::{connect, errno, kernel};
 use crate::ipam::Ipam;
 use crate::{Address, NodeNetwork, Result};
 
-/// While the addresses stay the same, routes are only read at every tenth poll, because there is one for each node.
+/// While the addresses stay the same, routes are only read at every tenth poll, because the table
+/// has a route for each node.
 const ROUTES_EVERY: u64 = 10;
 
 /// Chooses an address of each family, at each poll.
@@ -81,8 +83,9 @@ pub(super) fn bridge_addresses() -> Vec<Ipv4Addr> {
         .collect()
 }
 
-/// Gives the peers whose bridges are on this machine this node's address, which is how the network recognizes them. Their
-/// agents may have chosen another of the machine's addresses, or have not noticed a change yet.
+/// Sets the address of each peer whose bridge is on this machine to this node's address, because
+/// that is how local peers are recognized. Their agents may have chosen another of the machine's
+/// addresses, or have not noticed a change yet.
 pub(super) fn align_local_peers(network: &mut NodeNetwork, bridges: &[Ipv4Addr]) {
     for peer in &mut network.peers {
         if bridges.contains(&Ipam::gateway(peer.pod_cidr)) {
@@ -93,9 +96,13 @@ pub(super) fn align_local_peers(network: &mut NodeNetwork, bridges: &[Ipv4Addr])
 
 /// The addresses that another machine or a pod could be sent to, in the kernel's order.
 async fn addresses(handle: &Handle) -> Result<Vec<InterfaceAddress>> {
-    let messages = handle.address().get().execute().try_collect().await;
-    let messages: Vec<AddressMessage> =
-        messages.map_err(|error| kernel("list addresses", &error))?;
+    let messages: Vec<AddressMessage> = handle
+        .address()
+        .get()
+        .execute()
+        .try_collect()
+        .await
+        .map_err(|error| kernel("list addresses", &error))?;
     // Only interfaces with such an address are read, which leaves out those of all containers.
     let mut links = BTreeMap::new();
     let mut found = Vec::new();
@@ -223,6 +230,6 @@ mod tests {
             ipv6: None,
         };
         align_local_peers(&mut network, &[Ipv4Addr::new(10, 244, 2, 1)]);
-        assert_eq!(network.elsewhere().collect::<Vec<_>>(), [&peer(3)]);
+        assert_eq!(network.remote_peers().collect::<Vec<_>>(), [&peer(3)]);
     }
 }

@@ -1,4 +1,4 @@
-//! The bridge of the node, the host side of the pods' links, and what its tunnels have in common.
+//! The bridge of the node, the host side of the pods' links, and the setup that all tunnels share.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -137,7 +137,8 @@ pub async fn raise_tunnel(handle: &Handle, name: &str, pod_cidr: Cidr, mtu: u32)
             check(gone, &[Errno::EADDRNOTAVAIL], format!("remove an old address of {name}"))?;
         }
     }
-    // A peer may change to the tunnel before this node does, so its packets need not come the way that replies go.
+    // A peer may change to the tunnel before this node does, so its packets may arrive on another
+    // link than the one that replies leave by.
     programs::set_sysctl(&format!("net/ipv4/conf/{name}/rp_filter"), "2")?;
     let up = LinkUnspec::new_with_index(index).mtu(mtu).up().build();
     let changed = handle.link().set(up).execute().await;

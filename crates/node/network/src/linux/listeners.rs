@@ -17,7 +17,7 @@ const UDP_UNCONNECTED: &str = "07";
 /// The control plane decides whether a Service or the Ingress proxy gets these ports. The proxy listens in either case.
 const PROXY_PORTS: [u16; 2] = [80, 443];
 
-/// The machine's sockets at some ports.
+/// The machine's listening sockets at the ports in `wanted`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Listeners {
     /// The ports that were looked for.

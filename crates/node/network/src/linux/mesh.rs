@@ -1,8 +1,9 @@
 //! Connects the node to the pods of all other nodes: picks the path to each, and sets up the tunnels, routes and firewall rules
 //! that those paths need.
 //!
-//! A node receives by every clear-text path that it could be asked to use, and only then sends by one. So a pair keeps its traffic
-//! while one end has changed paths and the other has not.
+//! A node accepts packets on every clear-text path that a peer could choose, before it sends on any
+//! of them. So traffic between two nodes continues while one has changed paths and the other has
+//! not.
 
 mod family;
 
@@ -32,7 +33,7 @@ use crate::{
 /// Further nodes of a machine get a WireGuard port from this range, which lies above Linux's ephemeral ports.
 const SPARE_PORTS: std::ops::Range<u16> = 61_000..65_000;
 
-/// What the kernel can do.
+/// The tunnels that the kernel supports.
 struct Tunnels {
     vxlan: Option<Vxlan>,
     wireguard: Option<WireGuard>,
@@ -126,8 +127,9 @@ impl Mesh {
         Tunnels { vxlan, wireguard, announcement, problem }
     }
 
-    /// Finds out what the node can announce. Peers send by VXLAN as soon as they see that, so a node whose pods were
-    /// connected by an agent without announcements starts to receive by VXLAN here.
+    /// Determines the node's announcement. Peers send by VXLAN as soon as they see it. So if an
+    /// older agent, which made no announcements, has connected this node's pods, VXLAN is brought
+    /// up here already.
     pub async fn prepare(&self, handle: &Handle, firewall: &Firewall) -> Result<()> {
         let names = &self.names;
         let Some(vxlan) = &self.tunnels(handle).await.vxlan else {
@@ -168,7 +170,8 @@ impl Mesh {
         }))
     }
 
-    /// Fails if the node's own pods have no network. Whatever only affects other nodes' pods goes to `problems`.
+    /// Sets up the paths to all peers. Fails if the node's own pods have no network, and adds
+    /// failures that only affect paths to other nodes to `problems`.
     pub async fn connect(&self, node: Node<'_>, problems: &mut Vec<String>) -> Result<()> {
         let Node { handle, network, .. } = node;
         let mut applied = self.applied.lock().await;
@@ -189,7 +192,7 @@ impl Mesh {
         if let Err(error) = guard.ensure(&self.names, network).await {
             problems.push(format!("the tunnels are not protected against other senders: {error}"));
         }
-        let devices = self.raise_tunnels(&node, tunnels, &in_use, limits, problems).await;
+        let devices = self.update_tunnels(&node, tunnels, &in_use, limits, problems).await;
         let has_routes = ipv4.has_routes() || ipv6.as_ref().is_some_and(Family::has_routes);
         let openings = self.openings(&node, &devices, has_routes);
         let opened = node.firewall.open(&openings, problems).await;
@@ -206,11 +209,11 @@ impl Mesh {
             paths.insert(peer.pod_cidr, Path::Local);
         }
         *self.paths.lock() = paths;
-        if network.elsewhere().next().is_some() {
+        if network.remote_peers().next().is_some() {
             problems.extend(tunnels.problem.clone());
         }
         problems.extend(describe(blocked));
-        *applied = Some((network.pod_cidr, network.elsewhere().cloned().collect()));
+        *applied = Some((network.pod_cidr, network.remote_peers().cloned().collect()));
         opened
     }
 
@@ -221,8 +224,8 @@ impl Mesh {
         own: &Announcement,
     ) -> Result<(Family<'a, Ipv4Addr>, Option<Family<'a, Ipv6Addr>>)> {
         let (network, hash) = (node.network, &self.names.hash);
-        let n_elsewhere = network.elsewhere().count();
-        let shares_machine = n_elsewhere > 0 && n_elsewhere < network.peers.len();
+        let n_remote = network.remote_peers().count();
+        let shares_machine = n_remote > 0 && n_remote < network.peers.len();
         let is_encrypted = self.backend == Backend::WireGuard;
         let choose = |peer: &Peer| paths::choose(own, peer.announcement.as_ref(), self.cluster_end);
 
@@ -234,7 +237,7 @@ impl Mesh {
         if is_encrypted {
             ipv4.block_unknown(network.cluster_cidr).await?;
         }
-        for peer in network.elsewhere() {
+        for peer in network.remote_peers() {
             let target = Target {
                 peer,
                 pods: peer.pod_cidr,
@@ -258,7 +261,7 @@ impl Mesh {
         if is_encrypted {
             ipv6.block_unknown(own.cluster_cidr).await?;
         }
-        for peer in network.elsewhere() {
+        for peer in network.remote_peers() {
             let Some((pods, node)) = peer.ipv6 else {
                 continue;
             };
@@ -280,7 +283,7 @@ impl Mesh {
     ) -> Guard {
         // Agents without announcements may send from any of their machine's addresses.
         let is_source_known = !ipv4.tunnelled_peers().any(|peer| peer.announcement.is_none());
-        let nodes = network.elsewhere().map(|peer| peer.node_ip).collect();
+        let nodes = network.remote_peers().map(|peer| peer.node_ip).collect();
         let mut guard = Guard {
             vxlan_senders: own.vxlan.filter(|_| is_source_known).map(|end| (end, nodes)),
             ..Guard::default()
@@ -290,7 +293,7 @@ impl Mesh {
             guard.encrypted_ipv6.extend(network.ipv6.as_ref().map(|it| it.cluster_cidr));
             return guard;
         }
-        for peer in network.elsewhere() {
+        for peer in network.remote_peers() {
             if peer.announcement.is_some_and(|it| it.backend == Backend::WireGuard) {
                 guard.encrypted.push(peer.pod_cidr);
                 guard.encrypted_ipv6.extend(peer.ipv6.map(|(pods, _)| pods));
@@ -300,7 +303,7 @@ impl Mesh {
     }
 
     /// Brings up the tunnels that are needed, and takes down the others.
-    async fn raise_tunnels<'a>(
+    async fn update_tunnels<'a>(
         &self,
         node: &Node<'_>,
         tunnels: &'a Tunnels,
@@ -313,7 +316,7 @@ impl Mesh {
         let mut outcomes = Vec::new();
         if let Some(vxlan) = &tunnels.vxlan {
             // Even a node that only uses routes receives by VXLAN, because a peer can change to it at any time.
-            if self.backend != Backend::WireGuard && network.elsewhere().next().is_some() {
+            if self.backend != Backend::WireGuard && network.remote_peers().next().is_some() {
                 let source = uplinks.has_node_ip.then_some(network.node_ip);
                 let mtu = uplinks.tunnel_mtu(tunnel::OVERHEAD_BYTES, limits);
                 let index = vxlan.ensure(handle, network.pod_cidr, source, mtu).await;
@@ -337,7 +340,8 @@ impl Mesh {
             }
         }
         if let Some(ipv6) = &network.ipv6 {
-            // The first address of an IPv6 prefix is an anycast address, so tunnels share the bridge's.
+            // The first address of an IPv6 prefix is an anycast address, so tunnels share the
+            // bridge's address.
             for name in self.names_of(&devices) {
                 outcomes.push(
                     links::enable_ipv6(handle, &name, Ipam::gateway(ipv6.pod_cidr), 128).await,
@@ -366,7 +370,7 @@ impl Mesh {
             uplinks: node.uplinks.to_nodes.iter().map(|link| link.name.clone()).collect(),
             // With this backend, a peer can change to a route at any time.
             has_other_links: has_routes
-                || self.backend == Backend::Routes && network.elsewhere().next().is_some(),
+                || self.backend == Backend::Routes && network.remote_peers().next().is_some(),
             ipv4: Some(Pods {
                 cluster_cidr: network.cluster_cidr,
                 gateway: Some(Ipam::gateway(network.pod_cidr)),

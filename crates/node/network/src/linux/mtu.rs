@@ -1,4 +1,5 @@
-//! Finds the links that the pods' packets leave the machine by, and keeps the MTU of the pods' links within theirs.
+//! Finds the links that the pods' packets leave the machine by, and keeps the pods' MTU within the
+//! MTU of those links.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -17,14 +18,14 @@ pub const DEFAULT: u32 = 1500;
 /// The kernel disables IPv6 on a link with a smaller MTU. Tunnels fragment their outer packets instead.
 const IPV6_MIN: u32 = 1280;
 /// Stands for the Internet in a route lookup. It is reserved for documentation, and nothing is sent to it.
-const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
+const INTERNET_ADDRESS: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
 /// The routes to this many peers are looked up. Large clusters reach all their nodes by the same few links.
 const MAX_SAMPLED_PEERS: usize = 16;
 
 /// The machine's links to the outside.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Uplinks {
-    /// Whether the node's address is one of the machine's, and not a router's that translates it.
+    /// Whether the node's address is one of the machine's, rather than that of a NAT router.
     pub has_node_ip: bool,
     /// The link with the node's address, and those that lead to other nodes.
     pub to_nodes: BTreeSet<Link>,
@@ -41,14 +42,14 @@ impl Uplinks {
             ips.any(|ip| ip == node_ip)
         });
         let mut indexes: BTreeSet<u32> = own.iter().map(|it| it.header.index).collect();
-        for peer in network.elsewhere().take(MAX_SAMPLED_PEERS) {
+        for peer in network.remote_peers().take(MAX_SAMPLED_PEERS) {
             indexes.extend(routes::link_towards(handle, peer.node_ip).await);
         }
         let mut uplinks = Self { has_node_ip: own.is_some(), ..Self::default() };
         for index in indexes {
             uplinks.to_nodes.extend(uplink(handle, index).await);
         }
-        if let Some(index) = routes::link_towards(handle, ELSEWHERE).await {
+        if let Some(index) = routes::link_towards(handle, INTERNET_ADDRESS).await {
             uplinks.to_internet = uplink(handle, index).await;
         }
         Ok(uplinks)
@@ -90,7 +91,7 @@ impl Limits {
         mtu.max(least)
     }
 
-    /// Says if the configured MTU cannot be used.
+    /// A message if the configured MTU cannot be used.
     pub fn problem(self) -> Option<String> {
         let fixed = self.fixed.filter(|it| self.has_ipv6 && *it < IPV6_MIN)?;
         Some(format!("mtu = {fixed} is too small for IPv6, so pods get {IPV6_MIN}"))
@@ -159,7 +160,8 @@ impl PodLinks {
         let mtu = self.mtu();
         let ports = links::ports(handle, &self.bridge).await?;
         let smallest = ports.iter().map(|port| port.mtu).fold(mtu, u32::min);
-        // A pod that is still to be resized must not cost the bridge its IPv6 addresses.
+        // The bridge would lose its IPv6 addresses if it shrank below IPv6's minimum for a pod that
+        // is still to be resized.
         let least = mtu.min(IPV6_MIN);
         links::set_mtu(handle, &self.bridge, smallest.max(least)).await?;
         let mut for_bridge = mtu;
@@ -167,7 +169,7 @@ impl PodLinks {
             let is_its_pod = |pod: &&(u32, Plan)| pod.1.host_link == port.name;
             let pod = self.pods.lock().values().find(is_its_pod).cloned();
             let is_resized = match pod {
-                // A pod that has not been adopted yet is resized when it is.
+                // This pod has not been adopted yet. Its adoption will resize it.
                 None => false,
                 Some((pid, plan)) => resize_pod(handle, pid, &plan, mtu).await.unwrap_or_else(|error| {
                     tracing::warn!(%error, link = port.name, "failed to change the MTU of a pod");

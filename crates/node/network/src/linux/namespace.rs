@@ -119,7 +119,7 @@ pub async fn connect(pid: u32, plan: Plan) -> Result<()> {
     .await
 }
 
-/// Gives a pod `::1`, for pods that CNI plugins connect.
+/// Adds `::1` to a pod that CNI plugins have connected.
 pub async fn add_ipv6_loopback(pid: u32) -> Result<()> {
     on_thread(move || {
         let host = enter(pid)?.metadata().map(|it| it.ino()).ok();
@@ -133,8 +133,9 @@ pub async fn add_ipv6_loopback(pid: u32) -> Result<()> {
     .await
 }
 
-/// Pods have `::1` under containerd and CRI-O, but Docker before version 26 disables IPv6 in a container without a network. The
-/// pod's other links keep that setting, because a link-local address would lead past NetworkPolicies.
+/// Pods have `::1` under containerd and CRI-O, but Docker before version 26 disables IPv6 in a
+/// container without a network. The pod's other links keep that setting, because a link-local
+/// address would bypass NetworkPolicies.
 fn enable_ipv6_on_loopback() {
     // This fails on a kernel without IPv6, where no program can expect the address.
     if let Err(error) = programs::set_sysctl("net/ipv6/conf/lo/disable_ipv6", "0") {

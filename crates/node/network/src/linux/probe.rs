@@ -40,13 +40,15 @@ pub enum Fault {
         /// The largest of some common sizes that arrives.
         passing_bytes: Option<u16>,
     },
-    /// This machine reaches the other bridge, but does not forward its pods' packets there.
+    /// This machine reaches the other node's bridge, but does not forward its pods' packets there.
     LocalForwarding,
-    /// Pods reach the other bridge, but nothing behind it. A node whose agent has stopped looks the same.
+    /// Pods reach the other node's bridge, but not its pods. A node whose agent has stopped looks
+    /// the same.
     RemoteForwarding,
     /// A route that is not Kontiki's takes the packets.
     Detour { interface: String },
-    /// Nothing reaches the other bridge. A machine that is down looks the same, except that it does not answer.
+    /// Nothing reaches the other node's bridge. A machine that is down looks the same, except that
+    /// it does not answer.
     Blocked {
         /// Whether the machine answers at the node's address.
         node_answers: bool,
@@ -68,9 +70,9 @@ pub struct Prober {
 }
 
 struct Namespace {
-    /// The id of the thread that lives in it.
+    /// The id of the thread that keeps the namespace alive.
     thread_id: u32,
-    /// Asks the kernel for the MTU of a path. It never sends.
+    /// A socket for asking the kernel for a path's MTU. It never sends.
     paths: UdpSocket,
     /// The thread ends when this is dropped.
     _alive: mpsc::Sender<()>,
@@ -131,11 +133,14 @@ impl Prober {
     pub async fn probe(&self, peers: &[(Cidr, Ipv4Addr)]) -> Result<Vec<Option<Fault>>> {
         let targets: Vec<Ipv4Addr> = peers.iter().map(|(pods, _)| address(*pods)).collect();
         let small = self.echoes.ping(&targets, |_| SMALL_BYTES).await;
-        let reached = targets.iter().zip(&small).filter(|(_, is_ok)| **is_ok);
-        let reached: Vec<Ipv4Addr> = reached.map(|(target, _)| *target).collect();
+        let reached: Vec<Ipv4Addr> = targets
+            .iter()
+            .zip(&small)
+            .filter(|(_, is_ok)| **is_ok)
+            .map(|(target, _)| *target)
+            .collect();
         // The size is looked up for each attempt: a path that reports a smaller MTU works, because senders adapt.
-        let large = self.echoes.ping(&reached, |to| self.path_mtu(to)).await;
-        let mut large = large.into_iter();
+        let mut large = self.echoes.ping(&reached, |to| self.path_mtu(to)).await.into_iter();
         let diagnoses = peers.iter().zip(small).map(|(&(pods, node), is_reached)| {
             let is_healthy = is_reached && large.next() == Some(true);
             async move {
@@ -159,7 +164,7 @@ impl Prober {
         mtu.map_or(SMALL_BYTES, |mtu| u16::try_from(mtu).unwrap_or(u16::MAX))
     }
 
-    /// Finds a size that reaches `to`, to which full-size packets are lost.
+    /// Finds a packet size that reaches `to`, after full-size packets have been lost.
     async fn measure(&self, to: Ipv4Addr) -> Fault {
         let lost_bytes = self.path_mtu(to);
         let sizes = FALLBACK_BYTES.into_iter().filter(|size| *size < lost_bytes);

@@ -12,7 +12,8 @@ use crate::{Error, Result};
 
 /// How long a program may run. `iptables` may wait for its lock, and `firewall-cmd` for its daemon.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The number of characters of `nft`'s complaint that are kept. It quotes the whole command, which may have megabytes.
+/// The number of characters of `nft`'s error message that are kept. The message quotes the whole
+/// command, which may have megabytes.
 const MAX_COMPLAINT_CHARS: usize = 500;
 
 /// Runs one `nft` transaction.
@@ -35,8 +36,9 @@ async fn run_nft(arguments: &[&str], text: &str) -> Result<()> {
         .kill_on_drop(true)
         .spawn()
         .map_err(|error| failed(format!("{error}; install the package nftables")))?;
-    let output = communicate(child, text.as_bytes(), TIMEOUT).await;
-    let output = output.map_err(|error| failed(error.to_string()))?;
+    let output = communicate(child, text.as_bytes(), TIMEOUT)
+        .await
+        .map_err(|error| failed(error.to_string()))?;
     if output.status.success() {
         return Ok(());
     }
@@ -64,7 +66,7 @@ pub async fn communicate(mut child: Child, input: &[u8], limit: Duration) -> io:
 
 pub async fn remove_table(family: &str, table: &str) -> Result<()> {
     let name = format!("{family} {table}");
-    // Adding first makes the deletion of an absent table no error.
+    // The table is added first, so that deleting it succeeds even if it was absent.
     nft(&format!("add table {name}\ndelete table {name}\n")).await
 }
 
@@ -125,7 +127,8 @@ pub fn forward_ipv6() -> Result<()> {
     set_sysctl(all, "1")
 }
 
-/// Sets a sysctl unless it already has the value, so that a read-only `/proc/sys` does no harm then.
+/// Sets a sysctl unless it already has the value, so that a read-only `/proc/sys` is no error in
+/// that case.
 pub fn set_sysctl(name: &str, value: &str) -> Result<()> {
     let path = format!("/proc/sys/{name}");
     if std::fs::read_to_string(&path).is_ok_and(|now| now.trim() == value) {

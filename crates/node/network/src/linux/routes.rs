@@ -51,13 +51,14 @@ pub struct Routes<A> {
     own_source: Option<Cidr<A>>,
     /// The networks whose routes take precedence over other programs' tables.
     networks: Vec<Cidr<A>>,
-    /// By table and destination.
+    /// The existing routes that this pass has neither set nor kept yet, by table and destination.
     unclaimed: BTreeMap<(u32, Cidr<A>), RouteMessage>,
 }
 
 impl<A: Address> Routes<A> {
-    /// Nodes that share a machine each have a route to the same peer in the main table, where only one of them can win. With
-    /// `own_source`, packets from there use a copy of the routes in a table of this node, and so its tunnel and its key.
+    /// Loads the node's existing routes. Nodes that share a machine each have a route to the same
+    /// peer in the main table, where only one of them can win. With `own_source`, packets from that
+    /// CIDR use a copy of the routes in this node's own table, and thus this node's tunnel and key.
     pub async fn load(handle: &Handle, hash: &str, own_source: Option<Cidr<A>>) -> Result<Self> {
         let metric = metric(hash);
         let own_table = own_source.map(|_| OWN_TABLES + metric);

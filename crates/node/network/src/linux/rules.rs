@@ -1,4 +1,4 @@
-//! Collects what the nftables tables of both address families are made of, and updates them.
+//! Gathers the inputs for the nftables tables of both address families, and updates the tables.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -59,7 +59,7 @@ impl Linux {
             let ipam = self.ipam.lock();
             let pod = |uid: &str| ipam.address(uid);
             // A node's tunnels have the first address of its pod CIDR.
-            let tunnels = network.elsewhere();
+            let tunnels = network.remote_peers();
             let addresses = Addresses {
                 pod: &pod,
                 peer: &Some,
@@ -94,8 +94,9 @@ impl Linux {
             let ipam = self.ipam.lock();
             let pod = |uid: &str| ipam.ipv6_address(ipam.address(uid)?);
             // A node's tunnels have its bridge's address, which policies name by its IPv4 counterpart.
-            let tunnels =
-                network.elsewhere().filter_map(|it| Some((it.ipv6?.1, Ipam::gateway(it.pod_cidr))));
+            let tunnels = network
+                .remote_peers()
+                .filter_map(|it| Some((it.ipv6?.1, Ipam::gateway(it.pod_cidr))));
             let addresses = Addresses {
                 pod: &pod,
                 peer: &|ip| network.counterpart(ip),

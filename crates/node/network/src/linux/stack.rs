@@ -1,7 +1,7 @@
 //! The services of one address family: the desired state, and the state of the kernel.
 //!
-//! An update is one transaction, which fails as a whole. If the table cannot be created either, the Services and policies that
-//! `nft` rejects are found by bisection, and left out until they change.
+//! An update is one transaction, which fails as a whole. If recreating the table fails too, the
+//! Services and policies that `nft` rejects are found by bisection, and left out until they change.
 
 #[cfg(test)]
 mod tests;
@@ -36,7 +36,7 @@ enum Object {
 
 struct Rejection {
     warning: Warning,
-    /// The rules of a policy, which show when it changes.
+    /// A policy's rejected rules, to detect when the policy changes.
     rules: Option<Rules>,
 }
 
@@ -126,7 +126,8 @@ impl<A: Address> Stack<A> {
         isolation: impl Fn() -> PolicyRules,
     ) -> Result<()> {
         let mut applied = self.applied.lock().await;
-        // This is read before the catalog, so that it also holds for the table.
+        // The flag is read before the catalog, so that if it is set, the new table has all
+        // Services.
         let is_complete = self.is_complete.load(Ordering::SeqCst);
         let touched = std::mem::take(&mut *self.touched.lock());
         let policies = isolation();
@@ -213,7 +214,8 @@ impl<A: Address> Stack<A> {
         (table, text)
     }
 
-    /// Records the objects that `nft` rejects. Fails if it rejects a table without any, because then no object is to blame.
+    /// Records the objects that `nft` rejects. Fails if `nft` even rejects a table without objects,
+    /// because then no object is to blame.
     async fn find_rejected(
         &self,
         frame: &Frame<A>,

@@ -1,7 +1,8 @@
-//! Deletes the tracked flows that a change of the rules has outdated.
+//! Deletes the conntrack entries (flows) that a change of the rules has made stale. One such pass
+//! is called a sweep.
 //!
-//! Listing the flows costs about 10 ms of CPU time even if there are none, because the kernel walks its whole hash table. So
-//! this only happens after changes that can outdate one.
+//! Listing the flows costs about 10 ms of CPU time even if there are none, because the kernel walks
+//! its whole hash table. So a sweep only runs after changes that can make a flow stale.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -19,12 +20,13 @@ use crate::services::table::Table;
 use crate::{Address, Cidr, Protocol, Result};
 
 /// The time in which an agent adopts its pods after its start, and thus learns their host ports.
-const ADOPTION: Duration = Duration::from_secs(30);
+const ADOPTION_PERIOD: Duration = Duration::from_secs(30);
 
-/// Follows the translation of one address family.
+/// Plans and runs the sweeps of one address family.
 pub struct Sweeper<A> {
     state: Mutex<State<A>>,
-    /// Held while flows are listed, so that the end of many pods does not occupy as many threads.
+    /// Held while flows are listed, so that many pods that end at once do not occupy one thread
+    /// each.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -32,10 +34,10 @@ struct State<A> {
     translation: Option<Arc<Translation<A>>>,
     /// Whether the table contains all Services, as opposed to none at the agent's start.
     has_services: bool,
-    /// When the scope `Ports` is due.
+    /// When a sweep with `Scope::Ports` is due.
     ports_due: Option<Instant>,
-    /// A scope that the next sweep must have.
-    owed: Scope,
+    /// The minimum scope of the next sweep, after one has failed.
+    retry_scope: Scope,
     /// Addresses of the pod CIDR that had flows when the agent started.
     inherited: BTreeSet<IpAddr>,
 }
@@ -55,7 +57,7 @@ impl<A> Default for Sweeper<A> {
             translation: None,
             has_services: false,
             ports_due: None,
-            owed: Scope::Changes,
+            retry_scope: Scope::Changes,
             inherited: BTreeSet::new(),
         };
         Self { state: Mutex::new(state), turn: tokio::sync::Mutex::default() }
@@ -69,13 +71,13 @@ impl<A: Address> Sweeper<A> {
         let translation = Arc::new(table.translation());
         let mut state = self.state.lock();
         let before = state.translation.replace(Arc::clone(&translation));
-        let mut scope = std::mem::take(&mut state.owed);
+        let mut scope = std::mem::take(&mut state.retry_scope);
         if is_new {
             scope = scope.max(Scope::Fronts);
         }
         if has_services && !std::mem::replace(&mut state.has_services, true) {
             scope = scope.max(Scope::Services);
-            state.ports_due = Some(Instant::now() + ADOPTION);
+            state.ports_due = Some(Instant::now() + ADOPTION_PERIOD);
         }
         if state.ports_due.take_if(|due| *due <= Instant::now()).is_some() {
             scope = Scope::Ports;
@@ -98,8 +100,8 @@ impl<A: Address> Sweeper<A> {
         let mut state = self.state.lock();
         match inherited {
             Some(inherited) => state.inherited.extend(inherited),
-            None if state.has_services => state.owed = scope.max(Scope::Services),
-            None => state.owed = scope.max(Scope::Fronts),
+            None if state.has_services => state.retry_scope = scope.max(Scope::Services),
+            None => state.retry_scope = scope.max(Scope::Fronts),
         }
     }
 
@@ -157,7 +159,8 @@ impl BridgePrefixes {
         Self { ipv4: prefixes(bridge), ipv6: prefixes(bridge) }
     }
 
-    /// Deletes all flows from and to the pods. They would outlive the rules, and keep host ports from their next user.
+    /// Deletes all flows from and to the pods. They would outlive the rules, and keep a host port's
+    /// traffic from reaching the port's next user.
     pub async fn forget(self) {
         for pods in self.ipv4 {
             forget_pods(pods).await;
@@ -193,8 +196,8 @@ fn ends(flow: &Flow) -> [IpAddr; 2] {
 }
 
 fn forget<A: Address>(is_stale: impl FnMut(&Flow) -> bool) -> Result<Vec<Flow>> {
-    let flows = conntrack::forget::<A>(is_stale);
-    let flows = flows.map_err(|error| kernel("delete conntrack entries", &error))?;
+    let flows = conntrack::forget::<A>(is_stale)
+        .map_err(|error| kernel("delete conntrack entries", &error))?;
     tracing::debug!(n_entries = flows.len(), "deleted stale conntrack entries");
     Ok(flows)
 }

@@ -18,7 +18,7 @@ use crate::{Address, Cidr, Peer, Result, VxlanEnd, short_hash};
 /// The outer IPv4, UDP and VXLAN headers, and the inner Ethernet header.
 pub const OVERHEAD_BYTES: u32 = 50;
 
-/// The end that all nodes of a cluster have by default.
+/// The VXLAN ID that all nodes of a cluster have by default.
 pub fn cluster_end(cluster_id: &str) -> VxlanEnd {
     let id = u32::from_str_radix(&short_hash(cluster_id, 6), 16).unwrap_or(0);
     VxlanEnd { id: id.max(1) }
@@ -37,8 +37,9 @@ pub struct Vxlan {
 }
 
 impl Vxlan {
-    /// Adopts the interface or creates it, which fails if the kernel has no VXLAN. A machine can have only one interface with
-    /// an ID, so the interface exists even while it is unused, and further nodes of the machine get IDs of their own.
+    /// Adopts the interface or creates it, which fails if the kernel has no VXLAN. A machine can
+    /// have only one interface per VXLAN ID, so the interface exists even while it is unused, and
+    /// further nodes of the machine get IDs of their own.
     pub async fn open(handle: &Handle, name: &str, cluster_end: VxlanEnd) -> Result<Self> {
         for end in [cluster_end, self::cluster_end(name)] {
             create(handle, name, end).await?;
@@ -56,8 +57,9 @@ impl Vxlan {
         Err(kernel(format!("create tunnel {name}"), &reason))
     }
 
-    /// Gives the interface its addresses and brings it up. Returns its index. Peers accept only packets from the node's
-    /// address, so that is the `source`, unless a router translates to it.
+    /// Gives the interface its addresses and brings it up. Returns its index. Peers accept only
+    /// packets from the node's address, so `source` is that address, or `None` if it belongs to a
+    /// NAT router.
     pub async fn ensure(
         &self,
         handle: &Handle,

@@ -29,7 +29,8 @@ pub struct VirtualIp {
     hardware_address: HardwareAddress,
     /// The link's broadcast address, which includes its index.
     broadcast: LinkAddr,
-    /// Those of all links of this machine, because Linux answers for an address on any of them.
+    /// The hardware addresses of all links of this machine, because Linux answers ARP requests for
+    /// an address on any link.
     own_hardware_addresses: Vec<HardwareAddress>,
     /// Whether a link of this machine has the address.
     is_present: bool,
@@ -106,8 +107,8 @@ impl VirtualIp {
         (self.address, self.index()) == (other.address, other.index())
     }
 
-    /// Whether this machine has the address for longer than `hold` with that lifetime would add it.
-    /// Then it belongs to an administrator or another program, and `hold` would make it expire.
+    /// Whether this machine has the address with a lifetime longer than `lifetime`. Such an address
+    /// belongs to an administrator or another program, and `hold` would make it expire.
     pub async fn is_configured(&self, lifetime: Duration) -> Result<bool> {
         if !self.is_present {
             return Ok(false);

@@ -1,8 +1,9 @@
 //! Decides which tracked flows contradict a node's address translation.
 //!
-//! The kernel translates the first packet of a flow by the rules, and all others like the first. A UDP flow never closes, so a
-//! client that keeps its port would stay with an endpoint that is gone, or without any. As in kube-proxy, flows are compared with
-//! the desired state, so it does not matter which changes have led there, or whether an agent has seen them.
+//! The kernel translates the first packet of a flow by the rules, and all later packets in the same
+//! way. A UDP flow never closes, so a client that keeps its port would stay with an endpoint that
+//! is gone, or stay without an endpoint. As in kube-proxy, flows are compared with the desired
+//! state, so it does not matter which changes have led there, or whether an agent has seen them.
 //!
 //! Flows that are masqueraded need nothing here: the kernel deletes them when their address is removed or their route moves to
 //! another link.
@@ -34,7 +35,7 @@ impl Flow {
     }
 }
 
-/// A port at which the node translates destinations.
+/// A front is a protocol, address and port whose packets the node redirects with DNAT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Front {
     pub protocol: Protocol,
@@ -46,7 +47,7 @@ pub struct Front {
 pub enum Place {
     /// A cluster IP, an external IP, or the address of a load balancer.
     Service(IpAddr),
-    /// The cluster's DNS address, as far as the node's own server answers there.
+    /// The cluster's DNS address, if the node's own server answers there.
     Dns(IpAddr),
     NodePort,
     /// A host port, with its `hostIP`.
@@ -57,9 +58,10 @@ pub type Endpoints = Arc<BTreeSet<SocketAddr>>;
 
 /// The endpoints with which the flows of a Service's port may stay. `None` if there are none, or if its flows are left alone.
 ///
-/// Like TCP connections, flows stay with any endpoint that serves, whatever the traffic policy. TCP connections to pods may even
-/// outlast their endpoint, but a replica leaves the Service `kubernetes` because it does not serve, so its clients would wait in
-/// vain.
+/// Like TCP connections, flows stay with any endpoint that serves, whatever the traffic policy. TCP
+/// connections are left alone even after their endpoint is removed, except for those to the Service
+/// `kubernetes`: a replica only leaves that Service when it has stopped serving, so its clients
+/// would wait in vain.
 pub fn endpoints<A: Address>(service: &Service<A>, port: &Port<A>) -> Option<Endpoints> {
     let is_api = service.name.namespace == "default" && service.name.name == "kubernetes";
     let allowed: Vec<&Endpoint<A>> = match port.protocol {
@@ -74,7 +76,8 @@ pub fn endpoints<A: Address>(service: &Service<A>, port: &Port<A>) -> Option<End
     (!allowed.is_empty()).then(|| Arc::new(allowed.iter().map(address).collect()))
 }
 
-/// What a sweep looks at in addition to the fronts that have changed. Each includes those before it.
+/// The flows that a sweep checks in addition to those of changed fronts. Each scope includes the
+/// preceding ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
     #[default]
@@ -87,7 +90,7 @@ pub enum Scope {
     Ports,
 }
 
-/// The translation of one address family, as far as flows have to follow it.
+/// The DNAT rules of one address family that existing flows have to agree with.
 #[derive(Debug)]
 pub struct Translation<A = Ipv4Addr> {
     pod_cidr: Cidr<A>,
@@ -121,8 +124,7 @@ impl<A: Address> Translation<A> {
             now.is_none_or(|now| !ends.is_subset(now))
         };
         let lost = before.fronts.iter().filter(has_lost).map(|it| it.0);
-        let new = self.fronts.keys();
-        let new = new.filter(|front| !before.fronts.contains_key(front));
+        let new = self.fronts.keys().filter(|front| !before.fronts.contains_key(front));
         lost.chain(new).copied().collect()
     }
 
@@ -145,11 +147,11 @@ impl<A: Address> Translation<A> {
         {
             // Another agent on this machine translates the DNS address to a server on its own bridge.
             let server = flow.endpoint.ip();
-            let is_neighbours = matches!(front.place, Place::Dns(_))
+            let is_other_agents_dns = matches!(front.place, Place::Dns(_))
                 && own.contains(&server)
                 && contains(self.cluster_cidr, server)
                 && !contains(self.pod_cidr, server);
-            return !ends.contains(&flow.endpoint) && !is_neighbours;
+            return !ends.contains(&flow.endpoint) && !is_other_agents_dns;
         }
         let is_to_service = contains(self.service_cidr, to);
         if !flow.is_translated() {
@@ -161,7 +163,8 @@ impl<A: Address> Translation<A> {
                 && !flow.has_reply
                 && (is_to_service || lacks_masquerading);
         }
-        // Other programs translate too, so a flow without a front must be recognizable as one of the cluster.
+        // Other programs use DNAT too, so a flow without a front is only deleted if its addresses
+        // show that it belongs to the cluster.
         let is_orphan = if is_own {
             scope >= Scope::Ports && contains(self.cluster_cidr, flow.endpoint.ip())
         } else {

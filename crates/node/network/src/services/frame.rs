@@ -36,8 +36,10 @@ impl<A: Address> Frame<A> {
     fn maps(&self) -> String {
         let kind = A::TYPE;
         // A pod that connects to itself through a service must see another source address.
-        let own = (0..self.n_pods).filter_map(|offset| self.pod_cidr.nth(offset));
-        let own: Vec<String> = own.map(to_itself).collect();
+        let own: Vec<String> = (0..self.n_pods)
+            .filter_map(|offset| self.pod_cidr.nth(offset))
+            .map(to_itself)
+            .collect();
         let own = if own.is_empty() {
             String::new()
         } else {

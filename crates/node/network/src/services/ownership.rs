@@ -1,8 +1,9 @@
 //! Decides which Service gets a port at an external address: that of a load balancer, or one of `externalIPs`.
 //!
-//! The control plane avoids conflicts between Services, but it does not know what runs on the machines, and older versions grant
-//! more than they should. So a node checks for itself. Cluster IPs, the API, NodePorts and the machine's programs come first, then
-//! load balancers, and then `externalIPs`. Among equals, the first Service by name wins.
+//! The control plane avoids conflicts between Services, but it does not know what runs on the
+//! machines, and its older versions grant conflicting ports. So a node checks for itself. Cluster
+//! IPs, the API, NodePorts and the machine's programs come first, then load balancers, and then
+//! `externalIPs`. Among equals, the first Service by name wins.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
@@ -24,7 +25,8 @@ pub struct Machine {
     pub node_ips: BTreeSet<IpAddr>,
     /// The addresses of this machine's interfaces.
     pub own_ips: BTreeSet<IpAddr>,
-    /// The ports of its programs and its pods' host ports. `None` stands for all addresses, or that of the node.
+    /// The ports that this machine's programs and its pods' host ports use. `None` stands for all
+    /// addresses, or for the node's address.
     pub ports: BTreeSet<Socket<Option<IpAddr>>>,
 }
 
@@ -40,7 +42,7 @@ impl Machine {
 pub struct Ownership<A> {
     /// Has an entry for each Service with external addresses.
     pub owned: BTreeMap<ServiceName, BTreeSet<Socket<A>>>,
-    /// One for each Service that does not get all its ports.
+    /// One warning for each Service that does not get all its ports.
     pub warnings: Vec<Warning>,
 }
 
@@ -105,8 +107,8 @@ impl<'a, A: Address> Users<'a, A> {
             if let Target::Virtual(ip) = service.target {
                 cluster_ips.insert(ip);
             }
-            let ports = service.ports.iter();
-            let ports = ports.filter_map(|port| Some((port.protocol, port.node_port?)));
+            let ports =
+                service.ports.iter().filter_map(|port| Some((port.protocol, port.node_port?)));
             let health_check = service.health_check_port.map(|port| (Protocol::Tcp, port));
             node_ports.extend(ports.chain(health_check).map(|port| (port, &service.name)));
         }
@@ -119,7 +121,7 @@ impl<'a, A: Address> Users<'a, A> {
         Self { machine, cluster_ips, api: api.collect(), node_ports, claimed: HashMap::new() }
     }
 
-    /// Gives a port to a Service, or names its user.
+    /// Gives a port to a Service. The error describes the port's current user.
     fn claim(
         &mut self,
         name: &'a ServiceName,
@@ -133,7 +135,8 @@ impl<'a, A: Address> Users<'a, A> {
         if self.api.contains(&socket) {
             return Err("the API server");
         }
-        // Load balancers such as kube-vip add a Service's address to an interface, and all its ports are meant for Services.
+        // Load balancers such as kube-vip add a Service's address to an interface, and all ports of
+        // such an address are meant for Services.
         let is_node = self.machine.node_ips.contains(&ip.into())
             || !is_balancer && self.machine.own_ips.contains(&ip.into());
         let node_port = self.node_ports.get(&(protocol, port));
@@ -161,7 +164,8 @@ mod tests {
     const FLOATING: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 50);
     const SHOP: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 8);
 
-    /// The warning for a Service on a node with a program at port 5432, the API, and a load balancer at 7002 and NodePort 30080.
+    /// The number of ports that a Service gets, or its warning. The node has a program at port
+    /// 5432, the API, and a load balancer at port 7002 with NodePort 30080.
     fn outcome(port: u16, edit: impl FnOnce(&mut Service)) -> Result<usize, String> {
         let cluster_ip = |host| Target::Virtual(Ipv4Addr::new(10, 96, 0, host));
         let replica = vec![Endpoint::for_test(NODE, 7443)];

@@ -46,8 +46,8 @@ impl Rules {
         if service.ingress_sources.is_empty() {
             return None;
         }
-        let sources = service.ingress_sources.iter().map(ToString::to_string);
-        let sources = sources.collect::<Vec<_>>().join(", ");
+        let sources =
+            service.ingress_sources.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         let name = format!("sources_{}", short_hash(&service.name.to_string(), 12));
         let line = format!("{} saddr != {{ {sources} }} drop", A::NFT_FAMILY);
         self.chains.insert(name.clone(), vec![line]);
@@ -105,7 +105,8 @@ fn host_port_key(front: Front) -> (Cow<'static, str>, String) {
 }
 
 impl<A: Address> Frame<A> {
-    /// The rules of a Service with these endpoint slots. `owned` has its ports at external addresses.
+    /// The rules of a Service with these endpoint slots. `owned` has the ports that the Service was
+    /// given at external addresses.
     pub fn rules(
         &self,
         service: &Service<A>,

@@ -37,7 +37,7 @@ pub struct Table<A = Ipv4Addr> {
 struct ServiceRules<A> {
     service: Arc<Service<A>>,
     slots: Vec<Slots<A>>,
-    /// Its ports at external addresses.
+    /// The ports that the Service was given at external addresses.
     owned: BTreeSet<Socket<A>>,
 }
 
@@ -106,13 +106,13 @@ impl<A: Address> Table<A> {
         for applied in self.applied.values() {
             applied.add_fronts(&mut fronts);
         }
-        let host_ports = self.isolation.host_ports.iter();
-        let host_ports = host_ports.filter(|(front, _)| front.protocol != Protocol::Tcp);
+        let host_ports =
+            self.isolation.host_ports.iter().filter(|(front, _)| front.protocol != Protocol::Tcp);
         fronts.extend(host_ports.map(|(front, pod)| (*front, Arc::new([*pod].into()))));
         Translation::new(&self.frame, fronts)
     }
 
-    /// Closes the host ports of a pod. Returns the transaction, or `None` if it has none.
+    /// Closes the host ports of a pod. Returns the transaction, or `None` if the pod has none.
     pub fn close_host_ports(&mut self, pod: A) -> Option<String> {
         let rules = self.isolation.without_host_ports(pod.into())?;
         Some(self.isolate(rules))

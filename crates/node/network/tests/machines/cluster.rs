@@ -66,7 +66,7 @@ pub struct Node {
     n: u8,
     /// The last byte of its machine's addresses.
     pub host: u8,
-    /// Its threads are in the machine's namespace.
+    /// The runtime's threads are in the machine's namespace.
     runtime: Runtime,
     pub linux: Arc<Linux>,
     pub pod: Machine,

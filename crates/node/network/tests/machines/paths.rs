@@ -48,7 +48,7 @@ fn connections_survive_each_step_of_an_upgrade_from_routes() {
     first.configure(&[silent(&second)]);
     second.configure(&[silent(&first)]);
     for (machine, node) in machines.iter().zip([&first, &second]) {
-        // What an agent without announcements leaves on a machine.
+        // Recreate the state that an older agent, which made no announcements, leaves on a machine.
         machine.output(&format!("ip link delete ktv{}", node.hash()));
         machine.output(&format!("nft delete table inet kontiki_{}", node.hash()));
         let loose = || std::fs::write("/proc/sys/net/ipv4/conf/all/rp_filter", "2").unwrap();
@@ -63,7 +63,7 @@ fn connections_survive_each_step_of_an_upgrade_from_routes() {
     first.configure(&[silent(&second)]);
     assert_eq!((first.path_to(&second), first.pod.mtu("eth0")), (Path::Route, 1500));
     check();
-    // The first node sees the second one's announcement before that has been configured.
+    // The first node sees the second one's announcement before the second has been configured.
     second.restart(Backend::Vxlan);
     first.configure(&[second.peer()]);
     assert_eq!((first.path_to(&second), first.pod.mtu("eth0")), (Path::Vxlan, 1450));

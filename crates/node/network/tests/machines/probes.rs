@@ -10,7 +10,8 @@ use kontiki_network::{Cidr, NodeNetwork, Peer, PodNetwork as _};
 use nix::sched::{CloneFlags, setns};
 use tokio::runtime::Runtime;
 
-/// A busy machine may delay a reply beyond its timeout, which an agent also only believes after several rounds.
+/// A busy machine may delay a reply beyond its timeout, so probes are repeated. An agent also only
+/// reports a fault after several rounds.
 const MAX_ROUNDS: usize = 10;
 
 /// A network namespace that is deleted on drop.
@@ -53,8 +54,7 @@ impl Drop for Machine {
 
 fn run(command: &str) {
     let mut words = command.split_whitespace();
-    let output = Command::new(words.next().unwrap()).args(words).output();
-    let output = output.unwrap();
+    let output = Command::new(words.next().unwrap()).args(words).output().unwrap();
     assert!(output.status.success(), "{command}: {output:?}");
 }
 

@@ -64,8 +64,7 @@ struct Agent {
 
 impl Agent {
     fn start() -> Self {
-        let network = Linux::new("a-cluster", "node", 1500, None);
-        let network = network.with_resolv_conf(Some("".into()));
+        let network = Linux::new("a-cluster", "node", 1500, None).with_resolv_conf(Some("".into()));
         let executor = Runtime::new().unwrap();
         let configuring = network.configure(NodeNetwork {
             pod_cidr: "10.244.1.0/24".parse().unwrap(),

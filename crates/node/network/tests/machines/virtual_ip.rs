@@ -1,4 +1,4 @@
-//! What a machine finds out about a virtual IP before it holds it.
+//! Tests of the checks that a machine makes before it takes a virtual IP.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -39,8 +39,8 @@ fn link_without_a_carrier_gets_no_virtual_ip() {
     open(&machine);
     assert!(!machine.run(is_cut).join().unwrap());
     router.output("ip link set to-cable down");
-    let error = machine.run(|| until(|| VirtualIp::locate(ADDRESS).err()));
-    let error = error.join().unwrap().to_string();
+    let error =
+        machine.run(|| until(|| VirtualIp::locate(ADDRESS).err())).join().unwrap().to_string();
     assert!(error.contains("eth0 is down or has no carrier"), "{error}");
     assert!(machine.run(is_cut).join().unwrap());
 }

@@ -1,7 +1,8 @@
 //! The names that the services of Compose projects know each other by.
 //!
-//! Docker answers a container from the networks that it is attached to. Here, the pods of the Service `web` have
-//! `web.NAMESPACE.compose` in their search list, so a query says who asks. Names may contain dots and underscores.
+//! Docker answers a container from the networks that it is attached to. Here, the pods of the
+//! Service `web` have `web.NAMESPACE.compose` in their search list, so the queried name identifies
+//! the client's Service. Names may contain dots and underscores.
 
 use std::sync::Arc;
 
@@ -26,8 +27,9 @@ impl Lookup<'_> {
         if answer != Answer::NoData || self.query.kind != QTYPE::TYPE(TYPE::AAAA) {
             return answer;
         }
-        // After an empty answer, glibc would go on to ask the outside for `db`, which may be slow or know another host of that
-        // name. An alias for a name without an IPv6 address ends its search.
+        // After an empty answer, glibc would go on to ask external resolvers for `db`, which may be
+        // slow or know another host of that name. A CNAME to a name without an IPv6 address ends
+        // glibc's search.
         let peers = peers(ipv4, &name, client, namespace);
         let first = peers.iter().find_map(|peer| peer.hosts.first());
         first.map_or(answer, |host| {
@@ -58,7 +60,8 @@ impl Lookup<'_> {
     }
 }
 
-/// The Services that have a name on one of the client's networks. The name may end with that of the network.
+/// The Services that have a name on one of the client's networks. The name may have the network's
+/// name as a suffix.
 fn peers<A: Address>(
     family: &Family<A>,
     name: &str,
@@ -74,8 +77,8 @@ fn peers<A: Address>(
     let has_name = |service: &&Arc<Service<A>>| {
         let mut networks = service.networks.iter().flat_map(|it| &it.names);
         networks.any(|(network, names)| {
-            let short = name.strip_suffix(network.as_str());
-            let short = short.and_then(|short| short.strip_suffix('.'));
+            let short =
+                name.strip_suffix(network.as_str()).and_then(|short| short.strip_suffix('.'));
             own.names.contains_key(network)
                 && (names.contains(name) || short.is_some_and(|short| names.contains(short)))
         })

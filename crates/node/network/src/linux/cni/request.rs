@@ -35,8 +35,8 @@ pub fn network(dir: &Path) -> Result<Value> {
         })
     };
     // Use the newest version that both the configuration and this client support.
-    let versions = network["cniVersions"].as_array().into_iter().flatten();
-    let versions = versions.chain([&network["cniVersion"]]);
+    let versions =
+        network["cniVersions"].as_array().into_iter().flatten().chain([&network["cniVersion"]]);
     let known = versions.filter(|it| numbers(it).is_some_and(|it| it <= NEWEST));
     let version = known.max_by_key(|it| numbers(it)).cloned();
     if let Some(version) = version {
@@ -46,8 +46,8 @@ pub fn network(dir: &Path) -> Result<Value> {
 }
 
 fn numbers(version: &Value) -> Option<[u32; 3]> {
-    let parts = version.as_str()?.split('.');
-    let parts: Option<Vec<u32>> = parts.map(|part| part.parse().ok()).collect();
+    let parts: Option<Vec<u32>> =
+        version.as_str()?.split('.').map(|part| part.parse().ok()).collect();
     parts?.try_into().ok()
 }
 
@@ -89,8 +89,12 @@ pub fn request(plugin: &Value, record: &Value) -> Value {
 
 /// The first IPv4 address of a result. Before version 0.3 there was only one.
 pub fn address(result: &Value) -> Option<Ipv4Addr> {
-    let all = result["ips"].as_array().into_iter().flatten();
-    let all = all.map(|it| &it["address"]).chain([&result["ip4"]["ip"]]);
-    let mut all = all.filter_map(|it| it.as_str()?.split('/').next()?.parse().ok());
+    let mut all = result["ips"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|it| &it["address"])
+        .chain([&result["ip4"]["ip"]])
+        .filter_map(|it| it.as_str()?.split('/').next()?.parse().ok());
     all.next()
 }

@@ -1,16 +1,17 @@
 //! Decides which of a machine's addresses is the node's.
 //!
-//! A change of address interrupts the traffic between nodes, so a node keeps an address that still works. It only moves to one
-//! of a higher rank, back to the one that it started with, or away from one that stays lost.
+//! A change of address interrupts the traffic between nodes, so a node keeps an address that still
+//! works. It only moves to an address of a higher rank, back to its first address, or away from an
+//! address that stays lost.
 
 use std::cmp::Reverse;
 use std::net::IpAddr;
 
 /// For this many polls a lost address is kept, so that a link that flaps or a renewed lease changes nothing.
 const LOST_POLLS: u32 = 3;
-/// The beginnings of the names of Kontiki's own interfaces, whose addresses belong to the pod network.
+/// The name prefixes of Kontiki's own interfaces, whose addresses belong to the pod network.
 const OWN_INTERFACES: [&str; 4] = ["ktk", "ktp", "ktv", "ktw"];
-/// The beginnings of the names of interfaces that only lead to containers and virtual machines.
+/// The name prefixes of interfaces that only lead to containers and virtual machines.
 const INTERNAL_INTERFACES: [&str; 9] =
     ["cali", "cilium", "cni", "docker", "flannel", "lxcbr", "lxdbr", "podman", "virbr"];
 
@@ -28,16 +29,17 @@ pub struct InterfaceAddress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DefaultRoute {
     pub is_ipv4: bool,
-    /// The index of its interface.
+    /// The index of the route's interface.
     pub index: u32,
     pub metric: u32,
     pub source: Option<IpAddr>,
 }
 
-/// From worst to best.
+/// How suitable an address is for a node, from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
-    /// Only this machine and its containers reach it, which is enough for a laptop without a network.
+    /// Only this machine and its containers reach the address, which is enough for a laptop without
+    /// a network.
     Internal,
     Connected,
     DefaultRoute,
@@ -58,8 +60,8 @@ pub fn candidates(
     let mut found = Vec::new();
     for address in addresses {
         let InterfaceAddress { ip, interface, .. } = address;
-        let routes = routes.iter();
-        let routes = routes.filter(|it| it.index == address.index && it.is_ipv4 == ip.is_ipv4());
+        let routes =
+            routes.iter().filter(|it| it.index == address.index && it.is_ipv4 == ip.is_ipv4());
         let route = routes.min_by_key(|route| route.metric);
         let rank = match route {
             Some(_) => Rank::DefaultRoute,
@@ -91,7 +93,8 @@ pub fn is_own_interface(interface: &str) -> bool {
 }
 
 fn is_internal(interface: &str) -> bool {
-    // Docker names the bridge of a network after its id. Other names with this beginning, such as `br-lan`, are real networks.
+    // Docker names the bridge of a network after its id. Other names with this prefix, such as
+    // `br-lan`, are real networks.
     let is_id = |id: &str| id.len() == 12 && id.bytes().all(|it| it.is_ascii_hexdigit());
     let mut known = INTERNAL_INTERFACES.iter();
     interface == "lo"
@@ -102,7 +105,8 @@ fn is_internal(interface: &str) -> bool {
 /// The node's address of one family.
 #[derive(Debug, Default)]
 pub struct Choice {
-    /// With the highest rank that it has had, so that a VPN that replaces the default route does not displace it.
+    /// The chosen address, with the highest rank that it has had, so that a VPN that replaces the
+    /// default route does not displace it.
     current: Option<Candidate>,
     first: Option<IpAddr>,
     n_lost_polls: u32,

@@ -25,7 +25,7 @@ pub struct Target<'a, A> {
     pub peer: &'a Peer,
     pub pods: Cidr<A>,
     pub node: A,
-    /// Stands for the node in routes through VXLAN.
+    /// The next hop of routes to the node through VXLAN.
     pub gateway: A,
 }
 
@@ -41,8 +41,8 @@ impl<'a, A: Address> Family<'a, A> {
         Self { routes, tunnelled: Vec::new(), settled: Vec::new() }
     }
 
-    /// Service addresses are always translated before a packet leaves, but a machine without a default route could not even
-    /// send one.
+    /// Adds a route for the Service CIDR. Service addresses are always translated before a packet
+    /// leaves, but a machine without a default route could not send such a packet at all.
     pub async fn add_services(
         &mut self,
         services: Cidr<A>,

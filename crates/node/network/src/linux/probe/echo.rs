@@ -82,7 +82,7 @@ impl EchoSocket {
                 return true;
             }
         }
-        // The reply may have been read on behalf of another exchange in the last moment.
+        // Another exchange may have read this one's reply at the last moment.
         self.waiting.lock().remove(&token).is_none()
     }
 

@@ -93,8 +93,12 @@ pub async fn set<A: Address>(
 }
 
 async fn add(handle: &Handle, family: AddressFamily, rule: &Rule) -> Result<()> {
-    let request = handle.rule().add().action(RuleAction::ToTable);
-    let mut request = request.table_id(rule.table).priority(rule.priority);
+    let mut request = handle
+        .rule()
+        .add()
+        .action(RuleAction::ToTable)
+        .table_id(rule.table)
+        .priority(rule.priority);
     let message = request.message_mut();
     message.header.family = family;
     (message.header.src_len, message.header.dst_len) = (rule.source_len, rule.destination_len);

@@ -18,7 +18,8 @@ const FORMAT: [u8; 6] = [0, 1, 0x08, 0, 6, 4];
 const REQUEST: [u8; 2] = [0, 1];
 const ETHERNET_HEADER_BYTES: usize = 14;
 const FRAME_BYTES: usize = ETHERNET_HEADER_BYTES + 28;
-/// The most frames that one call reads. The socket's buffer holds fewer, so only a flood gets here.
+/// The most frames that one call reads. The socket's buffer holds fewer, so only a flood reaches
+/// this limit.
 const MAX_FRAMES: usize = 4096;
 
 /// An Ethernet address.
