@@ -1,9 +1,10 @@
-//! What a Compose project asks of Docker and the Kubernetes API has no field for. `kontiki compose` writes these types as JSON
-//! into annotations, and agents read them.
+//! The Docker options of a Compose project that the Kubernetes API has no field for.
+//! `kontiki compose` writes these types as JSON into annotations, and agents read them.
 //!
-//! Anybody who can create a pod can set its annotation, and Pod Security does not look at it. So no option gives access to
-//! anything that the pod's spec does not name: a device takes a mount, and a limit above the node's takes a capability.
-//! Unknown options are errors, so that no agent ignores those of a later version.
+//! Anybody who can create a pod can set its annotation, and Pod Security does not look at it. So no
+//! option gives access to anything that the pod's spec does not name: a device requires a mount,
+//! and a limit above the node's requires a capability. Unknown options are errors, so that no agent
+//! ignores those of a later version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path};
@@ -19,10 +20,11 @@ pub const NETWORKS_ANNOTATION: &str = "kontiki.io/compose-networks";
 pub const HOST_GATEWAY: &str = "host-gateway";
 /// The limits that a container may set. Others, such as `rtprio`, would let it starve its node.
 pub const ULIMITS: [&str; 5] = ["core", "memlock", "nofile", "nproc", "stack"];
-/// The reason of the events that say where a container differs from what Compose would run, if only its node can know that.
+/// The reason of the events in which a node reports that a container differs from what Compose
+/// would run. They cover differences that only the node can detect.
 pub const DIFFERENCE: &str = "ComposeDifference";
 
-/// The names by which the services of Compose projects know one of them.
+/// The DNS names of a Compose service, by which other services on its networks reach it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Networks {
@@ -33,7 +35,8 @@ pub struct Networks {
     pub links: BTreeMap<String, String>,
 }
 
-/// The options of a pod. A pod that has any, even empty ones, gets no variables that describe Services.
+/// The options of a pod. A pod with options, even empty ones, gets no environment variables for
+/// Services.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct PodOptions {
@@ -57,7 +60,8 @@ pub struct PodOptions {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct ContainerOptions {
-    /// Replaces the image's `USER`. Like that, it may contain names, and the security context takes precedence.
+    /// Replaces the image's `USER`. Like `USER`, it may contain names, and the security context
+    /// takes precedence.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// Supplementary groups, by their names in the image.
@@ -85,7 +89,7 @@ pub struct ContainerOptions {
     pub health_check: HealthCheck,
 }
 
-/// A health check of Docker. What is absent is inherited from the image, or has Docker's default.
+/// A health check of Docker. Absent fields are inherited from the image, or have Docker's defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct HealthCheck {
@@ -149,15 +153,16 @@ impl HealthCheck {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct HostDevice {
-    /// The pod's `hostPath` volume that names the device, so that policies against such volumes apply. The container has to
-    /// mount all of it at `target`, and only gets to read the device if that mount is read-only.
+    /// The pod's `hostPath` volume that names the device, so that policies against such volumes
+    /// apply. The container has to mount the whole volume at `target`, and only gets to read the
+    /// device if that mount is read-only.
     pub volume: String,
     pub target: String,
     pub read_only: bool,
 }
 
-/// Whether a path of the node may be a [`HostDevice`]. The engine grants all devices below a directory, so this excludes those in
-/// which a pod could have created some.
+/// Whether a path of the node may be a [`HostDevice`]. The engine grants all devices below a
+/// directory, so directories in which a pod could have created device files are excluded.
 pub fn is_device_path(path: &str) -> bool {
     let path = Path::new(path);
     let is_plain = path.components().all(|part| part != Component::ParentDir);

@@ -471,8 +471,7 @@ impl Runtime for Fake {
         _selector: Vec<(&'static str, String)>,
     ) -> BoxFuture<'_, Result<BoxStream<'static, Event>>> {
         // The selector is ignored, because a fake engine serves one node.
-        let stream = BroadcastStream::new(self.0.events.subscribe());
-        let stream = stream
+        let stream = BroadcastStream::new(self.0.events.subscribe())
             .take_while(|event| std::future::ready(event.is_ok()))
             .filter_map(|event| std::future::ready(event.ok()));
         self.ready(|_| Ok(stream.boxed()))

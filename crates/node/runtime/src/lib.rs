@@ -54,7 +54,7 @@ pub trait Runtime: Send + Sync + 'static {
     fn list(&self, labels: Vec<(&'static str, String)>) -> BoxFuture<'_, Result<Vec<Summary>>>;
     fn inspect<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Container>>;
     fn create<'a>(&'a self, spec: &'a ContainerSpec) -> BoxFuture<'a, Result<String>>;
-    /// The limits that a container gets for those that it asks for.
+    /// The ulimits that a container would really get, which may be lower than those in its spec.
     fn ulimits<'a>(
         &'a self,
         spec: &'a ContainerSpec,
@@ -97,7 +97,8 @@ pub trait Runtime: Send + Sync + 'static {
     /// The resource usage of a running container.
     fn stats<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Stats>>;
     fn disk<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Disk>>;
-    /// A container's output; complete lines are not guaranteed per chunk. The options count a line of any length as one.
+    /// A container's output; complete lines are not guaranteed per chunk. For `options`, a line
+    /// counts as one line however long it is.
     fn logs<'a>(
         &'a self,
         id: &'a str,

@@ -1,7 +1,7 @@
 //! What "the host" means for pods if their agent runs in a node container: the host's network is that of a container, and some
 //! host paths stand for folders of the user's machine.
 //!
-//! A process runs in at most one container, so this is recorded once for all of it.
+//! A process runs in at most one container, so the container is a global setting.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -22,7 +22,7 @@ impl NodeContainer {
         CURRENT.get_or_init(|| self);
     }
 
-    /// The innermost folder that contains the path decides.
+    /// Translates a pod's path to the engine's, by the innermost folder that contains it.
     fn translate(&self, path: &Path) -> Option<PathBuf> {
         let containing = self.folders.iter().filter(|(at, _)| path.starts_with(at));
         let (at, source) = containing.max_by_key(|(at, _)| at.components().count())?;

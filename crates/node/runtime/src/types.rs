@@ -48,7 +48,7 @@ impl ContainerResources {
     /// The smallest memory limit that Docker accepts.
     const MIN_MEMORY_BYTES: i64 = 6 << 20;
 
-    /// The resources that a container has when these are requested.
+    /// The resources that a container really gets if it requests these.
     #[must_use]
     pub fn effective(mut self) -> Self {
         self.memory_bytes = self.memory_bytes.map(|it| it.max(Self::MIN_MEMORY_BYTES));
@@ -158,7 +158,7 @@ pub struct ContainerSpec {
 /// A directory to be filled from an image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fill {
-    /// The name of the container that exists meanwhile.
+    /// The name of the temporary container that the copy needs.
     pub container: String,
     /// The labels of that container.
     pub labels: BTreeMap<String, String>,

@@ -188,8 +188,11 @@ fn recursive_read_only(found: &SystemInfo) -> BTreeSet<String> {
         return BTreeSet::new();
     }
     let can = |runtime: &Runtime| {
-        let features = runtime.status.as_ref().and_then(|it| it.get(FEATURES));
-        let features: Option<Value> = features.and_then(|it| serde_json::from_str(it).ok());
+        let features: Option<Value> = runtime
+            .status
+            .as_ref()
+            .and_then(|it| it.get(FEATURES))
+            .and_then(|it| serde_json::from_str(it).ok());
         let options = features.as_ref().and_then(|it| it["mountOptions"].as_array());
         options.is_some_and(|options| options.iter().any(|option| option == "rro"))
     };

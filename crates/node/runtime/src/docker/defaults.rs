@@ -6,8 +6,9 @@ use bollard::models::{HostConfig, HostConfigCgroupnsModeEnum, ResourcesUlimits};
 use nix::sys::resource::{Resource, getrlimit};
 use tokio::net::UnixStream;
 
-/// The limit of open files that most Kubernetes nodes give. An engine passes on its own: 1,024 with containerd 2, which is too
-/// few for proxies and databases, or a billion with older ones, for which some programs allocate a table.
+/// The limit of open files that most Kubernetes nodes give. By default, containers inherit the
+/// engine's limit. That is 1,024 with containerd 2, which is too few for proxies and databases, or
+/// a billion with older versions, which makes some programs allocate a table of that size.
 const OPEN_FILES: u64 = 1 << 20;
 /// The hard limit that systemd gives to a service, and so probably to the engine.
 const SERVICE_OPEN_FILES: u64 = 1 << 19;
@@ -42,8 +43,8 @@ impl Defaults {
         }
     }
 
-    /// These defaults within the hard limit of the engine at `socket`, if it cannot raise that. It may have been started with a
-    /// lower one than the agent.
+    /// Caps `open_files` at the hard limit of the engine at `socket`, unless hard limits can be
+    /// raised. The engine may have been started with a lower limit than the agent.
     pub async fn within_engine_limits(mut self, socket: &str) -> Self {
         if !self.may_raise_limits
             && let Some(hard) = engine_open_files(socket).await
@@ -83,7 +84,8 @@ async fn engine_open_files(socket: &str) -> Option<u64> {
     values.split_whitespace().nth(1)?.parse().ok()
 }
 
-/// No container could start with a limit above `ceiling`.
+/// The limit of open files for containers. It is capped at `ceiling`, above which no container
+/// could start.
 fn open_files_limit(configured: Option<u64>, may_raise: bool, ceiling: u64) -> u64 {
     match configured {
         Some(limit) if limit > ceiling => {
@@ -99,11 +101,13 @@ fn open_files_limit(configured: Option<u64>, may_raise: bool, ceiling: u64) -> u
     }
 }
 
-/// Whether a process can raise its hard limits, which takes a capability in the first user namespace. Machines that are
-/// containers themselves often lack it.
+/// Whether a process can raise its hard limits, which requires `CAP_SYS_RESOURCE` in the initial
+/// user namespace. Machines that are containers themselves often lack it.
 fn may_raise_limits(status: &str, uid_map: &str) -> bool {
-    let held = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
-    let held = held.and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok());
+    let held = status
+        .lines()
+        .find_map(|line| line.strip_prefix("CapEff:"))
+        .and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok());
     // A kernel without user namespaces has no map.
     let is_first = uid_map.is_empty() || uid_map.split_whitespace().eq(["0", "0", "4294967295"]);
     is_first && held.is_some_and(|held| held & (1 << CAP_SYS_RESOURCE) != 0)

@@ -1,8 +1,9 @@
 //! Fills a directory from an image, as Docker fills a new volume.
 //!
-//! The engine does the copying: it is asked for a container, which is never started, with a volume that is a bind mount of the
-//! directory. So owners, modes and links are exactly as under Docker, with any storage driver. It follows symbolic links
-//! in the directory as root, so that must be one which no pod can change.
+//! The engine does the copying: it is asked for a container, which is never started, with a volume
+//! that is a bind mount of the directory. So owners, modes and links are exactly as under Docker,
+//! with any storage driver. The engine follows symbolic links in the directory as root, so no pod
+//! may be able to change the directory.
 
 use std::collections::HashMap;
 
@@ -17,7 +18,7 @@ use crate::{Fill, Result, Runtime as _};
 
 impl Docker {
     pub(super) async fn fill_inner(&self, fill: &Fill) -> Result<()> {
-        // An agent that was killed may have left one.
+        // An agent that was killed may have left the container behind.
         self.remove(&fill.container).await?;
         let options = CreateContainerOptions {
             name: Some(fill.container.clone()),

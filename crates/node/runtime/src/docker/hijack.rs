@@ -67,8 +67,11 @@ async fn upgrade(socket: &str, path: &str, body: String) -> Result<(UnixStream, 
 
 async fn refusal(response: Response<Incoming>) -> Error {
     let status = response.status();
-    let body = Limited::new(response.into_body(), MESSAGE_BYTES).collect();
-    let body = body.await.map(|body| body.to_bytes()).unwrap_or_default();
+    let body = Limited::new(response.into_body(), MESSAGE_BYTES)
+        .collect()
+        .await
+        .map(|body| body.to_bytes())
+        .unwrap_or_default();
     let json: Option<serde_json::Value> = serde_json::from_slice(&body).ok();
     let message = json
         .as_ref()

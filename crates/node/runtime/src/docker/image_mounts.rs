@@ -1,8 +1,10 @@
 //! Mounts of images (`--mount type=image`), named so that all engines since Docker 28 accept them.
 //!
-//! The engine derives a file name from each mount. Docker 28 uses the container's id and the source, and so rejects a second mount
-//! of the same source. Docker 29.0 to 29.1.3 use `ID,src=SOURCE,dst=TARGET` in hexadecimal, which is too long for a file name
-//! with a complete image id as its source. Any prefix of an id names the image, so the length of the prefix solves both.
+//! The engine derives a file name from each mount. Docker 28 uses the container's id and the
+//! source, and so rejects a second mount of the same source. Docker 29.0 to 29.1.3 use
+//! `ID,src=SOURCE,dst=TARGET` in hexadecimal, which is too long for a file name with a complete
+//! image id as its source. Any prefix of an id names the image, so each mount's source is a prefix
+//! of a different length that is short enough.
 
 use std::collections::BTreeSet;
 
@@ -14,11 +16,13 @@ use crate::types::ImageMount;
 /// The bytes that source and target may have together in Docker 29.0 to 29.1.3: half of the longest file name, less the
 /// container's id and the separators.
 const SOURCE_AND_TARGET_BYTES: usize = 255 / 2 - 64 - ",src=,dst=".len();
-/// The shortest prefix. The engine rejects one that two images share, which happens for one pair in 16 million.
+/// The shortest prefix. The engine rejects a prefix that two images share, which happens for one
+/// pair in 16 million.
 const MIN_ID_DIGITS: usize = 6;
 
 pub fn mounts(images: &[ImageMount]) -> Vec<Mount> {
-    // The longest targets have the fewest prefixes to choose from, so they go first. The engine sorts mounts by their depth.
+    // The longest targets have the fewest prefixes to choose from, so they go first. Reordering is
+    // safe, because the engine sorts mounts by their depth.
     let mut images: Vec<&ImageMount> = images.iter().collect();
     images.sort_by_key(|image| std::cmp::Reverse(image.target.len()));
     let mut taken = BTreeSet::new();
@@ -26,9 +30,8 @@ pub fn mounts(images: &[ImageMount]) -> Vec<Mount> {
     for image in images {
         let id = image.image.trim_start_matches("sha256:");
         let room = SOURCE_AND_TARGET_BYTES.saturating_sub(image.target.len());
-        // If no prefix fits, the mount still works with the other engines.
-        let lengths = (MIN_ID_DIGITS..=room).rev();
-        let lengths = lengths.chain((MIN_ID_DIGITS..=id.len()).rev());
+        // If no prefix fits, the mount still works with other versions of Docker.
+        let lengths = (MIN_ID_DIGITS..=room).rev().chain((MIN_ID_DIGITS..=id.len()).rev());
         let mut prefixes = lengths.filter_map(|length| id.get(..length));
         let source = prefixes.find(|prefix| taken.insert(*prefix)).unwrap_or(id);
         mounts.push(Mount {
@@ -45,8 +48,11 @@ pub fn mounts(images: &[ImageMount]) -> Vec<Mount> {
 
 /// Whether an engine of this version limits the length of a mount's source and target.
 pub fn limits_length(version: &str) -> bool {
-    let numbers = version.split(|c: char| !c.is_ascii_digit());
-    let numbers: Vec<u32> = numbers.map_while(|it| it.parse().ok()).take(3).collect();
+    let numbers: Vec<u32> = version
+        .split(|c: char| !c.is_ascii_digit())
+        .map_while(|it| it.parse().ok())
+        .take(3)
+        .collect();
     matches!(numbers[..], [29, 0, _] | [29, 1, 0..=3])
 }
 

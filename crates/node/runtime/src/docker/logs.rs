@@ -1,8 +1,9 @@
 //! Reads a container's log from the engine's files.
 //!
-//! The engine stores a line of more than 16 KiB as several records, and its API treats each as a line: it gets a timestamp and
-//! counts for `tail`. With a terminal, the API does not even show where records end. So the files are read here, as a kubelet
-//! does, and the API only serves logs whose file cannot be opened.
+//! The engine stores a line of more than 16 KiB as several records, and its API treats each record
+//! as a line that gets a timestamp and counts for `tail`. With a terminal, the API does not even
+//! show where records end. So the files are read here, as a kubelet does, and the API only serves
+//! logs whose file cannot be opened.
 
 mod files;
 mod lines;

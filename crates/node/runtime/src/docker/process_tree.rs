@@ -15,7 +15,7 @@ use nix::unistd::Pid;
 const MAX_ROUNDS: usize = 16;
 /// The generations of processes that are killed one after another. The remaining ones are killed together.
 const MAX_GENERATIONS: usize = 8;
-/// A parent gets this many pauses to collect its killed children.
+/// How many times `REAP_PAUSE` a parent gets to reap its killed children.
 const REAP_PAUSES: usize = 100;
 const REAP_PAUSE: Duration = Duration::from_millis(5);
 
@@ -23,8 +23,8 @@ const REAP_PAUSE: Duration = Duration::from_millis(5);
 pub(super) enum KillOrder {
     /// No process continues, not even to react to the end of another.
     AtOnce,
-    /// Parents see their children fail, and collect them. Killed together, the children would stay as zombies of the container's
-    /// first process, which rarely collects them.
+    /// Parents see their children fail, and reap them. If both were killed together, the children
+    /// would stay as zombies of the container's first process, which rarely reaps them.
     ChildrenFirst,
 }
 
@@ -38,19 +38,19 @@ struct Process {
 pub(super) struct ProcessTree {
     /// The process id of the command.
     pub leader: i32,
-    /// A part of the path of the processes' cgroup: the container's id. It keeps all other processes safe, whatever the engine
-    /// reports as `leader`.
+    /// A part of the path of the processes' cgroup: the container's id. No process outside of this
+    /// cgroup is killed, whatever the engine reports as `leader`.
     pub cgroup: String,
 }
 
 impl ProcessTree {
-    /// Blocks while parents collect their children.
+    /// Kills all processes of the tree. Blocks while parents reap their children.
     pub fn kill(&self, order: KillOrder) {
         if order == KillOrder::ChildrenFirst {
             let generations = self.generations(&BTreeSet::new());
             for generation in generations.iter().skip(1).rev().take(MAX_GENERATIONS) {
                 signal(generation, Signal::SIGKILL);
-                wait_until_collected(generation);
+                wait_until_reaped(generation);
             }
         }
         // Stopped processes cannot fork, and keep their children findable.
@@ -71,8 +71,8 @@ impl ProcessTree {
     fn generations(&self, known: &BTreeSet<i32>) -> Vec<Vec<i32>> {
         let mut others = list();
         let is_member = |it: &Process| it.session == self.leader || known.contains(&it.pid);
-        let members = others.iter().filter(|it| is_member(it));
-        let members: BTreeSet<i32> = members.map(|it| it.pid).collect();
+        let members: BTreeSet<i32> =
+            others.iter().filter(|it| is_member(it)).map(|it| it.pid).collect();
         let is_root = |it: &mut Process| is_member(it) && !members.contains(&it.parent);
         let mut next: BTreeSet<i32> = others.extract_if(.., is_root).map(|it| it.pid).collect();
         let mut generations = Vec::new();
@@ -119,7 +119,7 @@ fn signal<'a>(pids: impl IntoIterator<Item = &'a i32>, signal: Signal) {
     }
 }
 
-fn wait_until_collected(pids: &[i32]) {
+fn wait_until_reaped(pids: &[i32]) {
     let exists = |pid| Path::new(&format!("/proc/{pid}")).exists();
     for _ in 0..REAP_PAUSES {
         if !pids.iter().any(exists) {

@@ -23,8 +23,9 @@ const ENGINE_FACTOR: u32 = 30;
 struct Progress(BTreeMap<String, (String, Option<i64>)>);
 
 impl Progress {
-    /// Records a message, and returns whether it is news. With the containerd image store, the engine repeats the state of each
-    /// layer ten times a second, whether it has changed or not.
+    /// Records a message, and returns whether it shows progress. With the containerd image store,
+    /// the engine repeats the state of each layer ten times a second, whether it has changed or
+    /// not.
     fn update(&mut self, message: CreateImageInfo) -> bool {
         let bytes = message.progress_detail.and_then(|detail| detail.current);
         let state = (message.status.unwrap_or_default(), bytes);
@@ -49,21 +50,21 @@ pub async fn follow(
 ) -> Result<()> {
     let mut messages = std::pin::pin!(messages);
     let mut progress = Progress::default();
-    let mut last_news = Instant::now();
+    let mut last_progress = Instant::now();
     loop {
         let limit = if progress.waits_for_engine() {
             timeout.saturating_mul(ENGINE_FACTOR)
         } else {
             timeout
         };
-        let left = limit.saturating_sub(last_news.elapsed());
+        let left = limit.saturating_sub(last_progress.elapsed());
         let next = tokio::time::timeout(left, messages.try_next()).await;
         let message = next.map_err(|_| Error::Stalled(limit))?;
         let Some(message) = message? else {
             return Ok(());
         };
         if progress.update(message) {
-            last_news = Instant::now();
+            last_progress = Instant::now();
         }
     }
 }

@@ -18,8 +18,9 @@ use kontiki_base::limits::CONTAINER_LOG_BYTES;
 use super::{CALL_TIMEOUT, Docker, PULL_TIMEOUT, STREAM_TIMEOUT};
 use crate::{Archive, Error, Result};
 
-/// What an agent needs beyond Docker's defaults: mounts and namespaces, networks, and the processes and files of other users.
-/// `privileged` would ask for every capability, which an engine that itself runs in a container may not have.
+/// The capabilities that an agent needs beyond Docker's defaults: for mounts and namespaces,
+/// networks, and the processes and files of other users. `privileged` would ask for every
+/// capability, which an engine that itself runs in a container may not have.
 const AGENT_CAPABILITIES: [&str; 4] = ["SYS_ADMIN", "NET_ADMIN", "SYS_PTRACE", "DAC_READ_SEARCH"];
 const UNCONFINED: [&str; 3] = ["seccomp=unconfined", "apparmor=unconfined", "label=disable"];
 
@@ -35,7 +36,7 @@ pub struct SystemContainer {
     pub network: String,
     pub sysctls: HashMap<String, String>,
     pub mounts: Vec<SystemMount>,
-    /// Whether it sees the machine's processes and cgroups, with the rights of an agent.
+    /// Whether the container sees the machine's processes and cgroups, with the rights of an agent.
     pub is_agent: bool,
     /// A TCP port that the engine opens at 127.0.0.1 of the user's machine.
     pub published_port: Option<u16>,
@@ -131,8 +132,8 @@ impl Docker {
     pub async fn address(&self, container: &str) -> Result<Option<Ipv4Addr>> {
         let client = self.client(CALL_TIMEOUT).await?;
         let found = if_found(client.inspect_container(container, None).await)?;
-        let networks = found.and_then(|it| it.network_settings?.networks);
-        let mut networks = networks.unwrap_or_default().into_values();
+        let mut networks =
+            found.and_then(|it| it.network_settings?.networks).unwrap_or_default().into_values();
         Ok(networks.find_map(|it| it.ip_address?.parse().ok()))
     }
 

@@ -50,8 +50,9 @@ impl LogFiles {
         Ok(buffer)
     }
 
-    /// For a reader that found nothing at `position`: continues there with the next file if the engine has begun one, or with the
-    /// beginning of this one if somebody has truncated it. Returns whether there may be more to read.
+    /// Handles rotation and truncation after a read at `position` found nothing. From `position`
+    /// on, the log continues with the next file if the engine has begun one, or with the beginning
+    /// of the current file if that has been truncated. Returns whether there may be more to read.
     pub fn advance(&mut self, position: u64) -> io::Result<bool> {
         // The order matters: once there is a successor, the length of the current file is final.
         let successor = open_other(&self.path, &self.current)?;

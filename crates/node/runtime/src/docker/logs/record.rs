@@ -4,7 +4,8 @@ use std::borrow::Cow;
 
 use serde::Deserialize;
 
-/// Anything longer is damage. A record has at most 16 KiB of text, which JSON's escapes can make six times as long.
+/// A longer record counts as corrupt. A record has at most 16 KiB of text, which JSON's escapes can
+/// make six times as long.
 pub(super) const MAX_RECORD_BYTES: usize = 256 * 1024;
 
 #[derive(Clone, Copy, Deserialize)]

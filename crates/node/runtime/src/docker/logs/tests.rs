@@ -84,8 +84,10 @@ async fn long_line_is_one_line_despite_rotation_and_the_other_stream() {
         let expected = lines[4_usize.saturating_sub(n_lines)..].concat();
         assert!(dir.tail(n_lines as i64).await == expected, "{n_lines}");
     }
-    let stamped = [1, 3, 2, 4].into_iter().zip(lines);
-    let stamped = stamped.map(|(second, line)| format!("{} {line}", stamp(second)));
+    let stamped = [1, 3, 2, 4]
+        .into_iter()
+        .zip(lines)
+        .map(|(second, line)| format!("{} {line}", stamp(second)));
     assert!(dir.text(with_timestamps()).await == stamped.collect::<String>());
     let since =
         |since_unix_ms| LogOptions { since_unix_ms: Some(since_unix_ms), ..LogOptions::default() };
