@@ -19,8 +19,8 @@ pub struct SnapshotResolver<'a>(pub &'a Snapshot);
 impl SnapshotResolver<'_> {
     /// Whether a GatewayClass names the built-in controller.
     pub fn is_built_in_class(&self, class: &str) -> bool {
-        let class = self.0.find(CLASSES, "", class);
-        let class = class.and_then(|class| class.typed::<GatewayClass>().ok());
+        let class =
+            self.0.find(CLASSES, "", class).and_then(|class| class.typed::<GatewayClass>().ok());
         class.is_some_and(|class| class.spec.controller_name == CONTROLLER)
     }
 }
@@ -37,14 +37,18 @@ impl ObjectResolver for SnapshotResolver<'_> {
     }
 
     fn namespace_matches(&self, selector: &LabelSelector, namespace: &str) -> bool {
-        let namespace = self.0.find(NAMESPACES, "", namespace);
-        let namespace = namespace.and_then(|namespace| namespace.typed::<Namespace>().ok());
+        let namespace = self
+            .0
+            .find(NAMESPACES, "", namespace)
+            .and_then(|namespace| namespace.typed::<Namespace>().ok());
         namespace.is_some_and(|namespace| selects(selector, namespace.metadata.labels.as_ref()))
     }
 
     fn has_port(&self, namespace: &str, service: &str, port: i32) -> bool {
-        let service = self.0.find(SERVICES, namespace, service);
-        let service = service.and_then(|service| service.typed::<Service>().ok());
+        let service = self
+            .0
+            .find(SERVICES, namespace, service)
+            .and_then(|service| service.typed::<Service>().ok());
         service.is_some_and(|service| {
             let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_deref());
             ports.unwrap_or_default().iter().any(|it| it.port == port)
@@ -52,8 +56,10 @@ impl ObjectResolver for SnapshotResolver<'_> {
     }
 
     fn has_certificate(&self, namespace: &str, secret: &str) -> bool {
-        let secret = self.0.find(SECRETS, namespace, secret);
-        let secret = secret.and_then(|secret| secret.typed::<Secret>().ok());
+        let secret = self
+            .0
+            .find(SECRETS, namespace, secret)
+            .and_then(|secret| secret.typed::<Secret>().ok());
         let has = |name: &str, begin: &[u8]| {
             let data = secret.as_ref().and_then(|secret| secret.data.as_ref()?.get(name));
             data.is_some_and(|data| data.0.windows(begin.len()).any(|window| window == begin))

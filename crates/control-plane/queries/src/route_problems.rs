@@ -26,7 +26,7 @@ pub fn route_excess(snapshot: &Snapshot, object: &Value) -> Option<String> {
     found.map(|problem| problem.message)
 }
 
-/// What an Ingress, a Gateway or an HTTPRoute asks for and does not get.
+/// The problems that keep an Ingress, a Gateway or an HTTPRoute from being served as specified.
 pub fn route_problems(snapshot: &Snapshot, object: &Value) -> Vec<Problem> {
     let resolver = SnapshotResolver(snapshot);
     let found = match object["kind"].as_str() {

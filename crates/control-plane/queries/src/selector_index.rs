@@ -28,36 +28,38 @@ fn required_labels(selector: &LabelSelector) -> impl Iterator<Item = (&str, &str
     equalities.filter_map(|it| Some((it.key.as_str(), it.values.first()?.as_str())))
 }
 
-/// Named selectors in namespaces. Each is filed under one label that it requires, so only those under the labels of an object
-/// have to be tested against it.
+/// Named selectors in namespaces. Each selector is indexed by one label that it requires, so an
+/// object is only tested against the selectors in the buckets of its own labels.
 #[derive(Debug, Default)]
 pub struct SelectorIndex {
     /// The selectors by name, for each bucket.
     buckets: BTreeMap<Bucket, BTreeMap<Arc<str>, LabelSelector>>,
     /// The bucket of each namespace and name.
-    filed: BTreeMap<(Arc<str>, Arc<str>), Bucket>,
+    bucket_by_name: BTreeMap<(Arc<str>, Arc<str>), Bucket>,
 }
 
-/// A namespace, and the key and value of a label. Selectors that require no particular label are filed under none.
+/// A namespace, and the key and value of a label. Selectors that require no particular label have
+/// `None` as their label.
 type Bucket = (Arc<str>, Option<(Arc<str>, Arc<str>)>);
 
 impl SelectorIndex {
     /// Adds a selector, or replaces the one of that name.
     pub fn insert(&mut self, namespace: &Arc<str>, name: &Arc<str>, selector: LabelSelector) {
         self.remove(namespace, name);
-        // Selectors often share a label, such as the name of their chart. The emptiest bucket avoids that one.
+        // Selectors often share a label, such as the name of their chart. Choosing the emptiest
+        // bucket avoids such a label.
         let bucket: Bucket = required_labels(&selector)
             .map(|(key, value)| (Arc::clone(namespace), Some((key.into(), value.into()))))
             .min_by_key(|bucket: &Bucket| self.buckets.get(bucket).map_or(0, BTreeMap::len))
             .unwrap_or_else(|| (Arc::clone(namespace), None));
         let selectors = self.buckets.entry(bucket.clone()).or_default();
         selectors.insert(Arc::clone(name), selector);
-        self.filed.insert((Arc::clone(namespace), Arc::clone(name)), bucket);
+        self.bucket_by_name.insert((Arc::clone(namespace), Arc::clone(name)), bucket);
     }
 
     pub fn remove(&mut self, namespace: &Arc<str>, name: &Arc<str>) {
         let path = (Arc::clone(namespace), Arc::clone(name));
-        if let Some(bucket) = self.filed.remove(&path)
+        if let Some(bucket) = self.bucket_by_name.remove(&path)
             && let Some(selectors) = self.buckets.get_mut(&bucket)
         {
             selectors.remove(name);
@@ -127,7 +129,7 @@ mod tests {
         for (name, _) in selectors {
             index.remove(&"default".into(), &name.into());
         }
-        assert_eq!((index.buckets.len(), index.filed.len()), (1, 1));
+        assert_eq!((index.buckets.len(), index.bucket_by_name.len()), (1, 1));
     }
 
     #[test]
