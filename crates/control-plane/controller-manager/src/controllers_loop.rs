@@ -218,8 +218,9 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             items.collect::<Vec<_>>()
         });
         for (event, item) in items {
-            // An urgent change or one of the object's own spec ends the cooldown. Others do not, or each of thousands of
-            // new nodes would cause a pass over all of them.
+            // A key's cooldown ends early for an urgent change, or for a change of the spec of the
+            // key's own object. If other changes ended it too, each of thousands of new nodes would
+            // cause a pass over all nodes.
             let is_own = || item.1 == WorkKey::for_object(&event.object);
             if self.queue.is_cooling_down(&item)
                 && (CONTROLLERS[item.0].is_urgent(event) || (is_own() && is_spec_change(event)))
@@ -477,7 +478,7 @@ fn map_event(view: &View<'_>, event: &Event) -> Vec<WorkItem> {
         Some(previous) if event.kind == EventKind::Modified => {
             map_update(view, previous, &event.object)
         }
-        // A deleted object has its last content.
+        // The event of a deletion carries the object's last state.
         _ => map_object(view, &event.object),
     }
 }

@@ -62,7 +62,8 @@ pub async fn run<B: ReplicatedStore>(backend: B, options: Options, term: LeaderT
         }
         let is_full = ops.len() == BATCH_SIZE;
         let proposal = Proposal::batch(ops).fenced(term.term);
-        // Not the lane of Events, which is shed under load: that is when they pile up.
+        // Deletions do not use `Lane::Events`, because that lane is shed under load, just when
+        // Events pile up.
         let is_fenced = |result: &OpResult| matches!(result, OpResult::Fenced { .. });
         match backend.propose(proposal, Lane::User).await {
             Ok(results) if results.iter().any(is_fenced) => return Ended::Fenced,

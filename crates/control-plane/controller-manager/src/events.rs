@@ -12,8 +12,8 @@ use kontiki_state::{Op, OpResult, Proposal};
 use crate::recorder::Recorder;
 use crate::{LeaderTerm, Options};
 
-/// The maximum number of events that are written at once. It has to exceed what a loop records while one proposal commits, such
-/// as the events of two proposals of bindings.
+/// The maximum number of events that are written at once. It has to exceed the number that a loop
+/// records while one proposal commits, such as the events of two proposals of bindings.
 const BATCH_SIZE: usize = 1024;
 const _: () = assert!(BATCH_SIZE >= 2 * limits::BINDINGS_PER_PROPOSAL);
 const _: () = assert!(BATCH_SIZE <= limits::PROPOSAL_OPS);
@@ -85,7 +85,8 @@ impl Events {
     }
 }
 
-/// Proposes events once: a lane that is full means overload, and any other failure that this leader's term is probably over.
+/// Proposes events without retrying: a full lane means overload, and any other failure means that
+/// this leader's term is probably over.
 async fn propose(backend: &impl ReplicatedStore, ops: Vec<Op>, leader_term: LeaderTerm) {
     let n_events = ops.len();
     let proposal = Proposal::batch(ops).fenced(leader_term.term);

@@ -30,7 +30,7 @@ static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics {
 /// All times are readings of the caller's monotonic clock.
 #[derive(Debug)]
 pub struct WorkQueue<K> {
-    /// With the time since which they have been ready, for the metrics only.
+    /// The ready keys, each with the time at which it became ready. Only the metrics use that time.
     ready: VecDeque<(K, Instant)>,
     queued: HashSet<K>,
     processing: HashSet<K>,

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 /// The maximum number of distinct pending events. Further ones are dropped.
 const MAX_PENDING: usize = 32_768;
-/// Beyond this, only warnings are recorded.
+/// Beyond this many pending events, only warnings are recorded.
 const MAX_PENDING_NORMAL: usize = MAX_PENDING / 4 * 3;
 /// The maximum length of a message (upstream's limit).
 const MAX_MESSAGE_BYTES: usize = 1024;
@@ -28,7 +28,7 @@ const MAX_SIMILAR: usize = 10;
 const SIMILAR_MS: u64 = 600_000;
 /// The maximum number of objects and reasons for which similar events are remembered.
 const MAX_REMEMBERED: usize = 4096;
-/// How often expired ones are forgotten, which visits them all.
+/// How often expired entries are removed from `similar`, which takes a pass over all entries.
 const FORGET_PERIOD_MS: u64 = 1000;
 
 /// Buffers and aggregates events until they are proposed.

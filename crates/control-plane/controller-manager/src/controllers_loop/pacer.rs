@@ -11,7 +11,8 @@ use super::WorkItem;
 
 /// The period in which keys are counted.
 const WINDOW: Duration = Duration::from_secs(5);
-/// Up to this many keys that write within a window, nothing is delayed. A rollout behind a Service has five.
+/// Nothing is delayed while at most this many keys write within a window. One rollout behind a
+/// Service involves five keys.
 const QUIET_KEYS: usize = 50;
 /// From this many keys on, delays have their full length.
 const BUSY_KEYS: usize = 150;
@@ -22,7 +23,7 @@ pub(super) struct Pacer {
     window_start: Duration,
     /// The keys that have written in the current window, at most `BUSY_KEYS`.
     keys: HashSet<WorkItem>,
-    /// Their number in the previous window.
+    /// The number of keys that wrote in the previous window.
     n_previous: usize,
 }
 
@@ -42,7 +43,7 @@ impl Pacer {
         }
     }
 
-    /// The part of `max` that the current load calls for.
+    /// The delay for the current load, between zero and `max`.
     pub(super) fn delay(&self, max: Duration) -> Duration {
         let n_keys = self.keys.len().max(self.n_previous);
         max * n_keys.saturating_sub(QUIET_KEYS) as u32 / (BUSY_KEYS - QUIET_KEYS) as u32

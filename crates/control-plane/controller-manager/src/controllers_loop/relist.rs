@@ -1,7 +1,8 @@
 //! Maps all stored objects to keys, for a new leader or after events were missed.
 //!
-//! In a large cluster this takes seconds of CPU time and finds little to do, just when the nodes of a lost leader reconnect. So
-//! the latest changes come first, and the rest only gets a share of the time. Later relists have work to find and do not pause.
+//! In a large cluster, a new leader's relist takes seconds of CPU time and finds little to do, just
+//! when the old leader's nodes reconnect. So the leader replays the latest changes first, and its
+//! relist pauses between slices. Later relists do not pause, because they are likely to find work.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use kontiki_replication::ReplicatedStore;
 use super::{Loop, WorkItem};
 use crate::sweep::{SLICE_SIZE, Sweep};
 
-/// So many objects are listed without a pause.
+/// The number of objects that are listed before the first pause.
 const UNPACED_OBJECTS: usize = 32 * SLICE_SIZE;
 /// After each further slice, the relist pauses this many times as long as the slice and its reconciles took, up to `MAX_PAUSE`.
 const PAUSE_FACTOR: u32 = 4;
@@ -25,7 +26,8 @@ const REPLAYED_EVENTS: usize = 4096;
 #[derive(Default)]
 pub(super) struct Relist {
     sweep: Sweep,
-    /// The keys that were queued so far. Without this, a set would be reconciled again for every slice of its pods.
+    /// The keys that were queued so far. Without this, a ReplicaSet would be reconciled again for
+    /// every slice of its pods.
     queued: HashSet<WorkItem>,
     is_paced: bool,
     n_listed: usize,
@@ -81,7 +83,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         self.relist.add(resources);
     }
 
-    /// The relist leaves half of the queue to events.
+    /// Whether the next slice may be listed. The relist leaves half of the queue free for events.
     pub(super) fn can_relist(&self, now: Duration) -> bool {
         !self.relist.is_done()
             && self.relist.resumes_at <= now

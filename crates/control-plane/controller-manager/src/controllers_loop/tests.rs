@@ -203,7 +203,8 @@ async fn controllers_stop_at_their_reserve_of_the_quota_and_say_why() {
         replica: "small".into(),
     });
     backend.create("namespaces", json!({"metadata": {"name": "default"}})).await;
-    // They are reconciled against one snapshot, and the pods of each alone would fit.
+    // The ReplicaSets are reconciled against one snapshot, and the pods of each alone would fit
+    // into the quota.
     for name in ["a", "b", "c", "d"] {
         let labels = json!({"app": name});
         let replica_set = json!({

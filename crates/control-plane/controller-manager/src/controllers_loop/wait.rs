@@ -11,7 +11,8 @@ use super::api_requests::Body;
 use super::{Loop, MAX_IN_FLIGHT};
 use crate::Ended;
 
-/// The longest time between two steps of a busy loop. A log entry costs more than a write, so more writes should share one.
+/// The longest time between two steps of a busy loop. Waiting lets more writes share a log entry,
+/// which costs more than a write.
 const MAX_REST: Duration = Duration::from_millis(50);
 /// The sleep of a loop without any deadline.
 const MAX_SLEEP: Duration = Duration::from_secs(3600);

@@ -96,7 +96,8 @@ pub async fn allocate(scheduler: &mut Component, group: &mut Group) -> (Vec<Op>,
     (ops, refused)
 }
 
-/// Replaces the writes of a binding with ones that also create the claim for the pod's extended resources, if it needs one.
+/// If the pod needs a claim for its extended resources, replaces the binding's writes with writes
+/// that also create that claim.
 pub async fn add_extended_claim(
     scheduler: &mut Component,
     pod: &PodRef,

@@ -37,8 +37,7 @@ fn apply(state: &mut State, index: u64, ops: Vec<Op>) {
 
 /// The manager and subresource of each `managedFields` entry of the pod.
 fn managers(state: &State) -> Vec<(String, String)> {
-    let pod = state.snapshot().find(PODS, "default", "web").unwrap();
-    let pod = pod.value();
+    let pod = state.snapshot().find(PODS, "default", "web").unwrap().value();
     let entries = pod["metadata"]["managedFields"].as_array().unwrap();
     let text = |entry: &Value, field: &str| entry[field].as_str().unwrap_or_default().to_owned();
     entries.iter().map(|entry| (text(entry, "manager"), text(entry, "subresource"))).collect()
@@ -155,8 +154,8 @@ fn shared_claims_are_reserved_together_and_freed_ones_are_not() {
     let (ops, refused) = ready(allocate(&mut scheduler(&state, 0), &mut groups[1]));
     assert_eq!((ops.len(), refused.len()), (2, 0));
     apply(&mut state, 2, ops);
-    let shared = state.snapshot().find(&ResourceId::new(CLAIMS), "default", "shared").unwrap();
-    let shared = shared.value();
+    let shared =
+        state.snapshot().find(&ResourceId::new(CLAIMS), "default", "shared").unwrap().value();
     let consumers = shared["status"]["reservedFor"].as_array().unwrap().iter();
     let names: Vec<&Value> = consumers.map(|it| &it["name"]).collect();
     assert_eq!(names, ["a", "c"]);

@@ -90,9 +90,9 @@ impl DelayingStore {
             revision: snapshot.revision(),
             ..StatePosition::default()
         };
-        let objects = snapshot.objects();
-        let objects =
-            objects.map(|object| kontiki_state::Object::decode(&object.encode()).unwrap());
+        let objects = snapshot
+            .objects()
+            .map(|object| kontiki_state::Object::decode(&object.encode()).unwrap());
         self.store.replace(State::load(origin, objects).unwrap());
     }
 }
