@@ -27,7 +27,7 @@ pub struct Committed {
     pub ops: Vec<Op>,
     /// Whether `ops` ends with updates of quotas, and so must be proposed as one transaction.
     pub charges_quotas: bool,
-    /// The room for `ops` in the store's quota.
+    /// The space that is reserved for `ops` in the store's quota.
     pub reservation: Reservation,
     /// Events to record if the operation at the index succeeds.
     pub success_events: Vec<(usize, EventRecord)>,

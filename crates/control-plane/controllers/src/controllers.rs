@@ -76,7 +76,8 @@ pub static CONTROLLERS: &[&dyn Controller] = &[
 /// A watch, and the index of its controller in `CONTROLLERS`.
 type IndexedWatch = (usize, &'static Watch);
 
-/// The watches that apply to each resource. Those under `None` apply to resources that no controller names.
+/// The watches that apply to each resource. The watches under `None` apply to all resources without
+/// an entry of their own.
 static WATCHES: LazyLock<BTreeMap<Option<&'static str>, Vec<IndexedWatch>>> = LazyLock::new(|| {
     let all: Vec<IndexedWatch> = CONTROLLERS
         .iter()

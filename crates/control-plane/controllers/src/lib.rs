@@ -111,7 +111,8 @@ pub trait Controller: Send + Sync {
     fn initial_keys(&self) -> Vec<WorkKey> {
         Vec::new()
     }
-    /// How long a busy manager lets a key wait after it has written, so that the next write covers several changes.
+    /// How long a busy controller manager may delay a key whose reconcile has just written, so that
+    /// the next write covers several changes.
     fn max_cooldown(&self) -> Duration {
         Duration::ZERO
     }

@@ -1,5 +1,5 @@
-//! Deletes PodCertificateRequests some time after their creation, answered or not. A node has its certificate by then, or asks
-//! again.
+//! Deletes PodCertificateRequests some time after their creation, whether or not they were
+//! answered. A node has its certificate by then, or asks again.
 
 use k8s_openapi::api::certificates::v1::PodCertificateRequest;
 use kontiki_base::resources::POD_CERTIFICATE_REQUESTS;

@@ -126,7 +126,8 @@ fn may_free_quota(previous: &Object, object: &Object) -> bool {
 /// Maps an object to the quotas of its namespace if its change may have reduced their usage.
 fn affected_quotas(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let (resource, namespace) = (&object.key.resource, &*object.key.namespace);
-    // Admission does not charge Events, and each one that expires would cause a recount of all pods.
+    // Events are skipped: admission does not charge them, and each expiry would cause a recount of
+    // all pods.
     if namespace.is_empty() || resource == EVENTS || view.snapshot.count(RESOURCE_QUOTAS) == 0 {
         return Vec::new();
     }

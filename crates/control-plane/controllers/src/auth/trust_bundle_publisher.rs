@@ -39,7 +39,8 @@ impl Controller for TrustBundlePublisher {
         }
         let name = name_prefix(SIGNER) + &template_hash(&pem.as_str().into(), None);
         let Some(current) = view.snapshot.find(CLUSTER_TRUST_BUNDLES, "", &name) else {
-            // The old bundles go in the next reconcile, so that there always is one.
+            // The old bundles are only deleted in the next reconcile, so that a bundle always
+            // exists.
             plan.create(&ClusterTrustBundle {
                 metadata: ObjectMeta { name: Some(name), ..ObjectMeta::default() },
                 spec: ClusterTrustBundleSpec {

@@ -121,7 +121,7 @@ mod tests {
         let snapshot = store.snapshot();
         assert_eq!(store.reconcile(&ApiServices, &WorkKey::singleton()).writes, []);
         let num_versions = group_versions(&Kinds::built_in()).len();
-        // The two versions of metrics.k8s.io have none.
+        // The two versions of metrics.k8s.io have no APIService.
         assert_eq!(snapshot.count(RESOURCE), num_versions - 2);
         let metrics = snapshot.find(RESOURCE, "", "v1beta1.metrics.k8s.io");
         assert!(metrics.is_none(), "it would conflict with the add-on's");

@@ -38,8 +38,12 @@ impl Controller for CrdNaming {
         definitions.sort_by_key(|(object, _)| object.created);
         let mut updated: Vec<Value> = definitions.iter().map(|(_, value)| value.clone()).collect();
         for idx in 0..definitions.len() {
-            let others = updated.iter().enumerate().filter(|(other, _)| *other != idx);
-            let others: Vec<&Value> = others.map(|(_, value)| value).collect();
+            let others: Vec<&Value> = updated
+                .iter()
+                .enumerate()
+                .filter(|(other, _)| *other != idx)
+                .map(|(_, value)| value)
+                .collect();
             let now = time::rfc3339(view.now_ms);
             let status = compute_status(&updated[idx], &others, &now);
             let conditions = Value::from(status.conditions);

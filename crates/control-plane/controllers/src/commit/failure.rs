@@ -44,9 +44,11 @@ pub fn set_condition(
     let [type_, status, reason] = failure_condition(&owner.resource);
     let is_ours = |it: &Value| it["type"] == type_;
     let list = |object: &Value| object["status"]["conditions"].as_array().cloned();
-    let previous = list(&old).unwrap_or_default().into_iter();
-    let previous =
-        previous.rev().find(|it| is_ours(it) && it["status"] == status && it["reason"] == reason);
+    let previous = list(&old)
+        .unwrap_or_default()
+        .into_iter()
+        .rev()
+        .find(|it| is_ours(it) && it["status"] == status && it["reason"] == reason);
     // As upstream, the message of the first rejection is kept until a create succeeds.
     let condition = previous.unwrap_or_else(|| {
         let mut condition = json!({"type": type_, "status": status, "reason": reason,

@@ -1,7 +1,9 @@
-//! Indexes that outlive a view, because building them for each change would take as long as not having them.
+//! Indexes that outlive a view, because rebuilding them for each change would take as long as a
+//! scan.
 //!
-//! Before an index answers, it catches up with the view's snapshot by the difference to the objects that it saw last. So the
-//! answer only depends on that snapshot, and controllers remain pure functions.
+//! Before an index answers, it applies the difference between the objects that it saw last and the
+//! view's snapshot. So the answer only depends on that snapshot, and controllers remain pure
+//! functions.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +23,7 @@ use crate::WorkKey;
 use crate::framework::view::{View, resource_of};
 use crate::node::lifecycle::Zones;
 
-/// The indexes that views share. Whoever makes views keeps one of these.
+/// The indexes that views share. The code that creates views owns one instance.
 #[derive(Default)]
 pub struct Indexes {
     /// By kind.

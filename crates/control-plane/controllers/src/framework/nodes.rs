@@ -44,7 +44,8 @@ pub fn changes_reachability(previous: &Object, node: &Object) -> bool {
     })
 }
 
-/// Whether two states of a node have other labels, or differ by `compare`. An undecodable state differs from every other.
+/// Whether two states of a node differ in their labels, or according to `compare`. An undecodable
+/// state always counts as different.
 fn differs(previous: &Object, node: &Object, compare: impl FnOnce(&Node, &Node) -> bool) -> bool {
     match (previous.typed::<Node>(), node.typed::<Node>()) {
         (Ok(old), Ok(new)) => previous.header.labels != node.header.labels || compare(&old, &new),

@@ -90,9 +90,13 @@ impl From<SpecParts> for PodSpec {
             let containers = parts.into_iter().map(Container::from);
             containers.collect::<Vec<_>>()
         };
-        let volumes = parts.volumes.into_iter().flatten();
-        let volumes = volumes.filter(VolumeParts::is_known).map(Volume::from);
-        let volumes: Vec<Volume> = volumes.collect();
+        let volumes: Vec<Volume> = parts
+            .volumes
+            .into_iter()
+            .flatten()
+            .filter(VolumeParts::is_known)
+            .map(Volume::from)
+            .collect();
         Self {
             affinity: parts.affinity,
             containers: parts.containers.map(containers).unwrap_or_default(),

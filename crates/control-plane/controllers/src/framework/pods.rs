@@ -19,8 +19,9 @@ const PREFIX_CHARS: usize = 58;
 /// The maximum total size of the pods that one reconcile creates.
 const BURST_BYTES: usize = 8 << 20;
 
-/// The number of pods that one reconcile may create from the template in `owner`: `limit`, or fewer if the template is large.
-/// Each pod is a copy of it, which stays in memory until the plan is committed.
+/// The number of pods that one reconcile may create from the template in `owner`: `limit`, or fewer
+/// if the template is large. Each pod is a copy of the template, and stays in memory until the plan
+/// is committed.
 pub fn burst(owner: &Object, limit: usize) -> usize {
     (BURST_BYTES / owner.size_bytes().max(1)).clamp(1, limit)
 }
@@ -40,8 +41,8 @@ pub fn may_have_address(pod: &Object) -> bool {
     pod.header.field("status.podIP") != Some("")
 }
 
-/// Whether a word occurs anywhere in a stored pod, which is much faster to find out than decoding it. The word must have no
-/// characters that JSON escapes.
+/// Whether a word occurs anywhere in a stored pod, which is much faster than decoding the pod. The
+/// word must have no characters that JSON escapes.
 pub fn mentions(pod: &Object, word: &str) -> bool {
     str::from_utf8(&pod.bytes()).is_ok_and(|json| json.contains(word))
 }

@@ -97,8 +97,8 @@ fn affected_keys(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     if !object.header.owners.is_empty()
         && let Ok(references) = owner_references(object)
     {
-        let owners = references.iter();
-        let owners: Vec<Owner> = owners.map(|owner| look_up(view, object, owner)).collect();
+        let owners: Vec<Owner> =
+            references.iter().map(|owner| look_up(view, object, owner)).collect();
         if owners.iter().any(|owner| !matches!(owner, Owner::Solid)) && !gone {
             keys.push(key_of(object));
         }
@@ -111,7 +111,7 @@ fn affected_keys(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     keys
 }
 
-/// The references to an object's owners, as far as `look_up` reads them.
+/// An object's owner references. They may lack the fields that `look_up` does not read.
 fn owner_references(object: &Object) -> Result<Vec<OwnerReference>, Error> {
     let Some(owner) = sole_controller(&object.header) else {
         return with_metadata(object, |it| it.owner_references.clone().unwrap_or_default());

@@ -102,9 +102,10 @@ fn remaining_finalizers(content: &[Arc<Object>]) -> Option<String> {
             *counts.entry(name.to_owned()).or_default() += 1;
         }
     }
-    let counts = counts.iter();
-    let counts = counts.map(|(name, count)| format!("{name} in {count} resource instances"));
-    let counts: Vec<String> = counts.collect();
+    let counts: Vec<String> = counts
+        .iter()
+        .map(|(name, count)| format!("{name} in {count} resource instances"))
+        .collect();
     let what = "Some content in the namespace has finalizers remaining";
     (!counts.is_empty()).then(|| format!("{what}: {}", counts.join(", ")))
 }

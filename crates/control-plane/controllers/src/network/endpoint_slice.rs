@@ -42,7 +42,7 @@ impl Controller for EndpointSliceController {
         ]
     }
 
-    /// Short, because nodes route by slices.
+    /// The cooldown is short, because nodes route traffic by EndpointSlices.
     fn max_cooldown(&self) -> Duration {
         Duration::from_millis(250)
     }
@@ -69,9 +69,10 @@ impl Controller for EndpointSliceController {
         if hints::is_proportional(&service) {
             plan.requeue_after_ms(HINTS_RESYNC_MS);
         }
-        let families = spec.and_then(|spec| spec.ip_families.clone());
-        let families = families.filter(|families| !families.is_empty());
-        let families = families.unwrap_or_else(|| vec!["IPv4".into()]);
+        let families = spec
+            .and_then(|spec| spec.ip_families.clone())
+            .filter(|families| !families.is_empty())
+            .unwrap_or_else(|| vec!["IPv4".into()]);
         let obsolete = slices.iter().filter(|slice| !families.contains(&slice.address_type));
         obsolete.for_each(|slice| plan.delete(&slice.object));
         for family in &families {
@@ -123,8 +124,9 @@ fn endpoint(view: &View<'_>, service: &Stored<Service>, pod: &EndpointPod, ip: &
     let terminating = pod.object.header.deleting;
     let node_name = pod.node_name();
     let node = node_name.as_ref().and_then(|name| view.snapshot.find(NODES, "", name));
-    let zone = node.and_then(|node| node.header.label(ZONE).map(str::to_owned));
-    let zone = zone.filter(|zone| !zone.is_empty());
+    let zone = node
+        .and_then(|node| node.header.label(ZONE).map(str::to_owned))
+        .filter(|zone| !zone.is_empty());
     Endpoint {
         addresses: vec![ip.to_owned()],
         conditions: Some(EndpointConditions {

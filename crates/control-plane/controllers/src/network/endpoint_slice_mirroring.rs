@@ -42,8 +42,9 @@ impl Controller for EndpointSliceMirroring {
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
         let mut plan = Plan::default();
         let mut slices = mirrored(view, key)?;
-        let service = view.get::<Service>(&key.namespace, &key.name)?;
-        let service = service.filter(|it| it.spec.as_ref().is_some_and(|it| it.selector.is_none()));
+        let service = view
+            .get::<Service>(&key.namespace, &key.name)?
+            .filter(|it| it.spec.as_ref().is_some_and(|it| it.selector.is_none()));
         if service.is_some()
             && let Some(endpoints) = view.get::<Endpoints>(&key.namespace, &key.name)?
             && is_mirrored(&endpoints)

@@ -37,7 +37,8 @@ impl Controller for EndpointsController {
         ]
     }
 
-    /// Longer than for EndpointSlices, because Kontiki's nodes do not route by Endpoints.
+    /// The cooldown is longer than for EndpointSlices, because Kontiki's nodes do not route by
+    /// Endpoints.
     fn max_cooldown(&self) -> Duration {
         Duration::from_secs(1)
     }

@@ -59,8 +59,7 @@ impl Controller for IngressAddresses {
                 plan.requeue_after_ms(STATUS_DELAY_MS - age_ms);
                 return Ok(plan);
             }
-            let entries = addresses(view).into_iter().map(|ip| json!({"ip": ip}));
-            let entries: Vec<_> = entries.collect();
+            let entries: Vec<_> = addresses(view).into_iter().map(|ip| json!({"ip": ip})).collect();
             let balancer = if entries.is_empty() { json!({}) } else { json!({"ingress": entries}) };
             plan.set_status(&ingress.object, &json!({"loadBalancer": balancer}));
         }
@@ -68,8 +67,8 @@ impl Controller for IngressAddresses {
     }
 }
 
-/// The sorted addresses of the ready nodes that run a proxy. A change of a node reconciles all Ingresses, which share one pass
-/// over the nodes.
+/// The sorted addresses of the ready nodes that run a proxy. The result is cached, because a change
+/// of a node reconciles all Ingresses.
 pub(crate) fn addresses(view: &View<'_>) -> BTreeSet<String> {
     let nodes = view.snapshot.collection(NODES);
     let mut cached = view.indexes.proxy_addresses.borrow_mut();

@@ -24,7 +24,8 @@ use crate::network::service_endpoints::SERVICE_NAME;
 
 /// The maximum number of addresses per IP family in a status, which is enough for a client to find a live one.
 const MAX_ADDRESSES: usize = 8;
-/// The maximum number of ports of one Service, and of pairs of an address and a port, each of which its status lists.
+/// The maximum number of ports of one Service, and of the port entries in its status, which repeats
+/// the ports for each address.
 const MAX_PORTS: usize = 4096;
 const MAX_STATUS_PORTS: usize = 2 * MAX_PORTS;
 /// The label that excludes a node from load balancing.
@@ -94,7 +95,8 @@ impl Controller for LoadBalancer {
         // Services that cannot be decoded keep their ports.
         taken.extend(undecodable.iter().flat_map(|it| held(it, &Ports::new())));
         let proxy_ports = proxy_ports(view);
-        // No Service takes a port from its holder, however old it is. If two hold the same, the older one keeps it.
+        // Even an older Service does not take a port from its holder. If two Services hold the same
+        // port, the older one keeps it.
         let holdings: Vec<Ports> = services
             .iter()
             .map(|service| {
@@ -146,16 +148,17 @@ impl Controller for LoadBalancer {
 
 /// The ports that no Service can get.
 fn machine_ports(view: &View<'_>) -> Ports {
-    let api = view.settings.api_endpoints.iter();
-    let api = api.map(|(_, port)| ("TCP", i32::from(*port)));
+    let api = view.settings.api_endpoints.iter().map(|(_, port)| ("TCP", i32::from(*port)));
     to_ports(MACHINE_PORTS.into_iter().chain(api))
 }
 
 /// The ports that the HTTP proxies use, and which Services therefore cannot get unless they already have them.
 fn proxy_ports(view: &View<'_>) -> Ports {
     let ingresses = view.list_decodable::<Ingress>(None);
-    let gateways = view.snapshot.list(GATEWAYS, None, None);
-    let mut gateways = gateways.filter_map(|gateway| gateway.typed::<Gateway>().ok());
+    let mut gateways = view
+        .snapshot
+        .list(GATEWAYS, None, None)
+        .filter_map(|gateway| gateway.typed::<Gateway>().ok());
     let resolver = SnapshotResolver(view.snapshot);
     let is_served = ingresses.iter().any(|it| ingress::claim(it, &resolver).is_some())
         || gateways.any(|gateway| resolver.is_built_in_class(&gateway.spec.gateway_class_name));
@@ -184,9 +187,8 @@ fn held(service: &Object, requested: &Ports) -> Ports {
 }
 
 fn set_status(value: &mut Value, addresses: &[String], ports: &Ports) {
-    let ports = ports.iter();
-    let ports = ports.map(|(protocol, port)| json!({"port": port, "protocol": protocol}));
-    let ports: Vec<Value> = ports.collect();
+    let ports: Vec<Value> =
+        ports.iter().map(|(protocol, port)| json!({"port": port, "protocol": protocol})).collect();
     let ingress: Vec<Value> =
         addresses.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP", "ports": ports})).collect();
     value["status"]["loadBalancer"] =
@@ -199,8 +201,7 @@ fn is_load_balancer(service: &Object) -> bool {
 
 /// The status of a LoadBalancer with a `loadBalancerClass` belongs to another controller.
 fn is_ours(service: &Service) -> bool {
-    let class = service.spec.as_ref();
-    let class = class.and_then(|spec| spec.load_balancer_class.as_ref());
+    let class = service.spec.as_ref().and_then(|spec| spec.load_balancer_class.as_ref());
     class.is_none()
 }
 
@@ -266,8 +267,8 @@ fn addresses(
     let families = spec.ip_families.unwrap_or_else(|| vec!["IPv4".into()]);
     let mut all = Vec::new();
     for family in &families {
-        let eligible = nodes.of_family(family).iter().filter(|it| serves(it.1));
-        let eligible = eligible.map(|(address, _)| *address);
+        let eligible =
+            nodes.of_family(family).iter().filter(|it| serves(it.1)).map(|(address, _)| *address);
         if let Some(requested) = &spec.load_balancer_ip
             && eligible.clone().any(|address| address == requested.as_str())
         {
@@ -304,8 +305,10 @@ fn serving_nodes(view: &View<'_>, service: &Stored<Service>) -> BTreeSet<String>
 
 fn internal_ip(node: &Node, is_ipv6: bool) -> Option<&str> {
     let addresses = node.status.as_ref()?.addresses.as_ref()?;
-    let mut internal = addresses.iter().filter(|it| it.type_ == "InternalIP");
-    let internal = internal.find(|it| it.address.contains(':') == is_ipv6)?;
+    let internal = addresses
+        .iter()
+        .filter(|it| it.type_ == "InternalIP")
+        .find(|it| it.address.contains(':') == is_ipv6)?;
     Some(&internal.address)
 }
 

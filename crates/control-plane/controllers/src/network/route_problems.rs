@@ -1,4 +1,5 @@
-//! Reports what Ingresses, Gateways and HTTPRoutes ask for and do not get, as events.
+//! Records events for the problems that keep Ingresses, Gateways and HTTPRoutes from being served
+//! as specified.
 
 use k8s_openapi::api::networking::v1::Ingress;
 use kontiki_base::resources::{INGRESS_CLASSES, INGRESSES, SECRETS, SERVICES};
@@ -62,7 +63,8 @@ struct WithMetadata {
     metadata: ObjectMeta,
 }
 
-/// The keys of the Ingresses that refer to a Secret. The status of a Gateway follows its Secrets already.
+/// The keys of the Ingresses that refer to a Secret. Gateways are left out, because their status
+/// already follows their Secrets.
 fn users_of_secret(view: &View<'_>, secret: &Object) -> Vec<WorkKey> {
     let name = &*secret.key.name;
     ingresses_where(view, secret, |ingress| {

@@ -51,7 +51,8 @@ impl Port {
     }
 }
 
-/// Maps a pod to the Services that select it. Without an address it is no endpoint of theirs.
+/// Maps a pod to the Services that select it. A pod without an address cannot be an endpoint, so it
+/// maps to none.
 pub fn pod_to_services(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     if !may_have_address(object) {
         return Vec::new();
@@ -59,7 +60,8 @@ pub fn pod_to_services(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     view.selecting::<Service>(object)
 }
 
-/// Whether a change makes a node stop a pod. The node does not wait for the endpoints, so they must follow at once.
+/// Whether a change makes a node stop a pod. The node does not wait for the pod to leave the
+/// endpoints, so they must be updated at once.
 pub fn stops_pod(event: &Event) -> bool {
     let was_deleting = event.previous.as_ref().is_some_and(|it| it.header.deleting);
     event.object.key.resource == PODS

@@ -22,7 +22,7 @@ const CONDITION: &str = "EvictionInProgress";
 /// Evicts pods. Its work keys are claims.
 pub struct DeviceTaintEviction;
 
-/// Writes the condition of rules.
+/// Writes the `EvictionInProgress` condition of DeviceTaintRules.
 pub struct DeviceTaintRuleStatus;
 
 impl Controller for DeviceTaintEviction {
@@ -79,7 +79,8 @@ fn keys(claims: &[Stored<ResourceClaim>]) -> Vec<WorkKey> {
     claims.iter().map(|claim| WorkKey::for_object(&claim.object)).collect()
 }
 
-/// A taint that goes needs no work: a claim that waits for its deadline looks at the taints again then.
+/// Maps a slice with a `NoExecute` taint to the claims that use its pool. Removing a taint needs no
+/// reconcile, because the taints are read again at a claim's deadline.
 fn claims_of_tainted_slice(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let Ok(slice) = object.typed::<ResourceSlice>() else {
         return Vec::new();
@@ -101,7 +102,7 @@ fn claims_of_rule(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     }
 }
 
-/// When the pods of a claim have to go, in Unix milliseconds. `None` if they may stay.
+/// When the pods of a claim have to be evicted, in Unix milliseconds. `None` if they may stay.
 fn eviction_ms(view: &View<'_>, claim: &ResourceClaim) -> Option<u64> {
     if results(claim).is_empty() {
         return None;
@@ -162,7 +163,7 @@ fn evict(view: &View<'_>, pod: &Stored<Pod>, plan: &mut Plan) {
     }
     let message = "Device Taint manager: deleting due to NoExecute taint";
     mark_disrupted(view, pod, "DeletionByDeviceTaintManager", message, plan);
-    // Pods are not watched, which would cost something for each of them.
+    // Requeue instead of watching pods, which would add work to every change of a pod.
     plan.requeue_after = Some(Duration::ZERO);
 }
 

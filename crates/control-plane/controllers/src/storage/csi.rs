@@ -74,8 +74,8 @@ impl<'a> Driver<'a> {
     /// The driver's entry in a node's CSINode, if it is registered there.
     pub(crate) fn on_node(&self, node: &str) -> Result<Option<CSINodeDriver>, Error> {
         let found = self.view.get::<CSINode>("", node)?;
-        let drivers = found.map(|found| found.spec.drivers.clone());
-        let mut drivers = drivers.unwrap_or_default().into_iter();
+        let mut drivers =
+            found.map(|found| found.spec.drivers.clone()).unwrap_or_default().into_iter();
         Ok(drivers.find(|driver| driver.name == self.name))
     }
 

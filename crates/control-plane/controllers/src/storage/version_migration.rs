@@ -17,7 +17,7 @@ use crate::ApiRequest;
 use crate::framework::conditions::set_condition;
 use crate::framework::prelude::*;
 
-/// The number of objects that one migration has written at the same time.
+/// The maximum number of objects that one migration rewrites at the same time.
 const BATCH: usize = 32;
 /// The pause before an object is tried again.
 const RETRY_MS: u64 = 10_000;
@@ -51,7 +51,7 @@ impl Controller for VersionMigration {
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
-        // Success is only recorded together with the definition as it was read.
+        // The plan is atomic, so success is not recorded if the update of the definition conflicts.
         let mut plan = Plan { atomic: true, ..Plan::default() };
         let Some(object) = view.snapshot.find(STORAGE_VERSION_MIGRATIONS, "", &key.name) else {
             return Ok(plan);

@@ -203,8 +203,10 @@ fn run(
         .map(|seconds| seconds.saturating_mul(1000));
     let earliest = deadline_ms.map_or(since, |ms| since.max(view.now_ms.saturating_sub(ms)));
     let annotations = cron.metadata.annotations.as_ref();
-    let changed = annotations.and_then(|annotations| annotations.get(RESCHEDULED_ANNOTATION));
-    let changed = changed.and_then(|text| time::parse(text)).unwrap_or(0);
+    let changed = annotations
+        .and_then(|annotations| annotations.get(RESCHEDULED_ANNOTATION))
+        .and_then(|text| time::parse(text))
+        .unwrap_or(0);
     let due = latest(&schedule, earliest, view.now_ms);
     let Some((scheduled, missed)) = due.filter(|(scheduled, _)| *scheduled > changed) else {
         return;
@@ -214,8 +216,8 @@ fn run(
         plan.warn(cron, "TooManyMissedTimes", message);
     }
     if deadline_ms.is_some_and(|ms| scheduled.saturating_add(ms) < view.now_ms) {
-        let timestamp = strtime::format("%a, %d %b %Y %H:%M:%S +0000", to_time(scheduled).0);
-        let timestamp = timestamp.unwrap_or_default();
+        let timestamp = strtime::format("%a, %d %b %Y %H:%M:%S +0000", to_time(scheduled).0)
+            .unwrap_or_default();
         let message = format!("Missed scheduled time to start a job: {timestamp}");
         plan.warn(cron, "MissSchedule", message);
         return;

@@ -135,8 +135,7 @@ fn disrupted(
     plan: &mut Plan,
 ) -> BTreeMap<String, Time> {
     let mut pending = BTreeMap::new();
-    let recorded = budget.status.as_ref();
-    let recorded = recorded.and_then(|status| status.disrupted_pods.as_ref());
+    let recorded = budget.status.as_ref().and_then(|status| status.disrupted_pods.as_ref());
     for pod in pods {
         let since = recorded.and_then(|recorded| recorded.get(pod.name()));
         let Some(since) = since.filter(|_| pod.metadata.deletion_timestamp.is_none()) else {

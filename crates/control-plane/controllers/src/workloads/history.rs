@@ -59,8 +59,7 @@ pub fn patch_for(template: &PodTemplateSpec) -> Value {
 
 /// The template that a revision restores.
 pub fn template_of(revision: &ControllerRevision) -> Result<PodTemplateSpec, Error> {
-    let template = revision.data.0.pointer("/spec/template");
-    let mut template = template.cloned().unwrap_or_default();
+    let mut template = revision.data.0.pointer("/spec/template").cloned().unwrap_or_default();
     if let Some(fields) = template.as_object_mut() {
         fields.remove("$patch");
     }

@@ -286,8 +286,11 @@ fn provisioning_respects_topology_and_rejects_data_sources() {
     plain["metadata"]["name"] = json!("plain");
     world.create_and_settle(CLAIMS, plain);
     let calls = calls.borrow();
-    let topologies = calls.iter().map(|it| &it.1["accessibility_requirements"]);
-    let topologies: Vec<&Value> = topologies.map(|it| &it["requisite"]).collect();
+    let topologies: Vec<&Value> = calls
+        .iter()
+        .map(|it| &it.1["accessibility_requirements"])
+        .map(|it| &it["requisite"])
+        .collect();
     assert_eq!(topologies, [&json!([{"segments": {"zone": "b"}}]), &Value::Null]);
 }
 

@@ -46,8 +46,11 @@ fn strip_history(value: Value) -> Value {
 fn final_state(world: &World, start: Revision) -> Vec<String> {
     let snapshot = world.snapshot();
     let mut generated: Vec<(String, &str)> = Vec::new();
-    let objects = snapshot.objects().filter(|object| object.revision > start);
-    let objects: Vec<Value> = objects.map(|object| object.value()).collect();
+    let objects: Vec<Value> = snapshot
+        .objects()
+        .filter(|object| object.revision > start)
+        .map(|object| object.value())
+        .collect();
     for metadata in objects.iter().map(|object| &object["metadata"]) {
         let text = |field: &str| metadata[field].as_str();
         generated.extend(text("uid").map(|uid| (uid.to_owned(), "")));

@@ -162,8 +162,8 @@ fn applying_other_gateway_api_crds_causes_no_conflict() {
             "v9".into();
         release["spec"]["versions"][1]["deprecated"] = true.into();
         let owner = FieldManager::new(definition, "kubectl", "2026-01-01T00:00:00Z");
-        let applied = owner.apply(Some(&live), &release, false);
-        let applied = applied.expect("the definitions have no owner");
+        let applied =
+            owner.apply(Some(&live), &release, false).expect("the definitions have no owner");
         assert_eq!(applied["spec"]["versions"][1]["deprecated"], true, "{name}");
     }
 }

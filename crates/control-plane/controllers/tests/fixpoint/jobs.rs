@@ -195,8 +195,10 @@ fn index_is_not_replaced_while_its_pod_terminates() {
     world.create_and_settle("jobs.batch", indexed(3, extra));
     let num_pods = |world: &World, index: &str| {
         let pods = world.list("pods", "default").into_iter();
-        let names = pods.map(|pod| pod["metadata"]["name"].as_str().unwrap().to_owned());
-        let names: Vec<String> = names.filter(|name| name.starts_with(index)).collect();
+        let names: Vec<String> = pods
+            .map(|pod| pod["metadata"]["name"].as_str().unwrap().to_owned())
+            .filter(|name| name.starts_with(index))
+            .collect();
         (names.len(), names[0].clone())
     };
     world.kubelet = false;

@@ -1,4 +1,4 @@
-//! When nodes are asked to create and delete the directories of local-path volumes.
+//! Tests of when nodes are asked to create and delete the directories of local-path volumes.
 
 use serde_json::{Value, json};
 
@@ -75,7 +75,7 @@ fn directory_that_another_volume_refers_to_is_kept() {
     world.create_and_settle(VOLUMES, json!({"metadata": {"name": "copy"}, "spec": spec}));
     world.delete_and_settle(CLAIMS, "default", "data");
     assert!(world.get(VOLUMES, "", &name).is_none());
-    // No claim has released the copy, so deleting it is no order either.
+    // No claim has released the copy, so deleting the copy keeps the directory too.
     world.delete_and_settle(VOLUMES, "", "copy");
     assert!(calls.borrow().is_empty());
 }

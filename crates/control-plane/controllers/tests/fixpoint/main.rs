@@ -68,8 +68,12 @@ fn rolling_update_respects_its_bounds_and_rolls_back() {
     let mut world = with_deployment(5);
     let status = world.get("deployments.apps", "default", "web").unwrap()["status"].clone();
     assert_eq!(status["availableReplicas"], 5, "{status}");
-    let progressing = status["conditions"].as_array().unwrap();
-    let progressing = progressing.iter().find(|it| it["type"] == "Progressing").unwrap();
+    let progressing = status["conditions"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|it| it["type"] == "Progressing")
+        .unwrap();
     assert_eq!(progressing["reason"], "NewReplicaSetAvailable");
 
     world.check = Some(Box::new(|snapshot| {

@@ -12,12 +12,12 @@ const CONTROLLER: &str = "kube-controller-manager";
 
 /// The `fieldsV1` of one manager's entry.
 fn owned<'a>(object: &'a Value, manager: &str, subresource: &str) -> &'a Value {
-    let entries = object["metadata"]["managedFields"].as_array();
-    let mut entries = entries.into_iter().flatten().filter(|entry| {
-        entry["manager"] == manager
-            && entry["subresource"].as_str().unwrap_or_default() == subresource
-            && entry["operation"] == "Update"
-    });
+    let mut entries =
+        object["metadata"]["managedFields"].as_array().into_iter().flatten().filter(|entry| {
+            entry["manager"] == manager
+                && entry["subresource"].as_str().unwrap_or_default() == subresource
+                && entry["operation"] == "Update"
+        });
     entries.next().map_or(&Value::Null, |it| &it["fieldsV1"])
 }
 

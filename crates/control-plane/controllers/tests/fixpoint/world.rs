@@ -110,8 +110,7 @@ impl World {
             index: snapshot.index(),
             ..StatePosition::default()
         };
-        let objects = snapshot.objects();
-        let objects = objects.map(|object| Object::decode(&object.encode()).unwrap());
+        let objects = snapshot.objects().map(|object| Object::decode(&object.encode()).unwrap());
         Self {
             index: self.index,
             seed: self.seed,
@@ -424,8 +423,11 @@ impl World {
             }
         }
         let snapshot = self.snapshot();
-        let changing = snapshot.objects().filter(|object| object.revision > last);
-        let changing: Vec<String> = changing.map(|it| format!("{}", it.value())).collect();
+        let changing: Vec<String> = snapshot
+            .objects()
+            .filter(|object| object.revision > last)
+            .map(|it| format!("{}", it.value()))
+            .collect();
         panic!("no fixpoint, still changing: {changing:#?}");
     }
 

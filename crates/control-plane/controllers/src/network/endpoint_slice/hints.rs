@@ -42,8 +42,8 @@ pub fn set(view: &View<'_>, service: &Service, endpoints: &mut [&mut Endpoint]) 
     }
     for endpoint in ready {
         let zone = endpoint.zone.clone().map(|name| vec![ForZone { name }]);
-        let node = endpoint.node_name.clone().filter(|_| by_node);
-        let node = node.map(|name| vec![ForNode { name }]);
+        let node =
+            endpoint.node_name.clone().filter(|_| by_node).map(|name| vec![ForNode { name }]);
         endpoint.hints = (zone.is_some() || node.is_some())
             .then_some(EndpointHints { for_nodes: node, for_zones: zone });
     }
@@ -64,8 +64,9 @@ fn shares(nodes: &[crate::framework::view::Stored<Node>]) -> BTreeMap<String, f6
         {
             continue;
         }
-        let cpu = status.and_then(|it| it.allocatable.as_ref()?.get("cpu"));
-        let cpu = cpu.and_then(|cpu| quantity::cpu_milli(&cpu.0).ok());
+        let cpu = status
+            .and_then(|it| it.allocatable.as_ref()?.get("cpu"))
+            .and_then(|cpu| quantity::cpu_milli(&cpu.0).ok());
         match (label(ZONE), cpu) {
             (Some(zone), Some(cpu)) if !zone.is_empty() && cpu > 0 => {
                 *by_zone.entry(zone.to_owned()).or_default() += cpu as f64;

@@ -67,7 +67,8 @@ pub fn eviction_interval_ms(zone: ZoneState, num_nodes: usize, all_full: bool) -
     }
 }
 
-/// The nodes by zone, which is kept up to date by difference, so that a change of one node causes no pass over all.
+/// An index of the nodes by zone. It is updated incrementally, so that a change of one node causes
+/// no pass over all nodes.
 #[derive(Default)]
 pub struct Zones {
     seen: Collection,

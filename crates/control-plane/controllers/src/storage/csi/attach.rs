@@ -183,8 +183,7 @@ fn is_used(
     let Some((driver, handle)) = volume.and_then(|volume| driver_of(volume)) else {
         return Ok(false);
     };
-    let found = view.get::<Node>("", node)?;
-    let found = found.filter(|found| !is_out_of_service(found));
+    let found = view.get::<Node>("", node)?.filter(|found| !is_out_of_service(found));
     let Some(status) = found.as_ref().and_then(|found| found.status.as_ref()) else {
         return Ok(false);
     };
@@ -207,8 +206,8 @@ fn is_used(
 
 fn volume_of_claim(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let claim = object.typed::<PersistentVolumeClaim>().ok();
-    let name = claim.map(|claim| claim_volume_name(&claim).to_owned());
-    let name = name.filter(|name| !name.is_empty());
+    let name =
+        claim.map(|claim| claim_volume_name(&claim).to_owned()).filter(|name| !name.is_empty());
     name.map(|name| WorkKey::new("", name)).into_iter().collect()
 }
 

@@ -78,8 +78,10 @@ fn claims_of_volume(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
 
 /// Maps any object to all unbound claims.
 fn unbound_claims(view: &View<'_>, _: &Object) -> Vec<WorkKey> {
-    let claims = view.snapshot.list(PERSISTENT_VOLUME_CLAIMS, None, None);
-    let claims = claims.filter_map(|claim| typed::<PersistentVolumeClaim>(claim).ok());
+    let claims = view
+        .snapshot
+        .list(PERSISTENT_VOLUME_CLAIMS, None, None)
+        .filter_map(|claim| typed::<PersistentVolumeClaim>(claim).ok());
     let unbound =
         claims.filter(|claim| annotation(claim.metadata.annotations.as_ref(), COMPLETED).is_none());
     unbound.map(|claim| WorkKey::for_object(&claim.object)).collect()
@@ -182,12 +184,12 @@ impl Reconciler<'_> {
         if let Some(volume) = undecodable.into_iter().find(is_reserved) {
             typed::<PersistentVolume>(volume)?;
         }
-        let labels = node.as_ref().and_then(|node| node.metadata.labels.clone());
-        let labels = labels.unwrap_or_default();
+        let labels =
+            node.as_ref().and_then(|node| node.metadata.labels.clone()).unwrap_or_default();
         let from = node.as_ref().map(|node| NodeRef { name: node.name(), labels: &labels });
         let all = volumes.iter().map(|volume| &**volume);
-        let chosen = find_matching_volume(all, &self.claim, from, waits);
-        let chosen = chosen.and_then(|it| it.metadata.name.as_deref());
+        let chosen = find_matching_volume(all, &self.claim, from, waits)
+            .and_then(|it| it.metadata.name.as_deref());
         if let Some(volume) = volumes.iter().find(|it| Some(it.name()) == chosen) {
             self.bind(volume);
             return Ok(());

@@ -32,8 +32,9 @@ pub fn confirm(
     let (method, cache_key) = match DirectoryState::of(volume) {
         DirectoryState::Created => return Ok(()),
         DirectoryState::Pending => ("CreateVolume", volume.uid().to_owned()),
-        // The directory may have been lost, so it is only looked for. The revision keeps an earlier response from marking the
-        // volume again after a user has removed the annotation.
+        // The directory may have been lost, so the node only checks that it exists. The revision in
+        // the cache key keeps an earlier response from marking the volume again after a user has
+        // removed the annotation.
         DirectoryState::Unknown => ("ControllerGetVolume", volume.object.revision.to_string()),
     };
     if !view.get::<Node>("", node)?.is_some_and(|it| is_ready(&it)) {
@@ -51,8 +52,8 @@ pub fn confirm(
     Ok(())
 }
 
-/// Deletes the directory of a released volume, and then the PersistentVolume. The object is the record of the order, so it
-/// stays until the node has carried that out.
+/// Deletes the directory of a released volume, and then the PersistentVolume. The PersistentVolume
+/// is the only record that the directory must be deleted, so it stays until the node has done so.
 pub fn delete(
     view: &View<'_>,
     volume: &Stored<PersistentVolume>,

@@ -67,8 +67,10 @@ fn volume_of_claim(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     };
     // Include the volume that may have been provisioned for the claim but is not bound yet.
     let made = local_path::name_for(&object.header.uid);
-    let named = [claim_volume_name(&claim), &made].map(str::to_owned).into_iter();
-    let named = named.filter(|name| !name.is_empty());
+    let named = [claim_volume_name(&claim), &made]
+        .map(str::to_owned)
+        .into_iter()
+        .filter(|name| !name.is_empty());
     named.map(|name| WorkKey::new("", name)).collect()
 }
 
@@ -123,7 +125,8 @@ fn release(
         Some("Delete") if directories::is_provisioned(volume) => {
             directories::delete(view, volume, plan)?;
         }
-        // The provisioner that has created a volume also deletes it. A CSI volume without one stays released.
+        // The provisioner that has created a volume also deletes it. A CSI volume without a
+        // provisioner stays released.
         Some("Delete") if provisioner.is_some() || spec.csi.is_some() => {
             csi::delete(view, volume, plan)?;
         }

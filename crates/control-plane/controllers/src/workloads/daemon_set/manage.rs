@@ -87,8 +87,13 @@ impl Reconciler<'_> {
         }
         // No other controller deletes unscheduled pods for nodes that do not exist.
         let known = |name: &str| self.fit_of(name).is_some();
-        let orphans = self.pods.0.iter().filter(|(node, _)| !known(node));
-        let orphans: Vec<_> = orphans.flat_map(|(_, pods)| pods.clone()).collect();
+        let orphans: Vec<_> = self
+            .pods
+            .0
+            .iter()
+            .filter(|(node, _)| !known(node))
+            .flat_map(|(_, pods)| pods.clone())
+            .collect();
         for pod in orphans.iter().filter(|pod| !is_bound(pod) && !is_deleting(pod)) {
             self.delete(pod);
         }

@@ -64,8 +64,8 @@ pub fn choose(
     let hash = match history::find_name(view, set, &data, &mut collisions)? {
         RevisionName::Same(found) => hash_of(&found),
         RevisionName::Free { name, hash } => {
-            let labels = template.metadata.and_then(|metadata| metadata.labels);
-            let mut labels = labels.unwrap_or_default();
+            let mut labels =
+                template.metadata.and_then(|metadata| metadata.labels).unwrap_or_default();
             labels.insert(HASH_LABEL.into(), hash.clone());
             plan.create(&history::new_revision(set, &name, number, data, labels));
             hash

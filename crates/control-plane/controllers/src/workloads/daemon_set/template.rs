@@ -43,8 +43,7 @@ pub fn scheduling_pod(template: &PodTemplateSpec) -> Pod {
 
 /// Pins a pod to a node. This replaces the template's required node affinity, which has already been checked.
 fn pin(spec: &mut PodSpec, node: &str) {
-    let affinity = spec.affinity.get_or_insert_default();
-    let affinity = affinity.node_affinity.get_or_insert_default();
+    let affinity = spec.affinity.get_or_insert_default().node_affinity.get_or_insert_default();
     let named = NodeSelectorRequirement {
         key: NODE_FIELD.into(),
         operator: "In".into(),

@@ -95,7 +95,7 @@ impl WorkingSet {
         without_hash(self.set.spec.template.clone().unwrap_or_default())
     }
 
-    /// Whether it has this template, apart from the hash label.
+    /// Whether the ReplicaSet has this template, apart from the hash label.
     fn has_template(&self, other: &PodTemplateSpec) -> bool {
         let metadata = |template: &PodTemplateSpec| {
             let mut metadata = template.metadata.clone()?;

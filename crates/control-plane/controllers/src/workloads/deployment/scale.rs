@@ -113,8 +113,7 @@ impl Reconciler<'_> {
         let max = self.replicas().saturating_add(self.max_surge());
         let status_replicas =
             self.deployment.status.as_ref().and_then(|status| status.replicas).unwrap_or(0);
-        let before = set.max_annotation().filter(|max| *max != 0);
-        let before = before.unwrap_or(status_replicas);
+        let before = set.max_annotation().filter(|max| *max != 0).unwrap_or(status_replicas);
         if before == 0 {
             return 0;
         }

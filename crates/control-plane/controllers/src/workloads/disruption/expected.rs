@@ -98,8 +98,7 @@ fn deployment_of(
     if owner.kind != "ReplicaSet" || !owner.api_version.starts_with("apps/") {
         return Ok(None);
     }
-    let set = view.get::<ReplicaSet>(namespace, &owner.name)?;
-    let set = set.filter(|set| set.uid() == owner.uid);
+    let set = view.get::<ReplicaSet>(namespace, &owner.name)?.filter(|set| set.uid() == owner.uid);
     let of_set = set.and_then(|set| controller_of(&set.metadata).cloned());
     Ok(of_set.filter(|owner| owner.kind == "Deployment"))
 }
@@ -117,8 +116,10 @@ fn scale_of(
         let resource = kind.resource();
         return Err(format!("{resource} does not implement the scale subresource"));
     }
-    let found = view.snapshot.find(kind.resource(), namespace, &owner.name);
-    let found = found.filter(|object| *object.header.uid == *owner.uid);
+    let found = view
+        .snapshot
+        .find(kind.resource(), namespace, &owner.name)
+        .filter(|object| *object.header.uid == *owner.uid);
     Ok(found.map(|object| {
         let scale = kind.scale_of(&object.value()).unwrap_or_default();
         let replicas = scale["spec"]["replicas"].as_i64();

@@ -35,7 +35,8 @@ impl History {
         }
     }
 
-    /// An autoscaler that has never found its target has nothing to remember, and gets no annotation.
+    /// Writes the history into the annotation. An autoscaler that has never found its target has
+    /// nothing to remember, and gets no annotation.
     pub fn write(&self, object: &mut Value) {
         if *self == Self::default() && object["metadata"]["annotations"][ANNOTATION].is_null() {
             return;
@@ -54,8 +55,7 @@ impl History {
     /// The recommendations that applied within the last `window_ms`.
     pub fn recommended(&self, window_ms: u64, now_ms: u64) -> impl Iterator<Item = i32> {
         let cutoff = now_ms.saturating_sub(window_ms);
-        let ends = self.recommended.iter().skip(1).map(|(since, _)| *since);
-        let ends = ends.chain([now_ms]);
+        let ends = self.recommended.iter().skip(1).map(|(since, _)| *since).chain([now_ms]);
         let held = self.recommended.iter().zip(ends);
         held.filter(move |(_, end)| *end > cutoff).map(|((_, replicas), _)| *replicas)
     }
@@ -66,9 +66,13 @@ impl History {
         }
         // A recommendation applies until the next one begins.
         let cutoff = now_ms.saturating_sub(MAX_WINDOW_MS);
-        let num_expired = self.recommended.iter().skip(1).take_while(|(time, _)| *time <= cutoff);
-        let num_expired =
-            num_expired.count().max(self.recommended.len().saturating_sub(MAX_ENTRIES));
+        let num_expired = self
+            .recommended
+            .iter()
+            .skip(1)
+            .take_while(|(time, _)| *time <= cutoff)
+            .count()
+            .max(self.recommended.len().saturating_sub(MAX_ENTRIES));
         self.recommended.drain(..num_expired);
     }
 

@@ -61,8 +61,11 @@ impl UsageTarget {
                 Ok(Usage { ratio: average as f64 / *goal as f64, utilization: None, average })
             }
             Self::Utilization(percent, requests) => {
-                let names = samples.keys().filter(|pod| requests.contains_key(*pod));
-                let names: Vec<&str> = names.map(String::as_str).collect();
+                let names: Vec<&str> = samples
+                    .keys()
+                    .filter(|pod| requests.contains_key(*pod))
+                    .map(String::as_str)
+                    .collect();
                 let requested = sum(&mut names.iter().map(|pod| requests[*pod]));
                 if requested == 0 {
                     return Err("no metrics returned matched known pods".to_owned());

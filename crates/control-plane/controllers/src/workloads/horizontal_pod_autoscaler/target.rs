@@ -48,15 +48,18 @@ pub fn resolve(
     let reference = &spec.scale_target_ref;
     let version = reference.api_version.as_deref().unwrap_or("v1");
     let (kind, name) = (&reference.kind, &reference.name);
-    let served = view.kinds.by_gvk(version, kind);
-    let served =
-        served.ok_or_else(|| format!("no matches for kind {kind:?} in version {version:?}"))?;
+    let served = view
+        .kinds
+        .by_gvk(version, kind)
+        .ok_or_else(|| format!("no matches for kind {kind:?} in version {version:?}"))?;
     let resource = served.resource();
     if !served.has_subresource(Subresource::Scale) {
         return Err("the server could not find the requested resource".to_owned());
     }
-    let object = view.snapshot.find(resource, namespace, name);
-    let object = object.ok_or_else(|| format!("{resource} {name:?} not found"))?;
+    let object = view
+        .snapshot
+        .find(resource, namespace, name)
+        .ok_or_else(|| format!("{resource} {name:?} not found"))?;
     // Objects are in the stored version, whatever the reference says.
     let kind = view.kinds.by_resource(resource).unwrap_or(served).clone();
     let scale = kind.scale_of(&object.value())?;
@@ -88,8 +91,9 @@ pub fn autoscalers_of(view: &View<'_>, namespace: &str, pods: &[Stored<Pod>]) ->
     let mut found = Vec::new();
     for hpa in view.list_decodable::<HorizontalPodAutoscaler>(Some(namespace)) {
         let target = resolve(view, namespace, &hpa.spec).ok();
-        let selector = target.filter(|target| !target.selector.is_empty());
-        let selector = selector.and_then(|target| LabelSelector::parse(&target.selector).ok());
+        let selector = target
+            .filter(|target| !target.selector.is_empty())
+            .and_then(|target| LabelSelector::parse(&target.selector).ok());
         let selects = |selector: LabelSelector| {
             let mut labels = pods.iter().map(|pod| &pod.object.header.labels);
             labels.any(|labels| selector.matches(labels))

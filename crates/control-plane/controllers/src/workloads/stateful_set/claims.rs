@@ -26,8 +26,8 @@ struct Owners {
 }
 
 fn belongs_to<T: Resource>(claim: &PersistentVolumeClaim, uid: &str) -> bool {
-    let owners = claim.metadata.owner_references.iter().flatten();
-    let mut owners = owners.filter(|owner| owner.kind == T::KIND);
+    let mut owners =
+        claim.metadata.owner_references.iter().flatten().filter(|owner| owner.kind == T::KIND);
     owners.any(|owner| owner.uid == uid)
 }
 
@@ -100,8 +100,12 @@ impl Reconciler<'_> {
             let Some(claim) = self.claim(&name)? else {
                 continue;
             };
-            let owners = claim.metadata.owner_references.iter().flatten();
-            let mut owners = owners.filter(|owner| owner.kind == Pod::KIND);
+            let mut owners = claim
+                .metadata
+                .owner_references
+                .iter()
+                .flatten()
+                .filter(|owner| owner.kind == Pod::KIND);
             if owners.any(|owner| owner.name == pod) {
                 return Ok(true);
             }

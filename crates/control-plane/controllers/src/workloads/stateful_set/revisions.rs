@@ -59,8 +59,7 @@ pub fn choose(
             RevisionName::Same(found) => found.name().to_owned(),
             RevisionName::Free { name, hash } => {
                 let template = spec.template.metadata.as_ref();
-                let labels = template.and_then(|it| it.labels.clone());
-                let mut labels = labels.unwrap_or_default();
+                let mut labels = template.and_then(|it| it.labels.clone()).unwrap_or_default();
                 labels.insert(HASH_LABEL.into(), hash);
                 plan.create(&history::new_revision(set, &name, number, data, labels));
                 name
@@ -86,8 +85,7 @@ impl Reconciler<'_> {
         };
         let mut live: BTreeSet<&str> = pods.iter().map(|pod| revision_of(pod)).collect();
         live.extend([self.current.name.as_str(), self.update.name.as_str()]);
-        let past = self.revisions.iter().filter(|it| !live.contains(it.name()));
-        let past: Vec<_> = past.collect();
+        let past: Vec<_> = self.revisions.iter().filter(|it| !live.contains(it.name())).collect();
         let excess = past.len().saturating_sub(limit);
         for revision in past.into_iter().take(excess) {
             self.plan.delete(&revision.object);

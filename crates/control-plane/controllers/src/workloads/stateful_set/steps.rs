@@ -172,8 +172,8 @@ impl Reconciler<'_> {
     /// `maxUnavailable` allows.
     fn roll(&mut self, replicas: &Slots<'_>, status: &mut StatefulSetStatus) -> Result<(), Error> {
         let strategy = self.spec.update_strategy.as_ref();
-        let rolling = strategy.and_then(|strategy| strategy.rolling_update.clone());
-        let rolling = rolling.unwrap_or_default();
+        let rolling =
+            strategy.and_then(|strategy| strategy.rolling_update.clone()).unwrap_or_default();
         let partition = usize::try_from(rolling.partition.unwrap_or(0)).unwrap_or(0);
         let max_unavailable =
             IntOrPercent::parse(rolling.max_unavailable.as_ref(), IntOrPercent::Int(1))?

@@ -46,8 +46,7 @@ pub fn expand(
 
 fn is_pending(claim: &PersistentVolumeClaim) -> bool {
     let status = claim.status.as_ref();
-    let conditions = status.and_then(|status| status.conditions.as_ref());
-    let mut conditions = conditions.into_iter().flatten();
+    let mut conditions = status.and_then(|status| status.conditions.as_ref()).into_iter().flatten();
     conditions.any(|it| it.type_ == PENDING && it.status == "True")
 }
 

@@ -110,8 +110,8 @@ pub fn provision(
 /// A node's CSI topology. `None` if the driver has no topology keys or the node lacks one of the labels.
 fn segments(node: &Node, keys: &[String]) -> Option<Value> {
     let labels = node.metadata.labels.as_ref()?;
-    let segments = keys.iter().map(|key| Some((key, labels.get(key)?)));
-    let segments: BTreeMap<_, _> = segments.collect::<Option<_>>()?;
+    let segments: BTreeMap<_, _> =
+        keys.iter().map(|key| Some((key, labels.get(key)?))).collect::<Option<_>>()?;
     (!segments.is_empty()).then(|| json!({"segments": segments}))
 }
 
@@ -192,8 +192,9 @@ impl<'a> VolumeRequest<'a> {
     /// The secret that the class names for a purpose, with the names of claim and volume filled in.
     fn secret(&self, purpose: &str) -> Option<SecretReference> {
         let resolve = |what: &str| {
-            let text = self.parameters.get(&format!("{RESERVED_PREFIX}{purpose}-secret-{what}"))?;
-            let text = text
+            let text = self
+                .parameters
+                .get(&format!("{RESERVED_PREFIX}{purpose}-secret-{what}"))?
                 .replace("${pv.name}", &self.name)
                 .replace("${pvc.name}", self.claim.name())
                 .replace("${pvc.namespace}", self.claim.namespace());
@@ -203,8 +204,7 @@ impl<'a> VolumeRequest<'a> {
     }
 
     fn request(&self, secrets: &Value, topologies: &[Value]) -> Value {
-        let own = self.parameters.iter();
-        let own = own.filter(|(key, _)| !key.starts_with(RESERVED_PREFIX));
+        let own = self.parameters.iter().filter(|(key, _)| !key.starts_with(RESERVED_PREFIX));
         let fs_type = self.fs_type().map(String::as_str);
         json!({
             "name": self.name,
@@ -221,8 +221,10 @@ impl<'a> VolumeRequest<'a> {
     /// The PersistentVolume for the driver's response.
     fn volume(&self, created: &Value) -> Result<PersistentVolume, Error> {
         // If the driver reports no capacity, the volume has the requested size.
-        let size = created["capacity_bytes"].as_i64().filter(|size| *size > 0);
-        let size = size.unwrap_or_else(|| bytes(requested_storage(self.claim)));
+        let size = created["capacity_bytes"]
+            .as_i64()
+            .filter(|size| *size > 0)
+            .unwrap_or_else(|| bytes(requested_storage(self.claim)));
         let driver = &self.class.provisioner;
         let mut volume = json!({
             "metadata": {"name": self.name, "annotations": {PROVISIONED_BY: driver}},
