@@ -29,7 +29,7 @@ struct PlacedPod {
     info: Arc<PodInfo>,
     node: Arc<str>,
     slot: usize,
-    /// The pod's index in the list of its node.
+    /// The pod's index in `on_node[slot]`.
     position: usize,
 }
 

@@ -157,7 +157,7 @@ impl Preemptor<'_> {
         let possible = self.fits(cache, slot);
         let (protected, others) = match &possible {
             Ok(()) => {
-                // Only now, because the start times have to be read from the pods.
+                // Sort only if preemption can help, because reading start times decodes the pods.
                 lower.sort_by_key(importance);
                 budgets.split_by_violation(&lower)
             }

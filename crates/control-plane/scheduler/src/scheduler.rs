@@ -72,7 +72,8 @@ impl Scheduler {
         }
     }
 
-    /// Makes room for the pods of the initial load. Growing step by step would read each pod's uid again.
+    /// Makes room for the pods of the initial load. Growing the map step by step would rehash each
+    /// pod's uid.
     pub fn reserve(&mut self, n_pods: usize) {
         self.cache.reserve(n_pods);
     }

@@ -182,7 +182,8 @@ impl PodCounters {
         id
     }
 
-    /// The anchors under which `sets` meet the fewest groups, and the fewest other selectors of `index`.
+    /// Chooses the anchors for `sets` that list the fewest groups and the fewest other selectors of
+    /// `index`.
     fn anchors(&self, sets: &[Arc<PodSet>], index: &AnchorIndex) -> Vec<Anchor> {
         Anchor::of_sets(sets, |it| self.group_index.count(it) + index.count(it))
     }

@@ -1,4 +1,5 @@
-//! Finds the label groups that a selector may match, and the selectors that may match a group, without going through all.
+//! Finds the label groups that a selector may match, and the selectors that may match a group,
+//! without a full scan.
 //!
 //! A group is listed under its namespace and under each of its labels. A selector is listed under its anchors: the values that
 //! it allows for one label, or its namespaces, whichever are the rarest. Callers check each candidate.
@@ -35,7 +36,8 @@ impl Anchor {
             .chain([Self::namespace(&group.namespace), Self::ANY])
     }
 
-    /// The cheapest list of anchors of which every pod that is in all `sets` has one.
+    /// A list of anchors such that every pod that is in all `sets` has at least one of them. Of all
+    /// such lists, returns the one with the lowest total `cost`.
     pub fn of_sets(sets: &[Arc<PodSet>], cost: impl Fn(Self) -> usize) -> Vec<Self> {
         let mut choices: Vec<Vec<Self>> = Vec::new();
         for set in sets {

@@ -128,8 +128,7 @@ impl Volumes {
 
     pub fn set_capacity(&mut self, key: (&str, &str), capacity: Option<&CSIStorageCapacity>) {
         let parsed = |capacity: &CSIStorageCapacity| {
-            let max_size = capacity.maximum_volume_size.as_ref();
-            let max_size = max_size.or(capacity.capacity.as_ref())?;
+            let max_size = capacity.maximum_volume_size.as_ref().or(capacity.capacity.as_ref())?;
             let topology = capacity.node_topology.as_ref()?;
             let first_label = topology.match_labels.iter().flatten().next();
             let label = first_label.map(|(key, value)| (key.clone(), value.clone()));

@@ -34,7 +34,8 @@ type NamespacedLabel = (String, String, String);
 #[derive(Debug, Default)]
 pub struct Workloads {
     services: BTreeMap<(String, String), Labels>,
-    /// Service names, each under the label of its selector that had the fewest Services when it was added.
+    /// Service names by label. Each Service is listed under one label of its selector: the one with
+    /// the fewest Services when the Service was added.
     services_by_label: BTreeMap<NamespacedLabel, BTreeSet<String>>,
     owners: BTreeMap<(Owner, String, String), Selector>,
 }

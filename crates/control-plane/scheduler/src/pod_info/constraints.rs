@@ -43,7 +43,7 @@ pub struct PodConstraints {
 
 impl Hash for PodConstraints {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        // The signature stands for the requests, the ports and the node affinity.
+        // The signature covers the requests, the ports and the node affinity.
         (&self.signature, self.priority).hash(state);
         (&self.affinity, &self.anti_affinity, &self.preferred).hash(state);
         (&self.hard_spread, &self.soft_spread).hash(state);
@@ -201,8 +201,8 @@ impl PodConstraints {
     pub fn affinity_terms(&self) -> impl Iterator<Item = (TermKind, &AffinityTerm)> {
         let anti_affinity = repeat(TermKind::RequiredAntiAffinity).zip(&self.anti_affinity);
         let affinity = repeat(TermKind::RequiredAffinity).zip(&self.affinity);
-        let preferred = self.preferred.iter();
-        let preferred = preferred.map(|(weight, term)| (TermKind::Preferred(*weight), term));
+        let preferred =
+            self.preferred.iter().map(|(weight, term)| (TermKind::Preferred(*weight), term));
         anti_affinity.chain(affinity).chain(preferred)
     }
 }

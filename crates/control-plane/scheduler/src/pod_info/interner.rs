@@ -16,7 +16,8 @@ use crate::pod_info::source::{PodHeader, PodSource};
 const MAX_DIGESTS: usize = 1 << 16;
 /// A pool drops its unused values once it has grown to twice its used size plus this many.
 const GC_THRESHOLD: usize = 1024;
-/// So many groups are compared before any is hashed. The pods of one owner arrive together, and form one group for each zone.
+/// The number of recent groups that a pod is compared with before its labels are hashed. The pods
+/// of one owner arrive together, and form one group for each zone.
 pub const RECENT_GROUPS: usize = 4;
 
 /// One shared copy of each distinct value.

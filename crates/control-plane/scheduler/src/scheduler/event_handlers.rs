@@ -51,7 +51,8 @@ pub trait Object {
     fn typed<T: DeserializeOwned + Send + Sync + 'static>(&self) -> Option<Arc<T>>;
 }
 
-/// The selector of a Service or a controller. The rest is not decoded: there may be one of them for every few pods.
+/// The selector of a Service or a controller. Other fields are not decoded, because there may be
+/// one such object for every few pods.
 #[derive(Deserialize)]
 struct Selecting<T> {
     spec: Option<SelectingSpec<T>>,
@@ -161,7 +162,8 @@ impl Scheduler {
             resources::DEVICE_CLASSES => {
                 let class = typed::<DeviceClass>(object, exists)?;
                 if self.cache.devices.set_class(name, class) {
-                    // Cached results say that nodes lack a resource which now has a class, or the reverse.
+                    // Cached results may say that nodes lack a resource which now has a class, or
+                    // the reverse.
                     self.classes = EquivalenceCache::default();
                     self.requeue(ClusterEvent::Node, now_ms);
                 }

@@ -96,8 +96,8 @@ fn is_reachable(slice: &ResourceSliceSpec, node: NodeRef<'_>) -> bool {
 /// The reachable devices of complete pools, and whether any reachable pool is incomplete.
 fn candidates<'a>(devices: &'a Devices, node: NodeRef<'_>) -> (Vec<Candidate<'a>>, bool) {
     let slices_by_node = devices.slices_by_node();
-    let reachable = [node.name, ""].map(|name| slices_by_node.get(name));
-    let reachable = reachable
+    let reachable = [node.name, ""]
+        .map(|name| slices_by_node.get(name))
         .into_iter()
         .flatten()
         .flatten()
@@ -333,8 +333,10 @@ fn lists_request(requests: &[String], name: &str) -> bool {
 /// Looks up an attribute by its qualified name. Attributes without a domain belong to the driver's domain.
 fn attribute_of<'a>(candidate: &Candidate<'a>, name: &str) -> Option<&'a DeviceAttribute> {
     let attributes = candidate.device.attributes.as_ref()?;
-    let short = name.split_once('/').filter(|(domain, _)| *domain == candidate.slice.driver);
-    let short = short.and_then(|(_, name)| attributes.get(name));
+    let short = name
+        .split_once('/')
+        .filter(|(domain, _)| *domain == candidate.slice.driver)
+        .and_then(|(_, name)| attributes.get(name));
     attributes.get(name).or(short)
 }
 

@@ -20,7 +20,7 @@ use super::{Devices, ParsedClass};
 use crate::cache::Cache;
 use crate::pod_info::DecodedPod;
 
-/// Leaves room for the rest of a claim's name.
+/// How much of a pod's name goes into its claim's name, which leaves room for the suffix.
 const MAX_POD_NAME_CHARS: usize = 200;
 const UID_CHARS: usize = 8;
 
@@ -33,7 +33,8 @@ pub struct ExtendedClaim {
     pub node: String,
 }
 
-/// The class of each extended resource. Of two classes with the same resource, the newer one counts, and then the first by name.
+/// The class of each extended resource. Of two classes with the same resource, the newer one wins,
+/// or the first by name if they are equally old.
 pub(super) fn classes_by_resource(
     classes: &BTreeMap<String, ParsedClass>,
 ) -> BTreeMap<String, String> {
@@ -48,7 +49,8 @@ pub(super) fn classes_by_resource(
 }
 
 impl Devices {
-    /// The class from which a node gets a resource that it does not have itself.
+    /// The DeviceClass that provides an extended resource on a node. `None` if there is no such
+    /// class, if the node has the resource from a device plugin, or if its agent is too old.
     pub fn class_for(
         &self,
         resource: &str,

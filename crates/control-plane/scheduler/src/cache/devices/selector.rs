@@ -50,8 +50,10 @@ impl Selector {
     }
 
     fn value(&self, driver: &str, device: &Device) -> Value<'static> {
-        let attributes = device.attributes.iter().flatten();
-        let attributes = attributes
+        let attributes = device
+            .attributes
+            .iter()
+            .flatten()
             .filter_map(|(name, attribute)| Some((name.as_str(), attribute_value(attribute)?)));
         let capacity = device.capacity.iter().flatten();
         let capacity = capacity.filter_map(|(name, capacity)| {
