@@ -15,14 +15,16 @@ pub use crate::streams::token::take as take_websocket_token;
 /// Without `allow-same-origin`, a page gets an origin of its own.
 const SANDBOX: &str = "sandbox allow-scripts allow-forms allow-popups allow-downloads";
 
-/// Gives routes what the API's own have: tracing, recovery from panics, and draining of unread bodies.
+/// Adds the middleware of the API's own routes: tracing, recovery from panics, and draining of
+/// unread bodies.
 pub fn with_common_layers(routes: Router) -> Router {
     let drain = |request: Request| std::future::ready(DrainingBody::wrap(request));
     routes.layer(from_fn(layers::trace_and_recover_middleware)).layer(map_request(drain))
 }
 
-/// Whether a browser has sent the request to this server itself. Behind `kubectl proxy`, which adds `X-Forwarded-For`, it sees
-/// another origin, where the web interfaces of pods keep working as with upstream.
+/// Whether a browser has sent the request to this server itself. Behind `kubectl proxy`, which adds
+/// `X-Forwarded-For`, the browser sees another origin, where the web interfaces of pods keep
+/// working as with upstream.
 pub(crate) fn is_direct_from_browser(request: &HeaderMap) -> bool {
     request.contains_key("sec-fetch-dest") && !request.contains_key("x-forwarded-for")
 }

@@ -80,7 +80,8 @@ async fn handle(State(relay): State<Arc<Relay>>, request: Request) -> Response {
     let is_browser = pages::is_direct_from_browser(request.headers());
     let mut response =
         serve(&relay, request).await.unwrap_or_else(|status| respond::status(&status));
-    // The gateway may serve the dashboard in front of replicas that are too old to do this.
+    // The gateway may serve the dashboard in front of replicas that are too old to isolate their
+    // responses.
     if is_browser {
         pages::isolate(response.headers_mut());
     }

@@ -1,6 +1,6 @@
 //! Serves the history of changes: `/history` for all kinds, and `?history=true` on a collection for one kind, with objects.
 //!
-//! The latter is a list to the audit log and to flow control, as it reveals what a list does.
+//! The audit log and flow control treat the latter as a list, because it reveals the same objects.
 
 use http::{Method, StatusCode};
 use kontiki_apiserver::history::HistoryOptions;

@@ -270,7 +270,8 @@ impl<'a> ResourceRequest<'a> {
         let options = query::write_options(self.query, "UpdateOptions")?;
         let body = self.decode(request_body).await?;
         let (api, target) = (&self.state.api, self.target());
-        // The verb itself does not ask for a name, because gRPC clients send it beside the object.
+        // `update` does not require a name in the body, because gRPC clients send it beside the
+        // object.
         if body.value.is_object() && Meta::new(&body.value).name().is_empty() {
             return Err(kontiki_apiserver::missing_name(target));
         }

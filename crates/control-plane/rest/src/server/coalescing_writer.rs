@@ -23,7 +23,7 @@ pub struct CoalescingWriter<IO> {
     io: IO,
     /// HTTP/1 has one response at a time, so its writes pass through.
     is_http2: bool,
-    /// So do those to a single agent, whose session combines its messages itself.
+    /// Writes to a single agent pass through too, because its session combines messages itself.
     activity: SessionActivity,
     buffer: Vec<u8>,
     /// How much of the buffer has been written to `io`.

@@ -219,8 +219,7 @@ async fn http1_connections_close_after_the_idle_timeout() {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(io).await.unwrap();
     spawn(TaskKind::Request, connection.map(drop));
     for _ in 0..3 {
-        let request = hyper::Request::get("/").header("host", "x");
-        let request = request.body(EmptyBody::new()).unwrap();
+        let request = hyper::Request::get("/").header("host", "x").body(EmptyBody::new()).unwrap();
         assert_eq!(sender.send_request(request).await.unwrap().status(), 200);
         tokio::time::sleep(IDLE_TIMEOUT - Duration::from_secs(1)).await;
     }

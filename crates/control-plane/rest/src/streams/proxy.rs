@@ -88,8 +88,10 @@ fn redirect_with_slash(uri: &Uri) -> Response {
 /// Builds the request for the backend: without credentials, and with the client's address.
 fn upstream_request(request: Request, links: &Links) -> Result<http::Request<Body>, Status> {
     let (mut parts, body) = request.into_parts();
-    let peer = parts.extensions.get::<ConnectInfo<std::net::SocketAddr>>();
-    let peer = peer.map(|peer| peer.0.ip().to_string());
+    let peer = parts
+        .extensions
+        .get::<ConnectInfo<std::net::SocketAddr>>()
+        .map(|peer| peer.0.ip().to_string());
     reverse_proxy::strip_hop_by_hop(&mut parts.headers);
     reverse_proxy::remove_headers(&mut parts.headers, |name| {
         name.as_str().starts_with("impersonate-")
@@ -102,8 +104,12 @@ fn upstream_request(request: Request, links: &Links) -> Result<http::Request<Bod
         parts.headers.insert(HOST, host);
     }
     if let Some(peer) = peer {
-        let hops = parts.headers.get_all(&FORWARDED_FOR).iter();
-        let mut hops: Vec<&str> = hops.filter_map(|value| value.to_str().ok()).collect();
+        let mut hops: Vec<&str> = parts
+            .headers
+            .get_all(&FORWARDED_FOR)
+            .iter()
+            .filter_map(|value| value.to_str().ok())
+            .collect();
         hops.push(&peer);
         if let Ok(value) = HeaderValue::try_from(hops.join(", ")) {
             parts.headers.insert(FORWARDED_FOR, value);

@@ -273,8 +273,7 @@ mod tests {
         };
         let rejected = spdy_protocol(&offered, &["a"]).unwrap_err().into_response();
         assert_eq!(rejected.status(), StatusCode::BAD_REQUEST);
-        let rejected = spdy_protocol(&["b".into()], &["a"]).unwrap_err();
-        let rejected = rejected.into_response();
+        let rejected = spdy_protocol(&["b".into()], &["a"]).unwrap_err().into_response();
         assert_eq!(rejected.status(), StatusCode::FORBIDDEN);
         assert_eq!(rejected.headers()[ACCEPTED_PROTOCOLS], "a");
     }

@@ -162,8 +162,7 @@ async fn reviews_are_create_only_and_honor_impersonation() {
     let client = Client::new().await;
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
     let send = |name: &'static str, value: &'static str| {
-        let request = as_admin("POST", path).header("content-type", JSON);
-        let request = request.header(name, value);
+        let request = as_admin("POST", path).header("content-type", JSON).header(name, value);
         client.send(request.body("{}".into()).unwrap())
     };
     let review = send("accept", "*/*").await;

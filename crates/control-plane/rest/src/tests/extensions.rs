@@ -130,12 +130,17 @@ async fn echo_request(
             let (mut reader, mut writer) = tokio::io::split(TokioIo::new(upgraded.await.unwrap()));
             let _ = tokio::io::copy(&mut reader, &mut writer).await;
         });
-        let response = http::Response::builder().status(101).header(UPGRADE, protocol);
-        let response = response.header(CONNECTION, "Upgrade");
+        let response = http::Response::builder()
+            .status(101)
+            .header(UPGRADE, protocol)
+            .header(CONNECTION, "Upgrade");
         return response.body(Default::default());
     }
-    let user = request.headers().get("x-remote-user");
-    let user = user.and_then(|user| user.to_str().ok()).unwrap_or_default();
+    let user = request
+        .headers()
+        .get("x-remote-user")
+        .and_then(|user| user.to_str().ok())
+        .unwrap_or_default();
     let body = json!({
         "kind": "APIResourceList", "method": request.method().as_str(), "path": request.uri().to_string(), "user": user,
         "resources": [{"name": "nodes", "singularName": "", "namespaced": false, "kind": "NodeMetrics", "verbs": ["get"]}],

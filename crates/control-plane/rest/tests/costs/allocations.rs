@@ -25,7 +25,8 @@ fn config_map(name: &str, n_items: usize) -> Value {
     json!({"metadata": {"name": name}, "data": data})
 }
 
-/// Reads a path that starts with that of ConfigMaps. Returns the length of the response, and the allocations on this thread.
+/// Reads the path of the ConfigMaps with `suffix` appended. Returns the length of the response, and
+/// the allocations on this thread.
 fn read(runtime: &Runtime, router: &Router, suffix: &str, accept: &str) -> (u64, AllocationInfo) {
     let request = || {
         Request::get(format!("/api/v1/namespaces/default/configmaps{suffix}"))
@@ -35,8 +36,7 @@ fn read(runtime: &Runtime, router: &Router, suffix: &str, accept: &str) -> (u64,
             .expect("the request is valid")
     };
     let fetch = |request: Request<Body>| async {
-        let response = router.clone().oneshot(request).await;
-        let response = response.expect("the router is infallible");
+        let response = router.clone().oneshot(request).await.expect("the router is infallible");
         assert_eq!(response.status(), 200);
         let mut body = response.into_body();
         let mut n_bytes = 0;

@@ -1,6 +1,7 @@
-//! Lists in protobuf. The message begins with the length of everything that follows, but a list never has to fit into memory:
-//! its beginning is encoded and kept, and the rest is first measured, and then encoded while it is sent. Objects remember their
-//! lengths, so that later lists measure only those that have changed.
+//! Lists in protobuf. The message begins with the length of everything that follows, but a list
+//! never has to fit into memory: its beginning is encoded and kept, and the rest is first measured,
+//! and then encoded while it is sent. Objects remember their encoded lengths, so that later lists
+//! measure only those that have changed.
 
 use http::StatusCode;
 use kontiki_apimachinery::protobuf::{Encoder, write_tail};
@@ -14,10 +15,11 @@ use crate::encoding::accept::Transform;
 use crate::encoding::respond::{self, Encoding, Response};
 use crate::encoding::transform::Transformer;
 
-/// The size of the beginning that is kept. It is enough for client-go's pages of 500 objects, if they are typical pods.
+/// How much of a list's beginning is encoded up front and kept in memory. It is enough for
+/// client-go's pages of 500 objects, if they are typical pods.
 const KEPT_BYTES: usize = 2 * 1024 * 1024;
 
-/// The number of objects with remembered lengths after which measuring yields.
+/// Measuring yields after this many objects, even if all their lengths are remembered.
 const OBJECTS_PER_YIELD: usize = 1024;
 
 pub(super) async fn encode(

@@ -60,7 +60,7 @@ impl FrameCache {
         encode: impl FnOnce() -> Bytes,
     ) -> Bytes {
         let entry = self.entries().get_or_insert(object, variant);
-        // Outside of the lock, so that only the watchers of this event wait for it.
+        // Encode outside of the lock, so that only the watchers of this event wait for the frame.
         entry.frame.get_or_init(encode).clone()
     }
 

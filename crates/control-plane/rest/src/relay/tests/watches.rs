@@ -30,8 +30,10 @@ impl Watch {
                 let line: Vec<u8> = self.buffer.drain(..=end).collect();
                 return serde_json::from_slice(&line).unwrap();
             }
-            let chunk = tokio::time::timeout(Duration::from_secs(60), self.body.next());
-            let chunk = chunk.await.unwrap().expect("the watch is still open");
+            let chunk = tokio::time::timeout(Duration::from_secs(60), self.body.next())
+                .await
+                .unwrap()
+                .expect("the watch is still open");
             self.buffer.extend_from_slice(&chunk.unwrap());
         }
     }
