@@ -1,15 +1,18 @@
 //! Shared by all other crates: limits, client-facing errors, resource names, clock, randomness, back-off, background tasks,
-//! tracing, metrics, concurrency limits and connection time-outs.
+//! tracing, metrics, concurrency limits, connection time-outs, cluster ids and endpoints.
 //!
 //! Not here: Kubernetes kinds (`kontiki-kinds`), disk and network access.
 
 pub mod backoff;
 pub mod clock;
+pub mod cluster_id;
 pub mod concurrency;
+pub mod endpoint;
 pub mod guarded_io;
 pub mod limits;
 pub mod metrics;
 pub mod random;
+pub mod replica_usage;
 pub mod resources;
 pub mod status;
 pub mod task;

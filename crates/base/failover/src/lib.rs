@@ -15,4 +15,4 @@ mod tests;
 
 pub use activity::{COUNTS_SESSION_HEADER, SessionActivity};
 pub use connection::{Connection, Failure, NoReplica, root_cause};
-pub use picker::ReplicaPicker;
+pub use picker::{ReplicaPicker, replica_picker};

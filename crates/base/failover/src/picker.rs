@@ -1,7 +1,8 @@
 //! Orders the replicas by how likely they are to be serving.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
@@ -40,6 +41,11 @@ struct State {
     /// The time of each endpoint's last failure.
     failures: BTreeMap<String, Instant>,
     preferred: Option<String>,
+}
+
+/// The picker of an agent, a gateway or a joining replica, which remembers the members in its data directory.
+pub fn replica_picker(configured: &[String], data_dir: &Path) -> Arc<ReplicaPicker> {
+    Arc::new(ReplicaPicker::new(configured.to_vec()).with_file(data_dir.join("replicas.json")))
 }
 
 impl ReplicaPicker {

@@ -1,11 +1,13 @@
 //! Input and output for the binary and its parts: terminal output that escapes control characters, colour, redaction of
-//! credentials, and private files.
+//! credentials, the flags for JSON and YAML, private files, and signals.
 //!
 //! A crate that prints must import this one with `#[macro_use]`, which replaces the printing macros of `std`.
 
 pub mod files;
+pub mod format;
 #[macro_use]
 pub mod output;
 pub mod redact;
+pub mod signal;
 #[macro_use]
 pub mod style;

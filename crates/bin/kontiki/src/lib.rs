@@ -6,6 +6,5 @@ extern crate kontiki_io;
 
 pub mod commands;
 mod daemon;
-pub mod format;
 mod help;
 mod preflight;

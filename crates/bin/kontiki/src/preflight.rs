@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, bail};
 use ipnet::IpNet;
 use kontiki_apimachinery::cluster_network::ClusterNetwork;
+use kontiki_base::endpoint::{check_endpoint, check_host, check_ip};
+use kontiki_config::identity::IDENTITY;
 use kontiki_config::{AgentConfig, GatewayConfig, JoinConfig, ServerConfig};
-use kontiki_consensus::{check_endpoint, check_host, check_ip};
 use kontiki_io::files;
-use kontiki_server::IDENTITY;
 use kontiki_telemetry as telemetry;
 
 /// A marker in the data directory: a config has passed the checks, so any later problem is a new mistake.

@@ -6,8 +6,9 @@
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use kontiki_base::endpoint::check_endpoint;
 use kontiki_config::{ServerConfig, primary_address};
-use kontiki_consensus::{Consensus, MoveError, check_endpoint};
+use kontiki_consensus::{Consensus, MoveError};
 use kontiki_replication::Member;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};

@@ -65,7 +65,7 @@ impl Authorities {
         let authorities = Self {
             clients: ClientCerts::from_pem(signers.api.cert_pem())?,
             dir,
-            kubeconfig: config.data_dir.join("kubeconfig"),
+            kubeconfig: config.data_dir.join(kontiki_config::KUBECONFIG),
             addresses: Mutex::new(Addresses::configured(config)),
             in_use: Mutex::new(kontiki_pki::bundle_digest(signers.api.cert_pem())),
             current: Mutex::new(Arc::new(signers)),

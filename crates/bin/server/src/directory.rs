@@ -20,9 +20,10 @@ use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kontiki_base::cluster_id::{generation, lineage};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_config::ServerConfig;
-use kontiki_consensus::{Consensus, Contact, lineage};
+use kontiki_consensus::{Consensus, Contact};
 use kontiki_proto::cluster::{ReplicaEndpoint, WatchReplicasResponse};
 use kontiki_replication::ReplicaId;
 use kontiki_rest::OpenConnections;
@@ -34,8 +35,6 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use virtual_ip::Holder;
-
-use super::identity::generation;
 
 /// The name of the setting.
 const NAME: &str = "replicas";

@@ -9,7 +9,9 @@ use kontiki_apiserver::watch::relay::Replicas;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_config::GatewayConfig;
+use kontiki_failover::replica_picker;
 use kontiki_grpc::remote::{Identity, RemoteReplicas};
+use kontiki_io::signal::shutdown_signal;
 use kontiki_join::renewal::{CertificateFiles, Credentials, GatewayRepair, Signer, supersedes};
 use kontiki_proto::cluster::{RenewCertificateRequest, RenewCertificateResponse};
 use kontiki_rest::tls::ClientCerts;
@@ -17,7 +19,7 @@ use kontiki_rest::{ListenerState, OpenConnections, relay, tls};
 use tokio::sync::watch;
 
 use crate::listen::Port;
-use crate::process::{connection_limits, replica_picker, shutdown_signal};
+use crate::process::connection_limits;
 
 /// How often the replicas are polled for the trusted authorities. Gateways get no notification and a rotation waits for them,
 /// so this is short; there are few gateways.

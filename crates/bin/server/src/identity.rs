@@ -6,19 +6,18 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kontiki_base::clock::SystemClock;
+use kontiki_base::cluster_id::{generation, lineage};
+use kontiki_config::identity::{IDENTITY, Identity};
 use kontiki_config::{STORE, ServerConfig};
-use kontiki_consensus::{Consensus, await_peer_call, lineage};
+use kontiki_consensus::{Consensus, await_peer_call};
 use kontiki_io::files;
 use kontiki_replication::Member;
-use serde::{Deserialize, Serialize};
 
 use crate::promotion;
 
 /// First id of a cluster that grows by joins.
 const FIRST_ID: u64 = 1;
 
-/// The file of the identity in the data directory.
-pub const IDENTITY: &str = "identity.toml";
 /// A marker that is created when the store is first opened. It is a separate file, because the identity rejects unknown keys.
 const HAD_STORE: &str = "had-store";
 /// A marker that holds the address of a replica that expected this machine to be a member of its cluster. Without it, a service
@@ -28,99 +27,91 @@ const OTHER_CLUSTER: &str = "other-cluster";
 /// do so once per election time-out.
 const FOUNDING_DELAY: Duration = Duration::from_secs(1);
 
-/// Identity of a replica, kept in its data directory from the first start on.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields)]
-pub struct Identity {
-    pub cluster_id: String,
-    pub replica_id: u64,
-    /// Whether the replica has joined an existing cluster. If so, it never founds one.
-    pub joined: bool,
+/// Reads the stored identity. At the first start, creates one by founding or joining a cluster.
+pub async fn find(config: &ServerConfig) -> Result<Identity> {
+    let path = config.data_dir.join(IDENTITY);
+    if path.exists() {
+        let identity: Identity = kontiki_config::load(&path)?;
+        check(&identity, config)?;
+        check_store(&identity, &config.data_dir)?;
+        return Ok(identity);
+    }
+    if config.join.is_none() {
+        check_no_cluster_calls(config).await?;
+    }
+    let identity = match &config.join {
+        Some(join) => {
+            let response = kontiki_join::server(config, join).await?;
+            promotion::save_endpoints(config, &response.members);
+            Identity { cluster_id: response.cluster_id, replica_id: response.id, joined: true }
+        }
+        None => Identity {
+            cluster_id: match config.cluster_id.as_str() {
+                "" if config.initial_members.len() > 1 => {
+                    bail!("initial-members needs a cluster-id, the same on each replica")
+                }
+                "" => kontiki_pki::random_hex(8),
+                id => id.to_owned(),
+            },
+            replica_id: config.replica_id.max(FIRST_ID),
+            joined: false,
+        },
+    };
+    kontiki_config::save(&path, &identity)?;
+    Ok(identity)
 }
 
-impl Identity {
-    /// Reads the stored identity. At the first start, creates one by founding or joining a cluster.
-    pub async fn find(config: &ServerConfig) -> Result<Self> {
-        let path = config.data_dir.join(IDENTITY);
-        if path.exists() {
-            let identity: Self = kontiki_config::load(&path)?;
-            identity.check(config)?;
-            identity.check_store(&config.data_dir)?;
-            return Ok(identity);
-        }
-        if config.join.is_none() {
-            check_no_cluster_calls(config).await?;
-        }
-        let identity = match &config.join {
-            Some(join) => {
-                let response = kontiki_join::server(config, join).await?;
-                promotion::save_endpoints(config, &response.members);
-                Self { cluster_id: response.cluster_id, replica_id: response.id, joined: true }
-            }
-            None => Self {
-                cluster_id: match config.cluster_id.as_str() {
-                    "" if config.initial_members.len() > 1 => {
-                        bail!("initial-members needs a cluster-id, the same on each replica")
-                    }
-                    "" => kontiki_pki::random_hex(8),
-                    id => id.to_owned(),
-                },
-                replica_id: config.replica_id.max(FIRST_ID),
-                joined: false,
-            },
-        };
-        kontiki_config::save(&path, &identity)?;
-        Ok(identity)
+fn check(identity: &Identity, config: &ServerConfig) -> Result<()> {
+    // The config may be from before a restore or a recovery.
+    let same_cluster = [identity.cluster_id.as_str(), lineage(&identity.cluster_id)];
+    let other_cluster =
+        !config.cluster_id.is_empty() && !same_cluster.contains(&config.cluster_id.as_str());
+    let other_replica = config.replica_id != 0 && config.replica_id != identity.replica_id;
+    if other_cluster || other_replica {
+        bail!(
+            "{} belongs to replica {} of cluster {}; choose another data-dir",
+            config.data_dir.display(),
+            identity.replica_id,
+            identity.cluster_id
+        );
     }
+    Ok(())
+}
 
-    fn check(&self, config: &ServerConfig) -> Result<()> {
-        // The config may be from before a restore or a recovery.
-        let same_cluster = [self.cluster_id.as_str(), lineage(&self.cluster_id)];
-        let other_cluster =
-            !config.cluster_id.is_empty() && !same_cluster.contains(&config.cluster_id.as_str());
-        let other_replica = config.replica_id != 0 && config.replica_id != self.replica_id;
-        if other_cluster || other_replica {
-            bail!(
-                "{} belongs to replica {} of cluster {}; choose another data-dir",
-                config.data_dir.display(),
-                self.replica_id,
-                self.cluster_id
-            );
-        }
-        Ok(())
+/// A replica that has lost its log and vote must not take part in Raft under the same id again.
+fn check_store(identity: &Identity, data_dir: &Path) -> Result<()> {
+    let store = data_dir.join(STORE);
+    let is_empty = std::fs::read_dir(&store).map_or(true, |mut files| files.next().is_none());
+    if is_empty && data_dir.join(HAD_STORE).exists() {
+        let (id, store) = (identity.replica_id, store.display());
+        bail!(
+            "{store} is missing, so replica {id} has lost its log and vote. Remove it (`kontiki member remove {id}`) and \
+             join this machine as a new replica with an empty data directory, or restore a snapshot"
+        );
     }
+    Ok(())
+}
 
-    /// A replica that has lost its log and vote must not take part in Raft under the same id again.
-    fn check_store(&self, data_dir: &Path) -> Result<()> {
-        let store = data_dir.join(STORE);
-        let is_empty = std::fs::read_dir(&store).map_or(true, |mut files| files.next().is_none());
-        if is_empty && data_dir.join(HAD_STORE).exists() {
-            let (id, store) = (self.replica_id, store.display());
-            bail!(
-                "{store} is missing, so replica {id} has lost its log and vote. Remove it (`kontiki member remove {id}`) and \
-                 join this machine as a new replica with an empty data directory, or restore a snapshot"
-            );
-        }
-        Ok(())
-    }
+/// Records that the store has been created.
+pub fn mark_store_created(data_dir: &Path) -> Result<()> {
+    let marker = data_dir.join(HAD_STORE);
+    if marker.exists() { Ok(()) } else { files::write_private(&marker, b"") }
+}
 
-    /// Records that the store has been created.
-    pub fn mark_store_created(data_dir: &Path) -> Result<()> {
-        let marker = data_dir.join(HAD_STORE);
-        if marker.exists() { Ok(()) } else { files::write_private(&marker, b"") }
+/// Writes the initial membership. Only the founder with the lowest id does this.
+pub async fn bootstrap(
+    identity: &Identity,
+    config: &ServerConfig,
+    consensus: &Consensus,
+) -> Result<()> {
+    let first = config.initial_members.iter().map(|member| member.id).min();
+    if identity.joined || first.is_some_and(|first| first != identity.replica_id) {
+        return Ok(());
     }
-
-    /// Writes the initial membership. Only the founder with the lowest id does this.
-    pub async fn bootstrap(&self, config: &ServerConfig, consensus: &Consensus) -> Result<()> {
-        let first = config.initial_members.iter().map(|member| member.id).min();
-        if self.joined || first.is_some_and(|first| first != self.replica_id) {
-            return Ok(());
-        }
-        consensus
-            .bootstrap(founders(config, self.replica_id))
-            .await
-            .context("failed to bootstrap the cluster")
-    }
+    consensus
+        .bootstrap(founders(config, identity.replica_id))
+        .await
+        .context("failed to bootstrap the cluster")
 }
 
 /// Refuses to found a cluster on a machine that a running cluster still takes for one of its replicas.
@@ -165,15 +156,6 @@ pub fn next_cluster_id(cluster_id: &str) -> String {
     format!("{lineage}+{generation}-{random}")
 }
 
-/// Orders the ids of one lineage by age. Format 1 did not record a generation, so all its restores have the same.
-pub fn generation(cluster_id: &str) -> u64 {
-    let Some((_, suffix)) = cluster_id.split_once('+') else {
-        return 0;
-    };
-    let recorded = suffix.split_once('-').and_then(|(it, _)| it.parse().ok());
-    recorded.unwrap_or(1)
-}
-
 /// The founding members: `initial-members`, or this replica alone.
 pub(crate) fn founders(config: &ServerConfig, replica_id: u64) -> Vec<Member> {
     let member = |id, name: &str, peer: &str, api: &str| Member {
@@ -216,19 +198,19 @@ mod tests {
             peer_listen: ([127, 0, 0, 1], 0).into(),
             ..ServerConfig::default()
         };
-        let identity = Identity::find(&config).await.unwrap();
-        assert_eq!(Identity::find(&config).await.unwrap(), identity);
-        Identity::mark_store_created(dir.path()).unwrap();
-        let error = Identity::find(&config).await.unwrap_err().to_string();
+        let identity = find(&config).await.unwrap();
+        assert_eq!(find(&config).await.unwrap(), identity);
+        mark_store_created(dir.path()).unwrap();
+        let error = find(&config).await.unwrap_err().to_string();
         assert!(error.contains("member remove 1"), "{error}");
         std::fs::create_dir_all(dir.path().join(STORE).join("log")).unwrap();
-        assert_eq!(Identity::find(&config).await.unwrap(), identity);
+        assert_eq!(find(&config).await.unwrap(), identity);
         let next = next_cluster_id(&identity.cluster_id);
         assert_ne!(next, identity.cluster_id);
         assert_eq!(lineage(&next_cluster_id(&next)), identity.cluster_id);
         let other = ServerConfig { cluster_id: "other".into(), ..config.clone() };
-        assert!(Identity::find(&other).await.is_err());
+        assert!(find(&other).await.is_err());
         let other = ServerConfig { replica_id: 7, ..config };
-        assert!(Identity::find(&other).await.is_err());
+        assert!(find(&other).await.is_err());
     }
 }

@@ -16,13 +16,13 @@ mod identity;
 mod listen;
 mod local_requests;
 mod manifests;
-pub mod process;
+mod process;
 mod promotion;
 mod readiness;
 mod renew;
 mod runtime;
 mod setting;
-pub mod successor;
+mod successor;
 mod upgrades;
 mod watch_history;
 
@@ -34,24 +34,26 @@ use authentication::Authentication;
 use authority::Authorities;
 use axum::Router;
 use directory::Addresses;
-pub use identity::{IDENTITY, Identity, generation, next_cluster_id};
+pub use identity::next_cluster_id;
 use kontiki_apiserver::extensions::outbound::{Direct, OutboundOptions, ThroughNodes};
 use kontiki_apiserver::{ApiServer, NodeLiveness as _, TokenIssuer};
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::SystemRandom;
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_config::identity::Identity;
 use kontiki_config::{InheritedSettings, PKI, STORE, ServerConfig};
 pub use kontiki_consensus::KEYRING_FILE;
 use kontiki_consensus::{Config, Consensus, Contact, EncryptionConfig};
 use kontiki_dispatcher::Dispatcher;
 use kontiki_io::files;
+use kontiki_io::signal::shutdown_signal;
 use kontiki_rest::{BuildInfo, ListenerState, OpenConnections, RestOptions, Routers, tls};
 use runtime::DedicatedRuntime;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::process::{connection_limits, shutdown_signal};
+use crate::process::connection_limits;
 
 /// Runs a replica until SIGTERM or SIGINT. `build` is what it reports at `/version`.
 pub async fn run(mut config: ServerConfig, build: BuildInfo) -> Result<()> {
@@ -61,7 +63,7 @@ pub async fn run(mut config: ServerConfig, build: BuildInfo) -> Result<()> {
     let schedule = |table| backup::Schedule::new(table, &config.name);
     let backups = config.backup.as_ref().map(schedule).transpose()?;
     files::create_private_dir(&config.data_dir)?;
-    let identity = Identity::find(&config).await?;
+    let identity = identity::find(&config).await?;
     if identity.joined {
         // A join that has just happened may have brought the cluster's settings.
         InheritedSettings::load(&config.data_dir)?.apply(&mut config)?;
@@ -73,12 +75,12 @@ pub async fn run(mut config: ServerConfig, build: BuildInfo) -> Result<()> {
         .run(|| spawn(TaskKind::Peer, starting))
         .await?
         .with_context(|| format!("failed to start replica {}", identity.replica_id))?;
-    Identity::mark_store_created(&config.data_dir)?;
+    identity::mark_store_created(&config.data_dir)?;
     if let Err(error) = successor::check(&config, &consensus).await {
         consensus.shutdown().await;
         return Err(error);
     }
-    identity.bootstrap(&config, &consensus).await?;
+    identity::bootstrap(&identity, &config, &consensus).await?;
     // On Raft's threads, so that busy request handlers do not look like a lost leader.
     let contact = raft.run(|| consensus.monitor_contact());
     let listeners = ports.into_iter().map(listen::Port::listen);

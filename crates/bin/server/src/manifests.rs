@@ -48,7 +48,8 @@ pub async fn run(data_dir: PathBuf, mut leadership: watch::Receiver<Leadership>)
     }
     // Without a leader, every file would fail.
     let _ = leadership.wait_for(|it| it.leader.is_some()).await;
-    let kubeconfig = KubeconfigArgs::default().or_file(Some(data_dir.join("kubeconfig")));
+    let kubeconfig =
+        KubeconfigArgs::default().or_file(Some(data_dir.join(kontiki_config::KUBECONFIG)));
     let mut attempts = Attempts::default();
     loop {
         for (path, stamp) in attempts.due(&folder) {

@@ -11,16 +11,14 @@ use kontiki_base::backoff::Backoff;
 use kontiki_base::random::SystemRandom;
 use kontiki_client::grpc::{self, Cluster};
 use kontiki_client::kubeconfig;
-use kontiki_config::ServerConfig;
+use kontiki_config::identity::Identity;
+use kontiki_config::{KUBECONFIG, ServerConfig};
 use kontiki_consensus::Consensus;
 use kontiki_consensus::transport::Peer;
-use kontiki_failover::ReplicaPicker;
+use kontiki_failover::{ReplicaPicker, replica_picker};
 use kontiki_io::files;
 use kontiki_proto::cluster::{AddMemberRequest, GetStatusRequest, Member, PromoteMemberRequest};
 use tokio::time::timeout;
-
-use super::identity::Identity;
-use crate::process::replica_picker;
 
 /// A marker in the data directory: this replica has been a voter.
 const HAD_VOTE: &str = "had-vote";
@@ -104,7 +102,7 @@ async fn become_voter(
 
 /// Connects to a replica that has a leader, and returns the members that it lists.
 async fn connect(config: &ServerConfig, picker: &ReplicaPicker) -> Result<(Cluster, Vec<Member>)> {
-    let client_config = kubeconfig::read(&config.data_dir.join("kubeconfig"))?;
+    let client_config = kubeconfig::read(&config.data_dir.join(KUBECONFIG))?;
     let dial = |endpoint: String| grpc::channel_to(&client_config, endpoint);
     let connection = picker.connect(dial).await?;
     let mut cluster = Cluster::with_origin(

@@ -3,57 +3,17 @@
 //! The old replicas have the same keys as the new ones. Two of three would have a quorum, accept
 //! writes, and take the virtual IP.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 use futures::future::join_all;
-use kontiki_client::grpc;
-use kontiki_config::{PKI, ServerConfig};
-use kontiki_consensus::{Consensus, lineage};
-use kontiki_failover::ReplicaPicker;
-use kontiki_io::files;
-use kontiki_pki::CertKeyPair;
-use serde::{Deserialize, Serialize};
+use kontiki_base::cluster_id::generation;
+use kontiki_config::ServerConfig;
+use kontiki_consensus::Consensus;
+use kontiki_join::successor::{SUPERSEDED, Successor, generation_at, recorded};
 
-use crate::identity::generation;
-
-/// The file that records the successor. Without it, a service manager's next restart would succeed
-/// whenever the successor is briefly away.
-const SUPERSEDED: &str = "superseded.toml";
 /// The longest that a member whose machine is down delays the start of another one.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// A replica of the cluster that has replaced this one.
-#[derive(Serialize, Deserialize)]
-struct Successor {
-    endpoint: String,
-    generation: u64,
-}
-
-/// The generation of the replica at `endpoint`, if that serves and has the lineage of `cluster_id`.
-/// `data_dir` provides the credentials. The caller must apply a time-out.
-pub async fn generation_at(endpoint: &str, data_dir: &Path, cluster_id: &str) -> Option<u64> {
-    let pki = data_dir.join(PKI);
-    let admin = CertKeyPair::load(&pki, "admin").ok()??;
-    let ca_pem = files::read(&pki.join("api-ca.crt")).ok()?;
-    let channel = grpc::replica(endpoint, &ca_pem, &admin).await.ok()?;
-    let picker = ReplicaPicker::default();
-    let connection = picker.verify(endpoint, channel).await.ok()?;
-    let list = connection.replicas()?;
-    (list.cluster_id == lineage(cluster_id)).then_some(list.generation)
-}
-
-/// The successor that an earlier start has found, unless this replica has been recovered since.
-fn recorded(data_dir: &Path, cluster_id: &str) -> Option<Successor> {
-    let successor: Successor = kontiki_config::load(&data_dir.join(SUPERSEDED)).ok()?;
-    (successor.generation > generation(cluster_id)).then_some(successor)
-}
-
-/// Whether a start of the replica in `data_dir` has found that its cluster was replaced.
-pub fn is_superseded(data_dir: &Path, cluster_id: &str) -> bool {
-    recorded(data_dir, cluster_id).is_some()
-}
 
 /// Fails if a later generation serves at the address of another member, or at that of `[join]`.
 pub(crate) async fn check(config: &ServerConfig, consensus: &Consensus) -> Result<()> {
@@ -98,6 +58,8 @@ async fn find(config: &ServerConfig, consensus: &Consensus) -> Option<Successor>
 
 #[cfg(test)]
 mod tests {
+    use kontiki_join::successor::is_superseded;
+
     use super::*;
 
     #[test]

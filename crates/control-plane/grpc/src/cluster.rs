@@ -3,10 +3,10 @@
 pub mod backups;
 mod certificates;
 mod encryption;
-pub mod free_space;
+mod free_space;
 mod peer_call;
 pub mod revocations;
-pub mod store_usage;
+mod store_usage;
 pub mod upgrades;
 
 use std::collections::HashMap;
@@ -20,10 +20,11 @@ use futures::future::{BoxFuture, join, join_all};
 use futures::{Stream, StreamExt as _};
 use kontiki_apimachinery::pod::PodPhase;
 use kontiki_apiserver::{Context, User};
+use kontiki_base::endpoint::check_endpoint;
 use kontiki_base::resources::{NODES, PODS, ResourceId};
 use kontiki_base::status::{Reason, Status};
 use kontiki_consensus::transport::Peer;
-use kontiki_consensus::{Consensus, MembershipError, check_endpoint};
+use kontiki_consensus::{Consensus, MembershipError};
 use kontiki_proto::cluster as proto;
 use kontiki_proto::cluster::cluster_service_server::ClusterService;
 use kontiki_replication::{CallError, CallHandler, CallStream, Member, ReplicaId};

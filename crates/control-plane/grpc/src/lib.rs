@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 pub use cluster::backups::service as backup_service;
 pub use cluster::revocations::has_outdated_replica;
-pub use cluster::{free_space, running_voters, store_usage, upgrades};
+pub use cluster::{running_voters, upgrades};
 pub use codes::correct_status_codes;
 pub use error::to_tonic;
 pub use gateway::service as gateway_service;

@@ -10,6 +10,7 @@ pub mod diff;
 pub mod error;
 pub mod follow;
 pub mod grpc;
+pub mod health;
 pub mod history;
 pub mod https;
 pub mod json;

@@ -5,6 +5,7 @@ mod backup;
 mod brief;
 mod duration;
 mod gateway;
+pub mod identity;
 mod inherited;
 pub mod memory;
 mod scheduling;
@@ -35,6 +36,8 @@ pub use self::inherited::{INHERITED, InheritedSettings};
 pub const STORE: &str = "store";
 /// The directory of keys and certificates, below the data directory.
 pub const PKI: &str = "pki";
+/// The administrator's kubeconfig, below a replica's data directory.
+pub const KUBECONFIG: &str = "kubeconfig";
 
 /// The configuration of `kontiki server`, one replica of the control plane.
 #[derive(Debug, Clone, Deserialize, Serialize)]

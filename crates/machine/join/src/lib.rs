@@ -6,6 +6,7 @@
 mod pinned;
 mod rejoin;
 pub mod renewal;
+pub mod successor;
 
 use std::collections::HashMap;
 use std::path::Path;

@@ -88,9 +88,3 @@ impl Default for Retention {
         Self { snapshot_entries: 50_000, keep_entries: 10_000 }
     }
 }
-
-/// The part of a cluster's id that survives restores and recoveries; nodes identify the cluster by it. The rest of the id,
-/// after a plus sign, distinguishes the replicas from before a restore from those after it.
-pub fn lineage(cluster_id: &str) -> &str {
-    cluster_id.split_once('+').map_or(cluster_id, |(lineage, _)| lineage)
-}

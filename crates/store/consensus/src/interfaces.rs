@@ -46,7 +46,7 @@ impl Peers for Consensus {
     }
 
     fn lineage(&self) -> String {
-        crate::lineage(Consensus::cluster_id(self)).to_owned()
+        kontiki_base::cluster_id::lineage(Consensus::cluster_id(self)).to_owned()
     }
 
     fn history_id(&self) -> String {

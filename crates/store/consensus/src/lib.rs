@@ -29,12 +29,11 @@ mod start;
 pub mod transport;
 mod types;
 
-pub use config::{Config, PeerTls, Retention, Timing, lineage};
+pub use config::{Config, PeerTls, Retention, Timing};
 pub use consensus::{Consensus, Status};
 pub use contact::Contact;
 pub use encryption::EncryptionStatus;
 pub use error::{FormatError, MembershipError, MoveError, StartError};
 pub use grpc::await_peer_call;
 pub use kontiki_storage::{EncryptionConfig, KEYRING_FILE, KeyId, KeyInfo, KeyUsage};
-pub use membership::endpoint::{check_endpoint, check_host, check_ip};
 pub use runtime::random::seed_this_thread;

@@ -2,7 +2,6 @@
 
 pub(crate) mod address;
 pub(crate) mod checks;
-pub(crate) mod endpoint;
 pub(crate) mod leader_duties;
 pub(crate) mod probe;
 pub(crate) mod redirects;

@@ -1,12 +1,11 @@
 //! What the commands and the dashboard both do: [`plan`] and [`apply`] manifests, [`explain`] a pod, read an object's [`history`]
-//! and [`undo`] a change, and judge the cluster's [`health`].
+//! and [`undo`] a change.
 //!
 //! All of it uses the public API with the rights of the user, and returns data in which the values of Secrets are hidden, unless a
 //! field holds a whole object. Deliberately absent: flags, printing, files and HTTP.
 
 pub mod apply;
 pub mod explain;
-pub mod health;
 pub mod history;
 mod placement;
 pub mod plan;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use http::Uri;
-use kontiki_actions::health::{self, Quorum};
 use kontiki_base::clock::SystemClock;
 use kontiki_base::status::{Reason, Status};
+use kontiki_client::health::{self, Quorum};
 use kontiki_proto::cluster::backup_service_client::BackupServiceClient;
 use kontiki_proto::cluster::cluster_service_client::ClusterServiceClient;
 use kontiki_proto::cluster::{

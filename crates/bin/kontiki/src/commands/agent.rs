@@ -18,13 +18,14 @@ use kontiki_apimachinery::quantity::{cpu_milli, memory_bytes};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_config::AgentConfig;
+use kontiki_failover::replica_picker;
+use kontiki_io::signal::shutdown_signal;
 use kontiki_join::renewal::{self, CertificateFiles};
 use kontiki_local::docker;
 use kontiki_local::process::{KILL_PODS, halt_signal};
 use kontiki_network::handover;
 use kontiki_network::linux::cni::Cni;
 use kontiki_runtime::images::{OLD_PAUSE_IMAGES, PAUSE_IMAGE};
-use kontiki_server::process;
 use tokio::sync::watch;
 
 use super::upgrade::process as upgrade;
@@ -170,7 +171,7 @@ async fn serve(config: &AgentConfig, node: Node) -> Result<()> {
 /// A flag that becomes true on SIGTERM or SIGINT.
 fn shutdown_flag() -> Result<watch::Receiver<bool>> {
     let (stop, shutdown_flag) = watch::channel(false);
-    let end = process::shutdown_signal()?;
+    let end = shutdown_signal()?;
     spawn(TaskKind::Housekeeping, async move {
         end.await;
         stop.send_replace(true);
@@ -240,7 +241,7 @@ fn node(config: &AgentConfig) -> Result<Node> {
     let static_pods = config.static_pod_path.clone();
     Ok(Node {
         node_name: config.node_name.clone(),
-        replicas: process::replica_picker(&config.servers, &config.data_dir),
+        replicas: replica_picker(&config.servers, &config.data_dir),
         tls: renewal::node_tls(credentials).into(),
         runtime: Arc::new(images::engine(config).with_open_files(config.container_open_files)),
         credential_sources: images::credential_sources(config)?,

@@ -12,10 +12,9 @@ use kontiki_bench::{
 };
 use kontiki_client::https::Client;
 use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_io::format::FormatArgs;
 use kontiki_local::layout::Layout;
 use serde_json::json;
-
-use crate::format::FormatArgs;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {

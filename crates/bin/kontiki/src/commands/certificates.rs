@@ -13,6 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::{grpc, kubeconfig};
+use kontiki_io::format::FormatArgs;
 use kontiki_io::output::Progress;
 use kontiki_io::{files, output};
 use kontiki_join::renewal;
@@ -22,8 +23,6 @@ use kontiki_proto::cluster::{
     RotateAuthoritiesRequest,
 };
 use serde_json::json;
-
-use crate::format::FormatArgs;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -11,9 +11,8 @@ use kontiki_client::objects::ObjectClient;
 use kontiki_client::secrets;
 use kontiki_compose::cluster::{Cluster, Existing};
 use kontiki_compose::{Loaded, NoFile, Options, Warnings, apply, build, exec, logs, ps};
+use kontiki_io::format::FormatArgs;
 use kontiki_io::output;
-
-use crate::format::FormatArgs;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use anyhow::Result;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_dashboard::local::{Links, LocalDashboard};
-use kontiki_server::process::shutdown_signal;
+use kontiki_io::signal::shutdown_signal;
 use nix::unistd::getuid;
 use tokio::process::Command;
 

@@ -12,9 +12,9 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use kontiki_client::kubeconfig::{KubeconfigArgs, NoCluster};
+use kontiki_io::format::FormatArgs;
 
 use self::report::Report;
-use crate::format::FormatArgs;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {

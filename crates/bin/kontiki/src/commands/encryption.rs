@@ -6,13 +6,12 @@ use anyhow::{Result, bail};
 use clap::Subcommand;
 use kontiki_client::grpc::{self, Cluster};
 use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_io::format::FormatArgs;
 use kontiki_io::output::{self, Progress};
 use kontiki_proto::cluster::{
     GetEncryptionRequest, GetEncryptionResponse, ReplicaEncryption, RotateEncryptionKeysRequest,
 };
 use serde_json::{Value, json};
-
-use crate::format::FormatArgs;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 

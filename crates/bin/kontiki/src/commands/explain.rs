@@ -7,11 +7,11 @@ use anyhow::Result;
 use kontiki_actions::explain::{Cause, Explanation, NodeReport, Report};
 use kontiki_base::clock::SystemClock;
 use kontiki_client::json::text;
+use kontiki_io::format::FormatArgs;
 use kontiki_io::output;
 use kontiki_io::style::{Style, write_stdout_line};
 
 use super::history::ObjectArgs;
-use crate::format::FormatArgs;
 
 /// The number of nodes that are listed without `--scores`.
 const MAX_NODES: usize = 20;

@@ -8,10 +8,9 @@ use kontiki_client::history::{ChangeType, History, ObjectRef, Origin, Version};
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::objects::ObjectClient;
 use kontiki_client::secrets;
+use kontiki_io::format::FormatArgs;
 use kontiki_io::output;
 use serde_json::{Value, json};
-
-use crate::format::FormatArgs;
 
 /// Maximum number of changed fields that a row lists.
 const MAX_LISTED_FIELDS: usize = 3;

@@ -1,6 +1,7 @@
 //! `kontiki list`: the local clusters of this user.
 
 use anyhow::Result;
+use kontiki_io::format::FormatArgs;
 use kontiki_io::output;
 use kontiki_local::clusters::{self, State};
 use kontiki_local::kubeconfigs;
@@ -8,8 +9,6 @@ use kontiki_local::layout::Layout;
 use kontiki_local::process::Process;
 use kontiki_local::settings::{Settings, loopback};
 use serde_json::{Value, json};
-
-use crate::format::FormatArgs;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail};
 use clap::Parser as _;
 use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_config::identity::{IDENTITY, Identity};
+use kontiki_io::signal::shutdown_signal;
 use kontiki_local::clusters;
 use kontiki_local::containers::inside::{self, Placement};
 use kontiki_local::containers::{Containers, NodeTask};
 use kontiki_local::layout::Layout;
 use kontiki_local::process::{KILL_PODS, Process};
-use kontiki_server::process::shutdown_signal;
-use kontiki_server::{IDENTITY, Identity};
 
 use super::{agent, block_on};
 use crate::daemon;

@@ -4,10 +4,11 @@ mod recover;
 
 use anyhow::Result;
 use clap::Subcommand;
-use kontiki_actions::health::{self, Quorum};
+use kontiki_base::replica_usage::FreeBytes;
 use kontiki_client::grpc;
+use kontiki_client::health;
 use kontiki_client::kubeconfig::KubeconfigArgs;
-use kontiki_grpc::free_space::{self, FreeBytes};
+use kontiki_io::format::FormatArgs;
 use kontiki_io::output;
 use kontiki_io::style::Style;
 use kontiki_proto::cluster::{
@@ -15,8 +16,6 @@ use kontiki_proto::cluster::{
     TransferLeadershipRequest,
 };
 use serde_json::{Value, json};
-
-use crate::format::FormatArgs;
 
 /// The free space below which the alert `KontikiDiskLow` fires.
 pub const LOW_DISK_BYTES: u64 = 2 << 30;
@@ -82,7 +81,7 @@ pub async fn run(args: Args) -> Result<()> {
         Action::List { format } => {
             let status = cluster.get_status(GetStatusRequest {}).await;
             let status = status.map_err(grpc::status_error)?;
-            let free = free_space::read(status.metadata());
+            let free = health::free_bytes(status.metadata());
             let members = status.into_inner().members;
             if format.is_document() {
                 format.print(&members_json(&members, &free))?;
@@ -176,43 +175,5 @@ pub fn quorum_style(members: &[Member]) -> Style {
         0 => Style::Good,
         n_away if n_away * 2 < voters.count() => Style::Warning,
         _ => Style::Bad,
-    }
-}
-
-/// The number of voters, and how many more of them may fail.
-pub fn quorum(members: &[Member]) -> String {
-    let quorum = Quorum::of(members);
-    let Quorum { n_voters, n_up } = quorum;
-    let margin = match quorum.n_may_fail() {
-        None => format!("no quorum: writes need {} voters", quorum.n_needed()),
-        Some(0) => "none may fail".to_owned(),
-        Some(spare) => format!("{spare} may fail"),
-    };
-    format!("replicas {n_up} of {n_voters} up, {margin}")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_quorum_counts_voters_that_are_up() {
-        let members = |up: usize, away: usize| {
-            let learner = Member::default();
-            let voters = (0..up + away).map(|idx| Member {
-                voter: true,
-                away: idx >= up,
-                ..Member::default()
-            });
-            voters.chain([learner]).collect::<Vec<_>>()
-        };
-        for (up, away, expected) in [
-            (3, 0, "3 of 3 up, 1 may fail"),
-            (2, 1, "2 of 3 up, none may fail"),
-            (1, 0, "1 of 1 up, none may fail"),
-            (2, 3, "2 of 5 up, no quorum: writes need 3 voters"),
-        ] {
-            assert_eq!(quorum(&members(up, away)), format!("replicas {expected}"));
-        }
     }
 }

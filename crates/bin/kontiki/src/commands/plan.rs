@@ -10,10 +10,9 @@ use kontiki_client::diff::Difference;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::manifests::ManifestArgs;
 use kontiki_client::objects::ObjectClient;
+use kontiki_io::format::FormatArgs;
 use kontiki_io::output;
 use kontiki_io::style::Style;
-
-use crate::format::FormatArgs;
 
 /// The exit code if something would change, as with Nomad's `job plan`.
 const EXIT_CHANGES: i32 = 1;

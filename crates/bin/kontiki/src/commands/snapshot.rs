@@ -14,13 +14,12 @@ use kontiki_client::grpc;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_config::S3Config;
 use kontiki_consensus::offline;
+use kontiki_io::format::FormatArgs;
 use kontiki_io::output::{self, Progress};
 use kontiki_proto::cluster::SaveSnapshotRequest;
 use kontiki_server::backup::{self, LocalSnapshot, Source};
 use serde_json::json;
 use tempfile::NamedTempFile;
-
-use crate::format::FormatArgs;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {

@@ -6,14 +6,15 @@ pub(super) mod store;
 
 use anyhow::Result;
 use kontiki_client::grpc;
+use kontiki_client::health::{self, Quorum};
 use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_io::format::FormatArgs;
 use kontiki_io::style::Style;
 use kontiki_proto::cluster::{GetStatusRequest, WatchReplicasResponse};
 use serde_json::json;
 
 use self::backup::BackupStatus;
 use self::pod_network::PodNetworkStatus;
-use crate::format::FormatArgs;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -29,8 +30,8 @@ pub async fn run(args: Args) -> Result<()> {
     let mut cluster = grpc::cluster(&client_config).await?;
     let status = cluster.get_status(GetStatusRequest {}).await;
     let status = status.map_err(grpc::status_error)?;
-    let free = kontiki_grpc::free_space::read(status.metadata());
-    let store_usage = kontiki_grpc::store_usage::read(status.metadata());
+    let free = health::free_bytes(status.metadata());
+    let store_usage = health::store_usage(status.metadata());
     let status = status.into_inner();
     let backup = BackupStatus::get(&client_config).await?;
     let (n_nodes, has_leader) = (status.n_nodes, status.leader_id != 0);
@@ -60,7 +61,7 @@ pub async fn run(args: Args) -> Result<()> {
     let context = args.kubeconfig.context_name()?;
     println_styled!(format!("context {context}, at {}", client_config.endpoint()));
     let style = super::member::quorum_style(&status.members);
-    println_styled!(style.of(super::member::quorum(&status.members)));
+    println_styled!(style.of(Quorum::of(&status.members).to_string()));
     match virtual_ip {
         Some((address, Some(holder))) => println!("virtual IP {address} is held by {holder}"),
         Some((address, None)) => {

@@ -4,11 +4,10 @@ use anyhow::{Context as _, Result, bail};
 use clap::Subcommand;
 use kontiki_client::grpc;
 use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_io::format::FormatArgs;
 use kontiki_io::output;
 use kontiki_proto::cluster::{CreateTokenRequest, DeleteTokenRequest, ListTokensRequest};
 use serde_json::json;
-
-use crate::format::FormatArgs;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
 use kontiki_io::output::Progress;
+use kontiki_io::signal::shutdown_signal;
 use kontiki_local::layout::Layout;
 use kontiki_local::networks::UsedNetworks;
 use kontiki_local::process::Process;
 use kontiki_local::settings::{Settings, check_free};
 use kontiki_local::{clusters, configs, docker, kubeconfigs};
-use kontiki_server::process::shutdown_signal;
 
 use self::containers::ContainerArgs;
 use self::host::HostArgs;

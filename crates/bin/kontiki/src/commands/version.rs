@@ -3,10 +3,9 @@
 
 use anyhow::Result;
 use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_io::format::FormatArgs;
 use kontiki_rest::BuildInfo;
 use serde_json::{Value, json};
-
-use crate::format::FormatArgs;
 
 /// The commit that `build.rs` embeds. Replicas serve it at `/version`.
 pub const BUILD: BuildInfo = BuildInfo {

@@ -14,11 +14,11 @@ use http::header::CONTENT_TYPE;
 use kontiki_apimachinery::volumes::LOCAL_PATH;
 use kontiki_client::api::ApiClient;
 use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_io::format::FormatArgs;
 use kontiki_io::output;
 use serde_json::{Value, json};
 
 use self::inventory::{Directory, Inventory};
-use crate::format::FormatArgs;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {

@@ -6,6 +6,7 @@ use kontiki_apiserver::authn::revocation::NODE_PREFIX;
 use kontiki_apiserver::watch::relay::GATEWAY_PREFIX;
 use kontiki_client::grpc;
 use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_io::format::FormatArgs;
 use kontiki_io::output;
 use kontiki_pki::Subject;
 use kontiki_proto::cluster::revocation_service_client::RevocationServiceClient;
@@ -13,7 +14,6 @@ use kontiki_proto::cluster::{ListRevocationsRequest, RevokeRequest};
 use serde_json::json;
 
 use super::KeyChange;
-use crate::format::FormatArgs;
 
 /// The kinds of holders of client certificates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]

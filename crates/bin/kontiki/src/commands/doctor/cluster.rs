@@ -3,10 +3,10 @@
 use anyhow::Result;
 use kontiki_apimachinery::time::human_since;
 use kontiki_base::clock::SystemClock;
+use kontiki_base::replica_usage::{FreeBytes, StoreUsage};
 use kontiki_client::config::ClientConfig;
 use kontiki_client::grpc;
-use kontiki_grpc::free_space::{self, FreeBytes};
-use kontiki_grpc::store_usage::{self, StoreUsage};
+use kontiki_client::health::{self, Quorum};
 use kontiki_io::style::Style;
 use kontiki_proto::cluster::{
     GetBackupStatusResponse, GetCertificatesRequest, GetCertificatesResponse, GetStatusRequest,
@@ -63,8 +63,8 @@ async fn status(
     let mut cluster = grpc::cluster(config).await?;
     let response = cluster.get_status(GetStatusRequest {}).await;
     let response = response.map_err(grpc::status_error)?;
-    let free = free_space::read(response.metadata());
-    let usage = store_usage::read(response.metadata());
+    let free = health::free_bytes(response.metadata());
+    let usage = health::store_usage(response.metadata());
     Ok((response.into_inner(), free, usage))
 }
 
@@ -77,7 +77,7 @@ async fn certificates(config: &ClientConfig) -> Result<GetCertificatesResponse> 
 fn check_replicas(report: &mut Report, status: &GetStatusResponse, free: &FreeBytes) -> bool {
     const CHECK: &str = "replicas";
     let members = &status.members;
-    let quorum = member::quorum(members);
+    let quorum = Quorum::of(members).to_string();
     let quorum = quorum.trim_start_matches("replicas ");
     let has_quorum = member::quorum_style(members) != Style::Bad;
     if !has_quorum {

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use anyhow::{Context as _, Result};
 use kontiki_client::json::text;
-use kontiki_config::{AgentConfig, ServerConfig};
+use kontiki_config::{AgentConfig, KUBECONFIG, ServerConfig};
 use kontiki_io::files;
 use kontiki_io::output::size;
 use kontiki_local::docker;
@@ -15,7 +15,6 @@ use kontiki_local::settings::{check_free, loopback};
 use serde_json::Value;
 
 use super::report::{Report, in_time};
-use crate::commands::install::access;
 use crate::commands::member::LOW_DISK_BYTES;
 use crate::preflight;
 
@@ -213,7 +212,7 @@ pub fn configs(report: &mut Report, dir: &Path) -> bool {
 /// The administrator's kubeconfig of a replica that is installed here, if this user can see it.
 pub fn replica_kubeconfig(dir: &Path) -> Option<PathBuf> {
     let config: ServerConfig = kontiki_config::load(&dir.join("server.toml")).ok()?;
-    Some(access::kubeconfig(&config)).filter(|path| path.exists())
+    Some(config.data_dir.join(KUBECONFIG)).filter(|path| path.exists())
 }
 
 fn check_config(role: &str, path: &Path) -> Result<()> {

@@ -13,12 +13,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use futures::future::try_join_all;
 use kontiki_io::output::Progress;
+use kontiki_io::signal::shutdown_signal;
 use kontiki_local::containers::Containers;
 use kontiki_local::layout::Layout;
 use kontiki_local::process::{KILL_PODS, Process, RELAY};
 use kontiki_local::settings::Settings;
 use kontiki_local::{clusters, docker};
-use kontiki_server::process::shutdown_signal;
 use tokio::process::Command;
 use tokio::time::sleep;
 

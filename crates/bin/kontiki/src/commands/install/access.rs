@@ -10,11 +10,11 @@ use kontiki_client::api::ApiClient;
 use kontiki_client::config::ClientConfig;
 use kontiki_client::grpc;
 use kontiki_client::https::Response;
-use kontiki_config::{AgentConfig, PKI, ServerConfig};
+use kontiki_config::{AgentConfig, KUBECONFIG, PKI, ServerConfig};
+use kontiki_failover::replica_picker;
 use kontiki_join::renewal::CertificateFiles;
 use kontiki_pki::{CertKeyPair, Token};
 use kontiki_proto::cluster::{GetStatusRequest, GetStatusResponse};
-use kontiki_server::process::replica_picker;
 use serde_json::Value;
 
 use super::machine::RoleConfig;
@@ -57,7 +57,7 @@ pub fn local_endpoint(mut listen: SocketAddr) -> String {
 
 /// The administrator's kubeconfig, which a replica keeps up to date.
 pub fn kubeconfig(replica: &ServerConfig) -> PathBuf {
-    replica.data_dir.join("kubeconfig")
+    replica.data_dir.join(KUBECONFIG)
 }
 
 /// The administrator's access to the replica of this machine, even if its kubeconfig names a shared address.

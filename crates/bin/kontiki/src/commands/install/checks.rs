@@ -5,11 +5,14 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
+use kontiki_base::cluster_id::generation;
+use kontiki_config::identity::{IDENTITY, Identity};
 use kontiki_config::{AgentConfig, GatewayConfig, ServerConfig};
+use kontiki_join::successor;
 use kontiki_local::docker;
 use kontiki_local::networks::UsedNetworks;
 use kontiki_pki::Token;
-use kontiki_server::{IDENTITY, Identity, cluster_settings, generation, successor};
+use kontiki_server::cluster_settings;
 use tokio::net::TcpStream;
 
 use super::access;

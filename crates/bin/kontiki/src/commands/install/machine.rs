@@ -151,7 +151,7 @@ macro_rules! shared_fields {
 
 impl RoleConfig for ServerConfig {
     const ROLE: Role = Role::Server;
-    const JOINED_FILE: &'static str = kontiki_server::IDENTITY;
+    const JOINED_FILE: &'static str = kontiki_config::identity::IDENTITY;
     const CA_FILE: &'static str = "api-ca.crt";
     shared_fields!(name);
 

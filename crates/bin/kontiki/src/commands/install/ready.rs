@@ -4,13 +4,13 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use futures::future::join_all;
 use kontiki_client::api::ApiClient;
 use kontiki_client::config::ClientConfig;
+use kontiki_client::health::Quorum;
 use kontiki_client::json::{items, text};
 use kontiki_config::{AgentConfig, GatewayConfig, ServerConfig};
 use serde_json::Value;
 
 use super::access;
 use super::machine::RoleConfig as _;
-use crate::commands::member::quorum;
 
 /// A replica is ready when it has a leader and a vote.
 pub async fn replica(config: &ServerConfig) -> Result<String> {
@@ -20,7 +20,7 @@ pub async fn replica(config: &ServerConfig) -> Result<String> {
     let own = status.members.iter().find(|it| it.id == status.replica_id);
     let own = own.filter(|it| it.voter).context("it has no vote yet")?;
     let (name, endpoint) = (&own.name, &own.api_endpoint);
-    Ok(format!("{name} serves at {endpoint}; {}", quorum(&status.members)))
+    Ok(format!("{name} serves at {endpoint}; {}", Quorum::of(&status.members)))
 }
 
 pub async fn gateway(config: &GatewayConfig) -> Result<String> {

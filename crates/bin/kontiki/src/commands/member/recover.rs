@@ -11,17 +11,17 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use kontiki_client::api::ApiClient;
 use kontiki_client::kubeconfig;
-use kontiki_config::{STORE, ServerConfig};
+use kontiki_config::identity::{IDENTITY, Identity};
+use kontiki_config::{KUBECONFIG, STORE, ServerConfig};
 use kontiki_consensus::EncryptionConfig;
 use kontiki_consensus::offline::{self, DiskSummary, OnDamage};
+use kontiki_io::format::FormatArgs;
 use kontiki_io::output;
 use kontiki_replication::Member;
-use kontiki_server::{IDENTITY, Identity, encryption_config, next_cluster_id};
+use kontiki_server::{encryption_config, next_cluster_id};
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-
-use crate::format::FormatArgs;
 
 /// The new store while it is being built. It never holds a finished one, so the next attempt may delete it.
 const NEW_STORE: &str = "store.recovered";
@@ -181,7 +181,7 @@ async fn is_alive(dir: &Path, member: &Member) -> Result<bool> {
     if !matches!(connected, Ok(Ok(_))) {
         return Ok(false);
     }
-    let client_config = kubeconfig::read(&dir.join("kubeconfig"))?;
+    let client_config = kubeconfig::read(&dir.join(KUBECONFIG))?;
     let client = ApiClient::new(&client_config.at(&member.api_endpoint))?;
     // A server with another cluster's certificate fails the handshake, and does not count.
     Ok(match timeout(PROBE_TIMEOUT, client.get("/livez")).await {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use kontiki_apimachinery::time;
+use kontiki_config::identity::{IDENTITY, Identity};
 use kontiki_config::{INHERITED, InheritedSettings, PKI, STORE, ServerConfig};
 use kontiki_consensus::KEYRING_FILE;
 use kontiki_consensus::offline::{self, Keys};
@@ -12,7 +13,7 @@ use kontiki_io::output::Progress;
 use kontiki_io::{files, output};
 use kontiki_replication::Member;
 use kontiki_server::backup::{Schedule, Source};
-use kontiki_server::{IDENTITY, Identity, cluster_settings, next_cluster_id};
+use kontiki_server::{cluster_settings, next_cluster_id};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {

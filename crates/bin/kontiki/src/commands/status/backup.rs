@@ -1,10 +1,10 @@
 //! The backups in the output of `kontiki status`.
 
 use anyhow::Result;
-use kontiki_actions::health;
 use kontiki_apimachinery::time::human_since;
 use kontiki_client::config::ClientConfig;
 use kontiki_client::grpc;
+use kontiki_client::health;
 use kontiki_io::style::Style;
 use kontiki_proto::cluster::{CompletedBackup, GetBackupStatusRequest, GetBackupStatusResponse};
 use serde_json::Value;

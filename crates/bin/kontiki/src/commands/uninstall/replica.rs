@@ -5,21 +5,23 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use futures::future::join_all;
+use kontiki_base::cluster_id::generation;
 use kontiki_client::config::ClientConfig;
 use kontiki_client::grpc;
+use kontiki_client::health::Quorum;
 use kontiki_client::json::{items, text};
 use kontiki_config::ServerConfig;
+use kontiki_config::identity::{IDENTITY, Identity};
+use kontiki_failover::replica_picker;
 use kontiki_io::files;
+use kontiki_join::successor;
 use kontiki_proto::cluster::{
     GetStatusResponse, Member, RemoveMemberRequest, TransferLeadershipRequest,
 };
-use kontiki_server::process::replica_picker;
-use kontiki_server::{IDENTITY, Identity, generation, successor};
 use serde_json::Value;
 
 use crate::commands::install::access;
 use crate::commands::install::machine::RoleConfig as _;
-use crate::commands::member::quorum;
 
 /// How often the removal is tried. It fails while a leader is being elected, or another change of members is under way.
 const ATTEMPTS: u32 = 10;
@@ -180,7 +182,7 @@ impl Departure {
             }
             Effect::Leaves(others) => format!(
                 "remove the replica {name} from the cluster (afterwards: {})",
-                quorum(others)
+                Quorum::of(others)
             ),
             Effect::CostsQuorum(_) => {
                 format!("stop the replica {name}, and LEAVE THE CLUSTER WITHOUT A QUORUM")
@@ -207,7 +209,7 @@ impl Departure {
                     left.push(
                         "if a kubeconfig or a load balancer elsewhere names this machine, point it to another replica".to_owned(),
                     );
-                    return Ok(format!("removed from the cluster; {}", quorum(others)));
+                    return Ok(format!("removed from the cluster; {}", Quorum::of(others)));
                 }
                 Err(error) if force => {
                     left.push(format!("{remove_later} (it failed with: {error:#})"))

@@ -11,6 +11,7 @@ use anyhow::{Result, bail};
 use kontiki_apimachinery::time;
 use kontiki_apiserver::authn::revocation::NODE_PREFIX;
 use kontiki_base::clock::SystemClock;
+use kontiki_base::cluster_id::generation;
 use kontiki_client::api::ApiClient;
 use kontiki_client::config::ClientConfig;
 use kontiki_client::json::{text, true_condition};
@@ -25,7 +26,6 @@ use kontiki_local::{clusters, configs};
 use kontiki_pki::Authority;
 use kontiki_proto::cluster::revocation_service_client::RevocationServiceClient;
 use kontiki_proto::cluster::{GetStatusRequest, GetStatusResponse, ListRevocationsRequest};
-use kontiki_server::generation;
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
@@ -325,7 +325,7 @@ where
 
 #[cfg(test)]
 mod tests {
-    use kontiki_server::{IDENTITY, Identity};
+    use kontiki_config::identity::{IDENTITY, Identity};
     use serde_json::json;
 
     use super::*;

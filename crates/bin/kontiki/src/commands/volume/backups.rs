@@ -5,6 +5,7 @@ use anyhow::{Result, bail};
 use kontiki_apimachinery::time;
 use kontiki_client::api::ApiClient;
 use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_io::format::FormatArgs;
 use kontiki_io::output;
 use kontiki_volume_backup::api::{BackupRequest, ClaimStatus, Listing, PATH, Reply};
 use kontiki_volume_backup::{Backup, Password};
@@ -13,7 +14,6 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::claim::ClaimName;
-use crate::format::FormatArgs;
 
 /// As many digits of an id as restic shows.
 const SHORT_ID_CHARS: usize = 8;

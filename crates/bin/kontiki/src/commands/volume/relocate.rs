@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use k8s_openapi::api::core::v1::Node;
 use kontiki_client::api::ApiClient;
 use kontiki_io::output;
-use kontiki_server::process::shutdown_signal;
+use kontiki_io::signal::shutdown_signal;
 use kontiki_volume_backup::Backup;
 use kontiki_volume_backup::api::{BackupRequest, MOVING_TO};
 

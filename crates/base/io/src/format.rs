@@ -1,8 +1,9 @@
 //! The flags that select machine-readable output: `-o json`, `-o yaml` and `--json`.
 
 use anyhow::Result;
-use kontiki_io::output;
 use serde_json::Value;
+
+use crate::output;
 
 /// The flags of a command that prints either text for people or one document for programs.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]

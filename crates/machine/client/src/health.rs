@@ -1,9 +1,13 @@
 //! Interprets what the administrative services report: how many replicas may fail, how far each lags, when certificates expire,
 //! and how old the last backup is.
 
+use std::fmt;
+
 use kontiki_apimachinery::time::rfc3339;
+use kontiki_base::replica_usage::{FREE_BYTES_KEY, FreeBytes, STORE_USAGE_KEY, StoreUsage};
 use kontiki_proto::cluster::{GetBackupStatusResponse, GetCertificatesResponse, Member};
 use serde_json::{Value, json};
+use tonic::metadata::MetadataMap;
 use tonic::{Code, Response, Status};
 
 const DAY_S: i64 = 24 * 60 * 60;
@@ -33,6 +37,37 @@ impl Quorum {
     pub fn n_may_fail(self) -> Option<usize> {
         self.n_up.checked_sub(self.n_needed())
     }
+}
+
+/// The number of voters, and how many more of them may fail.
+impl fmt::Display for Quorum {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "replicas {} of {} up, ", self.n_up, self.n_voters)?;
+        match self.n_may_fail() {
+            None => write!(f, "no quorum: writes need {} voters", self.n_needed()),
+            Some(0) => write!(f, "none may fail"),
+            Some(spare) => write!(f, "{spare} may fail"),
+        }
+    }
+}
+
+/// Parses the metadata of a `GetStatus` response.
+pub fn free_bytes(metadata: &MetadataMap) -> FreeBytes {
+    metadata
+        .get(FREE_BYTES_KEY)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default()
+        .split(',')
+        .filter_map(|pair| {
+            let (id, bytes) = pair.split_once('=')?;
+            Some((id.parse().ok()?, bytes.parse().ok()?))
+        })
+        .collect()
+}
+
+/// Parses the metadata of a `GetStatus` response; `None` if the replica's version has no quota.
+pub fn store_usage(metadata: &MetadataMap) -> Option<StoreUsage> {
+    serde_json::from_slice(&metadata.get_bin(STORE_USAGE_KEY)?.to_bytes().ok()?).ok()
 }
 
 /// How many log entries a member is behind the most advanced one; `None` if no leader reports that.
@@ -101,6 +136,27 @@ mod tests {
     use kontiki_proto::cluster::{Certificate, ReplicaCertificates};
 
     use super::*;
+
+    #[test]
+    fn the_quorum_counts_voters_that_are_up() {
+        let members = |up: usize, away: usize| {
+            let learner = Member::default();
+            let voters = (0..up + away).map(|idx| Member {
+                voter: true,
+                away: idx >= up,
+                ..Member::default()
+            });
+            voters.chain([learner]).collect::<Vec<_>>()
+        };
+        for (up, away, expected) in [
+            (3, 0, "3 of 3 up, 1 may fail"),
+            (2, 1, "2 of 3 up, none may fail"),
+            (1, 0, "1 of 1 up, none may fail"),
+            (2, 3, "2 of 5 up, no quorum: writes need 3 voters"),
+        ] {
+            assert_eq!(Quorum::of(&members(up, away)).to_string(), format!("replicas {expected}"));
+        }
+    }
 
     #[test]
     fn lag_is_counted_from_the_most_advanced_member() {
