@@ -20,6 +20,8 @@ const TARGET_ALIASES: &[(&str, &[&str])] = &[
     ("kontiki_api", &["kontiki_cel", "kontiki_kinds", "kontiki_policy", "kontiki_scheme"]),
     ("kontiki_gateway", &["kontiki_rest", "kontiki_streaming"]),
     ("kontiki_rpc", &["kontiki_grpc"]),
+    ("kontiki::daemon::oom_score", &["kontiki_daemon::oom_score"]),
+    ("kontiki::preflight", &["kontiki_daemon::preflight"]),
     ("kontiki::pki", &["kontiki_pki"]),
     ("kontiki::server", &["kontiki_server"]),
 ];

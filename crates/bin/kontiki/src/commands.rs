@@ -1,25 +1,26 @@
-//! The command line. Each command has its own file.
+//! The command line. A small command has its own file here, and a large one has its own crate.
 
 use anyhow::Result;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use futures::future::LocalBoxFuture;
+use kontiki_doctor::status;
+use kontiki_install::{install, uninstall};
+use kontiki_server::cluster_settings;
 
 pub mod agent;
 pub mod apply;
 pub mod bench;
 pub mod certificates;
 pub mod completion;
-pub mod compose;
 pub mod dashboard;
 pub mod debug;
 pub mod diff;
-pub mod doctor;
 pub mod down;
 pub mod encryption;
 pub mod explain;
 pub mod gateway;
 pub mod history;
 pub mod image;
-pub mod install;
 pub mod list;
 pub mod local;
 pub mod logs;
@@ -28,14 +29,10 @@ pub mod plan;
 pub mod sample;
 pub mod server;
 pub mod snapshot;
-pub mod status;
 pub mod token;
 pub mod undo;
-pub mod uninstall;
 pub mod up;
-pub mod upgrade;
 pub mod version;
-pub mod volume;
 
 /// Kontiki: a highly available container orchestrator that speaks the Kubernetes API.
 #[derive(Debug, Parser)]
@@ -69,9 +66,9 @@ enum Command {
     #[command(hide = true, subcommand)]
     Local(local::Helper),
     /// Run one replica of the control plane
-    Server(server::Args),
+    Server(kontiki_daemon::server::Args),
     /// Run a stateless REST gateway in front of the replicas
-    Gateway(gateway::Args),
+    Gateway(kontiki_daemon::gateway::Args),
     /// Run one node
     Agent(agent::Args),
     /// Explain why a workload, pod, Service, Ingress, claim or node does not work
@@ -87,7 +84,7 @@ enum Command {
     /// Check this machine and the cluster, and say how to fix each problem
     ///
     /// Changes nothing. Exits with 1 if it finds an error, and with 0 if it finds only warnings or nothing.
-    Doctor(doctor::Args),
+    Doctor(kontiki_doctor::Args),
     /// Open the cluster's web page in a browser, logged in
     Dashboard(dashboard::Args),
     /// Show the recent versions of an object, or the latest changes of all objects
@@ -97,7 +94,7 @@ enum Command {
     /// Restore an earlier version of an object, even if it was deleted
     Undo(undo::Args),
     /// Run a Compose file on the cluster
-    Compose(compose::Args),
+    Compose(kontiki_compose::command::Args),
     /// Print a sample manifest
     Sample(sample::Args),
     /// List, add, promote and remove replicas
@@ -107,13 +104,13 @@ enum Command {
     /// Save, restore and inspect snapshots
     Snapshot(snapshot::Args),
     /// Take all replicas, gateways and nodes to a new binary, one at a time
-    Upgrade(upgrade::Args),
+    Upgrade(kontiki_cluster_upgrade::Args),
     /// Show and rotate the keys of encryption at rest
     Encryption(encryption::Args),
     /// Copy images to nodes without a registry
     Image(image::Args),
     /// List, back up, restore and move local volumes
-    Volume(volume::Args),
+    Volume(kontiki_volume::Args),
     /// Show, renew and revoke certificates, and rotate the certificate authorities
     Certificates(certificates::Args),
     /// Collect status, metrics, logs and configs in one file, without secrets
@@ -140,7 +137,7 @@ impl Cli {
         let _ = rustls::crypto::ring::default_provider().install_default();
         match self.command {
             Command::Up(args) => block_on(up::run(args)),
-            Command::Install(args) => block_on(install::run(args)),
+            Command::Install(args) => block_on(install::run(args, cluster_settings::inherit)),
             Command::Uninstall(args) => block_on(uninstall::run(args)),
             Command::Down(args) | Command::Stop(args) => block_on(down::run(args)),
             Command::Start(args) => block_on(up::run(args.detached())),
@@ -155,12 +152,12 @@ impl Cli {
             Command::Plan(args) => block_on(plan::run(args)),
             Command::Apply(args) => block_on(apply::run(args)),
             Command::Status(args) => block_on(status::run(args)),
-            Command::Doctor(args) => block_on(doctor::run(args)),
+            Command::Doctor(args) => block_on(kontiki_doctor::run(args)),
             Command::Dashboard(args) => block_on(dashboard::run(args)),
             Command::History(args) => block_on(history::run(args)),
             Command::Diff(args) => block_on(diff::run(args)),
             Command::Undo(args) => block_on(undo::run(args)),
-            Command::Compose(args) => block_on(compose::run(args)),
+            Command::Compose(args) => block_on(kontiki_compose::command::run(args)),
             Command::Sample(args) => {
                 sample::run(&args);
                 Ok(())
@@ -168,10 +165,12 @@ impl Cli {
             Command::Member(args) => block_on(member::run(args)),
             Command::Token(args) => block_on(token::run(args)),
             Command::Snapshot(args) => block_on(snapshot::run(args)),
-            Command::Upgrade(args) => block_on(upgrade::run(args)),
+            Command::Upgrade(args) => {
+                block_on(kontiki_cluster_upgrade::run(args, snapshot::save_before_upgrade))
+            }
             Command::Encryption(args) => block_on(encryption::run(args)),
             Command::Image(args) => block_on(image::run(args)),
-            Command::Volume(args) => block_on(volume::run(args)),
+            Command::Volume(args) => block_on(kontiki_volume::run(args)),
             Command::Certificates(args) => block_on(certificates::run(args)),
             Command::Debug(args) => block_on(debug::run(args)),
             Command::Bench(args) => bench::run(args),
@@ -182,5 +181,7 @@ impl Cli {
 }
 
 fn block_on(work: impl Future<Output = Result<()>>) -> Result<()> {
+    // With one type of future, the runtime's code is compiled only once.
+    let work: LocalBoxFuture<'_, Result<()>> = Box::pin(work);
     tokio::runtime::Runtime::new()?.block_on(work)
 }

@@ -12,6 +12,7 @@ extern crate kontiki_io;
 pub mod apply;
 pub mod build;
 pub mod cluster;
+pub mod command;
 mod container;
 pub mod exec;
 pub mod load;

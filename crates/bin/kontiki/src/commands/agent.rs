@@ -18,6 +18,7 @@ use kontiki_apimachinery::quantity::{cpu_milli, memory_bytes};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_config::AgentConfig;
+use kontiki_daemon::{self as daemon, JoinArgs, preflight};
 use kontiki_failover::replica_picker;
 use kontiki_io::signal::shutdown_signal;
 use kontiki_join::renewal::{self, CertificateFiles};
@@ -28,9 +29,7 @@ use kontiki_network::linux::cni::Cni;
 use kontiki_runtime::images::{OLD_PAUSE_IMAGES, PAUSE_IMAGE};
 use tokio::sync::watch;
 
-use super::upgrade::process as upgrade;
-use crate::daemon::{self, JoinArgs};
-use crate::preflight;
+use crate::upgrade;
 
 /// The version that each node reports.
 const VERSION: &str = concat!("v", env!("CARGO_PKG_VERSION"));

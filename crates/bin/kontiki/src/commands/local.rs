@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result, bail};
 use clap::Parser as _;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_config::identity::{IDENTITY, Identity};
+use kontiki_daemon as daemon;
 use kontiki_io::signal::shutdown_signal;
 use kontiki_local::clusters;
 use kontiki_local::containers::inside::{self, Placement};
@@ -16,7 +17,6 @@ use kontiki_local::layout::Layout;
 use kontiki_local::process::{KILL_PODS, Process};
 
 use super::{agent, block_on};
-use crate::daemon;
 
 /// The flags that select a local cluster.
 #[derive(Debug, Default, clap::Args)]

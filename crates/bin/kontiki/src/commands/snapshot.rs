@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use clap::Subcommand;
+use futures::future::LocalBoxFuture;
 use kontiki_base::clock::SystemClock;
 use kontiki_client::grpc;
 use kontiki_client::kubeconfig::KubeconfigArgs;
@@ -73,11 +74,15 @@ pub async fn run(args: Args) -> Result<()> {
     }
 }
 
-pub(super) async fn save(
-    kubeconfig: &KubeconfigArgs,
-    target: &Path,
-    keep: Option<u16>,
-) -> Result<()> {
+/// The snapshot that `kontiki upgrade` saves first.
+pub(super) fn save_before_upgrade<'a>(
+    kubeconfig: &'a KubeconfigArgs,
+    target: &'a Path,
+) -> LocalBoxFuture<'a, Result<()>> {
+    Box::pin(save(kubeconfig, target, None))
+}
+
+async fn save(kubeconfig: &KubeconfigArgs, target: &Path, keep: Option<u16>) -> Result<()> {
     let is_dir = target.is_dir();
     if target.starts_with("s3://") {
         bail!("this command saves to a file; for S3, add a [backup] table to the replicas' config");

@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
+use kontiki_daemon::preflight;
 use kontiki_io::output::Progress;
 use kontiki_io::signal::shutdown_signal;
 use kontiki_local::layout::Layout;
@@ -22,7 +23,6 @@ use self::host::HostArgs;
 use self::start::Start;
 use super::down;
 use super::local::{ClusterArgs, check_owner};
-use crate::preflight;
 
 #[derive(Debug, Default, clap::Args)]
 pub struct Args {

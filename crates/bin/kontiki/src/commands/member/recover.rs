@@ -62,7 +62,7 @@ pub struct Args {
 }
 
 pub async fn run(args: Args) -> Result<()> {
-    let mut config: ServerConfig = crate::daemon::load_config(args.config.as_deref())?;
+    let mut config: ServerConfig = kontiki_daemon::load_config(args.config.as_deref())?;
     config.data_dir = args.data_dir.unwrap_or(config.data_dir);
     let dir = &config.data_dir;
     let encryption = encryption_config(&config)?;

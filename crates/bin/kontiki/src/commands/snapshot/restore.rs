@@ -90,7 +90,7 @@ fn first_member(args: &Args) -> Result<Member> {
         advertise_peer: args.advertise_peer.clone().unwrap_or_default(),
         ..ServerConfig::default()
     };
-    crate::preflight::advertised(&config)?;
+    kontiki_daemon::preflight::advertised(&config)?;
     let config = config.complete()?;
     Ok(Member {
         id: 1,

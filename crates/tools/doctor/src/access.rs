@@ -1,0 +1,152 @@
+//! The checks of the way to the cluster: the kubeconfig, its certificate, and the API.
+
+use std::os::unix::fs::PermissionsExt as _;
+
+use anyhow::Result;
+use kontiki_base::clock::SystemClock;
+use kontiki_client::api::ApiClient;
+use kontiki_client::config::ClientConfig;
+use kontiki_client::https::Response;
+use kontiki_client::json::text;
+use kontiki_client::kubeconfig::{KubeconfigArgs, NoCluster, Selection};
+use kontiki_io::files;
+use kontiki_proto::cluster::WatchReplicasResponse;
+
+use super::cluster::RENEWAL_DUE_S;
+use super::report::{Report, in_time};
+use crate::status::virtual_ip;
+
+const NEW_KUBECONFIG: &str = "get a new kubeconfig: `kontiki up` rewrites that of a local cluster, and each replica has one in \
+                              its data directory";
+
+/// Returns the settings for a replica that answers.
+pub async fn check(
+    report: &mut Report,
+    args: &KubeconfigArgs,
+    is_running: bool,
+) -> Option<ClientConfig> {
+    match args.selection() {
+        Ok(selection) => check_selection(report, selection),
+        Err(error) if error.is::<NoCluster>() => {
+            let remedy = "`kontiki up` starts one here; for another one, copy its kubeconfig to ~/.kube/config";
+            report.warn("kubeconfig", "there is no Kontiki cluster yet", remedy);
+            return None;
+        }
+        Err(error) => {
+            let remedy =
+                "repair the file, or choose another context with `kubectl config use-context`";
+            report.error("kubeconfig", format!("{error:#}"), remedy);
+            return None;
+        }
+    }
+    if !is_running {
+        return None;
+    }
+    // This has no time limit, because a credential plugin may wait for the user to log in.
+    match args.load().await {
+        Ok(config) => check_credentials(report, args, &config),
+        Err(error) => {
+            report.error("kubeconfig", format!("{error:#}"), NEW_KUBECONFIG);
+            return None;
+        }
+    }
+    match in_time(connect(args)).await {
+        Ok((config, replicas, version)) => {
+            let is_usable = check_version(report, config.endpoint(), &version);
+            if let Some((address, None)) = replicas.as_ref().and_then(virtual_ip) {
+                let remedy = "see `journalctl -u kontiki@server` on the replicas";
+                report.error("virtual-ip", format!("no replica holds {address}"), remedy);
+            }
+            is_usable.then_some(config)
+        }
+        Err(error) => {
+            let message = format!("{error:#}");
+            let remedy = if message.contains("certificate") {
+                NEW_KUBECONFIG
+            } else {
+                "start the cluster (`kontiki up`, or `sudo systemctl start kontiki@server` on its machines), and check the \
+                 network and firewalls on the way"
+            };
+            report.error("api", message, remedy);
+            None
+        }
+    }
+}
+
+fn check_selection(report: &mut Report, selection: &Selection) {
+    if let Some(other) = &selection.passed_over {
+        report.warn(
+            "kubeconfig",
+            format!("kubectl uses the context {other:?}, and kontiki the local cluster"),
+            "to use the local cluster with both: kubectl config use-context kontiki",
+        );
+    }
+    for file in &selection.files {
+        let mode = file.metadata().map_or(0, |it| it.permissions().mode());
+        let has_secret = || {
+            let text = files::read(file).unwrap_or_default();
+            text.contains("client-key-data") || text.contains("token:")
+        };
+        if mode & 0o004 != 0 && has_secret() {
+            let file = file.to_string_lossy();
+            let remedy = format!("chmod 600 {}", shlex::try_quote(&file).unwrap_or_default());
+            let message = format!("{file} contains credentials and is readable by all users");
+            report.warn("kubeconfig", message, remedy);
+        }
+    }
+}
+
+fn check_credentials(report: &mut Report, args: &KubeconfigArgs, config: &ClientConfig) {
+    let context = args.context_name().unwrap_or_default();
+    let namespace = args.namespace().unwrap_or_default();
+    report.ok("kubeconfig", format!("context {context}, namespace {namespace}"));
+    let pair = config.identity.as_ref();
+    let expiry = pair.and_then(|it| kontiki_pki::expires_unix_s(&it.cert_pem).ok());
+    let now_s = (SystemClock::shared().unix_ms() / 1000).cast_signed();
+    if let Some(expiry) = expiry.filter(|it| it - now_s < RENEWAL_DUE_S) {
+        let message = format!("its certificate expires at {}", kontiki_pki::date(expiry));
+        report.warn("kubeconfig", message, "kontiki certificates renew");
+    }
+}
+
+async fn connect(
+    args: &KubeconfigArgs,
+) -> Result<(ClientConfig, Option<WatchReplicasResponse>, Response)> {
+    let (config, replicas) = args.find_replica().await?;
+    let version = ApiClient::new(&config)?.get("/version").await?;
+    Ok((config, replicas, version))
+}
+
+/// Returns whether the checks of the cluster can follow.
+fn check_version(report: &mut Report, endpoint: &str, response: &Response) -> bool {
+    if response.code == 401 {
+        let message = format!("{endpoint} does not accept the kubeconfig's credentials");
+        report.error("api", message, NEW_KUBECONFIG);
+        return false;
+    }
+    let version = match response.json() {
+        Ok(version) => version,
+        // A replica without a quorum cannot authorize this request, but can say what is wrong.
+        Err(error) => {
+            report.skip("api", &error);
+            return true;
+        }
+    };
+    let (version, own) = (text(&version["gitVersion"]), env!("CARGO_PKG_VERSION"));
+    match version.split_once("+kontiki.") {
+        Some((_, theirs)) if theirs == own => {
+            report.ok("api", format!("Kontiki {own} at {endpoint}"))
+        }
+        Some((_, theirs)) => report.warn(
+            "api",
+            format!("the cluster at {endpoint} runs Kontiki {theirs}, and this program is {own}"),
+            "install the cluster's version here, or upgrade the cluster with `kontiki upgrade`",
+        ),
+        None => {
+            let message = format!("{endpoint} is not a Kontiki cluster, but {version}");
+            report.error("api", message, "choose another context with --context");
+            return false;
+        }
+    }
+    true
+}

@@ -1,0 +1,271 @@
+//! The checks of this machine: programs, the Docker Engine, free space and memory, and installed configs.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use anyhow::{Context as _, Result};
+use kontiki_client::json::text;
+use kontiki_config::{AgentConfig, KUBECONFIG, ServerConfig};
+use kontiki_daemon::preflight;
+use kontiki_io::files;
+use kontiki_io::output::size;
+use kontiki_local::docker;
+use kontiki_local::layout::Layout;
+use kontiki_local::settings::{check_free, loopback};
+use serde_json::Value;
+
+use super::report::{Report, in_time};
+use crate::status::members::LOW_DISK_BYTES;
+
+/// The minor version of the Kubernetes API that Kontiki serves.
+const API_MINOR: u32 = 37;
+/// The oldest kubectl that the tests accept.
+const OLDEST_KUBECTL_MINOR: u32 = 27;
+/// The free space below which the alert `KontikiDiskNearlyFull` fires.
+const FULL_DISK_BYTES: u64 = 256 << 20;
+const LOW_MEMORY_BYTES: u64 = 512 << 20;
+const DEFAULT_PORT: u16 = 6443;
+
+pub async fn kubectl(report: &mut Report) {
+    let install = format!(
+        "install kubectl 1.{API_MINOR} as described at https://kubernetes.io/docs/tasks/tools/"
+    );
+    let Some(program) = find_program("kubectl", &[]) else {
+        return report.warn("kubectl", "kubectl is not on the PATH", install);
+    };
+    let path = program.display();
+    match in_time(kubectl_version(&program)).await {
+        Ok(version) if minor(&version).is_some_and(|it| it < OLDEST_KUBECTL_MINOR) => {
+            let message = format!("{path} is {version}, too old for the API of 1.{API_MINOR}");
+            report.warn("kubectl", message, install);
+        }
+        Ok(version) => report.ok("kubectl", format!("{version} at {path}")),
+        Err(error) => report.warn("kubectl", format!("{path} fails: {error:#}"), install),
+    }
+}
+
+async fn kubectl_version(program: &Path) -> Result<String> {
+    let mut command = tokio::process::Command::new(program);
+    command
+        .args(["version", "--client", "--output=json"])
+        // Some builds ask the current cluster which version they should be.
+        .env("KUBECONFIG", "/dev/null")
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
+    let output = command.output().await?;
+    let versions: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    let version = text(&versions["clientVersion"]["gitVersion"]);
+    anyhow::ensure!(!version.is_empty(), "it does not print its version");
+    Ok(version.to_owned())
+}
+
+fn minor(version: &str) -> Option<u32> {
+    version.strip_prefix("v1.")?.split('.').next()?.parse().ok()
+}
+
+fn find_program(name: &str, more_dirs: &[&str]) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let is_executable = |file: &PathBuf| {
+        let metadata = file.metadata();
+        metadata.is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
+    };
+    std::env::split_paths(&path)
+        .chain(more_dirs.iter().map(PathBuf::from))
+        .map(|dir| dir.join(name))
+        .find(is_executable)
+}
+
+/// Checks what nodes on this machine need.
+pub async fn node_requirements(report: &mut Report, config_dir: &Path) {
+    // An installed node uses the engine of its config, whatever this shell's environment says.
+    let agent = kontiki_config::load::<AgentConfig>(&config_dir.join("agent.toml"));
+    let host = agent.map_or_else(|_| docker::host(), |it| it.docker_host);
+    match docker::check(&host).await {
+        Ok(()) => report.ok("docker", format!("the engine answers at {host}")),
+        Err(error) => report.error("docker", format!("{error:#}"), docker_remedy(&error)),
+    }
+    let mut needed = vec![("nft", "nftables")];
+    // Nodes in containers, which other users get, do not touch this machine's firewall.
+    if nix::unistd::geteuid().is_root() {
+        needed.push(("iptables", "iptables"));
+    }
+    for (program, package) in needed {
+        match find_program(program, &["/usr/sbin", "/sbin"]) {
+            Some(path) => report.ok(program, path.display().to_string()),
+            None => report.error(
+                program,
+                format!("{program} is not installed, and nodes need it for the network of pods"),
+                format!("sudo apt-get install {package} (or: sudo dnf install {package})"),
+            ),
+        }
+    }
+}
+
+fn docker_remedy(error: &anyhow::Error) -> &'static str {
+    use std::io::ErrorKind::{ConnectionRefused, NotFound, PermissionDenied};
+    match error.downcast_ref::<std::io::Error>().map(|it| it.kind()) {
+        Some(PermissionDenied) => "sudo usermod -aG docker $USER, then log in again",
+        Some(NotFound) if find_program("docker", &[]).is_none() => {
+            "install Docker Engine, for example with `sudo apt-get install docker.io`"
+        }
+        Some(NotFound | ConnectionRefused) => "sudo systemctl start docker, or correct DOCKER_HOST",
+        _ => "make `docker info` work with a local socket; check DOCKER_HOST",
+    }
+}
+
+/// The directory of the local cluster, else that of the installed node, else the one that `kontiki up` would use.
+fn data_dir(local: Option<&Layout>, config_dir: &Path) -> PathBuf {
+    if let Some(layout) = local {
+        return layout.dir().to_owned();
+    }
+    match kontiki_config::load::<AgentConfig>(&config_dir.join("agent.toml")) {
+        // Services start in the root directory.
+        Ok(agent) => Path::new("/").join(agent.data_dir),
+        Err(_) => files::default_data_dir(),
+    }
+}
+
+/// Checks the memory, and the disk that holds this machine's data or would hold it.
+pub fn resources(report: &mut Report, local: Option<&Layout>, config_dir: &Path) {
+    let dir = data_dir(local, config_dir);
+    let dir = dir.ancestors().find(|it| it.exists()).unwrap_or(&dir);
+    match nix::sys::statvfs::statvfs(dir) {
+        Ok(disk) => {
+            let free = disk.blocks_available().saturating_mul(disk.fragment_size());
+            disk_space(report, &format!("in {}", dir.display()), free);
+        }
+        Err(error) => report.skip("disk", &error.into()),
+    }
+    match available_memory() {
+        Ok(bytes @ ..LOW_MEMORY_BYTES) => report.warn(
+            "memory",
+            format!("only {} available", size(bytes)),
+            "close other programs; nodes evict pods when memory runs out",
+        ),
+        Ok(bytes) => report.ok("memory", format!("{} available", size(bytes))),
+        Err(error) => report.skip("memory", &error),
+    }
+}
+
+/// `place` is for example `on server-1`.
+pub fn disk_space(report: &mut Report, place: &str, free_bytes: u64) {
+    let message = format!("{} free {place}", size(free_bytes));
+    let remedy = "free space there; on a full disk, replicas refuse writes and nodes evict pods";
+    match free_bytes {
+        ..FULL_DISK_BYTES => report.error("disk", format!("only {message}"), remedy),
+        FULL_DISK_BYTES..LOW_DISK_BYTES => report.warn("disk", format!("only {message}"), remedy),
+        _ => report.ok("disk", message),
+    }
+}
+
+fn available_memory() -> Result<u64> {
+    let info = files::read(Path::new("/proc/meminfo"))?;
+    let value = info.lines().find_map(|it| it.strip_prefix("MemAvailable:"));
+    let value = value.context("/proc/meminfo has no MemAvailable")?;
+    Ok(value.trim_end_matches("kB").trim().parse::<u64>()? << 10)
+}
+
+pub fn default_port(report: &mut Report, config_dir: &Path) {
+    // An installed replica or gateway uses the port itself. Only root may be able to see its config.
+    let may_exist = |name: &str| config_dir.join(name).try_exists().unwrap_or(true);
+    if may_exist("server.toml") || may_exist("gateway.toml") {
+        return;
+    }
+    match check_free(loopback(DEFAULT_PORT)) {
+        Ok(()) => report.ok("port", format!("{DEFAULT_PORT} is free for the API")),
+        Err(_) => report.warn(
+            "port",
+            format!("another program uses the API's port {DEFAULT_PORT}"),
+            "stop that program, or let Kontiki choose free ports: kontiki up --port 0",
+        ),
+    }
+}
+
+/// Checks the installed configs as their processes would at the next start. Returns whether this machine is a node.
+pub fn configs(report: &mut Report, dir: &Path) -> bool {
+    let mut has_agent = false;
+    for role in ["server", "agent", "gateway"] {
+        let path = dir.join(format!("{role}.toml"));
+        match std::fs::File::open(&path) {
+            Ok(_) => has_agent |= role == "agent",
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+            Err(error) => {
+                let advice = format!("cannot read {}; run this with sudo", dir.display());
+                report.skip("config", &anyhow::Error::new(error).context(advice));
+                break;
+            }
+        }
+        let file = path.display();
+        match check_config(role, &path) {
+            Ok(()) => report.ok("config", format!("{file} is valid")),
+            Err(error) => report.error(
+                "config",
+                format!("{error:#}"),
+                format!("correct {file}, then run `sudo systemctl restart kontiki@{role}`"),
+            ),
+        }
+    }
+    has_agent
+}
+
+/// The administrator's kubeconfig of a replica that is installed here, if this user can see it.
+pub fn replica_kubeconfig(dir: &Path) -> Option<PathBuf> {
+    let config: ServerConfig = kontiki_config::load(&dir.join("server.toml")).ok()?;
+    Some(config.data_dir.join(KUBECONFIG)).filter(|path| path.exists())
+}
+
+fn check_config(role: &str, path: &Path) -> Result<()> {
+    let findings = match role {
+        "server" => preflight::server(&kontiki_config::load(path)?),
+        "agent" => preflight::agent(&kontiki_config::load(path)?, false),
+        _ => preflight::gateway(&kontiki_config::load(path)?),
+    };
+    findings.ensure_valid()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::Status;
+
+    #[test]
+    fn kubectl_versions_of_distributions_are_understood() {
+        let versions = ["v1.20.2", "v1.32.4-dispatcher", "v0.0.0-master"];
+        assert_eq!(versions.map(minor), [Some(20), Some(32), None]);
+    }
+
+    #[test]
+    fn kubeconfig_of_an_installed_replica_is_found() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = format!("data-dir = '{}'", dir.path().display());
+        std::fs::write(dir.path().join("server.toml"), config).unwrap();
+        assert_eq!(replica_kubeconfig(dir.path()), None);
+        let path = dir.path().join("kubeconfig");
+        std::fs::write(&path, "").unwrap();
+        assert_eq!(replica_kubeconfig(dir.path()), Some(path));
+    }
+
+    #[test]
+    fn installed_configs_get_the_checks_of_a_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut report = Report::default();
+        assert!(!configs(&mut report, dir.path()) && report.findings.is_empty());
+        std::fs::write(dir.path().join("server.toml"), "advertise = 'no-port'").unwrap();
+        std::fs::write(dir.path().join("agent.toml"), "servers = ['a:6443']").unwrap();
+        assert!(configs(&mut report, dir.path()));
+        assert_eq!(report.problems(), [("config", Status::Error)]);
+        assert!(report.findings[0].message.contains("invalid advertise"));
+    }
+
+    #[test]
+    fn installed_roles_decide_the_disk_and_own_the_port() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("agent.toml"), "data-dir = '/srv/node'").unwrap();
+        assert_eq!(data_dir(None, dir.path()), Path::new("/srv/node"));
+        std::fs::write(dir.path().join("gateway.toml"), "").unwrap();
+        let mut report = Report::default();
+        default_port(&mut report, dir.path());
+        assert!(report.findings.is_empty());
+    }
+}

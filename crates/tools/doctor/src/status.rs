@@ -1,0 +1,102 @@
+//! `kontiki status`: an overview of replicas, nodes and pods.
+
+pub(crate) mod backup;
+pub mod members;
+mod pod_network;
+pub(crate) mod store;
+
+use anyhow::Result;
+use futures::future::LocalBoxFuture;
+use kontiki_client::grpc;
+use kontiki_client::health::{self, Quorum};
+use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_io::format::FormatArgs;
+use kontiki_io::style::Style;
+use kontiki_proto::cluster::{GetStatusRequest, WatchReplicasResponse};
+use serde_json::json;
+
+use self::backup::BackupStatus;
+use self::pod_network::PodNetworkStatus;
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    kubeconfig: KubeconfigArgs,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+pub fn run(args: Args) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(print_status(args))
+}
+
+async fn print_status(args: Args) -> Result<()> {
+    let (client_config, replicas) = args.kubeconfig.find_replica().await?;
+    let virtual_ip = replicas.as_ref().and_then(virtual_ip);
+    let mut cluster = grpc::cluster(&client_config).await?;
+    let status = cluster.get_status(GetStatusRequest {}).await;
+    let status = status.map_err(grpc::status_error)?;
+    let free = health::free_bytes(status.metadata());
+    let store_usage = health::store_usage(status.metadata());
+    let status = status.into_inner();
+    let backup = BackupStatus::get(&client_config).await?;
+    let (n_nodes, has_leader) = (status.n_nodes, status.leader_id != 0);
+    let pod_network = PodNetworkStatus::get(&client_config, n_nodes, has_leader).await;
+    if args.format.is_document() {
+        return args.format.print(&json!({
+            "clusterId": status.cluster_id,
+            "version": status.version,
+            "leaderId": status.leader_id,
+            "term": status.term,
+            "appliedIndex": status.applied_index,
+            "lastLogIndex": status.last_log_index,
+            "revision": status.revision,
+            "members": members::members_json(&status.members, &free),
+            "virtualIP": virtual_ip.map(|(address, holder)| json!({ "address": address, "holder": holder })),
+            "nodes": status.n_nodes,
+            "nodesReady": status.n_nodes_ready,
+            "pods": status.n_pods,
+            "podsRunning": status.n_pods_running,
+            "store": store_usage,
+            "backup": backup.to_json(),
+            "podNetwork": pod_network.to_json(),
+        }));
+    }
+    println!("Kontiki {}, cluster {}", status.version, status.cluster_id);
+    println!("term {}, revision {}", status.term, status.revision);
+    let context = args.kubeconfig.context_name()?;
+    println_styled!(format!("context {context}, at {}", client_config.endpoint()));
+    let style = members::quorum_style(&status.members);
+    println_styled!(style.of(Quorum::of(&status.members).to_string()));
+    match virtual_ip {
+        Some((address, Some(holder))) => println!("virtual IP {address} is held by {holder}"),
+        Some((address, None)) => {
+            let line = format!("virtual IP {address} is not held by any replica; check their logs");
+            println_styled!(Style::Bad.of(line));
+        }
+        None => {}
+    }
+    if let Some(usage) = &store_usage {
+        store::print(usage);
+    }
+    backup.print();
+    let style = match status.n_nodes_ready {
+        n_ready if n_ready < n_nodes => Style::Warning,
+        0 => Style::Plain,
+        _ => Style::Good,
+    };
+    println_styled!(style.of(format!("nodes {} of {n_nodes} ready", status.n_nodes_ready)));
+    for line in pod_network.lines() {
+        println_styled!(Style::Bad.of(line));
+    }
+    println!("pods {} of {} running\n", status.n_pods_running, status.n_pods);
+    members::print_members(&status.members, &free);
+    Ok(())
+}
+
+/// The virtual IP, if the cluster has one, and the name of its holder.
+pub(crate) fn virtual_ip(list: &WatchReplicasResponse) -> Option<(&str, Option<&str>)> {
+    let holder = list.replicas.iter().find(|it| it.holds_virtual_ip);
+    let holder = holder.map(|replica| replica.name.as_str());
+    (!list.virtual_ip.is_empty()).then_some((&list.virtual_ip, holder))
+}

@@ -1,0 +1,78 @@
+//! The checks of local volumes: directories without a volume, volumes without their directory, and
+//! backups that fail.
+
+use kontiki_apimachinery::volumes::DIRECTORY_STATE;
+use kontiki_client::api::ApiClient;
+use kontiki_volume::backups;
+use kontiki_volume::inventory::{Directory, Inventory, Status};
+
+use super::report::{Report, counted, in_time};
+
+const CHECK: &str = "volumes";
+
+pub async fn check(report: &mut Report, client: &ApiClient) {
+    let inventory = match in_time(Inventory::read(client, None)).await {
+        Ok(inventory) => inventory,
+        Err(error) => return report.skip(CHECK, &error),
+    };
+    let n_before = report.findings.len();
+    for directory in &inventory.directories {
+        check_directory(report, directory);
+    }
+    let n_unreachable = inventory.unreachable.len();
+    if let Some((node, error)) = inventory.unreachable.into_iter().next() {
+        let nodes = counted(n_unreachable, "node");
+        report.skip(CHECK, &error.context(format!("{nodes} not checked; {node}")));
+    }
+    if report.findings.len() == n_before {
+        let volumes = counted(inventory.directories.len(), "local volume");
+        report.ok(CHECK, format!("{volumes}, no orphaned directory"));
+    }
+}
+
+/// Reports nothing for a cluster that backs up no volumes.
+pub async fn check_backups(report: &mut Report, client: &ApiClient) {
+    const CHECK: &str = "volume-backup";
+    let statuses = match in_time(backups::statuses(client)).await {
+        Ok(statuses) => statuses,
+        Err(error) => return report.skip(CHECK, &error),
+    };
+    let n_before = report.findings.len();
+    for status in &statuses {
+        let (claim, last) = (&status.claim, backups::last_backup(status));
+        let remedy = format!("`kontiki volume backup {claim}` tries again now");
+        if let Some(cause) = &status.error {
+            let message = format!("the backup of {claim} failed (last: {last}): {cause}");
+            report.error(CHECK, message, remedy);
+        } else if status.is_overdue {
+            let message = format!("the backup of {claim} is overdue (last: {last})");
+            report.warn(CHECK, message, remedy);
+        }
+    }
+    if report.findings.len() == n_before && !statuses.is_empty() {
+        let claims = counted(statuses.len(), "claim");
+        report.ok(CHECK, format!("{claims}, none failed or overdue"));
+    }
+}
+
+fn check_directory(report: &mut Report, directory: &Directory) {
+    let Directory { node, name, .. } = directory;
+    let claim = directory.claim.as_deref().unwrap_or("unknown");
+    match (directory.status, &directory.volume) {
+        (Status::Orphaned, _) => report.warn(
+            CHECK,
+            format!("no volume refers to the directory {name} on {node} (last claim: {claim})"),
+            format!(
+                "`kontiki volume adopt {name} --node {node}` gives it to a claim; `kontiki volume delete {name} --node {node}` deletes its files"
+            ),
+        ),
+        (Status::Missing, Some(volume)) => report.error(
+            CHECK,
+            format!("the directory of the volume {volume} is missing on {node} (claim: {claim})"),
+            format!(
+                "mount its disk, or run `kontiki volume restore {claim}`; to start empty, run `kubectl annotate pv {volume} {DIRECTORY_STATE}-`"
+            ),
+        ),
+        _ => {}
+    }
+}

@@ -1,0 +1,275 @@
+//! `kontiki install`: makes this machine a replica, a node or a gateway, as services of systemd.
+//!
+//! Everything is checked before anything is written. Each later step does nothing if it has been done before, so the command can
+//! be repeated after a failure, and to change settings.
+
+mod checks;
+mod draft;
+mod flags;
+mod ready;
+mod sample;
+mod service;
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use clap::Subcommand;
+use futures::future::LocalBoxFuture;
+use kontiki_client::config::ClientConfig;
+use kontiki_client::grpc;
+use kontiki_config::{AgentConfig, GatewayConfig, JoinConfig, ServerConfig};
+use kontiki_daemon::gateway;
+use kontiki_io::output::Progress;
+use kontiki_pki::Token;
+use kontiki_proto::cluster::{CreateTokenRequest, DeleteTokenRequest};
+
+use self::draft::Draft;
+use self::flags::{AgentFlags, ServerFlags};
+use self::service::Service;
+use crate::machine::{Machine, Role, RoleConfig as _, RootArgs, remove_file};
+use crate::{MAX_TIMEOUT_S, access, kubeconfig, units};
+
+/// How long the token is valid with which a replica's own machine joins as a node.
+const OWN_TOKEN_TTL_S: u32 = 3600;
+
+/// Completes a replica's config with the settings in its data directory, as a start would, and
+/// returns warnings. The caller provides it, because only the server can check a backup schedule.
+pub type InheritSettings = fn(&mut ServerConfig) -> Result<Vec<String>>;
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    role: RoleFlags,
+    /// Seconds to wait for each service
+    #[arg(long, global = true, value_name = "SECONDS", default_value_t = 300)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=MAX_TIMEOUT_S))]
+    timeout: u64,
+    #[command(flatten)]
+    root: RootArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum RoleFlags {
+    /// Install a replica and a node; without --join, this creates a cluster
+    ///
+    /// The settings are saved in /etc/kontiki. Run the command again to change them. `--token-file -` reads the token from
+    /// standard input.
+    Server(ServerFlags),
+    /// Install a node; `kontiki token create` prints the whole command
+    ///
+    /// The settings are saved in /etc/kontiki. Run the command again to change them. `--token-file -` reads the token from
+    /// standard input. On the machine of a replica, no token is needed.
+    Agent(AgentFlags),
+    /// Install a gateway; `kontiki token create --role gateway` prints the whole command
+    ///
+    /// The settings are saved in /etc/kontiki. Run the command again to change them. `--token-file -` reads the token from
+    /// standard input.
+    Gateway(gateway::Args),
+}
+
+pub fn run(args: Args, inherit: InheritSettings) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(install(args, inherit))
+}
+
+async fn install(args: Args, inherit: InheritSettings) -> Result<()> {
+    let machine = args.root.machine()?;
+    let _lock = machine.lock()?;
+    let mut installer = Installer {
+        machine: &machine,
+        timeout: Duration::from_secs(args.timeout),
+        progress: Progress::default(),
+    };
+    match args.role {
+        RoleFlags::Server(flags) => installer.server(flags, inherit).await,
+        RoleFlags::Agent(flags) => installer.agent(flags).await,
+        RoleFlags::Gateway(flags) => installer.gateway(flags).await,
+    }
+}
+
+struct Installer<'a> {
+    machine: &'a Machine,
+    timeout: Duration,
+    progress: Progress,
+}
+
+impl Installer<'_> {
+    async fn server(&mut self, flags: ServerFlags, inherit: InheritSettings) -> Result<()> {
+        let machine = self.machine;
+        let file = flags.server.config.clone();
+        let replica =
+            Draft::new(machine, file.as_deref(), |config| flags::server(flags.server, config))?;
+        // Repeating the command does not add a node that was left out the first time.
+        let is_node = machine.config(Role::Agent).exists();
+        let wants_node = !replica.is_established() || is_node || flags.node.is_given();
+        let mut node = None;
+        if !flags.no_node && (wants_node || flags.sample) {
+            let mut draft = Draft::new(machine, None, |mut config: AgentConfig| {
+                if !is_node {
+                    config.node_name = replica.config.name();
+                }
+                Ok(flags.node.merge(config))
+            })?;
+            draft.join_own_replica(machine, &replica.config);
+            node = Some(draft);
+        }
+
+        self.progress.begin("machine");
+        checks::server(machine, &replica, inherit).await?;
+        if let Some(node) = &node {
+            checks::node_beside(&replica, node)?;
+            let checked = checks::agent(node).await;
+            checked
+                .context("this machine cannot be a node (--no-node installs only the replica)")?;
+        }
+        self.progress.end("checked");
+        self.install_units().await?;
+
+        self.progress.begin("replica");
+        // Saved first, so that the next run knows of the node if this one is interrupted.
+        if let Some(node) = node.as_ref().filter(|_| !is_node) {
+            node.save(machine)?;
+        }
+        let service = Service::start(machine, &replica).await?;
+        if replica.config.initial_members.len() > 1 && !replica.has_joined {
+            self.progress.note("it serves once all its initial-members run; start the others now");
+        }
+        let probe = async || ready::replica(&replica.config).await;
+        service.wait(&mut self.progress, self.timeout, probe).await?;
+        let admin = access::admin(&replica.config)?;
+        if let Some(node) = &node {
+            self.start_node(node, Some(&admin)).await?;
+        }
+        let mut sample_url = None;
+        if let Some(node) = node.as_ref().filter(|_| flags.sample) {
+            self.progress.begin("sample");
+            sample_url = Some(sample::deploy(&admin, &node.config, self.timeout).await?);
+            self.progress.end("its pod is ready");
+        }
+
+        self.print_total();
+        kubeconfig::share(&access::kubeconfig(&replica.config));
+        let ports = [replica.config.listen, replica.config.peer_listen];
+        checks::advise_on_firewall(machine, &ports).await;
+        println!("\n  kontiki status");
+        if let Some(url) = sample_url {
+            println!("  curl {url}");
+        }
+        if node.is_none() && !is_node {
+            println!("  sudo kontiki install agent            # makes this machine a node too");
+        }
+        println!("  kontiki token create                  # prints the command that adds a node");
+        println!("  kontiki token create --role server    # the same for a replica");
+        Ok(())
+    }
+
+    async fn agent(&mut self, flags: AgentFlags) -> Result<()> {
+        let machine = self.machine;
+        let file = flags.config.clone();
+        let mut node = Draft::new(machine, file.as_deref(), |config| Ok(flags.merge(config)))?;
+        let replica = machine.load_resolved::<ServerConfig>()?;
+        let replica = replica.filter(|it| {
+            let is_own = |join: &JoinConfig| join.endpoint == access::local_endpoint(it.listen);
+            it.has_joined() && node.token.is_none() && node.config.join.as_ref().is_none_or(is_own)
+        });
+        let admin = replica.as_ref().map(access::admin).transpose()?;
+        if let Some(replica) = &replica {
+            node.join_own_replica(machine, replica);
+        }
+        self.progress.begin("machine");
+        if admin.is_none() {
+            checks::can_join(&node).await?;
+        }
+        checks::agent(&node).await?;
+        self.progress.end("checked");
+        self.install_units().await?;
+        self.start_node(&node, admin.as_ref()).await?;
+        self.print_total();
+        Ok(())
+    }
+
+    async fn gateway(&mut self, flags: gateway::Args) -> Result<()> {
+        let file = flags.config.clone();
+        let gateway = Draft::<GatewayConfig>::new(self.machine, file.as_deref(), |config| {
+            Ok(gateway::merge(flags, config))
+        })?;
+        self.progress.begin("machine");
+        checks::gateway(self.machine, &gateway).await?;
+        self.progress.end("checked");
+        self.install_units().await?;
+        self.progress.begin("gateway");
+        let service = Service::start(self.machine, &gateway).await?;
+        let probe = async || ready::gateway(&gateway.config).await;
+        service.wait(&mut self.progress, self.timeout, probe).await?;
+        self.print_total();
+        checks::advise_on_firewall(self.machine, &[gateway.config.listen]).await;
+        Ok(())
+    }
+
+    async fn install_units(&mut self) -> Result<()> {
+        self.progress.begin("unit");
+        let program = std::env::current_exe().context("cannot find this program's file")?;
+        let installed = units::install(self.machine, &program)?;
+        // Also if nothing was written now, because an earlier run may have been interrupted here.
+        self.machine.systemd().run(&["daemon-reload"]).await?;
+        if installed.starts_other_build {
+            self.progress.note(&format!(
+                "the services run {}, which is another build than this one; `kontiki upgrade` replaces it",
+                installed.program.display()
+            ));
+        }
+        self.progress.end(&installed.unit.display().to_string());
+        Ok(())
+    }
+
+    /// Starts the agent. With the credentials of a replica on this machine, it gets a token that is deleted after its use.
+    async fn start_node(
+        &mut self,
+        node: &Draft<AgentConfig>,
+        admin: Option<&ClientConfig>,
+    ) -> Result<()> {
+        self.progress.begin("node");
+        let token_file = self.machine.token(Role::Agent);
+        let reads_token = |join: &JoinConfig| join.token_file.as_ref() == Some(&token_file);
+        let admin = admin.filter(|admin| {
+            let is_same = !node.has_joined || access::is_same_cluster(admin, &node.config);
+            is_same && node.config.join.as_ref().is_some_and(reads_token)
+        });
+        let mut own_token = None;
+        if let Some(admin) = admin {
+            match access::bounded(create_node_token(admin)).await {
+                Ok(token) => {
+                    self.machine.save_token(Role::Agent, &token.to_string())?;
+                    own_token = Some((admin, token.id));
+                }
+                // Such a node only needs a token if its certificate no longer works.
+                Err(_) if node.has_joined => {}
+                Err(error) => bail!("this machine's replica did not issue a join token: {error:#}"),
+            }
+        }
+        let service = Service::start(self.machine, node).await?;
+        let mut probe = ready::Node::new(&node.config, node.has_joined && service.is_restarted);
+        let probe = async || probe.check().await;
+        service.wait(&mut self.progress, self.timeout, probe).await?;
+        if let Some((admin, id)) = own_token {
+            remove_file(&token_file)?;
+            let delete = async {
+                let mut cluster = grpc::cluster(admin).await?;
+                grpc::call(cluster.delete_token(DeleteTokenRequest { id })).await
+            };
+            // A token that cannot be deleted now expires by itself, and nobody has a copy.
+            let _ = access::bounded(delete).await;
+        }
+        Ok(())
+    }
+
+    fn print_total(&self) {
+        println!("\nKontiki is installed after {}.", self.progress.total());
+    }
+}
+
+async fn create_node_token(admin: &ClientConfig) -> Result<Token> {
+    let request =
+        CreateTokenRequest { role: Role::Agent.token_role().to_owned(), ttl_s: OWN_TOKEN_TTL_S };
+    let mut cluster = grpc::cluster(admin).await?;
+    Token::parse(&grpc::call(cluster.create_token(request)).await?.token)
+}

@@ -1,0 +1,121 @@
+//! Finds out whether a replica, a node or a gateway serves. Each probe returns a description, or an error that says what is missing.
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use futures::future::join_all;
+use kontiki_client::api::ApiClient;
+use kontiki_client::config::ClientConfig;
+use kontiki_client::health::Quorum;
+use kontiki_client::json::{items, text};
+use kontiki_config::{AgentConfig, GatewayConfig, ServerConfig};
+use serde_json::Value;
+
+use crate::access;
+use crate::machine::RoleConfig as _;
+
+/// A replica is ready when it has a leader and a vote.
+pub async fn replica(config: &ServerConfig) -> Result<String> {
+    let admin = access::admin(config)?;
+    check_readyz(&admin).await?;
+    let status = access::status(&admin).await?;
+    let own = status.members.iter().find(|it| it.id == status.replica_id);
+    let own = own.filter(|it| it.voter).context("it has no vote yet")?;
+    let (name, endpoint) = (&own.name, &own.api_endpoint);
+    Ok(format!("{name} serves at {endpoint}; {}", Quorum::of(&status.members)))
+}
+
+pub async fn gateway(config: &GatewayConfig) -> Result<String> {
+    let ca_pem = config.ca_pem().ok().context("it has not joined yet")?;
+    let endpoint = access::local_endpoint(config.listen);
+    check_readyz(&access::client(&endpoint, ca_pem, None)).await?;
+    Ok(format!("{} serves at {}", config.name(), config.listen))
+}
+
+async fn check_readyz(config: &ClientConfig) -> Result<()> {
+    let response = access::bounded(ApiClient::new(config)?.get("/readyz")).await;
+    // The client's own advice for a loopback address is about `kontiki up`.
+    let response =
+        response.map_err(|error| anyhow!("it does not answer: {}", error.root_cause()))?;
+    if response.code != 200 {
+        bail!("it has no contact with a leader yet");
+    }
+    Ok(())
+}
+
+/// Asks the cluster about a node, with the node's own certificate.
+pub struct Node<'a> {
+    config: &'a AgentConfig,
+    /// A Node stays `Ready` for a while after its agent has stopped, so a restarted one has to send a new heartbeat.
+    needs_heartbeat: bool,
+    /// The latest heartbeat at the first answer. It is not compared with this machine's clock, which may differ.
+    first_heartbeat: Option<String>,
+}
+
+impl<'a> Node<'a> {
+    pub fn new(config: &'a AgentConfig, needs_heartbeat: bool) -> Self {
+        Self { config, needs_heartbeat, first_heartbeat: None }
+    }
+
+    pub async fn check(&mut self) -> Result<String> {
+        let path = format!("/api/v1/nodes/{}", self.config.name());
+        let read = async |config: &ClientConfig| access::get(&ApiClient::new(config)?, &path).await;
+        // All are asked, because only the leader and the replica with the node's session know its last heartbeat.
+        let replicas = access::node(self.config)?;
+        let answers = join_all(replicas.iter().map(read)).await;
+        let nodes = answers.iter().flatten();
+        match nodes.max_by_key(|node| heartbeat(node)) {
+            Some(node) => self.judge(node),
+            None => match answers.iter().find_map(|it| it.as_ref().err()) {
+                Some(error) => bail!("the node is not registered yet: {}", error.root_cause()),
+                None => bail!("no replica is configured"),
+            },
+        }
+    }
+
+    fn judge(&mut self, node: &Value) -> Result<String> {
+        let heartbeat = heartbeat(node);
+        let first = self.first_heartbeat.get_or_insert(heartbeat.to_owned());
+        let ready = ready_condition(node);
+        if ready["status"] != "True" {
+            bail!("the node is not ready: {}", text(&ready["message"]));
+        }
+        if self.needs_heartbeat && heartbeat <= first.as_str() {
+            bail!("the node has not sent a heartbeat since its restart");
+        }
+        Ok(format!("{} is ready", self.config.name()))
+    }
+}
+
+fn ready_condition(node: &Value) -> &Value {
+    let mut conditions = items(&node["status"]["conditions"]).iter();
+    let ready = conditions.find(|it| it["type"] == "Ready");
+    ready.unwrap_or(&Value::Null)
+}
+
+/// Times in this format can be compared as strings.
+fn heartbeat(node: &Value) -> &str {
+    text(&ready_condition(node)["lastHeartbeatTime"])
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn restarted_node_needs_a_new_heartbeat() {
+        let node = |status: &str, second: u8| {
+            let time = format!("2026-01-01T00:00:0{second}Z");
+            let ready = json!({"type": "Ready", "status": status, "lastHeartbeatTime": time, "message": "why"});
+            json!({"status": {"conditions": [ready]}})
+        };
+        let config = AgentConfig::default();
+        assert!(Node::new(&config, false).judge(&node("True", 1)).is_ok());
+        let mut restarted = Node::new(&config, true);
+        assert!(restarted.judge(&node("True", 1)).is_err());
+        assert!(restarted.judge(&node("True", 1)).is_err());
+        let error = restarted.judge(&node("False", 2)).unwrap_err();
+        assert!(error.to_string().ends_with("why"), "{error}");
+        assert!(restarted.judge(&node("True", 3)).is_ok());
+    }
+}

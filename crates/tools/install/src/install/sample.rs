@@ -1,0 +1,85 @@
+//! `kontiki install server --sample`: runs the sample web server, whose image is part of this binary, on the new node.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use kontiki_client::api::ApiClient;
+use kontiki_client::config::ClientConfig;
+use kontiki_client::json::{items, text};
+use kontiki_config::AgentConfig;
+use kontiki_runtime::Runtime as _;
+use kontiki_runtime::docker::Docker;
+use kontiki_runtime::images::{SAMPLE_REPOSITORY, archive_stream, build_sample};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use crate::access;
+use crate::machine::RoleConfig as _;
+
+const NAME: &str = "sample";
+const VERSION: &str = "v1";
+const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
+const SERVICES: &str = "/api/v1/namespaces/default/services";
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Creates a Deployment and a Service unless they exist, waits until a pod is ready, and returns the sample's URL.
+pub async fn deploy(admin: &ClientConfig, node: &AgentConfig, timeout: Duration) -> Result<String> {
+    let engine = Docker::new(&node.docker_host);
+    let loaded = engine.load(archive_stream(build_sample(VERSION))).await;
+    loaded.context("failed to load the sample's image")?;
+    let client = ApiClient::new(admin)?;
+    let node = access::get(&client, &format!("/api/v1/nodes/{}", node.name())).await?;
+    for (path, object) in [(DEPLOYMENTS, deployment(&node)), (SERVICES, service())] {
+        let response = access::send(&client, "POST", path, &object).await?;
+        let created = response.check_created();
+        created.context("failed to create the sample")?;
+    }
+    let (path, deadline) = (format!("{DEPLOYMENTS}/{NAME}"), Instant::now() + timeout);
+    let is_ready = |deployment: Value| deployment["status"]["readyReplicas"].as_u64() > Some(0);
+    while !access::get(&client, &path).await.is_ok_and(is_ready) {
+        if Instant::now() >= deadline {
+            bail!(
+                "the sample is not ready after {} s; `kontiki explain deployment/{NAME}` says why",
+                timeout.as_secs()
+            );
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    let service = access::get(&client, &format!("{SERVICES}/{NAME}")).await?;
+    let mut addresses = items(&node["status"]["addresses"]).iter();
+    let address = addresses.find(|it| it["type"] == "InternalIP");
+    let address = text(&address.context("the node has no address")?["address"]);
+    let port = &service["spec"]["ports"][0]["nodePort"];
+    Ok(format!("http://{address}:{port}"))
+}
+
+fn deployment(node: &Value) -> Value {
+    const HOSTNAME: &str = "kubernetes.io/hostname";
+    let container = json!({
+        "name": "web",
+        "image": format!("{SAMPLE_REPOSITORY}:{VERSION}"),
+        "ports": [{"name": "http", "containerPort": 8080}],
+        "env": [{"name": "POD_NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}],
+        "readinessProbe": {"httpGet": {"path": "/healthz", "port": "http"}, "periodSeconds": 1},
+    });
+    json!({
+        "apiVersion": "apps/v1", "kind": "Deployment",
+        "metadata": {"name": NAME, "labels": {"app": NAME}},
+        "spec": {
+            "selector": {"matchLabels": {"app": NAME}},
+            "template": {
+                "metadata": {"labels": {"app": NAME}},
+                // No other node has the image.
+                "spec": {"nodeSelector": {HOSTNAME: node["metadata"]["labels"][HOSTNAME]}, "containers": [container]},
+            },
+        },
+    })
+}
+
+fn service() -> Value {
+    json!({
+        "apiVersion": "v1", "kind": "Service",
+        "metadata": {"name": NAME, "labels": {"app": NAME}},
+        "spec": {"type": "NodePort", "selector": {"app": NAME}, "ports": [{"name": "http", "port": 80, "targetPort": "http"}]},
+    })
+}

@@ -1,0 +1,231 @@
+//! Gives the user who has installed a replica access to its cluster, through `~/.kube/config`.
+//!
+//! Unlike a local cluster, an installed one is recognized by its certificate authority, because its address can change.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kontiki_client::json::{items, text};
+use kontiki_io::files;
+use kontiki_local::sudo::Caller;
+use serde_json::{Value, json};
+
+use crate::access::digests;
+use crate::machine::remove_file;
+
+/// The name of the cluster and of the context in a replica's kubeconfig, and the start of all names that are given here.
+const NAME: &str = "kontiki";
+/// The name of a user is that of its context with this suffix.
+const USER_SUFFIX: &str = "-admin";
+const CURRENT: &str = "current-context";
+const LISTS: [&str; 3] = ["clusters", "contexts", "users"];
+
+/// Adds the cluster of the replica's kubeconfig `own`, and says so. A failure does not undo the installation.
+pub fn share(own: &Path) {
+    let added = read(own).and_then(|config| {
+        as_caller(|file| {
+            let context = edit(file, own, |all| add(all, &config))?;
+            Ok(context.map(|context| (context, file.to_owned())))
+        })
+    });
+    match added {
+        Ok(Some((context, file))) => {
+            println!("The current context in {} is {context}.", file.display());
+        }
+        Ok(None) => {}
+        Err(error) => println!("The cluster was not added to ~/.kube/config: {error:#}"),
+    }
+    println!("The administrator's kubeconfig is {}.", own.display());
+}
+
+/// Removes what `share` has added, or what was copied from `own` by hand.
+pub fn withdraw(own: &Path) -> Result<()> {
+    if !own.exists() {
+        return Ok(());
+    }
+    let config = read(own)?;
+    let withdraw_from = |file: &Path| {
+        if fs::read_link(file).is_ok_and(|target| target == own) {
+            remove_file(file)
+        } else if file.exists() {
+            edit(file, own, |all| remove(all, &config)).map(drop)
+        } else {
+            Ok(())
+        }
+    };
+    // Root may have run `install` without sudo.
+    as_caller(withdraw_from)?;
+    withdraw_from(&files::default_kubectl_config())
+}
+
+/// Calls `work` with the path of the user's `~/.kube/config`. Under sudo, that is the caller's, with the caller's rights.
+fn as_caller<T: Send>(work: impl FnOnce(&Path) -> Result<T> + Send) -> Result<T> {
+    match Caller::find() {
+        Some(caller) => caller.act(|| work(&caller.home.join(".kube/config"))),
+        None => work(&files::default_kubectl_config()),
+    }
+}
+
+/// Changes a kubeconfig, and deletes it if no entry is left. Returns `None` if it is a link to `own`, which is not to be changed.
+fn edit<T>(file: &Path, own: &Path, change: impl FnOnce(&mut Value) -> T) -> Result<Option<T>> {
+    // The file is replaced by a rename, so a symbolic link has to be resolved first.
+    let real = file.canonicalize().or_else(|_| fs::read_link(file));
+    let real: PathBuf = real.unwrap_or_else(|_| file.to_owned());
+    if real == own {
+        return Ok(None);
+    }
+    let before = real.exists().then(|| read(&real)).transpose()?;
+    let before = before.filter(|it| !it.is_null());
+    let before = before.unwrap_or_else(|| json!({"apiVersion": "v1", "kind": "Config"}));
+    ensure!(before.is_object(), "{} is not a kubeconfig", file.display());
+    let mut all = before.clone();
+    let result = change(&mut all);
+    if all == before {
+        return Ok(Some(result));
+    }
+    let dir = real.parent().unwrap_or(&real);
+    if !file.is_symlink() && LISTS.iter().all(|list| items(&all[list]).is_empty()) {
+        remove_file(&real)?;
+        // This fails, as intended, if the directory has other files.
+        let _ = fs::remove_dir(dir);
+    } else {
+        // Each value stays on the line of its key, where scripts look for it.
+        let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
+        let text = serde_saphyr::to_string_with_options(&all, options)?;
+        files::create_private_dir(dir)?;
+        files::write_private(&real, text.as_bytes())?;
+    }
+    Ok(Some(result))
+}
+
+fn read(path: &Path) -> Result<Value> {
+    let config = serde_saphyr::from_str(&files::read(path)?).map_err(files::yaml_error);
+    config.with_context(|| format!("cannot use {}", path.display()))
+}
+
+fn entry<'a>(config: &'a Value, list: &str, name: &str) -> &'a Value {
+    let found = items(&config[list]).iter().find(|it| it["name"] == name);
+    found.unwrap_or(&Value::Null)
+}
+
+/// Whether the cluster `name` of a user's kubeconfig is the replica's. After a rotation of the authorities, only the address
+/// still says so. Local clusters reuse loopback addresses.
+fn is_own(all: &Value, name: &str, own: &Value) -> bool {
+    let theirs = &entry(all, "clusters", name)["cluster"];
+    let ours = &entry(own, "clusters", NAME)["cluster"];
+    let authorities = |cluster: &Value| {
+        let pem = STANDARD.decode(text(&cluster["certificate-authority-data"]));
+        digests(&String::from_utf8_lossy(&pem.unwrap_or_default()))
+    };
+    let (server, trusted) = (text(&ours["server"]), authorities(ours));
+    authorities(theirs).iter().any(|it| trusted.contains(it))
+        || (theirs["server"] == server && !server.starts_with("https://127."))
+}
+
+/// Adds or refreshes the entries of `own` under the first name that is not another cluster's, and selects and returns that.
+fn add(all: &mut Value, own: &Value) -> String {
+    let user_of = |name: &str| format!("{name}{USER_SUFFIX}");
+    let is_usable = |name: &str| {
+        let names = [name, name, &user_of(name)];
+        let mut entries = LISTS.iter().zip(names);
+        is_own(all, name, own) || entries.all(|(list, name)| entry(all, list, name).is_null())
+    };
+    let (mut name, mut number) = (NAME.to_owned(), 1);
+    while !is_usable(&name) {
+        number += 1;
+        name = format!("{NAME}-{number}");
+    }
+    let user = user_of(&name);
+    let cluster = &entry(own, "clusters", NAME)["cluster"];
+    let mut context = entry(all, "contexts", &name).clone();
+    // An existing context may contain a namespace.
+    if context.is_null() {
+        context = json!({"name": name, "context": {"cluster": name, "user": user}});
+    }
+    let new = [
+        json!({"name": name, "cluster": cluster}),
+        context,
+        json!({"name": user, "user": entry(own, "users", &user_of(NAME))["user"]}),
+    ];
+    for (list, new) in LISTS.into_iter().zip(new) {
+        let mut entries = items(&all[list]).to_vec();
+        match entries.iter_mut().find(|it| it["name"] == new["name"]) {
+            Some(entry) => *entry = new,
+            None => entries.push(new),
+        }
+        all[list] = entries.into();
+    }
+    all[CURRENT] = name.as_str().into();
+    name
+}
+
+/// Removes the administrator's contexts for the cluster, and the entries that only these have used.
+fn remove(all: &mut Value, own: &Value) {
+    let is_admins = |it: &Value| {
+        let user = text(&it["context"]["user"]);
+        let is_admin = user.starts_with(NAME) && user.ends_with(USER_SUFFIX);
+        is_admin && is_own(all, text(&it["context"]["cluster"]), own)
+    };
+    let contexts = items(&all["contexts"]).iter().cloned();
+    let (removed, kept): (Vec<Value>, Vec<Value>) = contexts.partition(is_admins);
+    if removed.is_empty() {
+        return;
+    }
+    for (list, key) in [("clusters", "cluster"), ("users", "user")] {
+        let is_used =
+            |by: &[Value], entry: &Value| by.iter().any(|it| it["context"][key] == entry["name"]);
+        if let Some(entries) = all[list].as_array_mut() {
+            entries.retain(|entry| !is_used(&removed, entry) || is_used(&kept, entry));
+        }
+    }
+    if removed.iter().any(|it| it["name"] == all[CURRENT]) {
+        all[CURRENT] = "".into();
+    }
+    all["contexts"] = kept.into();
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_pki::{Authority, Subject};
+
+    use super::*;
+
+    fn kubeconfig(path: &Path, server: &str, authority: &Authority) -> Value {
+        let admin = authority.issue(&Subject::admin()).unwrap();
+        kontiki_client::kubeconfig::write(path, server, authority.cert_pem(), &admin).unwrap();
+        read(path).unwrap()
+    }
+
+    #[test]
+    fn entry_follows_its_cluster_and_leaves_others_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, own) = (dir.path().join("config"), dir.path().join("own"));
+        let [local, installed] = ["a", "b"].map(|name| Authority::generate(name).unwrap());
+        let mut before = kubeconfig(&file, "https://127.0.0.1:6443", &local);
+        for server in ["https://10.0.0.1:6443", "https://10.0.0.2:6443"] {
+            let config = kubeconfig(&own, server, &installed);
+            let name = edit(&file, &own, |all| add(all, &config)).unwrap();
+            assert_eq!(name.unwrap(), "kontiki-2");
+            let current = kontiki_client::kubeconfig::read(&file).unwrap();
+            assert_eq!(current.server, server);
+            assert!(current.identity.is_some());
+        }
+        let config = read(&own).unwrap();
+        edit(&file, &own, |all| remove(all, &config)).unwrap();
+        before[CURRENT] = "".into();
+        assert_eq!(read(&file).unwrap(), before);
+    }
+
+    #[test]
+    fn broken_kubeconfig_is_not_overwritten() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for text in ["a: b: c", "- a"] {
+            fs::write(&file, text).unwrap();
+            assert!(edit(file.path(), Path::new("own"), |all| add(all, &Value::Null)).is_err());
+            assert_eq!(files::read(file.path()).unwrap(), text);
+        }
+    }
+}

@@ -1,0 +1,17 @@
+//! `kontiki install` and `kontiki uninstall`, which run Kontiki's processes as services of systemd.
+//! The private modules are those that both commands use.
+
+// Replaces the printing macros of `std`.
+#[macro_use]
+extern crate kontiki_io;
+
+mod access;
+pub mod install;
+mod kubeconfig;
+mod machine;
+mod systemd;
+pub mod uninstall;
+mod units;
+
+/// The highest value of `--timeout`: a day.
+const MAX_TIMEOUT_S: u64 = 86_400;

@@ -1,0 +1,278 @@
+//! `kontiki uninstall`: takes this machine out of its cluster, and removes what `install` or the manual has put on it.
+//!
+//! It first finds out what that would do to the cluster, and asks. The data of a role is deleted after all other steps for that
+//! role, so the command can be repeated after a failure.
+
+mod files;
+mod node;
+mod replica;
+
+use std::io::{BufRead, Write as _};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use futures::future::LocalBoxFuture;
+use kontiki_client::config::ClientConfig;
+use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_config::{AgentConfig, GatewayConfig, ServerConfig};
+use kontiki_io::output::Progress;
+
+use self::node::Node;
+use self::replica::Departure;
+use crate::machine::{CONFIG_DIR, Machine, Role, RoleConfig, RootArgs};
+use crate::{MAX_TIMEOUT_S, access, kubeconfig};
+
+/// How much of the answer to a question is read.
+const MAX_ANSWER_BYTES: u64 = 1024;
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Remove only this service [default: all of them, the units and the program]
+    role: Option<Role>,
+    /// Delete the data without asking
+    #[arg(long, short)]
+    yes: bool,
+    /// Continue even if the cluster may lose its quorum, or pods cannot be evicted or removed
+    #[arg(long)]
+    force: bool,
+    /// Keep the program in /usr/local/bin
+    #[arg(long)]
+    keep_program: bool,
+    /// Seconds to wait until the node's pods are evicted
+    #[arg(long, value_name = "SECONDS", default_value_t = 120)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=MAX_TIMEOUT_S))]
+    timeout: u64,
+    #[command(flatten)]
+    root: RootArgs,
+    #[command(flatten, next_help_heading = "To delete the Node from a machine without a replica")]
+    kubeconfig: KubeconfigArgs,
+}
+
+/// The services to remove, and what happens to them in the cluster.
+struct Plan {
+    node: Option<Node>,
+    gateway: Option<GatewayConfig>,
+    replica: Option<(ServerConfig, Departure)>,
+    /// No service remains, so the units and the program go too.
+    is_complete: bool,
+}
+
+pub fn run(args: Args) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(uninstall(args))
+}
+
+async fn uninstall(args: Args) -> Result<()> {
+    let machine = args.root.machine()?;
+    let _lock = machine.lock()?;
+    let plan = Plan::make(&machine, &args).await?;
+    let has_services = plan.node.is_some() || plan.gateway.is_some() || plan.replica.is_some();
+    if !(has_services || plan.is_complete && files::has_shared(&machine)) {
+        let what = args.role.map_or("service", Role::name);
+        println!("No {what} of Kontiki is installed on this machine.");
+        println!("To delete a cluster of `kontiki up`, run `kontiki down --purge`.");
+        return Ok(());
+    }
+    if let Some((_, departure)) = &plan.replica
+        && let Some(risk) = departure.risk().filter(|_| !args.force)
+    {
+        bail!("{risk}. Nothing was changed; --force uninstalls anyway");
+    }
+    plan.print(&machine, &args);
+    if !args.yes {
+        confirm(std::io::stdin().lock())?;
+    }
+    println!();
+    let mut left = Vec::new();
+    let result = plan.carry_out(&machine, &args, &mut left).await;
+    if result.is_ok() {
+        let what = args.role.map(|role| format!("The {}", role.name()));
+        println!("\n{} is uninstalled.", what.as_deref().unwrap_or("Kontiki"));
+    }
+    // Also after a failure, because the next run no longer knows of the services that are gone.
+    if !left.is_empty() {
+        println!("\nLeft to do:");
+    }
+    for task in left {
+        println!("  - {task}");
+    }
+    result
+}
+
+/// The config of a role of which there is any trace. Without a file, the service has used the defaults.
+async fn find<T: RoleConfig>(machine: &Machine) -> Result<Option<T>> {
+    let config = machine.load_resolved::<T>();
+    if let Some(config) = config.context("cannot find the data without a valid config")? {
+        return Ok(Some(config));
+    }
+    let config = machine.resolve(T::default());
+    let state = machine.systemd().state(&T::ROLE.unit()).await?;
+    // Its unit names another config. A replica would pass for one that has never joined, and be stopped whatever the quorum.
+    if state.pid.is_some() && !config.data_dir().exists() {
+        let (unit, path) = (T::ROLE.unit(), machine.config(T::ROLE));
+        bail!(
+            "{unit} runs without {}, so its data cannot be found; copy its config there and try again. Nothing was changed",
+            path.display()
+        );
+    }
+    let exists = config.data_dir().exists() || state.is_enabled || !state.is_stopped;
+    Ok(exists.then_some(config))
+}
+
+impl Plan {
+    async fn make(machine: &Machine, args: &Args) -> Result<Self> {
+        let is_chosen = |role| args.role.is_none_or(|chosen| chosen == role);
+        let server = find::<ServerConfig>(machine).await?;
+        let agent = find::<AgentConfig>(machine).await?;
+        let gateway = find::<GatewayConfig>(machine).await?;
+        let (agent, gateway) = (
+            agent.filter(|_| is_chosen(Role::Agent)),
+            gateway.filter(|_| is_chosen(Role::Gateway)),
+        );
+        let mut departure = None;
+        if let Some(server) = &server {
+            departure = Some(Departure::plan(server).await);
+        }
+        let mut node = None;
+        if let Some(agent) = agent {
+            let own = departure.as_ref().and_then(Departure::admin);
+            let own = own.filter(|admin| access::is_same_cluster(admin, &agent));
+            let ends_here = departure.as_ref().is_some_and(Departure::ends_cluster);
+            let replica_admin = server.as_ref().and_then(|it| access::admin(it).ok());
+            let is_own = replica_admin.is_some_and(|it| access::is_same_cluster(&it, &agent));
+            let admin = given_admin(&args.kubeconfig, &agent).await?.or(own);
+            let ends_with_cluster = is_chosen(Role::Server) && ends_here && is_own;
+            node = Some(Node::new(agent, admin, ends_with_cluster));
+        }
+        Ok(Self {
+            node,
+            gateway,
+            replica: server.zip(departure).filter(|_| is_chosen(Role::Server)),
+            is_complete: args.role.is_none(),
+        })
+    }
+
+    /// The id as the replica has it, or else the node, which only knows the part that restores keep.
+    fn cluster_id(&self) -> Option<String> {
+        let of_replica = self.replica.as_ref().and_then(|(_, it)| it.cluster_id());
+        of_replica.map(str::to_owned).or_else(|| {
+            let path = self.node.as_ref()?.config.data_dir.join("cluster-id");
+            Some(kontiki_io::files::read(&path).ok()?.trim().to_owned())
+        })
+    }
+
+    fn print(&self, machine: &Machine, args: &Args) {
+        let host = kontiki_config::host_name();
+        match self.cluster_id() {
+            Some(id) => println!("This machine, {host}, belongs to cluster {id}."),
+            None => println!("This machine is {host}."),
+        }
+        println!("This will:");
+        if let Some(node) = &self.node {
+            println!("  - {}", node.describe());
+            let dir = node.config.data_dir.display();
+            println!("  - delete {dir}, with the data of this node's local volumes");
+        }
+        if let Some(gateway) = &self.gateway {
+            let (name, dir) = (gateway.name(), gateway.data_dir.display());
+            println!("  - stop the gateway {name}, and delete {dir}");
+        }
+        if let Some((config, departure)) = &self.replica {
+            println!("  - {}", departure.describe(&config.name()));
+            let dir = config.data_dir.display();
+            println!("  - delete {dir}, with this replica's data and keys");
+        }
+        if self.is_complete {
+            let dir = machine.path(CONFIG_DIR);
+            println!("  - delete {} and Kontiki's units", dir.display());
+        }
+        if let Some(program) = files::local_program(machine)
+            && self.is_complete
+            && !args.keep_program
+        {
+            println!("  - delete {}", program.display());
+        }
+    }
+
+    /// The node goes first and the replica last, because the others need it to leave the cluster.
+    async fn carry_out(
+        &self,
+        machine: &Machine,
+        args: &Args,
+        left: &mut Vec<String>,
+    ) -> Result<()> {
+        let (systemd, mut progress) = (machine.systemd(), Progress::default());
+        if let Some(node) = &self.node {
+            let timeout = Duration::from_secs(args.timeout);
+            node.remove(machine, timeout, args.force, &mut progress, left).await?;
+        }
+        if let Some(gateway) = &self.gateway {
+            progress.begin("gateway");
+            systemd.retire(&Role::Gateway.unit()).await?;
+            files::remove_role(machine, gateway, left)?;
+            progress.end("removed");
+        }
+        if let Some((config, departure)) = &self.replica {
+            progress.begin("replica");
+            let outcome = departure.leave(args.force, left).await?;
+            files::remove_snapshot_timer(machine).await?;
+            systemd.retire(&Role::Server.unit()).await?;
+            if let Err(error) = kubeconfig::withdraw(&access::kubeconfig(config)) {
+                left.push(format!("remove the cluster from ~/.kube/config ({error:#})"));
+            }
+            files::remove_role(machine, config, left)?;
+            progress.end(&outcome);
+        }
+        progress.begin("files");
+        if self.is_complete {
+            files::remove_shared(machine, args.keep_program, left).await?;
+        }
+        systemd.run(&["daemon-reload"]).await?;
+        if let Some((config, _)) = &self.replica {
+            files::list_kept(machine, config, left);
+        }
+        progress.end("removed");
+        Ok(())
+    }
+}
+
+/// The administrator of `--kubeconfig` or `--context`. A default context is never used, because it may be any cluster's.
+async fn given_admin(flags: &KubeconfigArgs, agent: &AgentConfig) -> Result<Option<ClientConfig>> {
+    if flags.to_args().is_empty() || !agent.has_joined() {
+        return Ok(None);
+    }
+    let admin = flags.load().await?;
+    if !access::is_same_cluster(&admin, agent) {
+        bail!("the kubeconfig belongs to another cluster than this node");
+    }
+    Ok(Some(admin))
+}
+
+fn confirm(input: impl BufRead) -> Result<()> {
+    print!("The data cannot be recovered. Continue? [y/N] ");
+    let _ = std::io::stdout().flush();
+    let mut answer = Vec::new();
+    let mut input = input.take(MAX_ANSWER_BYTES);
+    if input.read_until(b'\n', &mut answer)? == 0 {
+        println!();
+        bail!("nothing was changed, because nobody answered; in scripts, pass --yes");
+    }
+    match answer.trim_ascii().to_ascii_lowercase().as_slice() {
+        b"y" | b"yes" => Ok(()),
+        _ => bail!("nothing was changed"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_yes_confirms() {
+        for answer in ["y\n", "Yes\r\n", " y"] {
+            assert!(confirm(answer.as_bytes()).is_ok(), "{answer:?}");
+        }
+        for answer in ["", "\n", "n\ny\n", "yes please\n"] {
+            assert!(confirm(answer.as_bytes()).is_err(), "{answer:?}");
+        }
+    }
+}

@@ -1,0 +1,260 @@
+//! Removes the node of this machine: evicts its pods, removes its containers and networks, and deletes its Node.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use futures::future::select_ok;
+use kontiki_client::api::ApiClient;
+use kontiki_client::config::ClientConfig;
+use kontiki_client::json::{items, text};
+use kontiki_config::{AgentConfig, PKI};
+use kontiki_io::output::Progress;
+use kontiki_local::process::KILL_PODS;
+use kontiki_pki::Subject;
+use serde_json::{Value, json};
+use tokio::process::Command;
+use tokio::time::{Instant, sleep};
+
+use super::files;
+use crate::access;
+use crate::machine::{Machine, Role, RoleConfig as _};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long `kontiki agent --cleanup` may take.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(900);
+
+pub struct Node {
+    pub config: AgentConfig,
+    /// Needed to delete the Node, which a node may not do itself.
+    admin: Option<ClientConfig>,
+    /// The cluster is deleted too, so pods have nowhere to go.
+    ends_with_cluster: bool,
+}
+
+impl Node {
+    pub fn new(
+        mut config: AgentConfig,
+        admin: Option<ClientConfig>,
+        ends_with_cluster: bool,
+    ) -> Self {
+        if config.node_name.is_empty() {
+            // The host name may have changed since the node has joined.
+            config.node_name = certified_name(&config).unwrap_or_else(kontiki_config::host_name);
+        }
+        Self { config, admin, ends_with_cluster }
+    }
+
+    fn leaves_cluster(&self) -> bool {
+        self.config.has_joined() && !self.ends_with_cluster
+    }
+
+    pub fn describe(&self) -> String {
+        let name = &self.config.node_name;
+        if self.leaves_cluster() {
+            format!("evict the pods of the node {name}, and remove its containers and networks")
+        } else {
+            format!("stop the node {name}, and remove its containers and networks")
+        }
+    }
+
+    pub async fn remove(
+        &self,
+        machine: &Machine,
+        timeout: Duration,
+        force: bool,
+        progress: &mut Progress,
+        left: &mut Vec<String>,
+    ) -> Result<()> {
+        let (systemd, unit) = (machine.systemd(), Role::Agent.unit());
+        let name = &self.config.node_name;
+        // Without an agent, evicted pods would never end.
+        if self.leaves_cluster() && systemd.state(&unit).await?.pid.is_some() {
+            progress.begin("pods");
+            match self.connect().await {
+                None => {
+                    progress.end("not evicted, because the cluster does not answer for this node")
+                }
+                Some(client) => match drain(&client, name, timeout).await {
+                    Ok(()) => progress.end("evicted"),
+                    Err(error) if force => progress.end(&format!("not all evicted: {error:#}")),
+                    Err(error) => bail!(
+                        "{error:#}. Nothing was deleted; try again, pass --force, or keep the node with `kubectl uncordon {name}`"
+                    ),
+                },
+            }
+        }
+
+        progress.begin("containers");
+        systemd.retire(&unit).await?;
+        if self.config.has_joined()
+            && let Err(error) = self.clean_up(machine, left).await
+        {
+            if !force {
+                bail!(
+                    "{error:#}. The node's data is kept; fix this and try again, or pass --force"
+                );
+            }
+            left.push(format!(
+                "remove the node's containers, and reboot to clear its network ({error:#})"
+            ));
+            progress.end("some may remain");
+        } else {
+            progress.end("removed");
+        }
+
+        progress.begin("node");
+        let mut outcome = "removed from this machine";
+        if self.leaves_cluster() {
+            match self.delete().await {
+                Some(()) => outcome = "removed from the cluster",
+                None => left.push(format!("run `kubectl delete node {name}` as an administrator")),
+            }
+        }
+        files::remove_role(machine, &self.config, left)?;
+        progress.end(outcome);
+        Ok(())
+    }
+
+    /// A client of the first replica that knows the node. A node may cordon itself and evict its own pods.
+    async fn connect(&self) -> Option<ApiClient> {
+        let mut configs = access::node(&self.config).unwrap_or_default();
+        configs.extend(self.admin.clone());
+        let path = self.path();
+        let attempt = async |config: &ClientConfig| {
+            let client = ApiClient::new(config)?;
+            access::get(&client, &path).await.map(|_| client)
+        };
+        if configs.is_empty() {
+            return None;
+        }
+        let attempts = configs.iter().map(|config| Box::pin(attempt(config)));
+        let first = select_ok(attempts).await;
+        first.ok().map(|(client, _)| client)
+    }
+
+    async fn delete(&self) -> Option<()> {
+        let client = ApiClient::new(self.admin.as_ref()?).ok()?;
+        let response = access::send(&client, "DELETE", &self.path(), &json!({})).await;
+        matches!(response.ok()?.code, ..300 | 404).then_some(())
+    }
+
+    fn path(&self) -> String {
+        format!("/api/v1/nodes/{}", self.config.node_name)
+    }
+
+    async fn clean_up(&self, machine: &Machine, left: &mut Vec<String>) -> Result<()> {
+        // Removing the pause image fails while another cluster on this machine uses it.
+        if let Err(error) = self.run_cleanup(machine, &["--purge"], false).await {
+            self.run_cleanup(machine, &[], true).await?;
+            left.push(format!("remove Docker's pause image if nothing uses it ({error:#})"));
+        }
+        Ok(())
+    }
+
+    async fn run_cleanup(&self, machine: &Machine, flags: &[&str], kills: bool) -> Result<()> {
+        let mut command = Command::new(std::env::current_exe()?);
+        command.args(["agent", "--cleanup", "--hollow=0"]).args(flags);
+        command.arg(format!("--node-name={}", self.config.node_name));
+        command.arg("--data-dir").arg(&self.config.data_dir);
+        let config = machine.config(Role::Agent);
+        if config.exists() {
+            command.arg("--config").arg(config);
+        }
+        command.env(KILL_PODS, kills.to_string());
+        command.stdin(Stdio::null()).kill_on_drop(true);
+        let output = tokio::time::timeout(CLEANUP_TIMEOUT, command.output()).await;
+        let output = output.context("`kontiki agent --cleanup` did not finish")??;
+        if !output.status.success() {
+            let log = String::from_utf8_lossy(&output.stderr);
+            // The error is the last line, after the log.
+            let reason = log.trim_end().lines().last().unwrap_or("no error message");
+            bail!("{}", reason.trim_start_matches("kontiki: "));
+        }
+        Ok(())
+    }
+}
+
+fn certified_name(config: &AgentConfig) -> Option<String> {
+    let pem = kontiki_io::files::read(&config.data_dir.join(PKI).join("node.crt")).ok()?;
+    let subject = Subject::from_client_cert(&kontiki_pki::first_der(&pem).ok()?).ok()?;
+    Some(subject.name.strip_prefix("system:node:")?.to_owned())
+}
+
+/// Like `kubectl drain`: cordons the node, evicts its pods as their disruption budgets allow, and waits until they have ended.
+async fn drain(client: &ApiClient, node: &str, timeout: Duration) -> Result<()> {
+    let (path, cordon) =
+        (format!("/api/v1/nodes/{node}"), json!({"spec": {"unschedulable": true}}));
+    let cordoned = access::send(client, "PATCH", &path, &cordon).await;
+    cordoned.and_then(|it| it.check()).context("cannot cordon the node")?;
+    let deadline = Instant::now() + timeout;
+    loop {
+        match evict_all(client, node).await {
+            Ok(()) => return Ok(()),
+            Err(error) if Instant::now() >= deadline => {
+                return Err(
+                    error.context(format!("the node still has pods after {} s", timeout.as_secs()))
+                );
+            }
+            Err(_) => sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// Requests the evictions that are still due. Fails, with a refusal if there was one, as long as a pod remains.
+async fn evict_all(client: &ApiClient, node: &str) -> Result<()> {
+    let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}");
+    let pods = access::get(client, &path).await?;
+    let (mut refused, mut ending) = (None, None);
+    for pod in items(&pods["items"]).iter().filter(|pod| must_move(pod)) {
+        let metadata = &pod["metadata"];
+        let (namespace, name) = (text(&metadata["namespace"]), text(&metadata["name"]));
+        ending = Some(format!("the pod {namespace}/{name} has not ended"));
+        if metadata["deletionTimestamp"].is_null() {
+            let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/eviction");
+            let eviction = json!({
+                "apiVersion": "policy/v1", "kind": "Eviction",
+                "metadata": {"namespace": namespace, "name": name},
+            });
+            if let Err(error) = access::send(client, "POST", &path, &eviction).await?.check() {
+                refused = Some(format!("cannot evict the pod {namespace}/{name}: {error}"));
+            }
+        }
+    }
+    match refused.or(ending) {
+        Some(reason) => bail!(reason),
+        None => Ok(()),
+    }
+}
+
+/// Pods of DaemonSets and static pods would come back at once, and finished pods have nothing to stop.
+fn must_move(pod: &Value) -> bool {
+    let metadata = &pod["metadata"];
+    let is_daemon = items(&metadata["ownerReferences"]).iter().any(|it| it["kind"] == "DaemonSet");
+    let is_static = !metadata["annotations"]["kubernetes.io/config.mirror"].is_null();
+    let has_ended = matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed");
+    // The agent has to confirm a deletion. Only finalizers can then delay it.
+    let awaits_agent =
+        !metadata["deletionTimestamp"].is_null() && items(&metadata["finalizers"]).is_empty();
+    !(is_daemon || is_static) && (!has_ended || awaits_agent)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_pods_that_can_run_elsewhere_are_evicted() {
+        assert!(must_move(&json!({"metadata": {"ownerReferences": [{"kind": "ReplicaSet"}]}})));
+        let evicted =
+            json!({"metadata": {"deletionTimestamp": "t"}, "status": {"phase": "Succeeded"}});
+        assert!(must_move(&evicted));
+        for pod in [
+            json!({"metadata": {"ownerReferences": [{"kind": "DaemonSet"}]}}),
+            json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "0"}}}),
+            json!({"status": {"phase": "Succeeded"}}),
+        ] {
+            assert!(!must_move(&pod), "{pod}");
+        }
+    }
+}

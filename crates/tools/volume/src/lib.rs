@@ -1,0 +1,153 @@
+//! `kontiki volume`: manages the directories that hold local volumes, and their backups.
+
+// Replaces the printing macros of `std`.
+#[macro_use]
+extern crate kontiki_io;
+
+mod adopt;
+pub mod backups;
+mod claim;
+pub mod inventory;
+mod pods;
+mod relocate;
+mod restore;
+
+use anyhow::{Context as _, Result, bail};
+use clap::Subcommand;
+use futures::future::LocalBoxFuture;
+use http::header::CONTENT_TYPE;
+use kontiki_apimachinery::volumes::LOCAL_PATH;
+use kontiki_client::api::ApiClient;
+use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_io::format::FormatArgs;
+use kontiki_io::output;
+use serde_json::{Value, json};
+
+use self::inventory::{Directory, Inventory};
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// List the local volumes of all nodes, and the directories that no volume refers to
+    List(List),
+    /// Make a directory that no volume refers to the volume of a claim
+    Adopt(adopt::Args),
+    /// Delete a directory that no volume refers to, with all its files
+    Delete(Orphan),
+    /// Back up a claim now
+    Backup(backups::ClaimArgs),
+    /// List the backups of a claim, or the last backup of each claim
+    Backups(backups::ListArgs),
+    /// Restore a claim from a backup, on any node
+    Restore(restore::Args),
+    /// Move a claim's volume to another node, and restart its pods there
+    Move(relocate::Args),
+    /// Print the password with which restic opens a claim's backups
+    Password(backups::ClaimArgs),
+}
+
+#[derive(Debug, clap::Args)]
+struct List {
+    /// List only this node
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
+    #[command(flatten)]
+    kubeconfig: KubeconfigArgs,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+/// The arguments that select an orphaned directory.
+#[derive(Debug, clap::Args)]
+struct Orphan {
+    /// The directory's name, as `kontiki volume list` shows it
+    directory: String,
+    /// The node that has the directory
+    #[arg(long, value_name = "NAME")]
+    node: String,
+    #[command(flatten)]
+    kubeconfig: KubeconfigArgs,
+}
+
+impl Orphan {
+    /// Fails unless the directory exists and no volume refers to it.
+    async fn find(&self, client: &ApiClient) -> Result<Directory> {
+        let (name, node) = (&self.directory, &self.node);
+        let mut inventory = Inventory::read(client, Some(node)).await?;
+        if let Some((_, error)) = inventory.unreachable.pop() {
+            return Err(error.context(format!("cannot list the directories of node {node}")));
+        }
+        let found = inventory.directories.into_iter().find(|it| it.name == *name);
+        let found = found.with_context(|| {
+            format!("node {node} has no directory {name}; `kontiki volume list` shows them all")
+        })?;
+        if let Some(volume) = &found.volume {
+            bail!(
+                "{name} belongs to the PersistentVolume {volume}; `kubectl describe pv {volume}` shows its claim and reclaim policy"
+            );
+        }
+        Ok(found)
+    }
+}
+
+pub fn run(args: Args) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(run_action(args))
+}
+
+async fn run_action(args: Args) -> Result<()> {
+    match args.action {
+        Action::List(args) => list(args).await,
+        Action::Adopt(args) => adopt::run(args).await,
+        Action::Delete(args) => delete(args).await,
+        Action::Backup(args) => backups::back_up(args).await,
+        Action::Backups(args) => backups::list(args).await,
+        Action::Restore(args) => restore::run(args).await,
+        Action::Move(args) => relocate::run(args).await,
+        Action::Password(args) => backups::password(args).await,
+    }
+}
+
+async fn list(args: List) -> Result<()> {
+    let client = args.kubeconfig.api_client().await?;
+    let inventory = Inventory::read(&client, args.node.as_deref()).await?;
+    for (node, error) in &inventory.unreachable {
+        output::warn(&format!("cannot list the directories of {node}: {error:#}"));
+    }
+    if args.format.is_document() {
+        return args.format.print(&json!({"directories": inventory.directories}));
+    }
+    let cell = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".to_owned());
+    let rows: Vec<Vec<String>> = inventory
+        .directories
+        .iter()
+        .map(|it| {
+            let (status, claim) = (format!("{:?}", it.status), cell(&it.claim));
+            vec![it.node.clone(), it.name.clone(), status, claim]
+        })
+        .collect();
+    output::table(&["NODE", "DIRECTORY", "STATUS", "CLAIM"], &rows);
+    Ok(())
+}
+
+async fn delete(args: Orphan) -> Result<()> {
+    let client = args.kubeconfig.api_client().await?;
+    let Directory { node, name, .. } = args.find(&client).await?;
+    let path = format!("/api/v1/nodes/{node}/proxy/csi/{LOCAL_PATH}/DeleteVolume");
+    let response = post(&client, &path, &json!({"volume_id": name})).await?;
+    if let Some(message) = response["error"]["message"].as_str() {
+        bail!("node {node} failed to delete {name}: {message}");
+    }
+    println!("Deleted {name} on node {node}.");
+    Ok(())
+}
+
+async fn post(client: &ApiClient, path: &str, body: &Value) -> Result<Value> {
+    let headers = [(CONTENT_TYPE, "application/json")];
+    let response = client.send_with("POST", path, &headers, body.to_string().into());
+    response.await?.json()
+}
