@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use futures::future::LocalBoxFuture;
 use kontiki_apiserver::watch::relay::Replicas;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::task::{TaskKind, spawn};
@@ -26,7 +27,11 @@ use crate::process::connection_limits;
 const RENEW_PERIOD: Duration = Duration::from_secs(2);
 
 /// Runs until SIGTERM or SIGINT.
-pub async fn run(config: GatewayConfig) -> Result<()> {
+pub fn run(config: GatewayConfig) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(run_gateway(config))
+}
+
+async fn run_gateway(config: GatewayConfig) -> Result<()> {
     // Bind first, so that a port conflict fails before anything is changed.
     let port = Port::bind(config.listen, false)?;
     let picker = replica_picker(&config.servers, &config.data_dir);

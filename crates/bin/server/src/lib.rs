@@ -34,6 +34,7 @@ use authentication::Authentication;
 use authority::Authorities;
 use axum::Router;
 use directory::Addresses;
+use futures::future::LocalBoxFuture;
 pub use identity::next_cluster_id;
 use kontiki_apiserver::extensions::outbound::{Direct, OutboundOptions, ThroughNodes};
 use kontiki_apiserver::{ApiServer, NodeLiveness as _, TokenIssuer};
@@ -56,7 +57,11 @@ use tokio::task::JoinHandle;
 use crate::process::connection_limits;
 
 /// Runs a replica until SIGTERM or SIGINT. `build` is what it reports at `/version`.
-pub async fn run(mut config: ServerConfig, build: BuildInfo) -> Result<()> {
+pub fn run(config: ServerConfig, build: BuildInfo) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(run_replica(config, build))
+}
+
+async fn run_replica(mut config: ServerConfig, build: BuildInfo) -> Result<()> {
     // Bind first, so that a port conflict fails before anything is changed.
     let ports = listen::bind(&config)?;
     let authentication = Authentication::load(&config)?;

@@ -42,13 +42,13 @@ mod testing;
 mod volumes;
 
 use std::path::Path;
-use std::pin::pin;
 use std::sync::Arc;
 
 pub use config::{
     AgentConfig, Capacity, Identity, IngressPorts, NetworkConfig, Threshold, Thresholds, TlsConfig,
 };
 pub use error::Error;
+use futures::future::{BoxFuture, LocalBoxFuture};
 pub use images::credentials::machine::CredentialSources;
 pub use images::credentials::provider::config::{CredentialProvider, Error as ProviderConfigError};
 pub use ingress::{CertificateFiles, IngressConfig};
@@ -69,17 +69,27 @@ pub struct Agent;
 
 impl Agent {
     /// Runs until `shutdown` becomes true. Containers keep running afterwards.
-    pub async fn run(config: AgentConfig, shutdown: watch::Receiver<bool>) -> Result<(), Error> {
-        Self::run_with_halt(config, shutdown, std::future::pending()).await
+    pub fn run(
+        config: AgentConfig,
+        shutdown: watch::Receiver<bool>,
+    ) -> BoxFuture<'static, Result<(), Error>> {
+        Self::run_with_halt(config, shutdown, Box::pin(std::future::pending()))
     }
 
     /// Like `run`, but when `halt` completes, it stops all containers gracefully and returns.
-    pub async fn run_with_halt(
+    pub fn run_with_halt(
         config: AgentConfig,
         shutdown: watch::Receiver<bool>,
-        halt: impl Future<Output = ()>,
+        halt: BoxFuture<'static, ()>,
+    ) -> BoxFuture<'static, Result<(), Error>> {
+        Box::pin(Self::serve(config, shutdown, halt))
+    }
+
+    async fn serve(
+        config: AgentConfig,
+        shutdown: watch::Receiver<bool>,
+        mut halt: BoxFuture<'static, ()>,
     ) -> Result<(), Error> {
-        let mut halt = pin!(halt);
         let cluster_id = tokio::select! {
             found = find_cluster_id(&config, shutdown.clone()) => found?,
             () = &mut halt => None,
@@ -144,7 +154,11 @@ impl Agent {
     }
 
     /// Removes all containers, network interfaces, firewall rules and directories of this node.
-    pub async fn cleanup(config: &AgentConfig, grace: Grace) -> Result<(), Error> {
+    pub fn cleanup(config: &AgentConfig, grace: Grace) -> LocalBoxFuture<'_, Result<(), Error>> {
+        Box::pin(Self::remove_node(config, grace))
+    }
+
+    async fn remove_node(config: &AgentConfig, grace: Grace) -> Result<(), Error> {
         let Some(cluster_id) = read_cluster_id(config)? else {
             return Ok(());
         };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, LocalBoxFuture};
 use kontiki_client::https::Client;
 
 use crate::load::{create_namespace, delete_namespace};
@@ -71,7 +71,11 @@ impl Bench {
         self.without_namespace()
     }
 
-    pub async fn run(&self, load: &BenchParams) -> Result<Results> {
+    pub fn run<'a>(&'a self, load: &'a BenchParams) -> LocalBoxFuture<'a, Result<Results>> {
+        Box::pin(self.prepare_and_measure(load))
+    }
+
+    async fn prepare_and_measure(&self, load: &BenchParams) -> Result<Results> {
         ensure!(
             load.scale.nodes.is_none() || self.nodes.is_some() || self.starts_nodes,
             "the {} benchmark does not take --nodes",

@@ -161,7 +161,7 @@ async fn serve(config: &AgentConfig, node: Node) -> Result<()> {
         handover::is_serving,
     );
     let upgrade_task = spawn(TaskKind::Housekeeping, upgrades);
-    let result = Agent::run_with_halt(node, shutdown_flag()?, halt_signal()?).await;
+    let result = Agent::run_with_halt(node, shutdown_flag()?, Box::pin(halt_signal()?)).await;
     upgrade_task.abort();
     renewal_task.abort();
     result.context("the agent failed")
