@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use crate::config::{ClientConfig, sanitize};
 use crate::https::{self, Response};
+use crate::typed::Decode;
 
 /// The `limit` of each page of a list.
 const PAGE_SIZE: usize = 500;
@@ -107,6 +108,17 @@ impl ApiClient {
     /// Visits all objects of a collection.
     pub async fn list(&self, path: &str, visit: impl FnMut(&Value)) -> Result<()> {
         list(self, path, visit).await
+    }
+
+    /// Like [`list`](Self::list) for a built-in kind. Objects that cannot be decoded make it fail.
+    pub async fn list_as<T: Decode>(&self, path: &str, mut visit: impl FnMut(T)) -> Result<()> {
+        let mut decoded = Ok(());
+        let decode = |object: &Value| match T::decode(object) {
+            Ok(object) => visit(object),
+            Err(error) => decoded = Err(error),
+        };
+        list(self, path, decode).await?;
+        decoded
     }
 
     /// POSTs a tar archive of any length. It uses the bare client, because `kube-client` cannot stream a request body.

@@ -19,6 +19,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
 use crate::config::ClientConfig;
+use crate::typed::Decode;
 use crate::{error, transport};
 
 /// Size limit of a buffered response, and of one line of a stream.
@@ -304,6 +305,11 @@ impl Response {
             return Ok(Value::Null);
         }
         serde_json::from_slice(&self.body).context("the server's response is not JSON")
+    }
+
+    /// Like [`json`](Self::json) for an object of a built-in kind.
+    pub fn decode<T: Decode>(&self) -> Result<T> {
+        T::decode(&self.json()?)
     }
 
     /// Like [`check`](Self::check) for a create, but an object that already exists counts as success.

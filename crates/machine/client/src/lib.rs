@@ -20,3 +20,4 @@ pub mod objects;
 pub mod pod_problems;
 pub mod secrets;
 mod transport;
+pub mod typed;

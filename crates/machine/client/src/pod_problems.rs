@@ -1,10 +1,16 @@
 //! Problems of a pod that is already assigned to a node: containers that are waiting, have failed or are not ready, and
 //! warnings.
 
-use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
-use serde_json::Value;
+use std::cmp::Reverse;
 
-use crate::json::{items, text, true_condition};
+use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod};
+use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
+
+use crate::typed::{
+    container_statuses, init_container_statuses, is_pod_ready, is_warning, last_seen_ms,
+    last_terminated, name_of, namespace_of, pod_condition, running, terminated, waiting,
+};
 
 /// Only the newest warnings are shown.
 const MAX_WARNINGS: usize = 3;
@@ -15,106 +21,93 @@ const REDUNDANT_REASONS: [&str; 3] = ["BackOff", "Failed", "FailedScheduling"];
 pub const NOT_READY: &str = "is running but not ready";
 
 /// Returns a line for each problem, or none if the pod is healthy.
-pub fn describe(pod: &Value, events: &[Value]) -> Vec<String> {
-    let (metadata, status) = (&pod["metadata"], &pod["status"]);
+pub fn describe(pod: &Pod, events: &[Event]) -> Vec<String> {
     let mut lines = Vec::new();
-    if pod.phase() == PodPhase::Failed {
-        let reason = reason_and_message(status);
-        lines.push(format!("the pod has failed{}", after_colon(&reason)));
+    if let Some(status) = pod.status.as_ref().filter(|it| it.phase() == PodPhase::Failed) {
+        let cause = cause(status.reason.or_empty(), status.message.or_empty());
+        lines.push(format!("the pod has failed{cause}"));
     }
-    let finalizers: Vec<&str> = items(&metadata["finalizers"]).iter().map(text).collect();
-    if metadata["deletionTimestamp"].is_string() && !finalizers.is_empty() {
+    let finalizers = pod.metadata.finalizers.or_empty();
+    if pod.metadata.deletion_timestamp.is_some() && !finalizers.is_empty() {
         let finalizers = finalizers.join(", ");
         lines.push(format!("deletion is blocked by finalizers: {finalizers}"));
     }
-    if pod.phase() != PodPhase::Succeeded {
-        for all in ["initContainerStatuses", "containerStatuses"] {
-            for container in items(&status[all]) {
-                lines.extend(describe_container(pod, container));
-            }
-        }
-    }
-    if is_ready(pod) || pod.phase() == PodPhase::Succeeded {
+    if pod.phase() == PodPhase::Succeeded {
         return lines;
     }
-    let mut events: Vec<&Value> = events.iter().filter(|it| is_relevant(it)).collect();
-    events.sort_by_key(|event| std::cmp::Reverse(timestamp(event)));
+    for container in init_container_statuses(pod).iter().chain(container_statuses(pod)) {
+        lines.extend(describe_container(pod, container));
+    }
+    if is_pod_ready(pod) {
+        return lines;
+    }
+    let mut events: Vec<&Event> = events.iter().filter(|it| is_relevant(it)).collect();
+    events.sort_by_key(|event| Reverse(last_seen_ms(event)));
     let warnings = events.iter().take(MAX_WARNINGS);
-    lines.extend(warnings.map(|it| format!("{}: {}", text(&it["reason"]), text(&it["message"]))));
+    lines.extend(warnings.map(|it| format!("{}: {}", it.reason.or_empty(), it.message.or_empty())));
     lines
 }
 
-fn describe_container(pod: &Value, container: &Value) -> Vec<String> {
-    let name = text(&container["name"]);
-    let state = &container["state"];
+/// The scheduler's message, if it has found no node for the pod.
+pub fn why_unscheduled(pod: &Pod) -> Option<&str> {
+    let scheduled = pod_condition(pod, "PodScheduled")?;
+    (scheduled.status == "False").then_some(scheduled.message.or_empty())
+}
+
+fn describe_container(pod: &Pod, container: &ContainerStatus) -> Vec<String> {
+    let name = &container.name;
     let mut lines = Vec::new();
-    let waiting = &state["waiting"];
-    let is_starting = ["ContainerCreating", "PodInitializing"].contains(&text(&waiting["reason"]));
-    if waiting.is_object() && !is_starting {
-        let reason = after_colon(&reason_and_message(waiting));
-        lines.push(format!("{name} is waiting{reason}"));
+    if let Some(state) = waiting(container)
+        && !matches!(state.reason.or_empty(), "ContainerCreating" | "PodInitializing")
+    {
+        let cause = cause(state.reason.or_empty(), state.message.or_empty());
+        lines.push(format!("{name} is waiting{cause}"));
     }
-    if state["running"].is_object() && container["ready"] == false {
+    if running(container).is_some() {
+        // The previous failure is relevant until the container works again.
+        if container.ready {
+            return lines;
+        }
         lines.push(format!("{name} {NOT_READY}"));
     }
-    // The previous failure is relevant until the container works again.
-    let is_healthy = state["running"].is_object() && container["ready"] == true;
-    let terminated =
-        [(&state["terminated"], ""), (&container["lastState"]["terminated"], " --previous")];
-    for (terminated, previous) in terminated {
-        if is_healthy || terminated["exitCode"].as_i64().is_none_or(|code| code == 0) {
+    for (exit, previous) in
+        [(terminated(container), ""), (last_terminated(container), " --previous")]
+    {
+        let Some(exit) = exit.filter(|it| it.exit_code != 0) else {
             continue;
-        }
-        let metadata = &pod["metadata"];
+        };
         lines.push(format!(
             "{name} exited with code {}{}; see `kubectl logs -n {} {} -c {name}{previous}`",
-            terminated["exitCode"],
-            after_colon(&reason_and_message(terminated)),
-            text(&metadata["namespace"]),
-            text(&metadata["name"]),
+            exit.exit_code,
+            cause(exit.reason.or_empty(), exit.message.or_empty()),
+            namespace_of(pod),
+            name_of(pod),
         ));
     }
     lines
 }
 
-/// Whether the pod's condition `Ready` is true.
-pub fn is_ready(pod: &Value) -> bool {
-    true_condition(pod, "Ready").is_some()
+fn is_relevant(event: &Event) -> bool {
+    is_warning(event) && !REDUNDANT_REASONS.contains(&event.reason.or_empty())
 }
 
-fn is_relevant(event: &Value) -> bool {
-    event["type"] == "Warning" && !REDUNDANT_REASONS.contains(&text(&event["reason"]))
-}
-
-/// Times in the same format can be compared as strings.
-fn timestamp(event: &Value) -> &str {
-    let times = [&event["lastTimestamp"], &event["eventTime"]];
-    times.into_iter().find_map(Value::as_str).unwrap_or("")
-}
-
-/// Reason and message of a state, as far as they exist.
-fn reason_and_message(state: &Value) -> String {
-    let parts = [text(&state["reason"]), text(&state["message"]).trim()];
-    let parts = parts.into_iter().filter(|part| !part.is_empty());
-    parts.collect::<Vec<_>>().join(": ")
-}
-
-fn after_colon(text: &str) -> String {
-    match text {
-        "" => String::new(),
-        text => format!(": {text}"),
-    }
+/// The reason and the message of a state, as far as they exist, each after a colon.
+fn cause(reason: &str, message: &str) -> String {
+    let parts = [reason, message.trim()].into_iter().filter(|part| !part.is_empty());
+    parts.flat_map(|part| [": ", part]).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
+    use crate::typed::Decode as _;
 
-    fn pod(container: Value) -> Value {
-        json!({"metadata": {"namespace": "shop", "name": "web-1"},
-            "status": {"phase": "Running", "containerStatuses": [container]}})
+    fn pod(container: Value) -> Pod {
+        let pod = json!({"metadata": {"namespace": "shop", "name": "web-1"},
+            "status": {"phase": "Running", "containerStatuses": [container]}});
+        Pod::decode(&pod).unwrap()
     }
 
     #[test]
@@ -146,14 +139,15 @@ mod tests {
     #[test]
     fn newest_relevant_warnings_are_listed() {
         let event = |reason: &str, second: u32| {
-            json!({"type": "Warning", "reason": reason, "message": "m",
-                "lastTimestamp": format!("2026-12-22T12:00:0{second}Z")})
+            let event = json!({"type": "Warning", "reason": reason, "message": "m",
+                "lastTimestamp": format!("2026-12-22T12:00:0{second}Z")});
+            Event::decode(&event).unwrap()
         };
         let events = [event("FailedMount", 1), event("BackOff", 3), event("Unhealthy", 2)];
         let mut pod = pod(json!({"name": "web", "state": {"running": {}}, "ready": false}));
         let expected = ["web is running but not ready", "Unhealthy: m", "FailedMount: m"];
         assert_eq!(describe(&pod, &events), expected);
-        pod["status"]["phase"] = json!("Succeeded");
+        pod.status.as_mut().unwrap().phase = Some("Succeeded".to_owned());
         assert!(describe(&pod, &events).is_empty());
     }
 }

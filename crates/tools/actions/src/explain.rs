@@ -16,16 +16,16 @@ mod workload;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use anyhow::{Context, Result};
-use k8s_openapi::api::core::v1::Pod;
+use anyhow::Result;
+use k8s_openapi::api::core::v1::{Ingress, Node, PersistentVolumeClaim, Pod, Service};
+use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_base::status::Reason;
 use kontiki_client::error::with_reason;
 use kontiki_client::history::ObjectRef;
-use kontiki_client::json::text;
 use kontiki_client::objects::ObjectClient;
 use kontiki_client::pod_problems;
+use kontiki_client::typed::{Decode as _, is_pod_ready, name_of, namespace_of, node_name};
 pub use kontiki_scheduler::{NodeReport, Report};
-use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 pub use self::cause::Cause;
@@ -40,7 +40,7 @@ pub struct Explanation {
     /// The object's state in one line, followed by a workload's failure conditions; empty for a pod.
     pub workload: Vec<String>,
     /// The pod that was asked for, or the pod that stands for a workload's unready pods.
-    pub pod: Option<Value>,
+    pub pod: Option<Pod>,
     /// The symptoms of that pod on its node.
     pub problems: Vec<String>,
     /// What could not be read, and may hide a cause.
@@ -54,19 +54,22 @@ impl Explanation {
         let reader = Reader::new(objects, now_ms);
         let resource = &object_ref.resource;
         let mut explanation = match (resource.api_version.as_str(), resource.kind.as_str()) {
-            ("v1", "Pod") => Self {
-                causes: pod::causes(&reader, &object).await,
-                pod: Some(object),
-                ..Self::default()
-            },
-            ("v1", "Service") => service::explain(&reader, &object).await?,
-            ("v1", "PersistentVolumeClaim") => claim::explain(&reader, &object).await,
-            ("v1", "Node") => node::explain(&object, now_ms),
-            ("networking.k8s.io/v1", "Ingress") => ingress::explain(&reader, &object).await?,
+            ("v1", "Pod") => {
+                let pod = Pod::decode(&object)?;
+                Self { causes: pod::causes(&reader, &pod).await, pod: Some(pod), ..Self::default() }
+            }
+            ("v1", "Service") => service::explain(&reader, &Service::decode(&object)?).await?,
+            ("v1", "PersistentVolumeClaim") => {
+                claim::explain(&reader, &PersistentVolumeClaim::decode(&object)?).await
+            }
+            ("v1", "Node") => node::explain(&Node::decode(&object)?, now_ms),
+            ("networking.k8s.io/v1", "Ingress") => {
+                ingress::explain(&reader, &Ingress::decode(&object)?).await?
+            }
             _ => workload::explain(&reader, resource, &object).await?,
         };
         if let Some(pod) = &explanation.pod {
-            explanation.problems = pod_problems::describe(pod, &reader.events(pod).await);
+            explanation.problems = pod_problems::describe(pod, &reader.events(&pod.metadata).await);
         }
         explanation.notes = reader.into_notes();
         Ok(explanation)
@@ -79,8 +82,7 @@ impl Explanation {
 
     /// Whether there is a pod that has no node yet.
     pub fn is_unscheduled(&self) -> bool {
-        let pod = self.pod.as_ref();
-        pod.is_some_and(|pod| text(&pod["spec"]["nodeName"]).is_empty())
+        self.pod.as_ref().is_some_and(|pod| node_name(pod).is_empty())
     }
 
     /// The pod's scheduling state in one line.
@@ -97,9 +99,8 @@ impl Explanation {
         let Some(pod) = &self.pod else {
             return Ok(None);
         };
-        let typed = Pod::deserialize(pod).context("the server returned an invalid pod")?;
         let mut scheduler = placement::scheduler(objects, notes).await?;
-        Ok(Some(scheduler.report(Arc::new(typed))))
+        Ok(Some(scheduler.report(Arc::new(pod.clone()))))
     }
 
     pub fn to_json(&self, report: Option<&Report>) -> Value {
@@ -123,9 +124,9 @@ impl Explanation {
         };
         let nodes = report.into_iter().flat_map(|report| &report.nodes);
         json!({
-            "namespace": pod["metadata"]["namespace"],
-            "name": pod["metadata"]["name"],
-            "nodeName": pod["spec"]["nodeName"],
+            "namespace": pod.metadata.namespace,
+            "name": pod.metadata.name,
+            "nodeName": pod.spec.as_ref().and_then(|it| it.node_name.as_ref()),
             "causes": self.causes,
             "troubles": self.problems,
             "everywhere": everywhere.map(|(plugin, reason)| json!({"plugin": plugin, "reason": reason})),
@@ -146,16 +147,14 @@ fn not_found(object_ref: &ObjectRef) -> anyhow::Error {
     with_reason(Reason::NotFound, message)
 }
 
-fn summary(pod: &Value) -> String {
-    let metadata = &pod["metadata"];
-    let (namespace, name) = (text(&metadata["namespace"]), text(&metadata["name"]));
-    let name = format!("{namespace}/{name}");
-    match text(&pod["spec"]["nodeName"]) {
+fn summary(pod: &Pod) -> String {
+    let name = format!("{}/{}", namespace_of(pod), name_of(pod));
+    match node_name(pod) {
         "" => {}
-        node if pod_problems::is_ready(pod) => return format!("{name} is on {node} and ready."),
+        node if is_pod_ready(pod) => return format!("{name} is on {node} and ready."),
         node => return format!("{name} is on {node}."),
     }
-    match text(&pod["status"]["nominatedNodeName"]) {
+    match pod.status.as_ref().map_or("", |it| it.nominated_node_name.or_empty()) {
         "" => format!("{name} is waiting for a node."),
         node => format!("{name} is waiting for preemption on {node}."),
     }

@@ -5,9 +5,11 @@ use std::fmt;
 use std::rc::Rc;
 use std::time::Duration;
 
+use k8s_openapi::api::core::v1::Node;
 use kontiki_client::api::ApiClient;
 use kontiki_client::grpc::{self, AuthorizedChannel};
 use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_client::typed::Decode;
 use kontiki_proto::cluster::cluster_service_client::ClusterServiceClient;
 use kontiki_proto::cluster::process_request::Action;
 use kontiki_proto::cluster::upgrade_service_client::UpgradeServiceClient;
@@ -208,9 +210,15 @@ impl Cluster {
         .await
     }
 
-    pub async fn visit_nodes(&self, visit: impl FnMut(&Value)) -> Result<(), Error> {
+    /// Reads an object. Returns `None` if it does not exist.
+    pub async fn get<T: Decode>(&self, path: &str) -> Result<Option<T>, Error> {
+        let object = self.rest("GET", path, None).await?;
+        Ok(object.as_ref().map(T::decode).transpose()?)
+    }
+
+    pub async fn visit_nodes(&self, visit: impl FnMut(Node)) -> Result<(), Error> {
         self.attempt(LONG_CALL, async |clients| {
-            Ok(clients.rest.list("/api/v1/nodes", visit).await?)
+            Ok(clients.rest.list_as("/api/v1/nodes", visit).await?)
         })
         .await
     }

@@ -5,10 +5,12 @@
 use std::path::Path;
 use std::time::Duration;
 
+use k8s_openapi::api::coordination::v1::Lease;
+use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_apimachinery::time::rfc3339_micro;
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::{Random as _, SystemRandom};
-use kontiki_client::json::text;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::{Cluster, Error, PATIENCE, retry};
@@ -58,14 +60,12 @@ impl<'a> Lock<'a> {
         self.write(first.as_ref()).await
     }
 
-    async fn read(&self) -> Result<Option<Value>, Error> {
-        self.cluster.rest("GET", &format!("{LEASES}/{NAME}"), None).await
+    async fn read(&self) -> Result<Option<Lease>, Error> {
+        self.cluster.get(&format!("{LEASES}/{NAME}")).await
     }
 
     /// Fails unless the Lease still is as it was read.
-    async fn write(&self, read: Option<&Value>) -> Result<(), Error> {
-        let now =
-            chrono::DateTime::from_timestamp_millis(SystemClock::shared().unix_ms().cast_signed());
+    async fn write(&self, read: Option<&Lease>) -> Result<(), Error> {
         let mut lease = json!({
             "apiVersion": "coordination.k8s.io/v1",
             "kind": "Lease",
@@ -73,13 +73,13 @@ impl<'a> Lock<'a> {
             "spec": {
                 "holderIdentity": self.holder,
                 "leaseDurationSeconds": DURATION.as_secs(),
-                "renewTime": now.unwrap_or_default().to_rfc3339_opts(chrono::SecondsFormat::Micros, true),
+                "renewTime": rfc3339_micro(SystemClock::shared().unix_ms()),
             },
         });
         let (method, path) = match read {
             None => ("POST", LEASES.to_owned()),
             Some(read) => {
-                lease["metadata"]["resourceVersion"] = read["metadata"]["resourceVersion"].clone();
+                lease["metadata"]["resourceVersion"] = json!(read.metadata.resource_version);
                 ("PUT", format!("{LEASES}/{NAME}"))
             }
         };
@@ -113,14 +113,14 @@ impl<'a> Lock<'a> {
             && holder(&lease) == self.holder
         {
             let options =
-                json!({"preconditions": {"resourceVersion": lease["metadata"]["resourceVersion"]}});
+                json!({"preconditions": {"resourceVersion": lease.metadata.resource_version}});
             let _ = self.cluster.rest("DELETE", &format!("{LEASES}/{NAME}"), Some(&options)).await;
         }
     }
 }
 
-fn holder(lease: &Value) -> &str {
-    text(&lease["spec"]["holderIdentity"])
+fn holder(lease: &Lease) -> &str {
+    lease.spec.as_ref().map_or("", |it| it.holder_identity.or_empty())
 }
 
 fn held_by(holder: &str) -> Error {

@@ -3,16 +3,18 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use k8s_openapi::api::core::v1::Node;
 use kontiki_base::random::{Random as _, SystemRandom};
+use kontiki_client::typed::is_node_ready;
 use kontiki_io::output::{self, Progress};
 use kontiki_proto::cluster::process_request::Action;
 use kontiki_proto::cluster::{BeginTrial, ConfirmTrial, ProcessReach, ProcessRole, ProcessStatus};
 use tokio::time::{Instant, sleep};
 
+use super::checks;
 use super::cluster::{Cluster, Error, PATIENCE, POLL, Target, retry};
 use super::lock::Lock;
 use super::transfer::Source;
-use super::{checks, survey};
 
 /// The time that a new binary has to become ready. A replica may load a large state, and pods wait for a node's DNS meanwhile.
 const REPLICA_TIMEOUT_S: u32 = 120;
@@ -230,8 +232,8 @@ impl Rollout<'_> {
         let mut is_ready = status.ready && !status.restarting;
         if is_ready && target.role() == ProcessRole::Node {
             let node =
-                self.cluster.rest("GET", &format!("/api/v1/nodes/{}", target.name()), None).await?;
-            is_ready = node.is_some_and(|node| survey::readiness(&node).1);
+                self.cluster.get::<Node>(&format!("/api/v1/nodes/{}", target.name())).await?;
+            is_ready = node.is_some_and(|node| is_node_ready(&node));
         }
         is_ready.then_some(status).ok_or_else(|| Error::Unavailable("it is not ready".into()))
     }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use kontiki_client::json::{text, true_condition};
+use k8s_openapi::api::core::v1::Node;
+use kontiki_client::typed::{is_node_ready, name_of};
 use kontiki_proto::cluster::{Process, ProcessReach, ProcessRole, ProcessStatus};
 use tokio::time::{Instant, sleep};
 
@@ -45,9 +46,8 @@ pub async fn find(cluster: &Cluster, only: &[String]) -> Result<Vec<Found>, Erro
 
 async fn look(cluster: &Cluster) -> Result<Vec<Found>, Error> {
     let mut is_ready = BTreeMap::new();
-    let visit = |node: &_| {
-        let (name, ready) = readiness(node);
-        is_ready.insert(name, ready);
+    let visit = |node: Node| {
+        is_ready.insert(name_of(&node).to_owned(), is_node_ready(&node));
     };
     cluster.visit_nodes(visit).await?;
     let listed = cluster.list("").await?.into_iter();
@@ -81,9 +81,4 @@ async fn look(cluster: &Cluster) -> Result<Vec<Found>, Error> {
     };
     let found = futures::stream::iter(processes).map(&ask);
     Ok(found.buffered(CONCURRENT_CALLS).collect().await)
-}
-
-/// The name of a Node, and whether it is ready.
-pub fn readiness(node: &serde_json::Value) -> (String, bool) {
-    (text(&node["metadata"]["name"]).to_owned(), true_condition(node, "Ready").is_some())
 }

@@ -7,7 +7,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use k8s_openapi::api::core::v1::{self, ContainerPort};
+use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_client::json::{items, text, true_condition};
+use kontiki_client::typed::Decode as _;
 use kontiki_io::output::{self, Progress};
 use serde_json::{Value, json};
 
@@ -186,12 +189,13 @@ async fn roll(cluster: &Cluster, workload: &Value) -> Result<()> {
 
 /// Prints where a service is published. Fails if it did not get its ports.
 async fn report_ports(cluster: &Cluster, service: &Service) -> Result<()> {
-    let mut found = Vec::new();
+    let mut found: Vec<v1::Service> = Vec::new();
     for object in service.services.iter().filter(|it| it["spec"]["ports"].is_array()) {
         found.extend(published(cluster, &service.name, object).await?);
     }
-    let containers = items(&service.workload["spec"]["template"]["spec"]["containers"]);
-    let ports = containers.first().map(|it| ps::ports(it, &found)).unwrap_or_default();
+    let declared = items(&service.workload["spec"]["template"]["spec"]["containers"][0]["ports"]);
+    let declared = declared.iter().map(ContainerPort::decode).collect::<Result<Vec<_>>>()?;
+    let ports = ps::ports(&declared, &found);
     if !ports.is_empty() {
         println!("{} is published at {}", service.name, ps::summary(&ports));
     }
@@ -199,25 +203,26 @@ async fn report_ports(cluster: &Cluster, service: &Service) -> Result<()> {
 }
 
 /// A Service once its ports are open.
-async fn published(cluster: &Cluster, name: &str, object: &Value) -> Result<Option<Value>> {
+async fn published(cluster: &Cluster, name: &str, object: &Value) -> Result<Option<v1::Service>> {
     let (objects, path) = (&cluster.objects, cluster.path(object)?);
     let ports = items(&object["spec"]["ports"]).iter();
     let ports = ports.map(|it| it["port"].to_string()).collect::<Vec<_>>().join(", ");
-    let mut found = Value::Null;
+    let mut found = v1::Service::default();
     for _ in 0..ADDRESS_POLLS {
-        found = objects.get(&path).await?.unwrap_or_default();
+        let stored = objects.get(&path).await?;
+        found = stored.as_ref().map(v1::Service::decode).transpose()?.unwrap_or_default();
         if ps::is_open(&found) {
             return Ok(Some(found));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let namespace = &cluster.namespace;
-    if let Some(event) = cluster.warnings(&found).await.last() {
+    if let Some(event) = cluster.warnings(found.metadata.uid.or_empty()).await.last() {
         // Its NodePorts would stay open.
         remove::delete(cluster, object).await?;
         bail!(
             "{name} runs, but its ports ({ports}) are not published: {}",
-            text(&event["message"])
+            event.message.or_empty()
         );
     }
     output::warn(&format!(

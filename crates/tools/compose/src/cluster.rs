@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
+use k8s_openapi::api::core::v1::{Container, ContainerStatus, Event, Pod};
 use kontiki_client::json::{items, text};
 use kontiki_client::objects::ObjectClient;
+use kontiki_client::typed::{self, Decode as _};
 use serde_json::Value;
 
 use crate::names::{
@@ -93,7 +95,7 @@ pub(crate) struct Replica {
     /// Counts the service's containers from 1, the oldest first.
     pub index: usize,
     pub container: String,
-    pub pod: Value,
+    pub pod: Pod,
 }
 
 impl Replica {
@@ -101,20 +103,17 @@ impl Replica {
         format!("{}-{}", self.service, self.index)
     }
 
-    /// The container's entry in a list of its pod.
-    pub fn entry(&self, part: &str, list: &str) -> &Value {
-        let mut entries = items(&self.pod[part][list]).iter();
-        let found = entries.find(|it| it["name"] == self.container);
-        found.unwrap_or(&Value::Null)
+    pub fn spec(&self) -> Option<&Container> {
+        typed::containers(&self.pod).iter().find(|it| it.name == self.container)
     }
 
-    pub fn status(&self) -> &Value {
-        self.entry("status", "containerStatuses")
+    pub fn status(&self) -> Option<&ContainerStatus> {
+        typed::container_statuses(&self.pod).iter().find(|it| it.name == self.container)
     }
 
     /// The path of a subresource of the pod, with the query that selects the container.
     pub fn path(&self, subresource: &str) -> String {
-        let (namespace, pod) = (text(&self.pod["metadata"]["namespace"]), name_of(&self.pod));
+        let (namespace, pod) = (typed::namespace_of(&self.pod), typed::name_of(&self.pod));
         format!(
             "/api/v1/namespaces/{namespace}/pods/{pod}/{subresource}?container={}",
             self.container
@@ -167,7 +166,7 @@ impl Cluster {
     }
 
     /// The pods of a workload, the oldest first.
-    pub(crate) async fn pods(&self, workload: &Value) -> Result<Vec<Value>> {
+    pub(crate) async fn pods(&self, workload: &Value) -> Result<Vec<Pod>> {
         let selector =
             [NAME, PART_OF].map(|label| format!("{label}%3D{}", label_of(workload, label)));
         let path = format!(
@@ -176,21 +175,20 @@ impl Cluster {
             selector.join(",")
         );
         let list = self.objects.send("GET", &path, None).await?.json()?;
-        let mut pods = items(&list["items"]).to_vec();
-        pods.sort_by_key(|pod| text(&pod["metadata"]["creationTimestamp"]).to_owned());
+        let mut pods = Pod::decode_items(&list)?;
+        pods.sort_by_key(|pod| typed::unix_ms(pod.metadata.creation_timestamp.as_ref()));
         Ok(pods)
     }
 
-    /// The warning events of a stored object. There are none for a user who may not read events.
-    pub(crate) async fn warnings(&self, object: &Value) -> Vec<Value> {
-        let (namespace, uid) = (&self.namespace, text(&object["metadata"]["uid"]));
+    /// The warning events of the object with this uid. There are none for a user who may not read events.
+    pub(crate) async fn warnings(&self, uid: &str) -> Vec<Event> {
+        let namespace = &self.namespace;
         let path = format!(
             "/api/v1/namespaces/{namespace}/events?fieldSelector=involvedObject.uid%3D{uid}"
         );
         let list = self.objects.get(&path).await.ok().flatten();
-        let list = list.unwrap_or_default();
-        let events = items(&list["items"]).iter();
-        events.filter(|it| it["type"] == "Warning").cloned().collect()
+        let events = list.and_then(|list| Event::decode_items(&list).ok());
+        events.into_iter().flatten().filter(typed::is_warning).collect()
     }
 
     /// Fails unless all these services are in the cluster.

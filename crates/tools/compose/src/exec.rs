@@ -6,8 +6,10 @@ mod websocket;
 use std::io::{self, Read as _, Write as _};
 
 use anyhow::{Context, Result, bail};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
+use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_client::api::ApiClient;
-use kontiki_client::json::{items, text};
+use kontiki_client::typed::{self, Decode as _};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -61,7 +63,7 @@ pub async fn run(
     options: &Options,
 ) -> Result<i32> {
     let replicas = cluster.replicas(&[service.to_owned()]).await?;
-    let mut running = replicas.iter().filter(|it| it.status()["state"]["running"].is_object());
+    let mut running = replicas.iter().filter(|it| it.status().and_then(typed::running).is_some());
     let Some(replica) = running.find(|it| options.index.is_none_or(|index| it.index == index))
     else {
         let which = options.index.map(|index| format!(" {index}")).unwrap_or_default();
@@ -158,10 +160,12 @@ async fn receive(mut reader: impl AsyncRead + Unpin, sender: mpsc::Sender<Messag
 fn exit_code(status: &[u8]) -> Result<i32> {
     let status: Value =
         serde_json::from_slice(status).context("the command's status is not JSON")?;
-    if status["status"] == "Success" {
+    let status = Status::decode(&status)?;
+    if status.status.or_empty() == "Success" {
         return Ok(0);
     }
-    let cause = items(&status["details"]["causes"]).iter().find(|it| it["reason"] == "ExitCode");
-    let code = cause.and_then(|it| text(&it["message"]).parse().ok());
-    code.with_context(|| text(&status["message"]).to_owned())
+    let mut causes = status.details.iter().flat_map(|it| it.causes.or_empty());
+    let cause = causes.find(|it| it.reason.or_empty() == "ExitCode");
+    let code = cause.and_then(|it| it.message.or_empty().parse::<i32>().ok());
+    code.with_context(|| status.message.or_empty().to_owned())
 }

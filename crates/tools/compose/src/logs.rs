@@ -11,7 +11,7 @@ use futures::stream::FuturesUnordered;
 use http_body_util::{BodyExt as _, Limited};
 use kontiki_client::api::ApiClient;
 use kontiki_client::https::Response;
-use kontiki_client::json::text;
+use kontiki_client::typed::{last_terminated, waiting};
 use kontiki_io::output;
 
 use crate::cluster::{Cluster, Replica};
@@ -100,12 +100,12 @@ pub async fn run(
 
 /// The id of the container whose log the node serves; `None` until one has started.
 fn container_id(replica: &Replica) -> Option<&str> {
-    let status = replica.status();
-    let id = match &status["state"]["waiting"] {
-        serde_json::Value::Null => text(&status["containerID"]),
-        _ => text(&status["lastState"]["terminated"]["containerID"]),
+    let status = replica.status()?;
+    let id = match waiting(status) {
+        None => &status.container_id,
+        Some(_) => &last_terminated(status)?.container_id,
     };
-    Some(id).filter(|id| !id.is_empty())
+    id.as_deref().filter(|id| !id.is_empty())
 }
 
 /// Whether the reader of the output has gone, as `head` does.

@@ -4,8 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use kontiki_client::json::{items, text, true_condition};
-use kontiki_client::pod_problems;
+use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod};
+use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_client::json::{text, true_condition};
+use kontiki_client::pod_problems::{self, why_unscheduled};
+use kontiki_client::typed::{container_statuses, last_terminated, running, terminated};
 use kontiki_io::output::Progress;
 use kontiki_runtime::compose::DIFFERENCE;
 use serde_json::Value;
@@ -97,66 +100,58 @@ pub async fn start(
 }
 
 /// A workload as it is now, and those of its pods that are not being deleted.
-async fn observe(cluster: &Cluster, name: &str, workload: &Value) -> Result<(Value, Vec<Value>)> {
+async fn observe(cluster: &Cluster, name: &str, workload: &Value) -> Result<(Value, Vec<Pod>)> {
     let Some(object) = cluster.objects.get(&cluster.path(workload)?).await? else {
         bail!("{name} was deleted while waiting for it");
     };
     let mut pods = cluster.pods(workload).await?;
-    pods.retain(|pod| pod["metadata"]["deletionTimestamp"].is_null());
+    pods.retain(|pod| pod.metadata.deletion_timestamp.is_none());
     Ok((object, pods))
 }
 
-async fn differences(cluster: &Cluster, pods: &[Value]) -> Vec<String> {
+async fn differences(cluster: &Cluster, pods: &[Pod]) -> Vec<String> {
     let mut lines = Vec::new();
     for pod in pods {
-        let events = cluster.warnings(pod).await;
-        let found = events.iter().filter(|it| it["reason"] == DIFFERENCE);
-        lines.extend(found.map(|it| text(&it["message"]).to_owned()));
+        let events = cluster.warnings(pod.metadata.uid.or_empty()).await;
+        let found = events.iter().filter(|it| it.reason.or_empty() == DIFFERENCE);
+        lines.extend(found.map(|it| it.message.or_empty().to_owned()));
     }
     lines
 }
 
 /// Why a workload has no pods, or what keeps them from running.
-async fn obstacles(cluster: &Cluster, workload: &Value, pods: &[Value]) -> Vec<String> {
+async fn obstacles(cluster: &Cluster, workload: &Value, pods: &[Pod]) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(refusal) = true_condition(workload, "ReplicaFailure") {
         lines.push(text(&refusal["message"]).to_owned());
     } else if pods.is_empty() {
-        let newest = cluster.warnings(workload).await.pop();
-        lines.extend(newest.map(|it| text(&it["message"]).to_owned()));
+        let newest = cluster.warnings(text(&workload["metadata"]["uid"])).await.pop();
+        lines.extend(newest.map(|it| it.message.or_empty().to_owned()));
     }
     for pod in pods {
-        let mut events = cluster.warnings(pod).await;
-        events.retain(|it| it["reason"] != DIFFERENCE);
+        let mut events = cluster.warnings(pod.metadata.uid.or_empty()).await;
+        events.retain(|it| it.reason.or_empty() != DIFFERENCE);
         lines.extend(problems(pod, &events));
     }
     lines
 }
 
-fn problems(pod: &Value, events: &[Value]) -> Vec<String> {
+fn problems(pod: &Pod, events: &[Event]) -> Vec<String> {
     let mut lines = pod_problems::describe(pod, events);
     lines.retain(|line| !line.ends_with(pod_problems::NOT_READY));
     lines.extend(why_unscheduled(pod).map(|why| format!("no node can run it: {why}")));
     lines
 }
 
-pub fn why_unscheduled(pod: &Value) -> Option<&str> {
-    let mut conditions = items(&pod["status"]["conditions"]).iter();
-    let found = conditions.find(|it| it["type"] == "PodScheduled" && it["status"] == "False");
-    found.map(|it| text(&it["message"]))
-}
-
-fn has_started(pod: &Value) -> bool {
-    let statuses = items(&pod["status"]["containerStatuses"]);
-    let has_run = |it: &Value| {
-        let states =
-            [&it["state"]["running"], &it["state"]["terminated"], &it["lastState"]["terminated"]];
-        states.into_iter().any(Value::is_object)
+fn has_started(pod: &Pod) -> bool {
+    let statuses = container_statuses(pod);
+    let has_run = |it: &ContainerStatus| {
+        running(it).is_some() || terminated(it).is_some() || last_terminated(it).is_some()
     };
     !statuses.is_empty() && statuses.iter().all(has_run)
 }
 
-fn has_reached(object: &Value, pods: &[Value], condition: Condition) -> bool {
+fn has_reached(object: &Value, pods: &[Pod], condition: Condition) -> bool {
     let status = &object["status"];
     let number = |field: &str| status[field].as_u64().unwrap_or(0);
     let started = pods.iter().filter(|pod| has_started(pod)).count() as u64;
@@ -190,14 +185,18 @@ fn has_reached(object: &Value, pods: &[Value], condition: Condition) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_client::typed::Decode as _;
     use serde_json::json;
 
     use super::*;
 
     #[test]
     fn a_deployment_meets_conditions_with_its_new_pods() {
-        let running = [json!({"status": {"containerStatuses": [{"state": {"running": {}}}]}})];
-        let pulling = [json!({"status": {"containerStatuses": [{"state": {"waiting": {}}}]}})];
+        let pod = |state: &str| {
+            let status = json!({"containerStatuses": [{"state": {state: {}}}]});
+            [Pod::decode(&json!({"status": status})).unwrap()]
+        };
+        let (running, pulling) = (pod("running"), pod("waiting"));
         for (all, available, pods, expected) in [
             (2, 1, &running, [false, false]),
             (1, 0, &pulling, [false, false]),

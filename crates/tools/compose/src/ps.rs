@@ -1,16 +1,21 @@
 //! Lists the containers of a project, with their states and published ports.
 
 use anyhow::Result;
-use kontiki_apimachinery::time;
+use k8s_openapi::api::core::v1::{ContainerPort, ContainerStateTerminated, Service, ServicePort};
+use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_apimachinery::pod::HasPhase as _;
 use kontiki_base::clock::SystemClock;
-use kontiki_client::json::{items, text};
+use kontiki_client::pod_problems::why_unscheduled;
+use kontiki_client::typed::{
+    Decode as _, age, external_address, last_terminated, name_of, node_name, running,
+    service_ports, service_type, terminated, waiting,
+};
 use kontiki_io::output;
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Replica};
-use crate::names::{NAME, label_of, name_of};
-use crate::progress::why_unscheduled;
+use crate::names::NAME;
 
 /// A line names at most this many ports.
 const MAX_SHOWN_PORTS: usize = 12;
@@ -34,20 +39,23 @@ pub struct Row {
 /// The containers of these services, or of all if none is named. Those that have ended for good are only listed with `all`.
 pub async fn list(cluster: &Cluster, services: &[String], all: bool) -> Result<Vec<Row>> {
     let now_ms = SystemClock::shared().unix_ms();
+    let own = cluster.existing.own.iter().filter(|it| it["kind"] == "Service");
+    let own = own.map(Service::decode).collect::<Result<Vec<_>>>()?;
     let row = |replica: &Replica| {
-        let container = replica.entry("spec", "containers");
-        let own = cluster.existing.own.iter();
-        let own =
-            own.filter(|it| it["kind"] == "Service" && label_of(it, NAME) == replica.container);
+        let container = replica.spec();
+        let declared = container.map(|it| it.ports.or_empty()).unwrap_or_default();
+        let own = own.iter().filter(|it| {
+            it.metadata.labels.as_ref().and_then(|all| all.get(NAME)) == Some(&replica.container)
+        });
         let (state, status) = state(replica, now_ms);
         Row {
             service: replica.service.clone(),
             pod: name_of(&replica.pod).to_owned(),
-            image: text(&container["image"]).to_owned(),
-            node: text(&replica.pod["spec"]["nodeName"]).to_owned(),
+            image: container.map_or("", |it| it.image.or_empty()).to_owned(),
+            node: node_name(&replica.pod).to_owned(),
             state,
             status,
-            ports: ports(container, own),
+            ports: ports(declared, own),
         }
     };
     let replicas = cluster.replicas(services).await?;
@@ -65,66 +73,74 @@ pub fn print(rows: &[Row]) {
 
 fn state(replica: &Replica, now_ms: u64) -> (&'static str, String) {
     let (pod, status) = (&replica.pod, replica.status());
-    let (state, last) = (&status["state"], &status["lastState"]["terminated"]);
-    let age = |time: &Value| time::age(Some(time), now_ms);
-    let has_ended = matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed");
-    if pod["metadata"]["deletionTimestamp"].is_string() {
+    let (exit, last_exit) = (status.and_then(terminated), status.and_then(last_terminated));
+    let describe = |exit: &ContainerStateTerminated| {
+        format!("({}) {} ago", exit.exit_code, age(exit.finished_at.as_ref(), now_ms))
+    };
+    let has_ended = pod.phase().is_terminal();
+    if pod.metadata.deletion_timestamp.is_some() {
         ("removing", "Stopping".to_owned())
-    } else if let Some(running) = state.get("running") {
-        let is_checked = replica.entry("spec", "containers")["readinessProbe"].is_object();
-        let health = match (is_checked, status["ready"] == true) {
+    } else if let Some(run) = status.and_then(running) {
+        let is_checked = replica.spec().is_some_and(|it| it.readiness_probe.is_some());
+        let health = match (is_checked, status.is_some_and(|it| it.ready)) {
             (false, true) => "",
             (true, true) => " (healthy)",
             // Without a probe in the pod, this is the result of the image's health check.
             (_, false) => " (not healthy)",
         };
-        ("running", format!("Up {}{health}", age(&running["startedAt"])))
-    } else if let Some(ended) = state.get("terminated").filter(|_| has_ended) {
-        ("exited", format!("Exited ({}) {} ago", ended["exitCode"], age(&ended["finishedAt"])))
+        ("running", format!("Up {}{health}", age(run.started_at.as_ref(), now_ms)))
+    } else if let Some(exit) = exit.filter(|_| has_ended) {
+        ("exited", format!("Exited {}", describe(exit)))
     } else if has_ended {
-        ("exited", format!("Failed: {}", text(&pod["status"]["message"])))
-    } else if let Some(ended) = state.get("terminated").or(last.is_object().then_some(last)) {
-        (
-            "restarting",
-            format!("Restarting ({}) {} ago", ended["exitCode"], age(&ended["finishedAt"])),
-        )
+        let message = pod.status.as_ref().map_or("", |it| it.message.or_empty());
+        ("exited", format!("Failed: {message}"))
+    } else if let Some(exit) = exit.or(last_exit) {
+        ("restarting", format!("Restarting {}", describe(exit)))
     } else {
-        let reason = why_unscheduled(pod).or(state["waiting"]["reason"].as_str());
-        ("pending", format!("Pending: {}", reason.unwrap_or("starting")))
+        let reason = status.and_then(waiting).and_then(|it| it.reason.as_deref());
+        ("pending", format!("Pending: {}", why_unscheduled(pod).or(reason).unwrap_or("starting")))
     }
 }
 
 /// Whether the ports of a Service are open on the nodes. The status may still be that of other ports.
-pub(crate) fn is_open(service: &Value) -> bool {
-    let address = &service["status"]["loadBalancer"]["ingress"][0];
-    let is_held = |port: &Value| {
-        let held = address["ports"].as_array();
-        held.is_none_or(|held| held.iter().any(|it| it["port"] == port["port"]))
+pub(crate) fn is_open(service: &Service) -> bool {
+    let address = external_address(service);
+    let is_held = |port: &ServicePort| {
+        let held = address.and_then(|it| it.ports.as_ref());
+        held.is_none_or(|held| held.iter().any(|it| it.port == port.port))
     };
-    service["spec"]["type"] == "NodePort"
-        || address.is_object() && items(&service["spec"]["ports"]).iter().all(is_held)
+    service_type(service) == "NodePort"
+        || address.is_some() && service_ports(service).iter().all(is_held)
 }
 
-/// The open ports of a container and of its Services.
+/// The open ports among those that a container declares, and those of its Services.
 pub(crate) fn ports<'a>(
-    container: &Value,
-    services: impl IntoIterator<Item = &'a Value>,
+    declared: &[ContainerPort],
+    services: impl IntoIterator<Item = &'a Service>,
 ) -> Vec<String> {
-    let line = |address: &Value, number: &Value, target: &Value, port: &Value| {
-        let protocol = text(&port["protocol"]).to_ascii_lowercase();
-        match address.as_str().unwrap_or("0.0.0.0") {
+    let line = |address: Option<&str>, number: i32, target: Value, protocol: &str| {
+        let protocol = protocol.to_ascii_lowercase();
+        match address.unwrap_or("0.0.0.0") {
             ip if ip.contains(':') => format!("[{ip}]:{number}->{target}/{protocol}"),
             ip => format!("{ip}:{number}->{target}/{protocol}"),
         }
     };
-    let on_host = items(&container["ports"]).iter().filter(|it| it["hostPort"].is_number());
-    let mut lines: Vec<String> =
-        on_host.map(|it| line(&it["hostIP"], &it["hostPort"], &it["containerPort"], it)).collect();
+    let mut lines = Vec::new();
+    for port in declared {
+        if let Some(number) = port.host_port {
+            let target = json!(port.container_port);
+            lines.push(line(port.host_ip.as_deref(), number, target, port.protocol.or_empty()));
+        }
+    }
     for service in services.into_iter().filter(|it| is_open(it)) {
-        let address = &service["status"]["loadBalancer"]["ingress"][0]["ip"];
-        let field = if service["spec"]["type"] == "NodePort" { "nodePort" } else { "port" };
-        let ports = items(&service["spec"]["ports"]).iter();
-        lines.extend(ports.map(|it| line(address, &it[field], &it["targetPort"], it)));
+        let address = external_address(service).and_then(|it| it.ip.as_deref());
+        for port in service_ports(service) {
+            let number = match service_type(service) {
+                "NodePort" => port.node_port.unwrap_or(0),
+                _ => port.port,
+            };
+            lines.push(line(address, number, json!(port.target_port), port.protocol.or_empty()));
+        }
     }
     lines
 }
@@ -140,22 +156,22 @@ pub(crate) fn summary(ports: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
     fn only_open_ports_are_listed() {
-        let container = json!({"ports": [
-            {"containerPort": 80, "protocol": "TCP"},
-            {"containerPort": 53, "protocol": "UDP", "hostIP": "127.0.0.1", "hostPort": 5353},
-        ]});
+        let declared = [
+            json!({"containerPort": 80, "protocol": "TCP"}),
+            json!({"containerPort": 53, "protocol": "UDP", "hostIP": "127.0.0.1", "hostPort": 5353}),
+        ];
+        let declared = declared.map(|port| ContainerPort::decode(&port).unwrap());
         let service = |port: u16| {
-            json!({"spec": {"ports": [{"port": port, "targetPort": 80, "protocol": "TCP"}]},
-                "status": {"loadBalancer": {"ingress": [{"ip": "fd00::1", "ports": [{"port": 8080}]}]}}})
+            let service = json!({"spec": {"ports": [{"port": port, "targetPort": 80, "protocol": "TCP"}]},
+                "status": {"loadBalancer": {"ingress": [{"ip": "fd00::1", "ports": [{"port": 8080}]}]}}});
+            Service::decode(&service).unwrap()
         };
         assert_eq!(
-            ports(&container, &[service(8080), service(9090)]),
+            ports(&declared, &[service(8080), service(9090)]),
             ["127.0.0.1:5353->53/udp", "[fd00::1]:8080->80/tcp"]
         );
     }

@@ -1,13 +1,17 @@
 //! The checks of nodes and pods.
 
-use kontiki_apimachinery::time;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_apimachinery::pod::HasPhase as _;
 use kontiki_base::clock::SystemClock;
 use kontiki_client::api::ApiClient;
 use kontiki_client::config::ClientConfig;
-use kontiki_client::json::{items, text, true_condition};
 use kontiki_client::pod_problems;
-use kontiki_routes::reachability::pod_network_condition;
-use serde_json::Value;
+use kontiki_client::typed::{
+    Decode, is_cordoned, is_node_ready, is_pod_ready, name_of, namespace_of, node_condition,
+    true_node_condition, unix_ms,
+};
+use kontiki_routes::reachability::broken_pod_network;
 
 use super::report::{Report, counted, in_time};
 
@@ -32,7 +36,7 @@ pub async fn check(report: &mut Report, config: &ClientConfig) {
         None => {}
     }
     let now_ms = SystemClock::shared().unix_ms();
-    let check_pod = |report: &mut Report, pod: &Value| check_pod(report, pod, now_ms);
+    let check_pod = |report: &mut Report, pod: &Pod| check_pod(report, pod, now_ms);
     if let Some(n) = visit(report, &client, "pods", check_pod).await {
         report.ok("pods", format!("{}, none in trouble", counted(n, "pod")));
     }
@@ -41,17 +45,17 @@ pub async fn check(report: &mut Report, config: &ClientConfig) {
 }
 
 /// Checks all objects of a resource. Returns their number if there were no findings.
-async fn visit(
+async fn visit<T: Decode>(
     report: &mut Report,
     client: &ApiClient,
     resource: &'static str,
-    check: impl Fn(&mut Report, &Value),
+    check: impl Fn(&mut Report, &T),
 ) -> Option<usize> {
     let (n_before, mut n_objects) = (report.findings.len(), 0);
     let path = format!("/api/v1/{resource}");
-    let list = client.list(&path, |object| {
+    let list = client.list_as(&path, |object: T| {
         n_objects += 1;
-        check(report, object);
+        check(report, &object);
     });
     if let Err(error) = in_time(list).await {
         report.skip(resource, &error);
@@ -59,61 +63,54 @@ async fn visit(
     (report.findings.len() == n_before).then_some(n_objects)
 }
 
-fn check_node(report: &mut Report, node: &Value) {
+fn check_node(report: &mut Report, node: &Node) {
     const CHECK: &str = "nodes";
-    let name = text(&node["metadata"]["name"]);
+    let name = name_of(node);
     // The other conditions of a node that is not ready may be out of date.
-    if true_condition(node, "Ready").is_none() {
-        let mut conditions = items(&node["status"]["conditions"]).iter();
-        let ready = conditions.find(|it| it["type"] == "Ready");
-        let cause = ready.map_or("it has never reported", |it| text(&it["message"]));
+    if !is_node_ready(node) {
+        let ready = node_condition(node, "Ready");
+        let cause = ready.map_or("it has never reported", |it| it.message.or_empty());
         let remedy = format!(
             "check Docker and the agent on its machine (`journalctl -u kontiki@agent`, or `kontiki logs` for a local cluster); \
              if it is gone for good, run `kubectl delete node {name}`"
         );
         return report.error(CHECK, format!("{name} is not ready: {cause}"), remedy);
     }
-    if let Some(network) = pod_network_condition(node).filter(|it| it["status"] == "False") {
-        let message = format!("pod network is broken on {name}: {}", text(&network["message"]));
+    if let Some(network) = broken_pod_network(node) {
+        let message = format!("pod network is broken on {name}: {}", network.message.or_empty());
         let remedy =
             "allow 8472/udp between the nodes, or 8473/udp with WireGuard (docs/networking.md)";
         report.error(CHECK, message, remedy);
     }
-    if let Some(stalled) = true_condition(node, "kontiki.io/AssignmentsStalled") {
-        let message = format!("{name} starts no new pods: {}", text(&stalled["message"]));
+    if let Some(stalled) = true_node_condition(node, "kontiki.io/AssignmentsStalled") {
+        let message = format!("{name} starts no new pods: {}", stalled.message.or_empty());
         let remedy = "see the logs of its agent and of the replicas";
         report.error(CHECK, message, remedy);
     }
     for (condition, remedy) in PRESSURES {
-        if true_condition(node, condition).is_some() {
+        if true_node_condition(node, condition).is_some() {
             report.warn(CHECK, format!("{name} has {condition}"), remedy);
         }
     }
-    if node["spec"]["unschedulable"] == true {
+    if is_cordoned(node) {
         let message = format!("{name} is cordoned and gets no new pods");
         report.warn(CHECK, message, format!("kubectl uncordon {name}"));
     }
 }
 
 /// Pods only cause warnings, because the fault is usually the application's.
-fn check_pod(report: &mut Report, pod: &Value, now_ms: u64) {
-    let (metadata, phase) = (&pod["metadata"], text(&pod["status"]["phase"]));
-    if pod_problems::is_ready(pod)
-        || matches!(phase, "Succeeded" | "Failed")
-        || metadata["deletionTimestamp"].is_string()
-    {
+fn check_pod(report: &mut Report, pod: &Pod, now_ms: u64) {
+    if is_pod_ready(pod) || pod.phase().is_terminal() || pod.metadata.deletion_timestamp.is_some() {
         return;
     }
-    let mut conditions = items(&pod["status"]["conditions"]).iter();
-    let unscheduled = conditions.find(|it| it["type"] == "PodScheduled" && it["status"] == "False");
     let cause = pod_problems::describe(pod, &[])
         .into_iter()
         .find(|line| !line.ends_with(pod_problems::NOT_READY))
-        .or(unscheduled.map(|it| format!("has no node: {}", text(&it["message"]))));
-    let created_ms = time::parse(text(&metadata["creationTimestamp"])).unwrap_or(now_ms);
+        .or(pod_problems::why_unscheduled(pod).map(|why| format!("has no node: {why}")));
+    let created_ms = unix_ms(pod.metadata.creation_timestamp.as_ref()).unwrap_or(now_ms);
     let is_late = now_ms.saturating_sub(created_ms) > START_MS;
     if let Some(cause) = cause.or(is_late.then(|| "is not ready".to_owned())) {
-        let (namespace, name) = (text(&metadata["namespace"]), text(&metadata["name"]));
+        let (namespace, name) = (namespace_of(pod), name_of(pod));
         let remedy = format!("kontiki explain pod/{name} -n {namespace}");
         report.warn("pods", format!("{namespace}/{name}: {cause}"), remedy);
     }
@@ -121,6 +118,7 @@ fn check_pod(report: &mut Report, pod: &Value, now_ms: u64) {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_apimachinery::time;
     use serde_json::json;
 
     use super::*;
@@ -134,7 +132,7 @@ mod tests {
             let node = json!({"spec": {"unschedulable": true}, "status": {"conditions": [
                 {"type": "Ready", "status": ready}, {"type": "DiskPressure", "status": "True"}]}});
             let mut report = Report::default();
-            check_node(&mut report, &node);
+            check_node(&mut report, &Node::decode(&node).unwrap());
             let found: Vec<Status> = report.findings.iter().map(|it| it.status).collect();
             assert_eq!(found, expected);
         }
@@ -155,7 +153,7 @@ mod tests {
             let pod =
                 json!({"metadata": {"creationTimestamp": time::rfc3339(1000)}, "status": status});
             let mut report = Report::default();
-            check_pod(&mut report, &pod, 1000 + age_ms);
+            check_pod(&mut report, &Pod::decode(&pod).unwrap(), 1000 + age_ms);
             assert_eq!(!report.findings.is_empty(), is_reported, "{pod}");
         }
     }

@@ -10,6 +10,7 @@ use kontiki_client::api::ApiClient;
 use kontiki_client::config::ClientConfig;
 use kontiki_client::grpc;
 use kontiki_client::https::Response;
+use kontiki_client::typed::Decode;
 use kontiki_config::{AgentConfig, KUBECONFIG, PKI, ServerConfig};
 use kontiki_failover::replica_picker;
 use kontiki_join::renewal::CertificateFiles;
@@ -28,8 +29,8 @@ pub async fn bounded<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
     response.with_context(|| format!("no response within {} s", REQUEST_TIMEOUT.as_secs()))?
 }
 
-pub async fn get(client: &ApiClient, path: &str) -> Result<Value> {
-    bounded(client.get(path)).await?.json()
+pub async fn get<T: Decode>(client: &ApiClient, path: &str) -> Result<T> {
+    bounded(client.get(path)).await?.decode()
 }
 
 pub async fn status(admin: &ClientConfig) -> Result<GetStatusResponse> {

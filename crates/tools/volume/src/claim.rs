@@ -12,10 +12,9 @@ use kontiki_apimachinery::volumes::{
     local_source, local_volume,
 };
 use kontiki_client::api::ApiClient;
-use kontiki_client::json::true_condition;
+use kontiki_client::typed::{Decode, is_node_ready};
 use kontiki_volume_backup::Claim as Description;
 use kontiki_volume_backup::api::MOVING_TO;
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::post;
@@ -160,7 +159,7 @@ impl Claim {
         });
         let created = post(client, &(self.collection() + query), &claim).await;
         let created = created.with_context(|| format!("cannot create the claim {}", self.name))?;
-        Ok(serde_json::from_value(created)?)
+        PersistentVolumeClaim::decode(&created)
     }
 
     pub fn volume_uid(&self) -> Option<&str> {
@@ -225,21 +224,18 @@ impl Claim {
 
 /// A node that can receive a volume.
 pub async fn ready_node(client: &ApiClient, name: &str) -> Result<Node> {
-    let node: Option<Value> = get(client, &format!("/api/v1/nodes/{name}")).await?;
-    let node = node.filter(|_| dns1123_subdomain(name).is_empty());
-    let node =
-        node.with_context(|| format!("the cluster has no node {name}; choose one with --node"))?;
-    ensure!(
-        true_condition(&node, "Ready").is_some(),
-        "node {name} is not ready; choose another one with --node"
-    );
-    Ok(serde_json::from_value(node)?)
+    let unknown = || format!("the cluster has no node {name}; choose one with --node");
+    ensure!(dns1123_subdomain(name).is_empty(), "{}", unknown());
+    let node: Option<Node> = get(client, &format!("/api/v1/nodes/{name}")).await?;
+    let node = node.with_context(unknown)?;
+    ensure!(is_node_ready(&node), "node {name} is not ready; choose another one with --node");
+    Ok(node)
 }
 
-pub async fn get<T: DeserializeOwned>(client: &ApiClient, path: &str) -> Result<Option<T>> {
+pub async fn get<T: Decode>(client: &ApiClient, path: &str) -> Result<Option<T>> {
     let response = client.get(path).await?;
     if response.code == 404 {
         return Ok(None);
     }
-    Ok(Some(serde_json::from_value(response.json()?)?))
+    response.decode().map(Some)
 }

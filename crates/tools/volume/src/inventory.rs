@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use futures::{StreamExt as _, stream};
-use k8s_openapi::api::core::v1::PersistentVolume;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kontiki_apimachinery::volumes::{DirectoryState, local_source};
 use kontiki_client::api::ApiClient;
-use kontiki_client::json::{text, true_condition};
+use kontiki_client::typed::{is_node_ready, name_of};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 /// How many nodes are asked at a time.
 const CONCURRENT_NODES: usize = 32;
@@ -59,13 +58,13 @@ impl Inventory {
     pub async fn read(client: &ApiClient, only: Option<&str>) -> Result<Self> {
         let is_selected = |node: &str| only.is_none_or(|only| only == node);
         let mut nodes = Vec::new();
-        let add_node = |node: &Value| {
-            let name = text(&node["metadata"]["name"]);
+        let add_node = |node: Node| {
+            let name = name_of(&node);
             if is_selected(name) {
-                nodes.push((name.to_owned(), true_condition(node, "Ready").is_some()));
+                nodes.push((name.to_owned(), is_node_ready(&node)));
             }
         };
-        client.list("/api/v1/nodes", add_node).await?;
+        client.list_as("/api/v1/nodes", add_node).await?;
         if let Some(name) = only.filter(|_| nodes.is_empty()) {
             bail!("the cluster has no node {name}");
         }
@@ -80,10 +79,10 @@ impl Inventory {
             }
         }
         // A volume is created before its directory. Reading them in the opposite order keeps a new one from looking orphaned.
-        let mut objects = Vec::new();
-        let add_volume = |volume: &Value| objects.push(PersistentVolume::deserialize(volume));
-        client.list("/api/v1/persistentvolumes", add_volume).await?;
-        let volumes: Vec<PersistentVolume> = objects.into_iter().collect::<Result<_, _>>()?;
+        let mut volumes = Vec::new();
+        client
+            .list_as("/api/v1/persistentvolumes", |it: PersistentVolume| volumes.push(it))
+            .await?;
         let mut directories = compare(&entries, &volumes);
         directories.retain(|it| is_selected(&it.node));
         Ok(Self { directories, unreachable })
@@ -145,6 +144,7 @@ fn compare(entries: &BTreeMap<String, Vec<Entry>>, volumes: &[PersistentVolume])
 #[cfg(test)]
 mod tests {
     use kontiki_apimachinery::volumes::{DIRECTORY_STATE, LOCAL_PATH};
+    use kontiki_client::typed::Decode as _;
     use serde_json::json;
 
     use super::*;
@@ -155,7 +155,8 @@ mod tests {
             let source = json!({"driver": LOCAL_PATH, "volumeHandle": handle,
                 "volumeAttributes": {"node": node}});
             let metadata = json!({"name": "pv", "annotations": {DIRECTORY_STATE: state}});
-            serde_json::from_value(json!({"metadata": metadata, "spec": {"csi": source}})).unwrap()
+            PersistentVolume::decode(&json!({"metadata": metadata, "spec": {"csi": source}}))
+                .unwrap()
         };
         let volumes = [
             volume("n1", "a", "Created"),

@@ -7,8 +7,8 @@ use k8s_openapi::api::core::v1::Pod;
 use kontiki_apimachinery::pod::HasPhase as _;
 use kontiki_apimachinery::volumes::pod_claim_names;
 use kontiki_client::api::ApiClient;
-use serde::Deserialize as _;
-use serde_json::{Value, json};
+use kontiki_client::typed::{name_of, namespace_of};
+use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use super::claim::{ClaimName, get};
@@ -22,10 +22,9 @@ pub struct Consumers(Vec<Pod>);
 
 impl Consumers {
     pub async fn of(client: &ApiClient, claim: &ClaimName) -> Result<Self> {
-        let mut pods = Vec::new();
+        let mut pods: Vec<Pod> = Vec::new();
         let path = format!("/api/v1/namespaces/{}/pods", claim.namespace);
-        client.list(&path, |pod: &Value| pods.push(Pod::deserialize(pod))).await?;
-        let mut pods: Vec<Pod> = pods.into_iter().collect::<Result<_, _>>()?;
+        client.list_as(&path, |pod: Pod| pods.push(pod)).await?;
         pods.retain(|pod| {
             let is_scheduled = pod.spec.as_ref().is_some_and(|it| it.node_name.is_some());
             is_scheduled && !has_ended(pod) && pod_claim_names(pod).contains(&claim.name)
@@ -41,7 +40,7 @@ impl Consumers {
             if !has_controller && pod.metadata.deletion_timestamp.is_none() {
                 bail!(
                     "the pod {} uses the claim and has no controller that would replace it; delete the pod first",
-                    name(pod)
+                    name_of(pod)
                 );
             }
         }
@@ -56,9 +55,9 @@ impl Consumers {
             let response = client.send_with("DELETE", &path(pod), &[], same.into()).await?;
             // Either code means that the pod is gone already.
             if !matches!(response.code, 404 | 409) {
-                let failed = || format!("cannot delete the pod {}", name(pod));
+                let failed = || format!("cannot delete the pod {}", name_of(pod));
                 response.check().with_context(failed)?;
-                println!("Deleted the pod {}, which its controller replaces.", name(pod));
+                println!("Deleted the pod {}, which its controller replaces.", name_of(pod));
             }
         }
         Ok(())
@@ -77,7 +76,7 @@ impl Consumers {
             let grace_s = pod.spec.as_ref().and_then(|it| it.termination_grace_period_seconds);
             let limit = Duration::from_secs(grace_s.unwrap_or(0).unsigned_abs()) + STOP_ALLOWANCE;
             let waited = timeout(limit, waiting).await;
-            waited.with_context(|| format!("the pod {} does not stop", name(pod)))??;
+            waited.with_context(|| format!("the pod {} does not stop", name_of(pod)))??;
         }
         Ok(())
     }
@@ -87,11 +86,6 @@ fn has_ended(pod: &Pod) -> bool {
     pod.phase().is_terminal()
 }
 
-fn name(pod: &Pod) -> &str {
-    pod.metadata.name.as_deref().unwrap_or("")
-}
-
 fn path(pod: &Pod) -> String {
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or("");
-    format!("/api/v1/namespaces/{namespace}/pods/{}", name(pod))
+    format!("/api/v1/namespaces/{}/pods/{}", namespace_of(pod), name_of(pod))
 }

@@ -9,6 +9,7 @@
 use anyhow::{Context as _, Result, anyhow, ensure};
 use k8s_openapi::api::core::v1::Node;
 use kontiki_client::api::ApiClient;
+use kontiki_client::typed::is_cordoned;
 use kontiki_io::output;
 use kontiki_io::signal::shutdown_signal;
 use kontiki_volume_backup::Backup;
@@ -38,7 +39,7 @@ pub async fn run(args: Args) -> Result<()> {
     ensure!(old_node != target, "the volume of {name} is already on node {target}");
     let node = ready_node(&client, target).await?;
     ensure!(
-        node.spec.as_ref().and_then(|it| it.unschedulable) != Some(true),
+        !is_cordoned(&node),
         "node {target} is cordoned, so the claim's pods could not follow it"
     );
     ensure!(

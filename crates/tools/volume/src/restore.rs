@@ -2,6 +2,7 @@
 //! It deletes and overwrites no files.
 
 use anyhow::{Context as _, Result, bail, ensure};
+use k8s_openapi::api::core::v1::Node;
 use kontiki_client::api::ApiClient;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_io::output;
@@ -9,7 +10,6 @@ use kontiki_io::signal::shutdown_signal;
 use kontiki_pki::random_hex;
 use kontiki_volume_backup::Backup;
 use kontiki_volume_backup::api::RestoreRequest;
-use serde_json::Value;
 
 use super::backups::{self, short_id, taken_at};
 use super::claim::{Claim, ClaimName, get, ready_node};
@@ -146,7 +146,7 @@ fn select<'a>(backups: &'a [Backup], prefix: Option<&str>) -> Result<&'a Backup>
 
 /// `Missing` if the Node has been deleted, and `Unknown` if it cannot be asked.
 pub async fn status_of(client: &ApiClient, node: &str, handle: &str) -> Status {
-    if let Ok(None) = get::<Value>(client, &format!("/api/v1/nodes/{node}")).await {
+    if let Ok(None) = get::<Node>(client, &format!("/api/v1/nodes/{node}")).await {
         return Status::Missing;
     }
     let inventory = Inventory::read(client, Some(node)).await;

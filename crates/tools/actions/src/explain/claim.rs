@@ -1,17 +1,20 @@
 //! Why a PersistentVolumeClaim has no volume.
 
-use kontiki_client::json::{items, text};
-use serde_json::Value;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::storage::v1::StorageClass;
+use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_apimachinery::volumes::claim_volume_name;
+use kontiki_client::typed::{is_warning, name_of, namespace_of};
 
-use super::reader::{Reader, name_of, namespace_of, newest};
+use super::reader::{Reader, newest};
 use super::{Cause, Explanation};
 
 const STORAGE_CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
-pub async fn explain(reader: &Reader<'_>, claim: &Value) -> Explanation {
-    let (name, phase) = (name_of(claim), text(&claim["status"]["phase"]));
-    let state = match (phase, text(&claim["spec"]["volumeName"])) {
+pub async fn explain(reader: &Reader<'_>, claim: &PersistentVolumeClaim) -> Explanation {
+    let (name, phase) = (name_of(claim), phase_of(claim));
+    let state = match (phase, claim_volume_name(claim)) {
         ("Bound", volume) => format!("persistentvolumeclaims/{name} is bound to {volume}"),
         _ => format!("persistentvolumeclaims/{name} is {}", phase.to_lowercase()),
     };
@@ -24,18 +27,17 @@ pub async fn explain(reader: &Reader<'_>, claim: &Value) -> Explanation {
 }
 
 /// What keeps pods from using a claim. `None` if it is bound, or only waits for its first pod.
-pub async fn cause(reader: &Reader<'_>, claim: &Value) -> Option<Cause> {
+pub async fn cause(reader: &Reader<'_>, claim: &PersistentVolumeClaim) -> Option<Cause> {
     let (namespace, name) = (namespace_of(claim), name_of(claim));
-    let volume = text(&claim["spec"]["volumeName"]);
-    if claim["metadata"]["deletionTimestamp"].is_string() {
-        let finalizers = items(&claim["metadata"]["finalizers"]).iter().map(text);
-        let finalizers = Vec::from_iter(finalizers).join(", ");
+    let volume = claim_volume_name(claim);
+    if claim.metadata.deletion_timestamp.is_some() {
+        let finalizers = claim.metadata.finalizers.or_empty().join(", ");
         let summary = format!("Claim {name} is being deleted, and waits for: {finalizers}");
         return Some(Cause::new(summary).remedy(format!(
             "Delete the pods that use it; `kubectl describe pvc -n {namespace} {name}` lists them."
         )));
     }
-    match text(&claim["status"]["phase"]) {
+    match phase_of(claim) {
         "Bound" => return None,
         "Lost" => {
             let summary = format!("Claim {name} has lost its volume {volume}.");
@@ -44,30 +46,35 @@ pub async fn cause(reader: &Reader<'_>, claim: &Value) -> Option<Cause> {
         _ => {}
     }
 
-    let class_name = text(&claim["spec"]["storageClassName"]);
-    let classes = reader.list(STORAGE_CLASSES, "").await;
-    let class = classes.iter().flatten().find(|it| name_of(it) == class_name);
+    let class_name = claim.spec.as_ref().map_or("", |it| it.storage_class_name.or_empty());
+    let classes = reader.list::<StorageClass>(STORAGE_CLASSES, "").await;
+    let class = classes.iter().flatten().find(|it| name_of(*it) == class_name);
     if let (None, Some(classes), "") = (class, &classes, volume) {
         return Some(without_class(name, class_name, classes));
     }
-    let events = reader.events(claim).await;
-    if let Some(warning) = newest(&events, |it| it["type"] == "Warning") {
-        let message = text(&warning["message"]);
+    let events = reader.events(&claim.metadata).await;
+    if let Some(warning) = newest(&events, is_warning) {
+        let message = warning.message.or_empty();
         return Some(Cause::new(format!("Claim {name} has no volume: {message}")));
     }
     let Some(class) = class else {
         return Some(Cause::new(format!("Claim {name} has no volume yet.")));
     };
-    let has_node = claim["metadata"]["annotations"][SELECTED_NODE].is_string();
-    if class["volumeBindingMode"] == "WaitForFirstConsumer" && !has_node {
+    let annotations = claim.metadata.annotations.as_ref();
+    let has_node = annotations.is_some_and(|it| it.contains_key(SELECTED_NODE));
+    if class.volume_binding_mode.or_empty() == "WaitForFirstConsumer" && !has_node {
         return None;
     }
-    let provisioner = text(&class["provisioner"]);
+    let provisioner = &class.provisioner;
     let summary = format!("Claim {name} waits for a volume from the provisioner {provisioner}.");
     Some(Cause::new(summary).remedy("If that lasts, check that the provisioner is running."))
 }
 
-fn without_class(name: &str, class_name: &str, classes: &[Value]) -> Cause {
+fn phase_of(claim: &PersistentVolumeClaim) -> &str {
+    claim.status.as_ref().map_or("", |it| it.phase.or_empty())
+}
+
+fn without_class(name: &str, class_name: &str, classes: &[StorageClass]) -> Cause {
     let summary = match class_name {
         "" => format!("Claim {name} has no StorageClass, and no PersistentVolume matches it."),
         _ => format!("Claim {name} asks for the StorageClass {class_name}, which does not exist."),

@@ -4,36 +4,36 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use kontiki_client::json::{items, text};
+use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_client::typed::{Decode, is_warning, name_of, namespace_of};
 use kontiki_routes::ingress::{self, Resolver};
 use kontiki_routes::{NODE_LABEL, ProblemKind};
-use serde::Deserialize as _;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
 
-use super::reader::{Lookup, Reader, core, name_of, namespace_of};
+use super::reader::{Lookup, Reader, core};
 use super::{Cause, Explanation, service};
 
 const CLASSES: &str = "/apis/networking.k8s.io/v1/ingressclasses";
 
-pub async fn explain(reader: &Reader<'_>, object: &Value) -> Result<Explanation> {
-    let ingress = Ingress::deserialize(object).context("the server returned an invalid Ingress")?;
-    let name = name_of(object);
-    let references = References::read(reader, namespace_of(object), &ingress).await;
-    let addresses = items(&object["status"]["loadBalancer"]["ingress"]).iter();
-    let addresses = addresses.map(|it| it["ip"].as_str().unwrap_or(text(&it["hostname"])));
+pub async fn explain(reader: &Reader<'_>, ingress: &Ingress) -> Result<Explanation> {
+    let name = name_of(ingress);
+    let references = References::read(reader, namespace_of(ingress), ingress).await;
+    let balancer = ingress.status.as_ref().and_then(|it| it.load_balancer.as_ref());
+    let addresses = balancer
+        .into_iter()
+        .flat_map(|it| it.ingress.or_empty())
+        .map(|it| it.ip.as_deref().unwrap_or(it.hostname.or_empty()));
     let addresses = Vec::from_iter(addresses).join(", ");
 
     let mut causes = Vec::new();
     let mut ignored = Vec::new();
     if references.is_complete {
         if addresses.is_empty() {
-            causes.extend(no_address(name, &ingress, &references));
+            causes.extend(no_address(name, ingress, &references));
         }
-        for problem in ingress::problems(&ingress, &references) {
+        for problem in ingress::problems(ingress, &references) {
             match problem.kind {
                 ProblemKind::Ignored => ignored.push(Cause::new(problem.message)),
                 _ => causes.push(Cause::new(problem.message)),
@@ -41,9 +41,9 @@ pub async fn explain(reader: &Reader<'_>, object: &Value) -> Result<Explanation>
         }
     } else {
         // The control plane reports the same problems as events, although these outlast their cause.
-        let events = reader.events(object).await;
-        let warnings = events.iter().filter(|it| it["type"] == "Warning");
-        causes.extend(warnings.map(|it| Cause::new(text(&it["message"]))));
+        let events = reader.events(&ingress.metadata).await;
+        let warnings = events.iter().filter(|it| is_warning(it));
+        causes.extend(warnings.map(|it| Cause::new(it.message.or_empty())));
     }
     for (backend, service) in &references.services {
         let found = service::explain(reader, service).await?.causes;
@@ -66,7 +66,7 @@ fn no_address(name: &str, ingress: &Ingress, references: &References) -> Option<
         )));
     }
     let class = references.classes.get(ingress::class_of(ingress)?)?;
-    let controller = text(&class["spec"]["controller"]);
+    let controller = class.spec.as_ref().map_or("", |it| it.controller.or_empty());
     let summary = format!(
         "Ingress {name} belongs to the controller {controller}, which has not given it an address."
     );
@@ -76,19 +76,19 @@ fn no_address(name: &str, ingress: &Ingress, references: &References) -> Option<
 /// The objects that an Ingress refers to, by name.
 #[derive(Default)]
 struct References {
-    classes: BTreeMap<String, Value>,
-    secrets: BTreeMap<String, Value>,
-    services: BTreeMap<String, Value>,
+    classes: BTreeMap<String, Arc<IngressClass>>,
+    secrets: BTreeMap<String, Arc<Secret>>,
+    services: BTreeMap<String, Arc<Service>>,
     /// Whether all of them could be read. Otherwise an object that is absent here may still exist.
     is_complete: bool,
 }
 
 impl References {
     async fn read(reader: &Reader<'_>, namespace: &str, ingress: &Ingress) -> Self {
-        let classes = reader.list(CLASSES, "").await;
+        let classes = reader.list::<IngressClass>(CLASSES, "").await;
         let mut references = Self { is_complete: classes.is_some(), ..Self::default() };
         for class in classes.unwrap_or_default() {
-            references.classes.insert(name_of(&class).to_owned(), class);
+            references.classes.insert(name_of(&class).to_owned(), Arc::new(class));
         }
         let certificates = ingress::certificates(ingress).into_iter().map(|it| it.0);
         let secrets = BTreeSet::from_iter(
@@ -96,36 +96,42 @@ impl References {
         );
         let services =
             BTreeSet::from_iter(ingress::services(ingress).filter(|name| !name.is_empty()));
-        for (plural, names, found) in [
-            ("secrets", secrets, &mut references.secrets),
-            ("services", services, &mut references.services),
-        ] {
-            for name in names {
-                match reader.get(&core(namespace, plural), &name).await {
-                    Lookup::Found(object) => drop(found.insert(name, object)),
-                    Lookup::Missing => {}
-                    Lookup::Unknown => references.is_complete = false,
-                }
-            }
-        }
+        references.secrets = references.get_all(reader, &core(namespace, "secrets"), secrets).await;
+        references.services =
+            references.get_all(reader, &core(namespace, "services"), services).await;
         references
     }
-}
 
-fn typed<T: DeserializeOwned>(object: Option<&Value>) -> Option<Arc<T>> {
-    T::deserialize(object?).ok().map(Arc::new)
+    async fn get_all<T: Decode>(
+        &mut self,
+        reader: &Reader<'_>,
+        collection: &str,
+        names: BTreeSet<String>,
+    ) -> BTreeMap<String, Arc<T>> {
+        let mut found = BTreeMap::new();
+        for name in names {
+            match reader.get::<T>(collection, &name).await {
+                Lookup::Found(object) => {
+                    found.insert(name, Arc::new(object));
+                }
+                Lookup::Missing => {}
+                Lookup::Unknown => self.is_complete = false,
+            }
+        }
+        found
+    }
 }
 
 impl Resolver for References {
     fn ingress_class(&self, name: &str) -> Option<Arc<IngressClass>> {
-        typed(self.classes.get(name))
+        self.classes.get(name).cloned()
     }
 
     fn secret(&self, _namespace: &str, name: &str) -> Option<Arc<Secret>> {
-        typed(self.secrets.get(name))
+        self.secrets.get(name).cloned()
     }
 
     fn service(&self, _namespace: &str, name: &str) -> Option<Arc<Service>> {
-        typed(self.services.get(name))
+        self.services.get(name).cloned()
     }
 }

@@ -1,21 +1,22 @@
 //! Why a pod does not run: it has no node, its node is down, its volumes or its sandbox fail, or one of its containers does.
 
+use k8s_openapi::api::core::v1::{Event, Node, PersistentVolumeClaim, Pod};
+use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
-use kontiki_apimachinery::time;
-use kontiki_client::json::{items, text};
-use kontiki_client::pod_problems::is_ready;
-use serde_json::Value;
+use kontiki_client::typed::{
+    age, has_pod_condition, is_pod_ready, is_warning, namespace_of, node_name, pod_condition,
+};
 
-use super::reader::{Lookup, Reader, condition, core, namespace_of, newest};
+use super::reader::{Lookup, Reader, core, newest};
 use super::{Cause, claim, container, node};
 
 /// The most likely cause comes first. Empty if the pod is healthy or has succeeded.
-pub async fn causes(reader: &Reader<'_>, pod: &Value) -> Vec<Cause> {
-    let is_deleted = pod["metadata"]["deletionTimestamp"].is_string();
+pub async fn causes(reader: &Reader<'_>, pod: &Pod) -> Vec<Cause> {
+    let is_deleted = pod.metadata.deletion_timestamp.is_some();
     if !is_deleted && (is_healthy(pod, reader.now_ms) || pod.phase() == PodPhase::Succeeded) {
         return Vec::new();
     }
-    let node_name = text(&pod["spec"]["nodeName"]);
+    let node_name = node_name(pod);
     if !node_name.is_empty()
         && pod.phase() != PodPhase::Failed
         && let Some(cause) = node_failure(reader, node_name).await
@@ -29,7 +30,7 @@ pub async fn causes(reader: &Reader<'_>, pod: &Value) -> Vec<Cause> {
         return unscheduled(reader, pod).await;
     }
 
-    let events = reader.events(pod).await;
+    let events = reader.events(&pod.metadata).await;
     let mut causes = Vec::from_iter(ended_by_node(pod));
     if causes.is_empty() {
         causes = container::causes(reader, pod, &events).await;
@@ -43,21 +44,21 @@ pub async fn causes(reader: &Reader<'_>, pod: &Value) -> Vec<Cause> {
     causes
 }
 
-pub fn is_healthy(pod: &Value, now_ms: u64) -> bool {
-    is_ready(pod) && !container::is_restarting(pod, now_ms)
+pub fn is_healthy(pod: &Pod, now_ms: u64) -> bool {
+    is_pod_ready(pod) && !container::is_restarting(pod, now_ms)
 }
 
 /// Users who may not read nodes are common, and need no note about it for every pod.
 async fn node_failure(reader: &Reader<'_>, name: &str) -> Option<Cause> {
-    match reader.get_quietly("/api/v1/nodes", name).await {
+    match reader.get_quietly::<Node>("/api/v1/nodes", name).await {
         Lookup::Found(node) => node::not_ready(&node, reader.now_ms),
         Lookup::Missing => Some(Cause::new(format!("Its node {name} does not exist."))),
         Lookup::Unknown => None,
     }
 }
 
-fn terminating(pod: &Value) -> Cause {
-    let finalizers = Vec::from_iter(items(&pod["metadata"]["finalizers"]).iter().map(text));
+fn terminating(pod: &Pod) -> Cause {
+    let finalizers = pod.metadata.finalizers.or_empty();
     if finalizers.is_empty() {
         return Cause::new("The pod is being deleted, and waits for its containers to stop.");
     }
@@ -66,21 +67,22 @@ fn terminating(pod: &Value) -> Cause {
         .remedy("Check the controllers that own these finalizers.")
 }
 
-async fn unscheduled(reader: &Reader<'_>, pod: &Value) -> Vec<Cause> {
-    let spec = &pod["spec"];
-    let gates = items(&spec["schedulingGates"]).iter();
-    let gates = Vec::from_iter(gates.map(|gate| text(&gate["name"]))).join(", ");
+async fn unscheduled(reader: &Reader<'_>, pod: &Pod) -> Vec<Cause> {
+    let spec = pod.spec.as_ref();
+    let gates = spec.into_iter().flat_map(|it| it.scheduling_gates.or_empty());
+    let gates = Vec::from_iter(gates.map(|gate| gate.name.as_str())).join(", ");
     if !gates.is_empty() {
         let summary = format!("The pod is blocked by scheduling gates: {gates}");
         return vec![Cause::new(summary)];
     }
     let mut causes = Vec::new();
     let claims = core(namespace_of(pod), "persistentvolumeclaims");
-    for volume in items(&spec["volumes"]) {
-        let Some(name) = volume["persistentVolumeClaim"]["claimName"].as_str() else {
+    for volume in spec.into_iter().flat_map(|it| it.volumes.or_empty()) {
+        let Some(name) = volume.persistent_volume_claim.as_ref().map(|it| it.claim_name.as_str())
+        else {
             continue;
         };
-        causes.extend(match reader.get(&claims, name).await {
+        causes.extend(match reader.get::<PersistentVolumeClaim>(&claims, name).await {
             Lookup::Found(claim) => claim::cause(reader, &claim).await,
             Lookup::Missing => Some(
                 Cause::new(format!("The PersistentVolumeClaim {name} does not exist."))
@@ -92,8 +94,8 @@ async fn unscheduled(reader: &Reader<'_>, pod: &Value) -> Vec<Cause> {
     if !causes.is_empty() {
         return causes;
     }
-    let verdict = condition(pod, "PodScheduled").map_or("", |it| text(&it["message"]));
-    vec![match (verdict, text(&spec["schedulerName"])) {
+    let verdict = pod_condition(pod, "PodScheduled").map_or("", |it| it.message.or_empty());
+    vec![match (verdict, spec.map_or("", |it| it.scheduler_name.or_empty())) {
         ("", "" | "default-scheduler") => Cause::new("The scheduler has not seen the pod yet."),
         ("", scheduler) => {
             Cause::new(format!("The pod waits for the scheduler or profile {scheduler:?}."))
@@ -108,35 +110,35 @@ async fn unscheduled(reader: &Reader<'_>, pod: &Value) -> Vec<Cause> {
 }
 
 /// An eviction, a rejection or a deadline. The containers of such a pod were killed, and are not at fault.
-fn ended_by_node(pod: &Value) -> Option<Cause> {
-    let reason = text(&pod["status"]["reason"]);
+fn ended_by_node(pod: &Pod) -> Option<Cause> {
+    let status = pod.status.as_ref()?;
+    let reason = status.reason.or_empty();
     let has_failed = pod.phase() == PodPhase::Failed && !reason.is_empty();
     let cause = Cause::new(format!("The pod was ended by its node: {reason}"));
-    has_failed.then(|| cause.detail(text(&pod["status"]["message"])))
+    has_failed.then(|| cause.detail(status.message.or_empty()))
 }
 
-fn closed_readiness_gates(pod: &Value) -> impl Iterator<Item = Cause> {
-    let has_containers = condition(pod, "ContainersReady").is_some_and(|it| it["status"] == "True");
-    let gates = items(&pod["spec"]["readinessGates"]).iter();
-    gates
-        .map(|gate| text(&gate["conditionType"]))
-        .filter(move |gate| {
-            has_containers && condition(pod, gate).is_none_or(|it| it["status"] != "True")
-        })
+fn closed_readiness_gates(pod: &Pod) -> impl Iterator<Item = Cause> {
+    let has_containers = has_pod_condition(pod, "ContainersReady");
+    pod.spec
+        .iter()
+        .flat_map(|it| it.readiness_gates.or_empty())
+        .map(|gate| gate.condition_type.as_str())
+        .filter(move |gate| has_containers && !has_pod_condition(pod, gate))
         .map(|gate| Cause::new(format!("The pod waits for its readiness gate {gate}.")))
 }
 
 /// A pod whose containers have nothing to say is held up by a volume or its sandbox, or has only just arrived.
-fn not_started(pod: &Value, events: &[Value], now_ms: u64) -> Cause {
-    let is_relevant = |it: &Value| it["type"] == "Warning" && it["reason"] != "FailedScheduling";
+fn not_started(pod: &Pod, events: &[Event], now_ms: u64) -> Cause {
+    let is_relevant = |it: &Event| is_warning(it) && it.reason.or_empty() != "FailedScheduling";
     let Some(warning) = newest(events, is_relevant) else {
-        let age = time::age(pod["metadata"].get("creationTimestamp"), now_ms);
+        let age = age(pod.metadata.creation_timestamp.as_ref(), now_ms);
         return Cause::new(format!("The pod is still starting, after {age}."));
     };
-    let summary = match text(&warning["reason"]) {
+    let summary = match warning.reason.or_empty() {
         "FailedMount" | "FailedAttachVolume" | "FailedMapVolume" => "A volume cannot be mounted",
         "FailedCreatePodSandBox" => "The pod's sandbox cannot be created",
         _ => "The pod cannot start",
     };
-    Cause::new(format!("{summary}: {}", text(&warning["message"])))
+    Cause::new(format!("{summary}: {}", warning.message.or_empty()))
 }

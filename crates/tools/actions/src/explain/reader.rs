@@ -6,10 +6,12 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Result;
+use k8s_openapi::api::core::v1::{Event, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::selector::LabelSelector;
-use kontiki_client::json::{items, text};
 use kontiki_client::objects::ObjectClient;
-use serde_json::Value;
+use kontiki_client::typed::{Decode, last_seen_ms, name_of, namespace_of};
 
 const LOG_LINES: usize = 10;
 const MAX_LOG_BYTES: usize = 256 * 1024;
@@ -18,8 +20,8 @@ const MAX_LOG_LINE_CHARS: usize = 300;
 const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of reading an object that another one refers to.
-pub enum Lookup {
-    Found(Value),
+pub enum Lookup<T> {
+    Found(T),
     Missing,
     /// The request failed, so the object may well exist.
     Unknown,
@@ -47,7 +49,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads an object of a collection, such as `/api/v1/nodes`.
-    pub async fn get(&self, collection: &str, name: &str) -> Lookup {
+    pub async fn get<T: Decode>(&self, collection: &str, name: &str) -> Lookup<T> {
         self.try_get(collection, name).await.unwrap_or_else(|error| {
             self.note(plural_of(collection), &error);
             Lookup::Unknown
@@ -55,43 +57,46 @@ impl<'a> Reader<'a> {
     }
 
     /// Like [`get`](Self::get), but a failure leaves no note.
-    pub async fn get_quietly(&self, collection: &str, name: &str) -> Lookup {
+    pub async fn get_quietly<T: Decode>(&self, collection: &str, name: &str) -> Lookup<T> {
         self.try_get(collection, name).await.unwrap_or(Lookup::Unknown)
     }
 
-    async fn try_get(&self, collection: &str, name: &str) -> Result<Lookup> {
+    async fn try_get<T: Decode>(&self, collection: &str, name: &str) -> Result<Lookup<T>> {
         let path = format!("{collection}/{}", encode(name));
         let object = self.objects.get(&path).await?;
-        Ok(object.map_or(Lookup::Missing, Lookup::Found))
+        Ok(object.as_ref().map(T::decode).transpose()?.map_or(Lookup::Missing, Lookup::Found))
     }
 
     /// `None` if the collection cannot be read. `query` is empty or starts with `?`.
-    pub async fn list(&self, collection: &str, query: &str) -> Option<Vec<Value>> {
-        let list = self.items(&format!("{collection}{query}")).await;
+    pub async fn list<T: Decode>(&self, collection: &str, query: &str) -> Option<Vec<T>> {
+        let list = self.items::<T>(&format!("{collection}{query}")).await;
         list.inspect_err(|error| self.note(plural_of(collection), error)).ok()
     }
 
-    async fn items(&self, path: &str) -> Result<Vec<Value>> {
+    async fn items<T: Decode>(&self, path: &str) -> Result<Vec<T>> {
         let list = self.objects.get(path).await?.unwrap_or_default();
-        Ok(items(&list["items"]).to_vec())
+        T::decode_items(&list)
     }
 
-    pub async fn pods(&self, namespace: &str, selector: &LabelSelector) -> Result<Vec<Value>> {
+    pub async fn pods(&self, namespace: &str, selector: &LabelSelector) -> Result<Vec<Pod>> {
         let (pods, selector) = (core(namespace, "pods"), encode(&selector.to_string()));
         self.items(&format!("{pods}?labelSelector={selector}")).await
     }
 
     /// The events of an object. Many users may not read events, and every cause has a plainer form without them, so a failure
     /// leaves no note.
-    pub async fn events(&self, object: &Value) -> Vec<Value> {
-        let events = core(namespace_of(object), "events");
-        let uid = encode(text(&object["metadata"]["uid"]));
+    pub async fn events(&self, object: &ObjectMeta) -> Vec<Event> {
+        self.events_by_uid(object.namespace.or_empty(), object.uid.or_empty()).await
+    }
+
+    pub async fn events_by_uid(&self, namespace: &str, uid: &str) -> Vec<Event> {
+        let (events, uid) = (core(namespace, "events"), encode(uid));
         let path = format!("{events}?fieldSelector=involvedObject.uid%3D{uid}");
-        self.items(&path).await.unwrap_or_default()
+        self.items::<Event>(&path).await.unwrap_or_default()
     }
 
     /// The last lines of a container's log, or of the log of its previous run.
-    pub async fn log(&self, pod: &Value, container: &str, is_previous: bool) -> Vec<String> {
+    pub async fn log(&self, pod: &Pod, container: &str, is_previous: bool) -> Vec<String> {
         let (pods, name) = (core(namespace_of(pod), "pods"), name_of(pod));
         let path = format!(
             "{pods}/{name}/log?container={container}&previous={is_previous}&tailLines={LOG_LINES}&limitBytes={MAX_LOG_BYTES}"
@@ -114,34 +119,14 @@ pub fn core(namespace: &str, plural: &str) -> String {
     format!("/api/v1/namespaces/{namespace}/{plural}")
 }
 
-pub fn name_of(object: &Value) -> &str {
-    text(&object["metadata"]["name"])
-}
-
-pub fn namespace_of(object: &Value) -> &str {
-    text(&object["metadata"]["namespace"])
-}
-
-pub fn condition<'a>(object: &'a Value, type_: &str) -> Option<&'a Value> {
-    let mut conditions = items(&object["status"]["conditions"]).iter();
-    conditions.find(|it| it["type"] == type_)
-}
-
 /// The newest event that satisfies a condition.
-pub fn newest(events: &[Value], is_wanted: impl Fn(&Value) -> bool) -> Option<&Value> {
+pub fn newest(events: &[Event], is_wanted: impl Fn(&Event) -> bool) -> Option<&Event> {
     let wanted = events.iter().filter(|event| is_wanted(event));
     // Times have whole seconds, so the revision decides between the events of one second.
     wanted.max_by_key(|event| {
-        let revision = text(&event["metadata"]["resourceVersion"]).parse::<u64>();
+        let revision = event.metadata.resource_version.or_empty().parse::<u64>();
         (last_seen_ms(event), revision.ok())
     })
-}
-
-pub fn last_seen_ms(event: &Value) -> Option<u64> {
-    let times =
-        [&event["series"]["lastObservedTime"], &event["lastTimestamp"], &event["eventTime"]];
-    let time = times.into_iter().find_map(Value::as_str)?;
-    kontiki_apimachinery::time::parse(time)
 }
 
 fn plural_of(collection: &str) -> &str {

@@ -3,15 +3,18 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
+use k8s_openapi::api::core::v1::Pod;
+use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
 use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_client::json::{items, text, true_condition};
 use kontiki_client::objects::Resource;
-use kontiki_client::pod_problems::is_ready;
+use kontiki_client::typed::{is_pod_ready, unix_ms};
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::reader::{Reader, name_of, namespace_of, newest};
+use super::reader::{Reader, newest};
 use super::{Cause, Explanation, pod};
 
 /// Conditions that indicate a problem, by type and status.
@@ -29,12 +32,12 @@ pub async fn explain(
             "{plural} cannot be explained; name a pod, a workload that selects pods, a service, an ingress, a claim or a node"
         )
     })?;
-    let pods = active_pods(reader, namespace_of(workload), &selector).await?;
-    let n_ready = pods.iter().filter(|pod| is_ready(pod)).count();
+    let pods = active_pods(reader, Meta::new(workload).namespace(), &selector).await?;
+    let n_ready = pods.iter().filter(|pod| is_pod_ready(pod)).count();
     let n_desired = [&workload["spec"]["replicas"], &workload["status"]["desiredNumberScheduled"]];
     let n_desired = n_desired.into_iter().find_map(Value::as_u64);
     let n_desired = n_desired.unwrap_or(pods.len() as u64);
-    let name = name_of(workload);
+    let name = Meta::new(workload).name();
     let mut lines = vec![format!("{plural}/{name}: {n_ready} of {n_desired} pods ready")];
     lines.extend(failure_conditions(workload).map(|line| format!("  {line}")));
     // The failed attempts of a Job that has succeeded since are of no interest.
@@ -61,20 +64,20 @@ pub async fn active_pods(
     reader: &Reader<'_>,
     namespace: &str,
     selector: &LabelSelector,
-) -> Result<Vec<Value>> {
+) -> Result<Vec<Pod>> {
     let mut pods = reader.pods(namespace, selector).await?;
     pods.retain(|pod| {
-        pod.phase() != PodPhase::Succeeded && pod["metadata"]["deletionTimestamp"].is_null()
+        pod.phase() != PodPhase::Succeeded && pod.metadata.deletion_timestamp.is_none()
     });
     Ok(pods)
 }
 
 /// The unhealthy pod that says most: one that is still trying before one that has failed, and then the newest, which has the
 /// current template.
-pub fn unhealthy_pod(pods: Vec<Value>, now_ms: u64) -> Option<Value> {
+pub fn unhealthy_pod(pods: Vec<Pod>, now_ms: u64) -> Option<Pod> {
     let unhealthy = pods.into_iter().filter(|pod| !pod::is_healthy(pod, now_ms));
     unhealthy.max_by_key(|pod| {
-        let created = text(&pod["metadata"]["creationTimestamp"]).to_owned();
+        let created = unix_ms(pod.metadata.creation_timestamp.as_ref());
         (pod.phase() != PodPhase::Failed, created)
     })
 }
@@ -82,16 +85,17 @@ pub fn unhealthy_pod(pods: Vec<Value>, now_ms: u64) -> Option<Value> {
 /// Only Deployments and ReplicaSets have a condition for this. Other kinds record an event, which may be old, so it only counts
 /// while pods are missing.
 async fn creation_failure(reader: &Reader<'_>, workload: &Value, is_short: bool) -> Option<Cause> {
+    let (namespace, uid) = (Meta::new(workload).namespace(), Meta::new(workload).uid());
     let message = match true_condition(workload, "ReplicaFailure") {
         Some(condition) => text(&condition["message"]).to_owned(),
         None if is_short => {
-            let events = reader.events(workload).await;
-            text(&newest(&events, |it| it["reason"] == "FailedCreate")?["message"]).to_owned()
+            let events = reader.events_by_uid(namespace, uid).await;
+            let failure = newest(&events, |it| it.reason.or_empty() == "FailedCreate")?;
+            failure.message.or_empty().to_owned()
         }
         None => return None,
     };
     let cause = Cause::new(format!("Its pods cannot be created: {message}"));
-    let namespace = namespace_of(workload);
     let account = text(&workload["spec"]["template"]["spec"]["serviceAccountName"]);
     Some(if message.contains("serviceaccount") && !account.is_empty() {
         cause.remedy(format!(
@@ -128,9 +132,9 @@ fn failure_conditions(object: &Value) -> impl Iterator<Item = String> {
 }
 
 /// Reads a selector of either format; `None` if there is none.
-pub fn selector(selector: &Value) -> Option<LabelSelector> {
+fn selector(selector: &Value) -> Option<LabelSelector> {
     let fields = selector.as_object().filter(|fields| !fields.is_empty())?;
-    // Services and ReplicationControllers have a plain map of labels.
+    // ReplicationControllers have a plain map of labels.
     if fields.values().all(Value::is_string) {
         let labels = BTreeMap::deserialize(selector).ok()?;
         return Some(LabelSelector::from_map(&labels));

@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
-use k8s_openapi::api::core::v1::ResourceQuota;
+use k8s_openapi::api::core::v1::{Pod, ResourceQuota};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kontiki_apimachinery::label_selector;
@@ -15,6 +15,7 @@ use kontiki_client::json::text;
 use kontiki_client::objects::ObjectClient;
 use kontiki_policy::quota::{Change as QuotaChange, OwnedSubject, charge};
 use kontiki_scheduler::{Decision, NodeReport, Scheduler};
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::changes::Change;
@@ -242,7 +243,7 @@ impl Forecast {
 /// The quotas of the cluster; empty if the user may not list them.
 async fn quotas(objects: &ObjectClient, notes: &mut Vec<String>) -> Quotas {
     let mut quotas = Quotas::new();
-    let visit = |quota: &Value| match serde_json::from_value::<ResourceQuota>(quota.clone()) {
+    let visit = |quota: &Value| match ResourceQuota::deserialize(quota) {
         Ok(quota) => {
             let namespace = quota.metadata.namespace.clone().unwrap_or_default();
             quotas.entry(namespace).or_default().push(quota);
@@ -274,7 +275,7 @@ fn observe(scheduler: &mut Scheduler, change: &Change) {
 
 /// The nodes for which a DaemonSet would create this pod.
 fn nodes_for(scheduler: &mut Scheduler, pod: &Value) -> Result<Vec<String>> {
-    let pod = serde_json::from_value(pod.clone())?;
+    let pod = Pod::deserialize(pod)?;
     let nodes = scheduler.report(Arc::new(pod)).nodes.into_iter();
     let is_eligible = |node: &NodeReport| {
         let mut refusals = node.filter_failures.iter();

@@ -96,7 +96,7 @@ impl Batch {
         let owner = json!({"apiVersion": new["apiVersion"], "kind": owner, "controller": true,
             "name": new["metadata"]["name"], "uid": "planned"});
         if count.is_none()
-            && let Ok(mut spec) = serde_json::from_value::<PodSpec>(pod["spec"].clone())
+            && let Ok(mut spec) = PodSpec::deserialize(&pod["spec"])
         {
             tolerate(&mut spec);
             pod["spec"] = json!(spec);

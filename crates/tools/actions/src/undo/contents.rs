@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use kontiki_apimachinery::pod::HasPhase as _;
 use kontiki_base::status::Reason;
 use kontiki_client::error::reason_of;
 use kontiki_client::history::Version;
 use kontiki_client::history::kept::{self, Change};
-use kontiki_client::json::{items, text};
+use kontiki_client::json::{items, text, true_condition};
 use kontiki_client::objects::ObjectClient;
 use serde::Serialize;
 use serde_json::Value;
@@ -135,17 +136,12 @@ fn rank(resource: &str) -> usize {
 async fn wait_until_established(objects: &ObjectClient, path: &str) -> Result<()> {
     for _ in 0..ESTABLISH_CHECKS {
         let definition = objects.get(path).await?.unwrap_or_default();
-        if has_condition(&definition, "Established") {
+        if true_condition(&definition, "Established").is_some() {
             return Ok(());
         }
         sleep(ESTABLISH_PERIOD).await;
     }
     bail!("the definition does not become established; its status says why")
-}
-
-fn has_condition(object: &Value, type_: &str) -> bool {
-    let conditions = items(&object["status"]["conditions"]);
-    conditions.iter().any(|it| it["type"] == type_ && it["status"] == "True")
 }
 
 struct Run<'a> {
@@ -247,10 +243,9 @@ fn reason_to_skip(deleted: &Value) -> Option<String> {
         return Some(format!("it is left to the {kind} {name}, which made it"));
     }
     let has_ended = if is_kind(deleted, "batch/v1", "Job") {
-        has_condition(deleted, "Complete") || has_condition(deleted, "Failed")
+        ["Complete", "Failed"].iter().any(|it| true_condition(deleted, it).is_some())
     } else {
-        let phase = text(&deleted["status"]["phase"]);
-        is_kind(deleted, "v1", "Pod") && matches!(phase, "Succeeded" | "Failed")
+        is_kind(deleted, "v1", "Pod") && deleted.phase().is_terminal()
     };
     has_ended.then(|| "it had finished, and would run again".to_owned())
 }

@@ -1,10 +1,11 @@
 //! Checks that the nodes know the annotations of Compose projects. Older agents, and kubelets, would ignore them.
 
 use anyhow::{Result, bail};
-use kontiki_client::json::{items, text};
+use k8s_openapi::api::core::v1::Node;
+use kontiki_client::json::text;
+use kontiki_client::typed::{self, Decode as _};
 use kontiki_io::output;
 use kontiki_runtime::compose::{ContainerOptions, POD_ANNOTATION, PodOptions};
-use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::names::{NAME, label_of, name_of};
@@ -24,10 +25,9 @@ pub async fn check(cluster: &Cluster, project: &Project) -> Result<bool> {
         );
         return Ok(true);
     }
-    let list = response.json()?;
-    let nodes = items(&list["items"]);
-    let older = nodes.iter().filter(|it| it["spec"]["unschedulable"] != true && !is_current(it));
-    let older = older.map(name_of).collect::<Vec<_>>().join(", ");
+    let nodes = Node::decode_items(&response.json()?)?;
+    let older = nodes.iter().filter(|it| !typed::is_cordoned(it) && !is_current(it));
+    let older = older.map(typed::name_of).collect::<Vec<_>>().join(", ");
     if older.is_empty() {
         return Ok(!nodes.is_empty());
     }
@@ -46,8 +46,9 @@ pub async fn check(cluster: &Cluster, project: &Project) -> Result<bool> {
     Ok(true)
 }
 
-fn is_current(node: &Value) -> bool {
-    let version = text(&node["status"]["nodeInfo"]["kubeletVersion"]);
+fn is_current(node: &Node) -> bool {
+    let info = node.status.as_ref().and_then(|it| it.node_info.as_ref());
+    let version = info.map_or("", |it| it.kubelet_version.as_str());
     let minor = version.split('.').nth(1).and_then(|it| it.parse().ok());
     version.contains("-kontiki") && minor >= Some(FIRST_MINOR)
 }
@@ -82,7 +83,7 @@ mod tests {
             [("v1.37.0-kontiki.0.3.0", true), ("v1.35.0-kontiki.0.2.0", false), ("v1.38.1", false)]
         {
             let node = json!({"status": {"nodeInfo": {"kubeletVersion": version}}});
-            assert_eq!(is_current(&node), expected, "{version}");
+            assert_eq!(is_current(&Node::decode(&node).unwrap()), expected, "{version}");
         }
         let (project, _) =
             converted("services: {a: {image: a, user: '7'}, b: {image: a, user: www}}");

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use k8s_openapi::api::core::v1::Node;
+use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_client::api::ApiClient;
 use kontiki_client::config::ClientConfig;
-use kontiki_client::json::{text, true_condition};
+use kontiki_client::typed::{is_node_ready, name_of};
 use kontiki_io::output::single_line;
-use kontiki_routes::reachability::pod_network_condition;
+use kontiki_routes::reachability::broken_pod_network;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -46,20 +48,20 @@ impl PodNetworkStatus {
 
     async fn read(&mut self, client_config: &ClientConfig) -> Result<()> {
         let client = ApiClient::new(client_config)?;
-        let list = client.list("/api/v1/nodes", |node| self.add(node));
+        let list = client.list_as("/api/v1/nodes", |node: Node| self.add(&node));
         let listed = tokio::time::timeout(LIST_TIMEOUT, list).await;
         listed.context("cannot list nodes")?.context("cannot list nodes")
     }
 
-    fn add(&mut self, node: &Value) {
+    fn add(&mut self, node: &Node) {
         // The last report of a node that is not ready may be out of date.
-        let condition = true_condition(node, "Ready").and(pod_network_condition(node));
-        if let Some(condition) = condition.filter(|it| it["status"] == "False") {
+        if let Some(condition) = broken_pod_network(node).filter(|_| is_node_ready(node)) {
+            let since = condition.last_transition_time.as_ref();
             self.problems.push(Problem {
-                node: text(&node["metadata"]["name"]).to_owned(),
-                reason: text(&condition["reason"]).to_owned(),
-                message: text(&condition["message"]).to_owned(),
-                since: text(&condition["lastTransitionTime"]).to_owned(),
+                node: name_of(node).to_owned(),
+                reason: condition.reason.or_empty().to_owned(),
+                message: condition.message.or_empty().to_owned(),
+                since: since.map_or_else(String::new, |it| it.0.to_string()),
             });
         }
     }
@@ -90,16 +92,18 @@ impl PodNetworkStatus {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_client::typed::Decode as _;
     use kontiki_routes::reachability::POD_NETWORK_CONDITION;
 
     use super::*;
 
-    fn node(name: &str, ready: &str, reachable: &str) -> Value {
-        json!({"metadata": {"name": name}, "status": {"conditions": [
+    fn node(name: &str, ready: &str, reachable: &str) -> Node {
+        let node = json!({"metadata": {"name": name}, "status": {"conditions": [
             {"type": "Ready", "status": ready},
             {"type": POD_NETWORK_CONDITION, "status": reachable, "reason": "TunnelBlocked",
-                "message": "port\nblocked", "lastTransitionTime": "t1"},
-        ]}})
+                "message": "port\nblocked", "lastTransitionTime": "2026-01-02T03:04:05Z"},
+        ]}});
+        Node::decode(&node).unwrap()
     }
 
     #[test]
@@ -119,5 +123,6 @@ mod tests {
         let json = status.to_json();
         assert_eq!(json["problems"][6]["node"], "n6");
         assert_eq!(json["problems"][6]["reason"], "TunnelBlocked");
+        assert_eq!(json["problems"][6]["since"], "2026-01-02T03:04:05Z");
     }
 }

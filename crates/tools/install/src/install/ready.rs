@@ -2,12 +2,13 @@
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use futures::future::join_all;
+use k8s_openapi::api::core::v1;
+use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_client::api::ApiClient;
 use kontiki_client::config::ClientConfig;
 use kontiki_client::health::Quorum;
-use kontiki_client::json::{items, text};
+use kontiki_client::typed::{heartbeat_ms, is_node_ready, node_condition};
 use kontiki_config::{AgentConfig, GatewayConfig, ServerConfig};
-use serde_json::Value;
 
 use crate::access;
 use crate::machine::RoleConfig as _;
@@ -47,7 +48,7 @@ pub struct Node<'a> {
     /// A Node stays `Ready` for a while after its agent has stopped, so a restarted one has to send a new heartbeat.
     needs_heartbeat: bool,
     /// The latest heartbeat at the first answer. It is not compared with this machine's clock, which may differ.
-    first_heartbeat: Option<String>,
+    first_heartbeat: Option<u64>,
 }
 
 impl<'a> Node<'a> {
@@ -57,12 +58,14 @@ impl<'a> Node<'a> {
 
     pub async fn check(&mut self) -> Result<String> {
         let path = format!("/api/v1/nodes/{}", self.config.name());
-        let read = async |config: &ClientConfig| access::get(&ApiClient::new(config)?, &path).await;
+        let read = async |config: &ClientConfig| {
+            access::get::<v1::Node>(&ApiClient::new(config)?, &path).await
+        };
         // All are asked, because only the leader and the replica with the node's session know its last heartbeat.
         let replicas = access::node(self.config)?;
         let answers = join_all(replicas.iter().map(read)).await;
         let nodes = answers.iter().flatten();
-        match nodes.max_by_key(|node| heartbeat(node)) {
+        match nodes.max_by_key(|node| heartbeat_ms(node)) {
             Some(node) => self.judge(node),
             None => match answers.iter().find_map(|it| it.as_ref().err()) {
                 Some(error) => bail!("the node is not registered yet: {}", error.root_cause()),
@@ -71,33 +74,23 @@ impl<'a> Node<'a> {
         }
     }
 
-    fn judge(&mut self, node: &Value) -> Result<String> {
-        let heartbeat = heartbeat(node);
-        let first = self.first_heartbeat.get_or_insert(heartbeat.to_owned());
-        let ready = ready_condition(node);
-        if ready["status"] != "True" {
-            bail!("the node is not ready: {}", text(&ready["message"]));
+    fn judge(&mut self, node: &v1::Node) -> Result<String> {
+        let heartbeat = heartbeat_ms(node);
+        let first = *self.first_heartbeat.get_or_insert(heartbeat);
+        if !is_node_ready(node) {
+            let message = node_condition(node, "Ready").map_or("", |it| it.message.or_empty());
+            bail!("the node is not ready: {message}");
         }
-        if self.needs_heartbeat && heartbeat <= first.as_str() {
+        if self.needs_heartbeat && heartbeat <= first {
             bail!("the node has not sent a heartbeat since its restart");
         }
         Ok(format!("{} is ready", self.config.name()))
     }
 }
 
-fn ready_condition(node: &Value) -> &Value {
-    let mut conditions = items(&node["status"]["conditions"]).iter();
-    let ready = conditions.find(|it| it["type"] == "Ready");
-    ready.unwrap_or(&Value::Null)
-}
-
-/// Times in this format can be compared as strings.
-fn heartbeat(node: &Value) -> &str {
-    text(&ready_condition(node)["lastHeartbeatTime"])
-}
-
 #[cfg(test)]
 mod tests {
+    use kontiki_client::typed::Decode as _;
     use serde_json::json;
 
     use super::*;
@@ -107,7 +100,7 @@ mod tests {
         let node = |status: &str, second: u8| {
             let time = format!("2026-01-01T00:00:0{second}Z");
             let ready = json!({"type": "Ready", "status": status, "lastHeartbeatTime": time, "message": "why"});
-            json!({"status": {"conditions": [ready]}})
+            v1::Node::decode(&json!({"status": {"conditions": [ready]}})).unwrap()
         };
         let config = AgentConfig::default();
         assert!(Node::new(&config, false).judge(&node("True", 1)).is_ok());

@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::{Node, Service};
+use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_client::api::ApiClient;
 use kontiki_client::config::ClientConfig;
-use kontiki_client::json::{items, text};
+use kontiki_client::typed::service_ports;
 use kontiki_config::AgentConfig;
 use kontiki_runtime::Runtime as _;
 use kontiki_runtime::docker::Docker;
@@ -28,15 +31,15 @@ pub async fn deploy(admin: &ClientConfig, node: &AgentConfig, timeout: Duration)
     let loaded = engine.load(archive_stream(build_sample(VERSION))).await;
     loaded.context("failed to load the sample's image")?;
     let client = ApiClient::new(admin)?;
-    let node = access::get(&client, &format!("/api/v1/nodes/{}", node.name())).await?;
+    let node: Node = access::get(&client, &format!("/api/v1/nodes/{}", node.name())).await?;
     for (path, object) in [(DEPLOYMENTS, deployment(&node)), (SERVICES, service())] {
         let response = access::send(&client, "POST", path, &object).await?;
         let created = response.check_created();
         created.context("failed to create the sample")?;
     }
     let (path, deadline) = (format!("{DEPLOYMENTS}/{NAME}"), Instant::now() + timeout);
-    let is_ready = |deployment: Value| deployment["status"]["readyReplicas"].as_u64() > Some(0);
-    while !access::get(&client, &path).await.is_ok_and(is_ready) {
+    let is_ready = |it: Deployment| it.status.and_then(|status| status.ready_replicas) > Some(0);
+    while !access::get::<Deployment>(&client, &path).await.is_ok_and(is_ready) {
         if Instant::now() >= deadline {
             bail!(
                 "the sample is not ready after {} s; `kontiki explain deployment/{NAME}` says why",
@@ -45,16 +48,17 @@ pub async fn deploy(admin: &ClientConfig, node: &AgentConfig, timeout: Duration)
         }
         sleep(POLL_INTERVAL).await;
     }
-    let service = access::get(&client, &format!("{SERVICES}/{NAME}")).await?;
-    let mut addresses = items(&node["status"]["addresses"]).iter();
-    let address = addresses.find(|it| it["type"] == "InternalIP");
-    let address = text(&address.context("the node has no address")?["address"]);
-    let port = &service["spec"]["ports"][0]["nodePort"];
+    let service: Service = access::get(&client, &format!("{SERVICES}/{NAME}")).await?;
+    let mut addresses = node.status.iter().flat_map(|it| it.addresses.or_empty());
+    let address = addresses.find(|it| it.type_ == "InternalIP");
+    let address = &address.context("the node has no address")?.address;
+    let port = service_ports(&service).first().and_then(|it| it.node_port).unwrap_or(0);
     Ok(format!("http://{address}:{port}"))
 }
 
-fn deployment(node: &Value) -> Value {
+fn deployment(node: &Node) -> Value {
     const HOSTNAME: &str = "kubernetes.io/hostname";
+    let hostname = node.metadata.labels.as_ref().and_then(|it| it.get(HOSTNAME));
     let container = json!({
         "name": "web",
         "image": format!("{SAMPLE_REPOSITORY}:{VERSION}"),
@@ -70,7 +74,7 @@ fn deployment(node: &Value) -> Value {
             "template": {
                 "metadata": {"labels": {"app": NAME}},
                 // No other node has the image.
-                "spec": {"nodeSelector": {HOSTNAME: node["metadata"]["labels"][HOSTNAME]}, "containers": [container]},
+                "spec": {"nodeSelector": {HOSTNAME: hostname}, "containers": [container]},
             },
         },
     })

@@ -5,14 +5,17 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use futures::future::select_ok;
+use k8s_openapi::api::core::v1::{self, Pod};
+use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_apimachinery::pod::HasPhase as _;
 use kontiki_client::api::ApiClient;
 use kontiki_client::config::ClientConfig;
-use kontiki_client::json::{items, text};
+use kontiki_client::typed::{Decode as _, name_of, namespace_of};
 use kontiki_config::{AgentConfig, PKI};
 use kontiki_io::output::Progress;
 use kontiki_local::process::KILL_PODS;
 use kontiki_pki::Subject;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
@@ -123,7 +126,7 @@ impl Node {
         let path = self.path();
         let attempt = async |config: &ClientConfig| {
             let client = ApiClient::new(config)?;
-            access::get(&client, &path).await.map(|_| client)
+            access::get::<v1::Node>(&client, &path).await.map(|_| client)
         };
         if configs.is_empty() {
             return None;
@@ -204,13 +207,12 @@ async fn drain(client: &ApiClient, node: &str, timeout: Duration) -> Result<()> 
 /// Requests the evictions that are still due. Fails, with a refusal if there was one, as long as a pod remains.
 async fn evict_all(client: &ApiClient, node: &str) -> Result<()> {
     let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}");
-    let pods = access::get(client, &path).await?;
+    let pods = Pod::decode_items(&access::bounded(client.get(&path)).await?.json()?)?;
     let (mut refused, mut ending) = (None, None);
-    for pod in items(&pods["items"]).iter().filter(|pod| must_move(pod)) {
-        let metadata = &pod["metadata"];
-        let (namespace, name) = (text(&metadata["namespace"]), text(&metadata["name"]));
+    for pod in pods.iter().filter(|pod| must_move(pod)) {
+        let (namespace, name) = (namespace_of(pod), name_of(pod));
         ending = Some(format!("the pod {namespace}/{name} has not ended"));
-        if metadata["deletionTimestamp"].is_null() {
+        if pod.metadata.deletion_timestamp.is_none() {
             let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/eviction");
             let eviction = json!({
                 "apiVersion": "policy/v1", "kind": "Eviction",
@@ -228,26 +230,29 @@ async fn evict_all(client: &ApiClient, node: &str) -> Result<()> {
 }
 
 /// Pods of DaemonSets and static pods would come back at once, and finished pods have nothing to stop.
-fn must_move(pod: &Value) -> bool {
-    let metadata = &pod["metadata"];
-    let is_daemon = items(&metadata["ownerReferences"]).iter().any(|it| it["kind"] == "DaemonSet");
-    let is_static = !metadata["annotations"]["kubernetes.io/config.mirror"].is_null();
-    let has_ended = matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed");
+fn must_move(pod: &Pod) -> bool {
+    let metadata = &pod.metadata;
+    let is_daemon = metadata.owner_references.or_empty().iter().any(|it| it.kind == "DaemonSet");
+    let annotations = metadata.annotations.as_ref();
+    let is_static = annotations.is_some_and(|it| it.contains_key("kubernetes.io/config.mirror"));
+    let has_ended = pod.phase().is_terminal();
     // The agent has to confirm a deletion. Only finalizers can then delay it.
     let awaits_agent =
-        !metadata["deletionTimestamp"].is_null() && items(&metadata["finalizers"]).is_empty();
+        metadata.deletion_timestamp.is_some() && metadata.finalizers.or_empty().is_empty();
     !(is_daemon || is_static) && (!has_ended || awaits_agent)
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::Value;
+
     use super::*;
 
     #[test]
     fn only_pods_that_can_run_elsewhere_are_evicted() {
+        let must_move = |pod: &Value| must_move(&Pod::decode(pod).unwrap());
         assert!(must_move(&json!({"metadata": {"ownerReferences": [{"kind": "ReplicaSet"}]}})));
-        let evicted =
-            json!({"metadata": {"deletionTimestamp": "t"}, "status": {"phase": "Succeeded"}});
+        let evicted = json!({"metadata": {"deletionTimestamp": "2026-01-02T03:04:05Z"}, "status": {"phase": "Succeeded"}});
         assert!(must_move(&evicted));
         for pod in [
             json!({"metadata": {"ownerReferences": [{"kind": "DaemonSet"}]}}),

@@ -8,13 +8,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use kontiki_apimachinery::time;
+use k8s_openapi::api::core::v1::Node;
 use kontiki_apiserver::authn::revocation::NODE_PREFIX;
 use kontiki_base::clock::SystemClock;
 use kontiki_base::cluster_id::generation;
 use kontiki_client::api::ApiClient;
 use kontiki_client::config::ClientConfig;
-use kontiki_client::json::{text, true_condition};
+use kontiki_client::typed::{heartbeat_ms, is_node_ready};
 use kontiki_client::{grpc, kubeconfig};
 use kontiki_config::ServerConfig;
 use kontiki_io::output::Progress;
@@ -26,7 +26,6 @@ use kontiki_local::{clusters, configs};
 use kontiki_pki::Authority;
 use kontiki_proto::cluster::revocation_service_client::RevocationServiceClient;
 use kontiki_proto::cluster::{GetStatusRequest, GetStatusResponse, ListRevocationsRequest};
-use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
 use crate::commands::down;
@@ -234,9 +233,10 @@ impl Start<'_> {
                 agent.stop().await?;
             }
             // The stored Node may still be Ready from the previous run, so wait for a new heartbeat.
-            let now = time::rfc3339(SystemClock::shared().unix_ms());
+            // Heartbeats have whole seconds.
+            let now_ms = SystemClock::shared().unix_ms() / 1000 * 1000;
             let is_started = self.ensure(&agent, subcommand)?;
-            nodes.push((name, if is_started { now } else { String::new() }));
+            nodes.push((name, if is_started { now_ms } else { 0 }));
             processes.push(agent);
         }
         wait_until(&processes, "the nodes", || async {
@@ -284,21 +284,19 @@ async fn is_found(client: &ApiClient, path: &str) -> bool {
 }
 
 /// Fails unless all these nodes are ready, with a heartbeat after the time next to their name.
-async fn ensure_ready(client: &ApiClient, nodes: &[(String, String)]) -> Result<()> {
-    for (name, since) in nodes {
+async fn ensure_ready(client: &ApiClient, nodes: &[(String, u64)]) -> Result<()> {
+    for (name, since_ms) in nodes {
         // Nodes are read one by one, because lists do not include heartbeats.
         let node = client.get(&format!("/api/v1/nodes/{name}")).await?;
-        if !is_ready(&node.json()?, since) {
+        if !is_ready(&node.decode::<Node>()?, *since_ms) {
             bail!("{name} is not ready");
         }
     }
     Ok(())
 }
 
-fn is_ready(node: &Value, heartbeat_since: &str) -> bool {
-    // Times in the same format can be compared as strings.
-    true_condition(node, "Ready")
-        .is_some_and(|it| text(&it["lastHeartbeatTime"]) >= heartbeat_since)
+fn is_ready(node: &Node, heartbeat_since_ms: u64) -> bool {
+    is_node_ready(node) && heartbeat_ms(node) >= heartbeat_since_ms
 }
 
 /// Polls until `check` succeeds. Fails if a process exits or the timeout expires.
@@ -325,6 +323,8 @@ where
 
 #[cfg(test)]
 mod tests {
+    use kontiki_apimachinery::time;
+    use kontiki_client::typed::Decode as _;
     use kontiki_config::identity::{IDENTITY, Identity};
     use serde_json::json;
 
@@ -349,10 +349,12 @@ mod tests {
     fn ready_condition_from_previous_run_does_not_count() {
         let node = json!({"status": {"conditions": [
             {"type": "Ready", "status": "True", "lastHeartbeatTime": "2026-12-22T12:00:00Z"}]}});
+        let node = Node::decode(&node).unwrap();
         for (since, is_enough) in
             [("", true), ("2026-12-22T12:00:00Z", true), ("2026-12-22T12:00:01Z", false)]
         {
-            assert_eq!(is_ready(&node, since), is_enough, "{since}");
+            let since_ms = time::parse(since).unwrap_or(0);
+            assert_eq!(is_ready(&node, since_ms), is_enough, "{since}");
         }
     }
 }
