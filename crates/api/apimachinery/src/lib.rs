@@ -2,7 +2,7 @@
 //!
 //! - Values: [`quantity`], [`time`], [`ip`], [`cluster_network`], [`semver`], [`pattern`], [`selector`], [`label_selector`].
 //! - Objects of any kind: [`meta`], [`json`], [`schema`], [`protobuf`], [`size`].
-//! - Validation: [`field_error`], [`field_path`], [`names`], [`conditions`].
+//! - Validation: [`field_error`], [`field_path`], [`names`], [`conditions`], [`messages`].
 //! - Rules that several components share: [`pod`], [`scheduling`], [`volumes`], [`network_policy`], [`request_info`].
 //!
 //! Not here: defaulting and validation of individual kinds (`kontiki-kinds`), I/O, clocks, the store.
@@ -14,6 +14,7 @@ pub mod field_path;
 pub mod ip;
 pub mod json;
 pub mod label_selector;
+pub mod messages;
 pub mod meta;
 pub mod names;
 pub mod network_policy;

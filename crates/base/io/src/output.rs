@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use crate::style::{self, Span, Style};
 
+/// How the line begins with which this program reports the error that ends it.
+pub const ERROR_PREFIX: &str = "kontiki: ";
+
 /// Replaces `std::println` in crates that import this one with `#[macro_use]`. It escapes control characters, and ignores a
 /// closed output (`kontiki status | head -1`) instead of panicking.
 #[macro_export]
@@ -146,7 +149,7 @@ pub fn print_error(error: &anyhow::Error) {
     // A parser's message may quote a value of a config file.
     let message = crate::redact::credentials(&format!("{error:#}"));
     let message = message.replace('\n', " ");
-    style::write_stderr_line(&[Style::Bad.of("kontiki:"), " ".into(), message.into()]);
+    style::write_stderr_line(&[Style::Bad.of(ERROR_PREFIX.trim_end()), " ".into(), message.into()]);
 }
 
 /// Prints a line that begins with `warning:` to standard error.

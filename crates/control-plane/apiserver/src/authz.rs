@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use index::Grant;
 pub(crate) use index::Policies;
+use kontiki_apimachinery::messages::not_authorized;
 use kontiki_apimachinery::selector::FieldSelector;
 use kontiki_base::status::Status;
 use kontiki_policy::rbac::RequestAttributes;
@@ -258,9 +259,8 @@ fn forbidden(attributes: &Attributes<'_>, reason: &str) -> Status {
             } else {
                 format!("in the namespace {:?}", attributes.namespace)
             };
-            format!(
-                "User {user} cannot {verb} resource {resource:?} in API group {group:?} {scope}"
-            )
+            let refusal = not_authorized(verb);
+            format!("User {user} {refusal} {resource:?} in API group {group:?} {scope}")
         }
     };
     if !reason.is_empty() {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, Pod};
+use kontiki_apimachinery::messages::PULL_FAILED;
 use kontiki_apimachinery::pod::image::Reference;
 use kontiki_runtime::{Credentials, Error as RuntimeError, Image, Runtime};
 use parking_lot::Mutex;
@@ -347,7 +348,7 @@ impl ImageRequest<'_> {
     /// Reports a failed pull, and delays the next one.
     fn failed(&self, error: &PullError, cause: String) -> ImageError {
         let (images, reference) = (self.images, self.reference);
-        let message = format!("Failed to pull image \"{reference}\": {error}");
+        let message = format!("{PULL_FAILED} \"{reference}\": {error}");
         self.warning("Failed", &message);
         self.warning("Failed", "Error: ErrImagePull");
         let (uid, now_ms) = (self.pod.uid(), images.node.monotonic_ms());

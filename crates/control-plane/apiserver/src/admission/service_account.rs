@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use kontiki_apimachinery::messages::MISSING_SERVICE_ACCOUNT;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources;
 use kontiki_base::status::Status;
@@ -160,7 +161,7 @@ async fn account(request: &Request<'_>, pod: &Value) -> Result<Arc<Value>, Statu
     };
     found.ok_or_else(|| {
         let message = format!(
-            "error looking up service account {namespace}/{name}: serviceaccount \"{name}\" not found"
+            "{MISSING_SERVICE_ACCOUNT} {namespace}/{name}: serviceaccount \"{name}\" not found"
         );
         request.forbidden(pod, &message)
     })

@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 
+use kontiki_apimachinery::messages::{CANNOT_BE_HANDLED_AS, STRICT_DECODING_ERROR};
 use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;
@@ -28,7 +29,7 @@ pub(crate) fn decode(
         _ => [duplicate_errors, unknown].concat(),
     };
     report(strict, validation, warnings)
-        .map_err(|error| cannot_be_handled(kind, &format!("strict decoding error: {error}")))?;
+        .map_err(|error| cannot_be_handled(kind, &format!("{STRICT_DECODING_ERROR}{error}")))?;
     warnings.extend(dedup_owners(&mut object, ""));
     Ok(object)
 }
@@ -103,8 +104,7 @@ pub(crate) fn report(
 
 fn cannot_be_handled(kind: &Kind, detail: &str) -> Status {
     let (name, version) = (kind.kind(), kind.version());
-    let message =
-        format!("{name} in version \"{version}\" cannot be handled as a {name}: {detail}");
+    let message = format!("{name} in version \"{version}\" {CANNOT_BE_HANDLED_AS}{name}: {detail}");
     Status::bad_request(message)
 }
 
@@ -122,7 +122,7 @@ pub(crate) fn check_type(kind: &Kind, object: &mut Value) -> Result<(), Status> 
     if !name.is_empty() && name != kind.kind() {
         let version = api_version.rsplit('/').next().unwrap_or_default();
         return Err(Status::bad_request(format!(
-            "{name} in version \"{version}\" cannot be handled as a {}: converting ({name}) to ({}): unknown conversion",
+            "{name} in version \"{version}\" {CANNOT_BE_HANDLED_AS}{}: converting ({name}) to ({}): unknown conversion",
             kind.kind(),
             kind.kind()
         )));

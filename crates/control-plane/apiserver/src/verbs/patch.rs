@@ -1,6 +1,7 @@
 //! Patch: the four formats, with the same read-modify-write loop. Server-side apply creates objects that do not exist.
 
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
+use kontiki_apimachinery::messages::STRICT_DECODING_ERROR;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources::SECRETS;
 use kontiki_base::status::{Cause, Details, Reason, Status};
@@ -112,7 +113,7 @@ impl ApiServer {
             strict_errors(&target.kind, &mut new).map_err(|error| invalid(&new, error))?;
         let strict = [patch_errors, unknown.as_slice()].concat();
         report(strict, options.field_validation, warnings)
-            .map_err(|error| invalid(&new, format!("strict decoding error: {error}")))?;
+            .map_err(|error| invalid(&new, format!("{STRICT_DECODING_ERROR}{error}")))?;
         match_namespace(target, &mut new)?;
         require_name(target, &mut new)?;
         warnings.extend(dedup_owners(&mut new, " after mutating admission happens"));

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use kontiki_apimachinery::messages::PREEMPTION;
+
 use crate::framework::evaluate::NodeRejections;
 use crate::framework::{PreFilterRejection, Rejection};
 
@@ -38,7 +40,7 @@ impl FitError {
             Self::Filter(rejections) => message(n_nodes, &rejections.counts()),
         };
         if !preemption.is_empty() {
-            text.push_str(" preemption: ");
+            text.push_str(PREEMPTION);
             text.push_str(preemption);
         }
         text

@@ -37,6 +37,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
+use kontiki_apimachinery::messages::failed_probe;
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
 use kontiki_apimachinery::time;
 use kontiki_base::limits::OBJECT_BYTES;
@@ -383,8 +384,8 @@ impl Worker {
             }
             (ProbeKind::Liveness, true) => {}
             (ProbeKind::Startup | ProbeKind::Liveness, false) => {
-                let kind = format!("{kind:?}").to_lowercase();
-                let message = format!("Container {name} failed {kind} probe, will be restarted");
+                let failure = failed_probe(&format!("{kind:?}").to_lowercase());
+                let message = format!("Container {name} {failure}, will be restarted");
                 let grace_s = grace_s.map(|seconds| seconds.max(0) as u64);
                 let request = KillRequest { message, grace_s };
                 self.state.kill_requests.insert(id.to_owned(), request);

@@ -1,7 +1,10 @@
 //! Plain messages for a wrong kind, field or type. The server's own speak of Go's structs, and may quote the whole object.
 
+use kontiki_apimachinery::messages::{CANNOT_BE_HANDLED_AS, STRICT_DECODING_ERROR};
 use kontiki_apimachinery::schema::Schema;
+use kontiki_base::status::Details;
 use kontiki_client::objects::Resource;
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::request::schema_of;
@@ -17,6 +20,8 @@ pub(crate) struct Rejection {
     pub message: String,
     /// Whether a field is unknown or has the wrong type.
     pub is_malformed: bool,
+    /// Never shown, because its causes may quote the values of a Secret.
+    pub details: Details,
 }
 
 impl Rejection {
@@ -24,7 +29,26 @@ impl Rejection {
         let message = without_quoted_patch(message);
         let cause = message.strip_suffix(&format!(" ({code})")).unwrap_or(&message);
         let plain = unknown_fields(cause, schema_of(manifest)).or_else(|| undecodable(cause));
-        Self { code, is_malformed: plain.is_some(), message: plain.unwrap_or(message) }
+        let is_malformed = plain.is_some();
+        Self { code, message: plain.unwrap_or(message), is_malformed, details: Details::default() }
+    }
+
+    /// Adds the details of the `Status` in a response's body.
+    pub(super) fn with_details(self, body: &[u8]) -> Self {
+        // A webhook or a proxy may respond with anything.
+        let status: Value = serde_json::from_slice(body).unwrap_or_default();
+        Self { details: Details::deserialize(&status["details"]).unwrap_or_default(), ..self }
+    }
+
+    /// Whether the object has failed the validation of its kind. An admission policy responds with
+    /// the same code, but its cause has no reason.
+    pub fn is_invalid(&self) -> bool {
+        self.code == 422 && self.details.causes.iter().any(|cause| !cause.reason.is_empty())
+    }
+
+    /// Whether the server has not found an object with this name.
+    pub fn is_not_found(&self, name: &str) -> bool {
+        self.code == 404 && self.details.name == name
     }
 }
 
@@ -39,11 +63,11 @@ fn without_quoted_patch(message: &str) -> String {
             chars.next();
         }
     }
-    format!("cannot be handled as a patch{}", chars.as_str())
+    format!("{CANNOT_BE_HANDLED_AS}patch{}", chars.as_str())
 }
 
 fn unknown_fields(message: &str, schema: Option<&Schema>) -> Option<String> {
-    let (_, causes) = message.split_once("strict decoding error: ")?;
+    let (_, causes) = message.split_once(STRICT_DECODING_ERROR)?;
     let causes = causes.split(", ").map(|cause| {
         let path = cause.strip_prefix("unknown field \"").and_then(|it| it.strip_suffix('"'));
         match path.and_then(|path| similar_field(schema?, path)) {
@@ -76,7 +100,7 @@ fn closest<'a>(word: &str, names: Vec<&'a str>) -> Option<&'a str> {
 }
 
 fn undecodable(message: &str) -> Option<String> {
-    let (_, cause) = message.split_once("cannot be handled as a ")?.1.split_once(": ")?;
+    let (_, cause) = message.split_once(CANNOT_BE_HANDLED_AS)?.1.split_once(": ")?;
     Some(wrong_type(cause).unwrap_or_else(|| format!("a value is invalid: {cause}")))
 }
 
@@ -122,9 +146,25 @@ pub(super) fn unknown_kind(resources: &[Resource], version: &str, kind: &str) ->
 
 #[cfg(test)]
 mod tests {
+    use kontiki_apimachinery::field_error::{FieldError, invalid_status};
+    use kontiki_base::status::Status;
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn details_tell_validation_from_a_policy_and_name_the_missing_object() {
+        let rejection = |code: u16, status: Value| {
+            Rejection::new(code, "", &Value::Null).with_details(status.to_string().as_bytes())
+        };
+        let errors = [FieldError::forbidden("spec", "no")];
+        assert!(rejection(422, invalid_status("", "Pod", "a", &errors).to_json()).is_invalid());
+        let denial = json!({"details": {"name": "a", "causes": [{"message": "denied"}]}});
+        assert!(!rejection(422, denial).is_invalid());
+        let missing = rejection(404, Status::not_found("", "roles", "a").to_json());
+        assert!(missing.is_not_found("a") && !missing.is_not_found("b"));
+        assert!(!rejection(404, json!("no Status")).is_not_found("a"));
+    }
 
     #[test]
     fn decoding_errors_become_plain() {

@@ -120,7 +120,8 @@ impl<'a> Request<'a> {
         };
         warnings.extend(response.warnings.iter().map(|it| self.mask(it.clone())));
         let result = response.json().map_err(|error| {
-            let mut rejection = Rejection::new(response.code, &error.to_string(), self.manifest);
+            let mut rejection = Rejection::new(response.code, &error.to_string(), self.manifest)
+                .with_details(&response.body);
             rejection.message = self.mask(rejection.message);
             if self.is_outdated() {
                 rejection.message +=

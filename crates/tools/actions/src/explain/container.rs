@@ -4,6 +4,7 @@ use k8s_openapi::api::core::v1::{
     self, ContainerStateTerminated, ContainerStatus, Event, Pod, Probe, ResourceRequirements,
 };
 use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_apimachinery::messages::{PULL_FAILED, failed_probe};
 use kontiki_apimachinery::time;
 use kontiki_client::typed::{
     age, container_statuses, containers, init_container_statuses, init_containers, last_seen_ms,
@@ -222,7 +223,7 @@ impl Container<'_> {
             ("liveness", self.spec.liveness_probe.as_ref()),
             ("startup", self.spec.startup_probe.as_ref()),
         ];
-        probes.into_iter().find(|(kind, _)| message.contains(&format!("failed {kind} probe")))
+        probes.into_iter().find(|(kind, _)| message.contains(&failed_probe(kind)))
     }
 
     /// `age` is how long the container has run.
@@ -274,7 +275,7 @@ fn probed_port(probe: &Probe) -> Option<Value> {
 }
 
 fn is_pull_failure(event: &Event) -> bool {
-    event.message.or_empty().starts_with("Failed to pull image")
+    event.message.or_empty().starts_with(PULL_FAILED)
 }
 
 /// What an exit code means by the shell's conventions.

@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::core::v1::{Event, Node, PersistentVolumeClaim, Pod};
 use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_apimachinery::messages::PREEMPTION;
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
 use kontiki_client::typed::{
     age, has_pod_condition, is_pod_ready, is_warning, namespace_of, node_name, pod_condition,
@@ -103,7 +104,7 @@ async fn unscheduled(reader: &Reader<'_>, pod: &Pod) -> Vec<Cause> {
         }
         // What follows "preemption:" repeats the count of nodes, and is rarely the point.
         (verdict, _) => {
-            let (filters, _) = verdict.split_once(" preemption:").unwrap_or((verdict, ""));
+            let (filters, _) = verdict.split_once(PREEMPTION).unwrap_or((verdict, ""));
             Cause::new(format!("No node can take the pod: {filters}"))
         }
     }]

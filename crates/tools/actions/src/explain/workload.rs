@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_apimachinery::messages::MISSING_SERVICE_ACCOUNT;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
 use kontiki_apimachinery::selector::LabelSelector;
@@ -97,7 +98,7 @@ async fn creation_failure(reader: &Reader<'_>, workload: &Value, is_short: bool)
     };
     let cause = Cause::new(format!("Its pods cannot be created: {message}"));
     let account = text(&workload["spec"]["template"]["spec"]["serviceAccountName"]);
-    Some(if message.contains("serviceaccount") && !account.is_empty() {
+    Some(if message.contains(MISSING_SERVICE_ACCOUNT) && !account.is_empty() {
         cause.remedy(format!(
             "Run `kubectl create serviceaccount -n {namespace} {account}`, or correct `serviceAccountName`."
         ))

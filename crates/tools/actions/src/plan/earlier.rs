@@ -2,6 +2,10 @@
 //! server does not have that one yet, so it rejects what it will accept during the apply.
 
 use anyhow::Result;
+use kontiki_apimachinery::messages::{
+    MISSING_PRIORITY_CLASS, MISSING_RUNTIME_CLASS, MISSING_SERVICE_ACCOUNT,
+};
+use kontiki_base::status::Details;
 use kontiki_client::json::text;
 use kontiki_client::objects::ObjectClient;
 use serde_json::Value;
@@ -13,13 +17,9 @@ use crate::apply::target::{self, Endpoint};
 
 /// The fields of a pod's spec that name an object which must exist: its kind, and how admission says that it is missing.
 const POD_REFERENCES: [(&[&str], &str, &str); 3] = [
-    (
-        &["serviceAccountName", "serviceAccount"],
-        "ServiceAccount",
-        "error looking up service account",
-    ),
-    (&["priorityClassName"], "PriorityClass", "no PriorityClass with name"),
-    (&["runtimeClassName"], "RuntimeClass", "pod rejected: RuntimeClass"),
+    (&["serviceAccountName", "serviceAccount"], "ServiceAccount", MISSING_SERVICE_ACCOUNT),
+    (&["priorityClassName"], "PriorityClass", MISSING_PRIORITY_CLASS),
+    (&["runtimeClassName"], "RuntimeClass", MISSING_RUNTIME_CLASS),
 ];
 /// The namespace in which the objects of a new one are validated.
 const STAND_IN_NAMESPACE: &str = "default";
@@ -81,8 +81,7 @@ impl Earlier<'_> {
     /// Unless a user may bind any role, the server compares the role's rules with the user's rights.
     fn creates_role(&self, binding: &Value, rejection: &Rejection) -> bool {
         let (kind, name) = (text(&binding["roleRef"]["kind"]), &binding["roleRef"]["name"]);
-        rejection.message.contains(&format!("{name} not found"))
-            && self.created(kind, name, binding).is_some()
+        rejection.is_not_found(text(name)) && self.created(kind, name, binding).is_some()
     }
 
     /// Repeats the dry run of a new object without each reference that fails only because it is too early.
@@ -119,7 +118,7 @@ impl Earlier<'_> {
         }
         // The quotas, policies, rights and objects of another namespace say nothing about the new one.
         let is_anywhere = rejection.is_malformed
-            || rejection.message.contains("\" is invalid: ")
+            || rejection.is_invalid()
             || POD_REFERENCES.iter().any(|(.., words)| rejection.message.contains(words));
         Ok(if is_anywhere || !is_moved { Verdict::Rejected(rejection) } else { Verdict::Unchecked })
     }
@@ -133,6 +132,7 @@ impl Earlier<'_> {
             code: 403,
             message: format!("serviceaccount {name} not found in the new namespace"),
             is_malformed: false,
+            details: Details::default(),
         })
     }
 

@@ -148,7 +148,7 @@ impl Forecast {
         let mut pods = Vec::new();
         for idx in 0..count {
             // A bare Pod has already been charged as a changed object.
-            if !title.starts_with("Pod ")
+            if !batch.is_bare_pod
                 && let Err(reason) = charge_quotas(quotas, PODS, &batch.pod, None)
             {
                 let n_rejected = count - idx;

@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use k8s_openapi::api::core::v1::{PodSpec, PodTemplateSpec};
+use kontiki_apimachinery::messages::not_authorized;
 use kontiki_client::json::items;
 use kontiki_client::objects::ObjectClient;
 use kontiki_controllers::tolerate;
@@ -23,6 +24,8 @@ const DRAFT_NAME: &str = "kontiki-plan";
 pub struct Batch {
     /// The title of the owning object.
     pub title: String,
+    /// Whether that object is the pod itself.
+    pub is_bare_pod: bool,
     /// One of the pods, as the server would store it.
     pub pod: Value,
     /// `None` for one pod on each eligible node.
@@ -71,12 +74,13 @@ impl Batch {
         let new = &change.new;
         let mut batch = Self {
             title: change.title.clone(),
+            is_bare_pod: new["kind"] == "Pod",
             pod: new.clone(),
             count: count.map(|count| count.min(MAX_PODS)),
             replaces: replaces.then(|| new["spec"]["selector"].clone()),
             rejected: None,
         };
-        if new["kind"] == "Pod" {
+        if batch.is_bare_pod {
             set_new_priority(&mut batch.pod, plan);
             return Ok(Some(batch));
         }
@@ -145,7 +149,7 @@ fn add_claims(pod: &mut Value, claims: &[Value]) {
 fn is_about_the_pod(rejection: &Rejection) -> bool {
     rejection.code < 500
         && rejection.code != 409
-        && !rejection.message.contains("cannot create resource")
+        && !rejection.message.contains(&not_authorized("create"))
 }
 
 /// Does for a PriorityClass that the plan creates what admission does for an existing one.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
 use kontiki_base::clock::SystemClock;
-use kontiki_io::output::Progress;
+use kontiki_io::output::{ERROR_PREFIX, Progress};
 use tokio::time::{Instant, sleep};
 
 use super::draft::Draft;
@@ -15,8 +15,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const NOTE_INTERVAL: Duration = Duration::from_secs(15);
 /// How often the journal is read until it has the last words of a process. It stores them a moment after the exit.
 const JOURNAL_READS: usize = 8;
-/// How the line begins with which this program reports the error that ends it.
-const ERROR_PREFIX: &str = "kontiki: ";
 
 /// A service that has been started, or was running already.
 pub struct Service<'a> {

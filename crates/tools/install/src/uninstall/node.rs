@@ -12,7 +12,7 @@ use kontiki_client::api::ApiClient;
 use kontiki_client::config::ClientConfig;
 use kontiki_client::typed::{Decode as _, name_of, namespace_of};
 use kontiki_config::{AgentConfig, PKI};
-use kontiki_io::output::Progress;
+use kontiki_io::output::{ERROR_PREFIX, Progress};
 use kontiki_local::process::KILL_PODS;
 use kontiki_pki::Subject;
 use serde_json::json;
@@ -172,7 +172,7 @@ impl Node {
             let log = String::from_utf8_lossy(&output.stderr);
             // The error is the last line, after the log.
             let reason = log.trim_end().lines().last().unwrap_or("no error message");
-            bail!("{}", reason.trim_start_matches("kontiki: "));
+            bail!("{}", reason.trim_start_matches(ERROR_PREFIX));
         }
         Ok(())
     }

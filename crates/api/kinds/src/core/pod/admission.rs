@@ -7,6 +7,7 @@
 use kontiki_apimachinery::json::{
     Fields, default_if_null, ensure_object, find, int, is_unset, object_mut, text,
 };
+use kontiki_apimachinery::messages::MISSING_PRIORITY_CLASS;
 use kontiki_scheme::admission::{AdmissionContext, Denied};
 use serde_json::{Value, json};
 
@@ -49,9 +50,7 @@ pub fn admit_priority(
         None | Some("") => priority_class::default_class(admission.objects),
         Some(name) => {
             let item = priority_class::get_class(admission.objects, name);
-            Some(
-                item.ok_or_else(|| Denied(format!("no PriorityClass with name {name} was found")))?,
-            )
+            Some(item.ok_or_else(|| Denied(format!("{MISSING_PRIORITY_CLASS} {name} was found")))?)
         }
     };
     let Some(class) = class else {

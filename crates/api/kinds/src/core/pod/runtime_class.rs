@@ -4,6 +4,7 @@ use k8s_openapi::api::core::v1::Toleration;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use kontiki_apimachinery::field_path::OrEmpty;
 use kontiki_apimachinery::json::{Fields, decode, ensure_object, object_mut};
+use kontiki_apimachinery::messages::MISSING_RUNTIME_CLASS;
 use kontiki_apimachinery::pod::totals::parse_list;
 use kontiki_base::resources::RUNTIME_CLASSES;
 use kontiki_scheme::admission::{Denied, ObjectReader};
@@ -20,9 +21,9 @@ pub fn admit(pod: &mut Value, objects: &dyn ObjectReader) -> Result<(), Denied> 
     let class: Option<RuntimeClass> = match name {
         None => None,
         Some(name) => {
-            let item = objects.get(RUNTIME_CLASSES, "", name).ok_or_else(|| {
-                Denied(format!("pod rejected: RuntimeClass \"{name}\" not found"))
-            })?;
+            let item = objects
+                .get(RUNTIME_CLASSES, "", name)
+                .ok_or_else(|| Denied(format!("{MISSING_RUNTIME_CLASS} \"{name}\" not found")))?;
             Some(decode_or_deny(Some(&item), "the RuntimeClass")?)
         }
     };
