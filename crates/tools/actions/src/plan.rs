@@ -6,10 +6,10 @@
 //! ```
 
 mod changes;
-mod earlier;
 mod forecast;
 mod lines;
 mod pods;
+mod preceding;
 
 use anyhow::Result;
 pub use changes::{Action, Change};
@@ -19,7 +19,7 @@ use kontiki_client::objects::ObjectClient;
 pub use lines::line_diff;
 use serde_json::{Value, json};
 
-use self::earlier::Earlier;
+use self::preceding::PrecedingChanges;
 use crate::apply::target;
 
 /// Attempts to plan an object that others keep writing.
@@ -37,12 +37,12 @@ impl Plan {
     pub async fn new(objects: &ObjectClient, manifests: &[Value], namespace: &str) -> Result<Self> {
         let (mut index, mut changes) = (Index::default(), Vec::new());
         for target in target::resolve(objects, manifests, namespace) {
-            let mut change = Change::plan(objects, &target, Earlier(&changes)).await?;
+            let mut change = Change::plan(objects, &target, PrecedingChanges(&changes)).await?;
             for _ in 1..MAX_ATTEMPTS {
                 if !change.is_overtaken() {
                     break;
                 }
-                change = Change::plan(objects, &target, Earlier(&changes)).await?;
+                change = Change::plan(objects, &target, PrecedingChanges(&changes)).await?;
             }
             target.add_to(&mut index, change.old.as_ref());
             changes.push(change);

@@ -13,7 +13,7 @@ use kontiki_client::objects::{MANAGER, ObjectClient};
 use kontiki_client::secrets;
 use serde_json::Value;
 
-pub use self::contents::{Content, Contents, Fate};
+pub use self::contents::{Content, Contents, RestoreOutcome};
 
 /// The result of [`undo`].
 pub struct Undone {

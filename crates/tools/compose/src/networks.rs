@@ -51,7 +51,7 @@ pub fn host_of(service: &Value) -> Option<&str> {
 }
 
 /// Consumes the keys of a service that has a network of its own, or the node's.
-pub fn take(
+pub fn convert_service_networks(
     service: &mut Mapping<'_>,
     service_name: &str,
     project: &str,

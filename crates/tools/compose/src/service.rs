@@ -95,7 +95,13 @@ impl Converter<'_> {
         let object_name = names.workload(name);
         let mut pod = Pod::new(workload.is_single());
         pod.options.service = Some(object_name.clone());
-        let networks = networks::take(&mut keys, name, &names.project, &self.networks, &mut pod)?;
+        let networks = networks::convert_service_networks(
+            &mut keys,
+            name,
+            &names.project,
+            &self.networks,
+            &mut pod,
+        )?;
         let mut container = self.container(name, &mut keys, deploy, &mut pod, &mut service)?;
         let seed = format!("{}/{name}", names.project);
         let ports = ports::take(&mut keys, &seed, &mut container, &mut pod)?;

@@ -1,7 +1,7 @@
 //! `kontiki undo KIND/NAME`: restores an earlier version of an object, even of a deleted one, and what was deleted with it.
 
 use anyhow::{Result, bail};
-use kontiki_actions::undo::{Content, Fate, undo};
+use kontiki_actions::undo::{Content, RestoreOutcome, undo};
 use kontiki_io::output;
 
 use super::history::ObjectArgs;
@@ -49,15 +49,15 @@ pub async fn run(args: Args) -> Result<()> {
 }
 
 fn row(content: &Content, is_dry_run: bool) -> Vec<String> {
-    let fate = match content.fate {
-        Fate::Restored if is_dry_run => "would be restored",
-        Fate::Restored => "restored",
-        Fate::Skipped => "skipped",
-        Fate::Failed => "failed",
+    let outcome = match content.outcome {
+        RestoreOutcome::Restored if is_dry_run => "would be restored",
+        RestoreOutcome::Restored => "restored",
+        RestoreOutcome::Skipped => "skipped",
+        RestoreOutcome::Failed => "failed",
     };
     let result = match content.notes.join("; ") {
-        notes if notes.is_empty() => fate.to_owned(),
-        notes => format!("{fate}: {}", output::single_line(&notes)),
+        notes if notes.is_empty() => outcome.to_owned(),
+        notes => format!("{outcome}: {}", output::single_line(&notes)),
     };
     vec![content.namespace.clone(), content.object.clone(), result]
 }

@@ -11,8 +11,8 @@ use kontiki_client::objects::ObjectClient;
 use kontiki_client::secrets;
 use serde_json::{Value, json};
 
-use super::earlier::{Earlier, Verdict};
 use super::lines::line_diff;
+use super::preceding::{PrecedingChanges, Verdict};
 use crate::apply::content;
 use crate::apply::request::{Request, remove_nulls};
 use crate::apply::target::Target;
@@ -52,7 +52,7 @@ impl Change {
     pub(super) async fn plan(
         objects: &ObjectClient,
         target: &Target,
-        earlier: Earlier<'_>,
+        preceding: PrecedingChanges<'_>,
     ) -> Result<Self> {
         let mut change = Self {
             title: target.title(),
@@ -70,11 +70,11 @@ impl Change {
             Ok(endpoint) => endpoint,
             Err(error) => return Ok(change.rejected(error.to_string(), true)),
         };
-        if !endpoint.is_served && !earlier.defines(manifest) {
+        if !endpoint.is_served && !preceding.defines(manifest) {
             let reason = "the CustomResourceDefinition of its kind is rejected";
             return Ok(change.rejected(reason.to_owned(), false));
         }
-        let (verdict, warnings) = earlier.dry_run(objects, endpoint, manifest, old).await?;
+        let (verdict, warnings) = preceding.dry_run(objects, endpoint, manifest, old).await?;
         change.resource = endpoint.resource.clone();
         change.warnings.extend(warnings);
         match verdict {

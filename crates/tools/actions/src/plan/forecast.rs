@@ -19,8 +19,8 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::changes::Change;
-use super::earlier::Earlier;
 use super::pods::Batch;
+use super::preceding::PrecedingChanges;
 use crate::placement;
 
 /// Scheduling decisions per call of the scheduler.
@@ -128,9 +128,8 @@ impl Forecast {
         let mut batches: Vec<Batch> = Vec::new();
         for change in changes.iter().filter(|change| change.is_write()) {
             match charge_quotas(quotas, &change.resource, &change.new, change.old.as_ref()) {
-                Ok(()) => {
-                    batches.extend(Batch::from_change(objects, change, Earlier(changes)).await?)
-                }
+                Ok(()) => batches
+                    .extend(Batch::from_change(objects, change, PrecedingChanges(changes)).await?),
                 Err(reason) => self.rejected.push(format!("{}: {reason}", change.title)),
             }
         }

@@ -10,7 +10,7 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::changes::Change;
-use super::earlier::{Earlier, Verdict};
+use super::preceding::{PrecedingChanges, Verdict};
 use crate::apply::messages::Rejection;
 use crate::apply::request::Request;
 use crate::apply::target::Endpoint;
@@ -65,7 +65,7 @@ impl Batch {
     pub(super) async fn from_change(
         objects: &ObjectClient,
         change: &Change,
-        plan: Earlier<'_>,
+        plan: PrecedingChanges<'_>,
     ) -> Result<Option<Self>> {
         let Some((count, replaces)) = new_pods(change).filter(|(count, _)| *count != Some(0))
         else {
@@ -153,7 +153,7 @@ fn is_about_the_pod(rejection: &Rejection) -> bool {
 }
 
 /// Does for a PriorityClass that the plan creates what admission does for an existing one.
-fn set_new_priority(pod: &mut Value, plan: Earlier<'_>) {
+fn set_new_priority(pod: &mut Value, plan: PrecedingChanges<'_>) {
     if let Some(class) = plan.created("PriorityClass", &pod["spec"]["priorityClassName"], pod) {
         pod["spec"]["priority"] = class["value"].clone();
         pod["spec"]["preemptionPolicy"] = class["preemptionPolicy"].clone();

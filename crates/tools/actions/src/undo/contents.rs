@@ -41,21 +41,21 @@ pub struct Content {
     /// `RESOURCE/NAME`.
     pub object: String,
     pub namespace: String,
-    pub fate: Fate,
+    pub outcome: RestoreOutcome,
     /// What is not as it was, or why the object was not restored.
     pub notes: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Fate {
+pub enum RestoreOutcome {
     Restored,
     /// Restoring it would be wrong, or is unnecessary.
     Skipped,
     Failed,
 }
 
-/// The contents of a container after an undo.
+/// The objects of a restored namespace or CustomResourceDefinition.
 #[derive(Debug, Default)]
 pub struct Contents {
     /// Without the objects that the cluster makes by itself.
@@ -67,7 +67,7 @@ pub struct Contents {
 impl Contents {
     /// What could not be brought back although it should have been, as a sentence.
     pub fn failure(&self) -> Option<String> {
-        let failed = self.objects.iter().filter(|it| it.fate == Fate::Failed);
+        let failed = self.objects.iter().filter(|it| it.outcome == RestoreOutcome::Failed);
         let mut reasons = Vec::new();
         if let n_failed @ 1.. = failed.count() {
             reasons.push(format!("{n_failed} failed"));
@@ -98,7 +98,7 @@ pub(super) async fn restore(
         wait_until_established(objects, path).await?;
     }
     let changes = kept::contents(objects, deletion.revision).await?;
-    let mut run = Run {
+    let mut restorer = Restorer {
         objects,
         is_dry_run,
         selecting_services: BTreeSet::new(),
@@ -115,17 +115,21 @@ pub(super) async fn restore(
     for changes in by_resource.into_values() {
         let namespace = if is_namespace { &*changes[0].namespace } else { "" };
         match changes[0].collection(namespace) {
-            Some(collection) => run.restore_all(&collection, &changes).await?,
+            Some(collection) => restorer.restore_all(&collection, &changes).await?,
             None if is_dry_run && !is_namespace => {
-                changes.iter().for_each(|it| run.report(it, Fate::Restored, Vec::new()));
+                changes
+                    .iter()
+                    .for_each(|it| restorer.report(it, RestoreOutcome::Restored, Vec::new()));
             }
             None => {
                 let note = "its kind is not served; restore its CustomResourceDefinition first";
-                changes.iter().for_each(|it| run.report(it, Fate::Failed, vec![note.to_owned()]));
+                changes.iter().for_each(|it| {
+                    restorer.report(it, RestoreOutcome::Failed, vec![note.to_owned()])
+                });
             }
         }
     }
-    Ok(run.contents)
+    Ok(restorer.contents)
 }
 
 fn rank(resource: &str) -> usize {
@@ -144,7 +148,7 @@ async fn wait_until_established(objects: &ObjectClient, path: &str) -> Result<()
     bail!("the definition does not become established; its status says why")
 }
 
-struct Run<'a> {
+struct Restorer<'a> {
     objects: &'a ObjectClient,
     is_dry_run: bool,
     /// The Services whose Endpoints a controller maintains.
@@ -152,7 +156,7 @@ struct Run<'a> {
     contents: Contents,
 }
 
-impl Run<'_> {
+impl Restorer<'_> {
     /// Restores the objects of one resource.
     async fn restore_all(&mut self, collection: &str, changes: &[&Change]) -> Result<()> {
         let kept = kept::items_at(self.objects, collection, changes[0].revision).await?;
@@ -182,23 +186,23 @@ impl Run<'_> {
             _ => {}
         }
         if let Some(reason) = reason_to_skip(deleted) {
-            return self.report(change, Fate::Skipped, vec![reason]);
+            return self.report(change, RestoreOutcome::Skipped, vec![reason]);
         }
         if self.is_dry_run {
-            return self.report(change, Fate::Restored, Vec::new());
+            return self.report(change, RestoreOutcome::Restored, Vec::new());
         }
-        let (fate, notes) = match recreate(self.objects, collection, deleted, false).await {
-            Ok(recreated) => (Fate::Restored, recreated.notes),
+        let (outcome, notes) = match recreate(self.objects, collection, deleted, false).await {
+            Ok(recreated) => (RestoreOutcome::Restored, recreated.notes),
             Err(error) if reason_of(&error) != Reason::Conflict => {
-                (Fate::Failed, vec![format!("{error:#}")])
+                (RestoreOutcome::Failed, vec![format!("{error:#}")])
             }
             Err(_) => match self.replace_default_account(collection, change, deleted).await {
-                Ok(true) => (Fate::Restored, Vec::new()),
-                Ok(false) => (Fate::Skipped, vec!["it exists already".to_owned()]),
-                Err(error) => (Fate::Failed, vec![format!("{error:#}")]),
+                Ok(true) => (RestoreOutcome::Restored, Vec::new()),
+                Ok(false) => (RestoreOutcome::Skipped, vec!["it exists already".to_owned()]),
+                Err(error) => (RestoreOutcome::Failed, vec![format!("{error:#}")]),
             },
         };
-        self.report(change, fate, notes);
+        self.report(change, outcome, notes);
     }
 
     /// Gives its old content, such as pull secrets, to the account that a controller adds to each new namespace. Returns false
@@ -225,11 +229,11 @@ impl Run<'_> {
         Ok(true)
     }
 
-    fn report(&mut self, change: &Change, fate: Fate, notes: Vec<String>) {
+    fn report(&mut self, change: &Change, outcome: RestoreOutcome, notes: Vec<String>) {
         self.contents.objects.push(Content {
             object: change.title(),
             namespace: change.namespace.clone(),
-            fate,
+            outcome,
             notes,
         });
     }

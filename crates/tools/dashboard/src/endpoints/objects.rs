@@ -3,7 +3,7 @@
 use anyhow::Result;
 use kontiki_actions::explain::Explanation;
 use kontiki_actions::history::{self, Comparison};
-use kontiki_actions::undo::Fate;
+use kontiki_actions::undo::RestoreOutcome;
 use kontiki_base::clock::SystemClock;
 use kontiki_base::status::Reason;
 use kontiki_client::error::with_reason;
@@ -131,8 +131,11 @@ pub async fn undo(client: &ObjectClient, request: UndoRequest) -> Result<Value> 
     let undone = kontiki_actions::undo::undo(client, &object_ref, &history, to, is_dry_run).await?;
     let mut notes = undone.notes;
     for content in &undone.contents.objects {
-        let fate = if content.fate == Fate::Restored { "" } else { " was not restored" };
-        notes.extend(content.notes.iter().map(|note| format!("{}{fate}: {note}", content.object)));
+        let outcome =
+            if content.outcome == RestoreOutcome::Restored { "" } else { " was not restored" };
+        notes.extend(
+            content.notes.iter().map(|note| format!("{}{outcome}: {note}", content.object)),
+        );
     }
     notes.extend(undone.contents.failure());
     Ok(

@@ -26,7 +26,7 @@ const STAND_IN_NAMESPACE: &str = "default";
 
 /// The changes that come before an object.
 #[derive(Clone, Copy)]
-pub(super) struct Earlier<'a>(pub &'a [Change]);
+pub(super) struct PrecedingChanges<'a>(pub &'a [Change]);
 
 pub(super) enum Verdict {
     /// The object as it would be stored.
@@ -36,7 +36,7 @@ pub(super) enum Verdict {
     Rejected(Rejection),
 }
 
-impl Earlier<'_> {
+impl PrecedingChanges<'_> {
     /// The object of this kind and name, if the plan creates it. `user` is an object that refers to it.
     pub fn created(&self, kind: &str, name: &Value, user: &Value) -> Option<&Value> {
         let created = self.0.iter().filter(|it| it.action == Action::Create);
