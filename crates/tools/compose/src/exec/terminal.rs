@@ -1,20 +1,23 @@
-//! The terminal at standard input, controlled through `stty`, which every Linux system has.
+//! The terminal at standard input: its raw mode and its size.
 
-use std::process::{Command, Stdio};
+use std::io::stdin;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
+use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use serde_json::json;
 
 /// While this exists, the terminal passes all keys on and echoes none.
 pub struct RawTerminal {
-    saved: String,
+    saved: Termios,
 }
 
 impl RawTerminal {
     pub fn enter() -> Result<Self> {
         let failed = "failed to set up the terminal; use -T to run without one";
-        let saved = stty(&["-g"]).context(failed)?;
-        stty(&["raw", "-echo"]).context(failed)?;
+        let saved = tcgetattr(stdin()).context(failed)?;
+        let mut raw = saved.clone();
+        raw.make_raw();
+        tcsetattr(stdin(), OptionalActions::Drain, &raw).context(failed)?;
         Ok(Self { saved })
     }
 }
@@ -22,23 +25,12 @@ impl RawTerminal {
 impl Drop for RawTerminal {
     fn drop(&mut self) {
         // This only fails if the terminal is gone.
-        let _ = stty(&[&self.saved]);
+        let _ = tcsetattr(stdin(), OptionalActions::Drain, &self.saved);
     }
 }
 
 /// The terminal's size as the API takes it.
 pub fn size() -> Option<String> {
-    let size = stty(&["size"]).ok()?;
-    let (rows, columns) = size.split_once(' ')?;
-    let (rows, columns): (u16, u16) = (rows.parse().ok()?, columns.parse().ok()?);
-    Some(json!({"Width": columns, "Height": rows}).to_string())
-}
-
-fn stty(args: &[&str]) -> Result<String> {
-    let output = Command::new("stty").args(args).stdin(Stdio::inherit()).output();
-    let output = output.context("cannot run stty")?;
-    if !output.status.success() {
-        bail!("{}", String::from_utf8_lossy(&output.stderr).trim());
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    let size = tcgetwinsize(stdin()).ok()?;
+    Some(json!({"Width": size.ws_col, "Height": size.ws_row}).to_string())
 }
