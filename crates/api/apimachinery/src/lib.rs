@@ -3,7 +3,7 @@
 //! - Values: [`quantity`], [`time`], [`ip`], [`cluster_network`], [`semver`], [`pattern`], [`selector`], [`label_selector`],
 //!   [`pem_blocks`], [`duration`].
 //! - Objects of any kind: [`meta`], [`json`], [`schema`], [`protobuf`], [`size`].
-//! - Validation: [`field_error`], [`field_path`], [`names`], [`conditions`].
+//! - Validation: [`field_error`], [`field_path`], [`names`], [`conditions`], [`messages`].
 //! - Rules that several components share: [`pod`], [`scheduling`], [`volumes`], [`network_policy`], [`request_info`],
 //!   [`devices`], [`certificates`], [`version`].
 //!
@@ -19,6 +19,7 @@ pub mod field_path;
 pub mod ip;
 pub mod json;
 pub mod label_selector;
+pub mod messages;
 pub mod meta;
 pub mod names;
 pub mod network_policy;

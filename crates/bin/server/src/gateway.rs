@@ -5,11 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use futures::future::LocalBoxFuture;
 use kontiki_apiserver::watch::relay::Replicas;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_config::GatewayConfig;
+use kontiki_failover::replica_picker;
 use kontiki_grpc::remote::{Identity, RemoteReplicas};
+use kontiki_io::signal::shutdown_signal;
 use kontiki_join::renewal::{CertificateFiles, Credentials, GatewayRepair, Signer, supersedes};
 use kontiki_proto::cluster::{RenewCertificateRequest, RenewCertificateResponse};
 use kontiki_rest::tls::ClientCerts;
@@ -17,14 +20,18 @@ use kontiki_rest::{ListenerState, OpenConnections, relay, tls};
 use tokio::sync::watch;
 
 use crate::listen::Port;
-use crate::process::{connection_limits, replica_picker, shutdown_signal};
+use crate::process::connection_limits;
 
 /// How often the replicas are polled for the trusted authorities. Gateways get no notification and a rotation waits for them,
 /// so this is short; there are few gateways.
 const RENEW_PERIOD: Duration = Duration::from_secs(2);
 
 /// Runs until SIGTERM or SIGINT.
-pub async fn run(config: GatewayConfig) -> Result<()> {
+pub fn run(config: GatewayConfig) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(run_gateway(config))
+}
+
+async fn run_gateway(config: GatewayConfig) -> Result<()> {
     // Bind first, so that a port conflict fails before anything is changed.
     let port = Port::bind(config.listen, false)?;
     let picker = replica_picker(&config.servers, &config.data_dir);

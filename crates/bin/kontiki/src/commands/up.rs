@@ -9,21 +9,21 @@ use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
+use kontiki_daemon::preflight;
 use kontiki_io::output::Progress;
+use kontiki_io::signal::shutdown_signal;
 use kontiki_local::layout::Layout;
 use kontiki_local::networks::UsedNetworks;
 use kontiki_local::process::Process;
 use kontiki_local::settings::{Settings, check_free};
 use kontiki_local::{clusters, configs, kubeconfigs};
 use kontiki_local_engine::docker;
-use kontiki_server::process::shutdown_signal;
 
 use self::containers::ContainerArgs;
 use self::host::HostArgs;
 use self::start::Start;
 use super::down;
 use super::local::{ClusterArgs, check_owner};
-use crate::preflight;
 
 #[derive(Debug, Default, clap::Args)]
 pub struct Args {

@@ -3,13 +3,14 @@
 use anyhow::Result;
 use k8s_openapi::api::core::v1::{PodSpec, PodTemplateSpec};
 use kontiki_apimachinery::scheduling::add_daemon_set_tolerations;
+use kontiki_apimachinery::messages::not_authorized;
 use kontiki_client::json::items;
 use kontiki_client::objects::ObjectClient;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::changes::Change;
-use super::earlier::{Earlier, Verdict};
+use super::preceding::{PrecedingChanges, Verdict};
 use crate::apply::messages::Rejection;
 use crate::apply::request::Request;
 use crate::apply::target::Endpoint;
@@ -23,6 +24,8 @@ const DRAFT_NAME: &str = "kontiki-plan";
 pub struct Batch {
     /// The title of the owning object.
     pub title: String,
+    /// Whether that object is the pod itself.
+    pub is_bare_pod: bool,
     /// One of the pods, as the server would store it.
     pub pod: Value,
     /// `None` for one pod on each eligible node.
@@ -62,7 +65,7 @@ impl Batch {
     pub(super) async fn from_change(
         objects: &ObjectClient,
         change: &Change,
-        plan: Earlier<'_>,
+        plan: PrecedingChanges<'_>,
     ) -> Result<Option<Self>> {
         let Some((count, replaces)) = new_pods(change).filter(|(count, _)| *count != Some(0))
         else {
@@ -71,12 +74,13 @@ impl Batch {
         let new = &change.new;
         let mut batch = Self {
             title: change.title.clone(),
+            is_bare_pod: new["kind"] == "Pod",
             pod: new.clone(),
             count: count.map(|count| count.min(MAX_PODS)),
             replaces: replaces.then(|| new["spec"]["selector"].clone()),
             rejected: None,
         };
-        if new["kind"] == "Pod" {
+        if batch.is_bare_pod {
             set_new_priority(&mut batch.pod, plan);
             return Ok(Some(batch));
         }
@@ -96,7 +100,7 @@ impl Batch {
         let owner = json!({"apiVersion": new["apiVersion"], "kind": owner, "controller": true,
             "name": new["metadata"]["name"], "uid": "planned"});
         if count.is_none()
-            && let Ok(mut spec) = serde_json::from_value::<PodSpec>(pod["spec"].clone())
+            && let Ok(mut spec) = PodSpec::deserialize(&pod["spec"])
         {
             add_daemon_set_tolerations(&mut spec);
             pod["spec"] = json!(spec);
@@ -145,11 +149,11 @@ fn add_claims(pod: &mut Value, claims: &[Value]) {
 fn is_about_the_pod(rejection: &Rejection) -> bool {
     rejection.code < 500
         && rejection.code != 409
-        && !rejection.message.contains("cannot create resource")
+        && !rejection.message.contains(&not_authorized("create"))
 }
 
 /// Does for a PriorityClass that the plan creates what admission does for an existing one.
-fn set_new_priority(pod: &mut Value, plan: Earlier<'_>) {
+fn set_new_priority(pod: &mut Value, plan: PrecedingChanges<'_>) {
     if let Some(class) = plan.created("PriorityClass", &pod["spec"]["priorityClassName"], pod) {
         pod["spec"]["priority"] = class["value"].clone();
         pod["spec"]["preemptionPolicy"] = class["preemptionPolicy"].clone();

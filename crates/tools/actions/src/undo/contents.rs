@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use kontiki_apimachinery::pod::HasPhase as _;
 use kontiki_base::status::Reason;
 use kontiki_client::error::reason_of;
 use kontiki_client::history::Version;
 use kontiki_client::history::kept::{self, Change};
-use kontiki_client::json::{items, text};
+use kontiki_client::json::{items, text, true_condition};
 use kontiki_client::objects::ObjectClient;
 use serde::Serialize;
 use serde_json::Value;
@@ -40,21 +41,21 @@ pub struct Content {
     /// `RESOURCE/NAME`.
     pub object: String,
     pub namespace: String,
-    pub fate: Fate,
+    pub outcome: RestoreOutcome,
     /// What is not as it was, or why the object was not restored.
     pub notes: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Fate {
+pub enum RestoreOutcome {
     Restored,
     /// Restoring it would be wrong, or is unnecessary.
     Skipped,
     Failed,
 }
 
-/// The contents of a container after an undo.
+/// The objects of a restored namespace or CustomResourceDefinition.
 #[derive(Debug, Default)]
 pub struct Contents {
     /// Without the objects that the cluster makes by itself.
@@ -66,7 +67,7 @@ pub struct Contents {
 impl Contents {
     /// What could not be brought back although it should have been, as a sentence.
     pub fn failure(&self) -> Option<String> {
-        let failed = self.objects.iter().filter(|it| it.fate == Fate::Failed);
+        let failed = self.objects.iter().filter(|it| it.outcome == RestoreOutcome::Failed);
         let mut reasons = Vec::new();
         if let n_failed @ 1.. = failed.count() {
             reasons.push(format!("{n_failed} failed"));
@@ -97,7 +98,7 @@ pub(super) async fn restore(
         wait_until_established(objects, path).await?;
     }
     let changes = kept::contents(objects, deletion.revision).await?;
-    let mut run = Run {
+    let mut restorer = Restorer {
         objects,
         is_dry_run,
         selecting_services: BTreeSet::new(),
@@ -114,17 +115,21 @@ pub(super) async fn restore(
     for changes in by_resource.into_values() {
         let namespace = if is_namespace { &*changes[0].namespace } else { "" };
         match changes[0].collection(namespace) {
-            Some(collection) => run.restore_all(&collection, &changes).await?,
+            Some(collection) => restorer.restore_all(&collection, &changes).await?,
             None if is_dry_run && !is_namespace => {
-                changes.iter().for_each(|it| run.report(it, Fate::Restored, Vec::new()));
+                changes
+                    .iter()
+                    .for_each(|it| restorer.report(it, RestoreOutcome::Restored, Vec::new()));
             }
             None => {
                 let note = "its kind is not served; restore its CustomResourceDefinition first";
-                changes.iter().for_each(|it| run.report(it, Fate::Failed, vec![note.to_owned()]));
+                changes.iter().for_each(|it| {
+                    restorer.report(it, RestoreOutcome::Failed, vec![note.to_owned()])
+                });
             }
         }
     }
-    Ok(run.contents)
+    Ok(restorer.contents)
 }
 
 fn rank(resource: &str) -> usize {
@@ -135,7 +140,7 @@ fn rank(resource: &str) -> usize {
 async fn wait_until_established(objects: &ObjectClient, path: &str) -> Result<()> {
     for _ in 0..ESTABLISH_CHECKS {
         let definition = objects.get(path).await?.unwrap_or_default();
-        if has_condition(&definition, "Established") {
+        if true_condition(&definition, "Established").is_some() {
             return Ok(());
         }
         sleep(ESTABLISH_PERIOD).await;
@@ -143,12 +148,7 @@ async fn wait_until_established(objects: &ObjectClient, path: &str) -> Result<()
     bail!("the definition does not become established; its status says why")
 }
 
-fn has_condition(object: &Value, type_: &str) -> bool {
-    let conditions = items(&object["status"]["conditions"]);
-    conditions.iter().any(|it| it["type"] == type_ && it["status"] == "True")
-}
-
-struct Run<'a> {
+struct Restorer<'a> {
     objects: &'a ObjectClient,
     is_dry_run: bool,
     /// The Services whose Endpoints a controller maintains.
@@ -156,7 +156,7 @@ struct Run<'a> {
     contents: Contents,
 }
 
-impl Run<'_> {
+impl Restorer<'_> {
     /// Restores the objects of one resource.
     async fn restore_all(&mut self, collection: &str, changes: &[&Change]) -> Result<()> {
         let kept = kept::items_at(self.objects, collection, changes[0].revision).await?;
@@ -186,23 +186,23 @@ impl Run<'_> {
             _ => {}
         }
         if let Some(reason) = reason_to_skip(deleted) {
-            return self.report(change, Fate::Skipped, vec![reason]);
+            return self.report(change, RestoreOutcome::Skipped, vec![reason]);
         }
         if self.is_dry_run {
-            return self.report(change, Fate::Restored, Vec::new());
+            return self.report(change, RestoreOutcome::Restored, Vec::new());
         }
-        let (fate, notes) = match recreate(self.objects, collection, deleted, false).await {
-            Ok(recreated) => (Fate::Restored, recreated.notes),
+        let (outcome, notes) = match recreate(self.objects, collection, deleted, false).await {
+            Ok(recreated) => (RestoreOutcome::Restored, recreated.notes),
             Err(error) if reason_of(&error) != Reason::Conflict => {
-                (Fate::Failed, vec![format!("{error:#}")])
+                (RestoreOutcome::Failed, vec![format!("{error:#}")])
             }
             Err(_) => match self.replace_default_account(collection, change, deleted).await {
-                Ok(true) => (Fate::Restored, Vec::new()),
-                Ok(false) => (Fate::Skipped, vec!["it exists already".to_owned()]),
-                Err(error) => (Fate::Failed, vec![format!("{error:#}")]),
+                Ok(true) => (RestoreOutcome::Restored, Vec::new()),
+                Ok(false) => (RestoreOutcome::Skipped, vec!["it exists already".to_owned()]),
+                Err(error) => (RestoreOutcome::Failed, vec![format!("{error:#}")]),
             },
         };
-        self.report(change, fate, notes);
+        self.report(change, outcome, notes);
     }
 
     /// Gives its old content, such as pull secrets, to the account that a controller adds to each new namespace. Returns false
@@ -229,11 +229,11 @@ impl Run<'_> {
         Ok(true)
     }
 
-    fn report(&mut self, change: &Change, fate: Fate, notes: Vec<String>) {
+    fn report(&mut self, change: &Change, outcome: RestoreOutcome, notes: Vec<String>) {
         self.contents.objects.push(Content {
             object: change.title(),
             namespace: change.namespace.clone(),
-            fate,
+            outcome,
             notes,
         });
     }
@@ -247,10 +247,9 @@ fn reason_to_skip(deleted: &Value) -> Option<String> {
         return Some(format!("it is left to the {kind} {name}, which made it"));
     }
     let has_ended = if is_kind(deleted, "batch/v1", "Job") {
-        has_condition(deleted, "Complete") || has_condition(deleted, "Failed")
+        ["Complete", "Failed"].iter().any(|it| true_condition(deleted, it).is_some())
     } else {
-        let phase = text(&deleted["status"]["phase"]);
-        is_kind(deleted, "v1", "Pod") && matches!(phase, "Succeeded" | "Failed")
+        is_kind(deleted, "v1", "Pod") && deleted.phase().is_terminal()
     };
     has_ended.then(|| "it had finished, and would run again".to_owned())
 }
