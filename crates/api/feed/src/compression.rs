@@ -2,22 +2,23 @@
 
 use bytes::Bytes;
 use kontiki_base::limits::RPC_MESSAGE_BYTES;
-use kontiki_proto::node::AssignmentChange;
+use kontiki_internal_proto::node::Change;
+use kontiki_internal_proto::node::change::Content;
 use lz4_flex::block;
 
-use crate::{COMPRESSED_RESOURCE, Error, UPDATE_RESOURCE};
+use crate::Error;
 
-/// The content of a change of [`COMPRESSED_RESOURCE`] for an encoded `FeedUpdate`, which must have no reset and no position.
+/// Compresses an encoded `FeedUpdate`, which must have no reset and no position.
 pub fn compress(update: &[u8]) -> Bytes {
     block::compress_prepend_size(update).into_boxed_slice().into()
 }
 
 /// The encoded `FeedUpdate` in a change; `None` if it carries something else.
-pub(crate) fn update_in(change: &AssignmentChange) -> Result<Option<Bytes>, Error> {
-    match change.resource.as_str() {
-        UPDATE_RESOURCE => Ok(Some(change.object_json.clone())),
-        COMPRESSED_RESOURCE => {
-            let update = decompress(&change.object_json).ok_or(Error::Corrupt)?;
+pub(crate) fn update_in(change: &Change) -> Result<Option<Bytes>, Error> {
+    match &change.content {
+        Some(Content::FeedUpdate(update)) => Ok(Some(update.clone())),
+        Some(Content::CompressedFeedUpdate(compressed)) => {
+            let update = decompress(compressed).ok_or(Error::Corrupt)?;
             Ok(Some(update.into()))
         }
         _ => Ok(None),

@@ -1,34 +1,24 @@
-//! The compact feed of Services, EndpointSlices, Nodes and NetworkPolicies to nodes (`feed.proto`): how an agent asks for it,
-//! and how it reads it. [`Mirror`] turns it back into objects; [`Tracker`] only follows its progress, for simulated nodes.
+//! The compact feed of Services, EndpointSlices, Nodes and NetworkPolicies to nodes (`feed.proto`),
+//! and how a node reads it. [`FeedCache`] keeps its content; [`ProgressTracker`] only follows its
+//! progress, for simulated nodes.
 //!
 //! Not here: I/O, and the sender's side, which is in `kontiki-dispatcher`.
 
+mod cache;
 mod compression;
-mod mirror;
-mod offer;
 pub mod patch;
+mod slice;
 mod tracker;
 
-use std::net::IpAddr;
-
+pub use cache::{ChangedObjects, FeedCache};
 pub use compression::compress;
-pub use kontiki_proto::node::FeedPosition;
-pub use mirror::Mirror;
-pub use offer::{Offer, offer};
-pub use tracker::Tracker;
+pub use slice::{CompactSlice, EndpointId, removed_endpoint};
+pub use tracker::ProgressTracker;
 
-/// The resource of an `AssignmentChange` that carries a `FeedUpdate`.
-pub const UPDATE_RESOURCE: &str = "feed";
-/// The resource of an `AssignmentChange` that carries a compressed `FeedUpdate`.
-pub const COMPRESSED_RESOURCE: &str = "lz4.feed";
-/// The resource of an `AssignmentChange` that carries a `FeedPatch` for the NetworkPolicy that it names.
-pub const PATCH_RESOURCE: &str = "patches.feed";
 /// The condition that a Node has while its agent connects to replicas, but gets no assignments.
 pub const ASSIGNMENTS_CONDITION: &str = "kontiki.io/AssignmentsStalled";
 /// The field of an assigned NetworkPolicy that says why it is sent without its rules.
 pub const SET_ASIDE_FIELD: &str = "setAside";
-/// The label that links an EndpointSlice to its Service.
-pub const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 
 /// The feed cannot be followed any further. The receiver has to open a new session.
 #[derive(Debug, thiserror::Error)]
@@ -39,9 +29,4 @@ pub enum Error {
     Corrupt,
     #[error("a change of {namespace}/{name} does not fit what was received before")]
     Mismatch { namespace: String, name: String },
-}
-
-fn address(bytes: &[u8]) -> Option<IpAddr> {
-    let ipv4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-    ipv4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }

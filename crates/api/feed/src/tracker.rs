@@ -3,15 +3,18 @@
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use kontiki_proto::node::{Assignment, FeedPosition};
+use kontiki_internal_proto::node::change::Content;
+use kontiki_internal_proto::node::{Assignment, FeedRequest};
+use kontiki_proto::node::FeedPosition;
 use prost::Message;
 
+use crate::Error;
 use crate::compression::update_in;
-use crate::{Error, UPDATE_RESOURCE, address};
+use crate::slice::parse_address;
 
 /// The progress of one node. Keep it from one session to the next.
 #[derive(Debug, Default)]
-pub struct Tracker {
+pub struct ProgressTracker {
     position: Option<FeedPosition>,
     n_resets: u64,
 }
@@ -46,13 +49,15 @@ struct EndpointReadiness {
     ready: bool,
 }
 
-impl Tracker {
+impl ProgressTracker {
     /// Notes the progress in a message. Call it for each one, including the parts of a complete assignment.
     pub fn observe(&mut self, assignment: &Assignment) -> Result<(), Error> {
-        // A compressed update has no progress.
-        let changes = assignment.changes.iter();
-        for change in changes.filter(|change| change.resource == UPDATE_RESOURCE) {
-            let progress = Progress::decode(change.object_json.clone())?;
+        for change in &assignment.changes {
+            // A compressed update has no progress.
+            let Some(Content::FeedUpdate(update)) = &change.content else {
+                continue;
+            };
+            let progress = Progress::decode(update.clone())?;
             if progress.reset {
                 self.position = None;
                 self.n_resets += 1;
@@ -62,9 +67,9 @@ impl Tracker {
         Ok(())
     }
 
-    /// Where the next session can resume.
-    pub fn position(&self) -> Option<FeedPosition> {
-        self.position
+    /// The request with which the next session resumes the feed.
+    pub fn request(&self) -> FeedRequest {
+        FeedRequest { position: self.position, accepts_compression: true }
     }
 
     /// How often a server has begun to send everything, including the first time.
@@ -86,7 +91,7 @@ impl Tracker {
                 .iter()
                 .flat_map(|slice| &slice.endpoints)
                 .filter(|endpoint| endpoint.ready)
-                .filter_map(|endpoint| address(&endpoint.address))
+                .filter_map(|endpoint| parse_address(&endpoint.address))
                 .for_each(&mut found);
         }
         Ok(())
@@ -95,27 +100,23 @@ impl Tracker {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_proto::node::{AssignmentChange, FeedEndpoint, FeedSlice, FeedUpdate};
+    use kontiki_proto::node::{FeedEndpoint, FeedSlice, FeedUpdate};
 
     use super::*;
 
     fn assignment(update: &FeedUpdate) -> Assignment {
-        let change = AssignmentChange {
-            resource: UPDATE_RESOURCE.to_owned(),
-            object_json: update.encode_to_vec().into(),
-            ..AssignmentChange::default()
-        };
-        Assignment { changes: vec![change], ..Assignment::default() }
+        let content = Content::FeedUpdate(update.encode_to_vec().into());
+        Assignment { changes: vec![content.into()], ..Assignment::default() }
     }
 
     #[test]
     fn position_lasts_until_a_reset() {
         let at = Some(FeedPosition { epoch: 1, revision: 9 });
-        let mut tracker = Tracker::default();
+        let mut tracker = ProgressTracker::default();
         for (reset, position, expected) in [(true, at, at), (false, None, at), (true, None, None)] {
             let update = FeedUpdate { reset, position, ..FeedUpdate::default() };
             tracker.observe(&assignment(&update)).unwrap();
-            assert_eq!(tracker.position(), expected);
+            assert_eq!(tracker.request().position, expected);
         }
         assert_eq!(tracker.n_resets(), 2);
     }
@@ -134,7 +135,7 @@ mod tests {
         };
         let update = FeedUpdate { slices: vec![slice], ..FeedUpdate::default() };
         let mut found = Vec::new();
-        Tracker::ready_addresses(&assignment(&update), |ip| found.push(ip)).unwrap();
+        ProgressTracker::ready_addresses(&assignment(&update), |ip| found.push(ip)).unwrap();
         assert_eq!(found, [IpAddr::from([10, 0, 0, 2])]);
     }
 }

@@ -54,7 +54,8 @@ mod tests {
         cluster.put("nodes", "", "n1", json!({"metadata": {"annotations": annotations}}));
         let seen = async || {
             let (_agent, complete) = Agent::start(&dispatcher, "n2").await;
-            let change = complete.changes.iter().find(|it| it.name == "n1").unwrap();
+            let mut objects = complete.changes.iter().filter_map(|it| it.object());
+            let change = objects.find(|it| it.name == "n1").unwrap();
             let node: Value = serde_json::from_slice(&change.object_json).unwrap();
             node["metadata"]["annotations"].clone()
         };

@@ -20,6 +20,7 @@ use kontiki_apimachinery::volumes::{claim_volume_name, is_reserved_for};
 use kontiki_base::resources::{
     NAMESPACES, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, ResourceId, SECRETS,
 };
+use kontiki_internal_proto::node::Change;
 use kontiki_proto::node::AssignmentChange;
 use kontiki_state::{Interest, Key, Object, Revision, Snapshot, Store, Subscription, Waker};
 use prost::Message as _;
@@ -259,12 +260,13 @@ pub(crate) fn is_pod_update(change: &AssignmentChange) -> bool {
 }
 
 /// Takes the changes for one message of a difference.
-pub(crate) fn take_message(changes: &mut VecDeque<AssignmentChange>) -> Vec<AssignmentChange> {
+pub(crate) fn take_message(changes: &mut VecDeque<Change>) -> Vec<Change> {
     let mut n_bytes = 0;
     let fitting = changes.iter().take_while(|change| {
         let is_first = n_bytes == 0;
         n_bytes += change.encoded_len();
-        let limit = if is_pod_update(change) { POD_MESSAGE_BYTES } else { MESSAGE_BYTES };
+        let is_pod = change.object().is_some_and(is_pod_update);
+        let limit = if is_pod { POD_MESSAGE_BYTES } else { MESSAGE_BYTES };
         is_first || n_bytes <= limit
     });
     let n_changes = fitting.count();
@@ -277,9 +279,11 @@ mod tests {
 
     #[test]
     fn differences_are_split_between_pods_unless_they_are_huge() {
-        let change = |resource: &ResourceId, n_bytes: usize| AssignmentChange {
-            object_json: vec![b' '; n_bytes].into(),
-            ..removal(&Key::new(resource, "default", "web"), "u", 1)
+        let change = |resource: &ResourceId, n_bytes: usize| {
+            Change::from(AssignmentChange {
+                object_json: vec![b' '; n_bytes].into(),
+                ..removal(&Key::new(resource, "default", "web"), "u", 1)
+            })
         };
         let mut changes = VecDeque::from([
             change(SECRETS, MESSAGE_BYTES),

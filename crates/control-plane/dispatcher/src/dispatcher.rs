@@ -8,14 +8,15 @@ use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _};
 use kontiki_apiserver::{ApiServer, NodeLiveness};
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_proto::node::{SessionRequest, SessionResponse};
+use kontiki_internal_proto::node::{SessionRequest, SessionResponse};
 use kontiki_registry::{Admission, AdmitAll};
 use kontiki_replication::{Peers, ReplicatedStore};
 use tonic::Status;
+use tonic::service::Routes;
 
 use crate::identity::Caller;
 use crate::replica::{Options, ReplicaState};
-use crate::service::{NodeRoutes, NodeServiceHandler};
+use crate::service::NodeServiceHandler;
 use crate::session::Incoming;
 use crate::tunnel::forward;
 use crate::{heartbeats, session};
@@ -38,10 +39,11 @@ impl Dispatcher {
         Arc::new(Self { replica })
     }
 
-    /// The gRPC service for the API port. Requests need a `PeerCert` extension. `api` issues tokens and admits writes.
-    pub fn service(&self, api: ApiServer) -> NodeRoutes {
+    /// Adds the gRPC services for agents. Requests need a `PeerCert` extension. `api` issues tokens
+    /// and admits writes.
+    pub fn add_services(&self, routes: Routes, api: ApiServer) -> Routes {
         let dispatcher = self.clone();
-        NodeServiceHandler { dispatcher, api }.into_routes()
+        NodeServiceHandler { dispatcher, api }.add_to(routes)
     }
 
     /// Serves the session of an already authenticated node, without admission plugins. For simulations and tests.

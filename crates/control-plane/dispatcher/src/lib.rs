@@ -26,4 +26,3 @@ mod tests;
 
 pub use dispatcher::{Dispatcher, SessionResponses};
 pub use replica::Options;
-pub use service::{NodeRoutes, NodeServiceHandler};

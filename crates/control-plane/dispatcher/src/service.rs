@@ -1,68 +1,91 @@
-//! The gRPC service: authenticates calls and passes them on to `session`, `tunnel` and `pod_tokens`.
+//! The gRPC services: authenticate calls and pass them on to `session`, `tunnel` and `pod_tokens`.
 
 use std::sync::Arc;
 
-use futures::StreamExt;
 use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
 use kontiki_apiserver::ApiServer;
 use kontiki_base::limits;
 use kontiki_failover::SessionActivity;
-use kontiki_proto::node::node_service_server::{NodeService, NodeServiceServer};
+use kontiki_internal_proto::node::SessionRequest;
+use kontiki_internal_proto::node::node_service_server::{NodeService, NodeServiceServer};
+use kontiki_internal_proto::v1::node::{request_from_v1, response_to_v1};
 use kontiki_proto::node::tunnel_request::Message;
 use kontiki_proto::node::{
-    RequestTokenRequest, RequestTokenResponse, SessionRequest, TunnelRequest, TunnelResponse,
+    self as v1, RequestTokenRequest, RequestTokenResponse, TunnelRequest, TunnelResponse,
 };
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::service::{LayerExt as _, Layered};
+use tonic::service::{LayerExt as _, Routes};
 use tonic::{Request, Response, Status, Streaming};
-use tower::util::{MapResponse, MapResponseLayer};
+use tower::util::MapResponseLayer;
 
 use crate::dispatcher::SessionResponses;
 use crate::identity::caller;
-use crate::session::body;
+use crate::session::{Incoming, body};
 use crate::{Dispatcher, pod_tokens, tunnel};
 
 type HttpResponse = http::Response<tonic::body::Body>;
 
-/// The gRPC service, with the layer that encodes the messages of sessions.
-pub type NodeRoutes = Layered<
-    MapResponse<NodeServiceServer<NodeServiceHandler>, fn(HttpResponse) -> HttpResponse>,
-    NodeServiceServer<NodeServiceHandler>,
->;
-
-/// Implements `kontiki.node.v1.NodeService`.
-pub struct NodeServiceHandler {
+/// Implements both versions of `NodeService`.
+#[derive(Clone)]
+pub(crate) struct NodeServiceHandler {
     pub(crate) dispatcher: Dispatcher,
     pub(crate) api: ApiServer,
 }
 
 impl NodeServiceHandler {
-    pub(crate) fn into_routes(self) -> NodeRoutes {
-        let server = NodeServiceServer::new(self)
+    /// Adds both services, with the layer that encodes the messages of sessions.
+    pub(crate) fn add_to(self, routes: Routes) -> Routes {
+        let first = v1::node_service_server::NodeServiceServer::new(self.clone())
             .max_decoding_message_size(limits::RPC_MESSAGE_BYTES)
             .max_encoding_message_size(limits::RPC_MESSAGE_BYTES);
-        MapResponseLayer::new(body::install as fn(HttpResponse) -> HttpResponse).named_layer(server)
+        let second = NodeServiceServer::new(self)
+            .max_decoding_message_size(limits::RPC_MESSAGE_BYTES)
+            .max_encoding_message_size(limits::RPC_MESSAGE_BYTES);
+        let layer = MapResponseLayer::new(body::install as fn(HttpResponse) -> HttpResponse);
+        routes.add_service(layer.named_layer(first)).add_service(layer.named_layer(second))
+    }
+
+    /// Authenticates the caller, and starts a session of either version.
+    fn start_session(
+        &self,
+        request: Request<Incoming>,
+    ) -> Result<(SessionResponses, SessionActivity), Status> {
+        let caller = caller(&request, self.dispatcher.replica.now_unix_ms())?;
+        let activity = request.extensions().get::<SessionActivity>();
+        let activity = activity.cloned().unwrap_or_default();
+        activity.record_session();
+        let admission = Arc::new(self.api.clone());
+        Ok((self.dispatcher.open_session(caller, request.into_inner(), admission), activity))
     }
 }
 
 #[tonic::async_trait]
 impl NodeService for NodeServiceHandler {
     type SessionStream = SessionResponses;
-    type TunnelStream = BoxStream<'static, Result<TunnelResponse, Status>>;
 
     async fn session(
         &self,
         request: Request<Streaming<SessionRequest>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let caller = caller(&request, self.dispatcher.replica.now_unix_ms())?;
-        let activity = request.extensions().get::<SessionActivity>();
-        let activity = activity.cloned().unwrap_or_default();
-        activity.record_session();
-        let incoming = request.into_inner().boxed();
-        let admission = Arc::new(self.api.clone());
-        let responses = self.dispatcher.open_session(caller, incoming, admission);
+        let (responses, activity) = self.start_session(request.map(|it| it.boxed()))?;
         Ok(body::response(responses, activity))
+    }
+}
+
+#[tonic::async_trait]
+impl v1::node_service_server::NodeService for NodeServiceHandler {
+    type SessionStream = BoxStream<'static, Result<v1::SessionResponse, Status>>;
+    type TunnelStream = BoxStream<'static, Result<TunnelResponse, Status>>;
+
+    async fn session(
+        &self,
+        request: Request<Streaming<v1::SessionRequest>>,
+    ) -> Result<Response<Self::SessionStream>, Status> {
+        let request = request.map(|it| it.map_ok(request_from_v1).boxed());
+        let (responses, activity) = self.start_session(request)?;
+        Ok(body::response(responses.map_ok(response_to_v1).boxed(), activity))
     }
 
     async fn tunnel(
@@ -95,5 +118,47 @@ impl NodeService for NodeServiceHandler {
         let (_, extensions, request) = request.into_parts();
         let issued = pod_tokens::issue(&self.api, extensions.get(), request).await?;
         Ok(Response::new(issued))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::stream;
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::TestCluster;
+
+    /// The resources in the complete assignment of an agent that speaks the first version.
+    async fn resources_for(cluster: &Arc<TestCluster>, feed: Option<&str>) -> Vec<String> {
+        let mut node = json!({"metadata": {}});
+        if let Some(feed) = feed {
+            node["metadata"]["annotations"] = json!({"kontiki.io/feed": feed});
+        }
+        let node_json = node.to_string().into();
+        let hello = v1::Hello { node_name: "n1".into(), node_json, ..v1::Hello::default() };
+        let message = Some(v1::session_request::Message::Hello(hello));
+        let requests = stream::iter([Ok(request_from_v1(v1::SessionRequest { message }))]);
+        let dispatcher = cluster.replica(1);
+        let mut responses = dispatcher.session("n1", requests.chain(stream::pending()));
+        loop {
+            let response = response_to_v1(responses.next().await.unwrap().unwrap());
+            if let Some(v1::session_response::Message::Assignment(complete)) = response.message {
+                assert!(complete.complete && !complete.more);
+                return complete.changes.into_iter().map(|change| change.resource).collect();
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn agents_of_the_first_version_get_the_form_that_they_ask_for() {
+        let cluster = TestCluster::new();
+        cluster.put("services", "default", "web", json!({"spec": {}}));
+        assert_eq!(resources_for(&cluster, None).await, ["nodes.own", "services", "nodes"]);
+        assert_eq!(resources_for(&cluster, Some("1")).await, ["nodes.own", "feed"]);
+        let compressed = resources_for(&cluster, Some("1:lz4")).await;
+        assert_eq!(compressed, ["nodes.own", "feed", "lz4.feed", "feed"]);
+        let stored = cluster.get("nodes", "", "n1").unwrap().value();
+        assert!(stored["metadata"]["annotations"]["kontiki.io/feed"].is_null());
     }
 }

@@ -29,11 +29,10 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use kontiki_base::limits;
 use kontiki_base::resources::NODES;
-use kontiki_proto::node::session_request::Message as Request;
-use kontiki_proto::node::session_response::Message as Response;
-use kontiki_proto::node::{
-    HeartbeatPeriod, Hello, Redirect, SessionRequest, SessionResponse, StatusAck, Welcome,
-};
+use kontiki_internal_proto::node::session_request::Message as Request;
+use kontiki_internal_proto::node::session_response::Message as Response;
+use kontiki_internal_proto::node::{Hello, SessionRequest, SessionResponse};
+use kontiki_proto::node::{HeartbeatPeriod, Redirect, StatusAck, Welcome};
 use kontiki_registry::Admission;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::error::TrySendError;
@@ -249,8 +248,8 @@ impl Session {
                 self.start_commit();
                 Ok(())
             }
-            // Acks add nothing to TCP's. Unknown messages come from a newer agent and are ignored.
-            Some(Request::Ack(_)) | None => Ok(()),
+            // Unknown messages come from an agent of another version and are ignored.
+            None => Ok(()),
             Some(Request::Hello(_)) => Err(Status::invalid_argument("received a second Hello")),
         }
     }

@@ -8,9 +8,11 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use kontiki_base::resources::ResourceId;
-use kontiki_proto::node::session_request::Message as ToServer;
-use kontiki_proto::node::session_response::Message as ToAgent;
-use kontiki_proto::node::{Assignment, Hello, SessionRequest, StatusBatch};
+use kontiki_internal_proto::node::change::Content;
+use kontiki_internal_proto::node::session_request::Message as ToServer;
+use kontiki_internal_proto::node::session_response::Message as ToAgent;
+use kontiki_internal_proto::node::{Assignment, Change, Hello, SessionRequest};
+use kontiki_proto::node::StatusBatch;
 use kontiki_registry::testing::{create_op, update_op};
 use kontiki_registry::{Admission, AdmitAll};
 use kontiki_replication::{
@@ -296,12 +298,15 @@ pub(crate) fn hello(node_name: &str, boot_id: &str) -> Hello {
     }
 }
 
-/// `resource/name` of each change; `-` before removals.
+/// `resource/name` of each object, with `-` before removals; `patch/name` or `feed` for the rest.
 pub(crate) fn names(assignment: &Assignment) -> Vec<String> {
-    let name = |change: &kontiki_proto::node::AssignmentChange| {
-        let is_removal = change.object_json.is_empty();
-        let mark = if is_removal { "-" } else { "" };
-        format!("{mark}{}/{}", change.resource, change.name)
+    let name = |change: &Change| match change.content.as_ref().unwrap() {
+        Content::Object(object) => {
+            let mark = if object.object_json.is_empty() { "-" } else { "" };
+            format!("{mark}{}/{}", object.resource, object.name)
+        }
+        Content::PolicyPatch(policy) => format!("patch/{}", policy.name),
+        Content::FeedUpdate(_) | Content::CompressedFeedUpdate(_) => "feed".to_owned(),
     };
     assignment.changes.iter().map(name).collect()
 }

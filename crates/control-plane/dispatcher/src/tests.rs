@@ -11,8 +11,8 @@ use kontiki_apiserver::{LogRequest, NodeLiveness, NodeTunnel};
 use kontiki_base::limits::OBJECT_BYTES;
 use kontiki_base::resources::{EVENTS, PODS};
 use kontiki_base::status::Status;
-use kontiki_proto::node::session_request::Message as ToServer;
-use kontiki_proto::node::session_response::Message as ToAgent;
+use kontiki_internal_proto::node::session_request::Message as ToServer;
+use kontiki_internal_proto::node::session_response::Message as ToAgent;
 use kontiki_proto::node::tunnel_request::Message as ToTunnel;
 use kontiki_proto::node::{
     Heartbeat, PodStatusUpdate, StatusBatch, TunnelEnd, TunnelHello, TunnelRequest,
@@ -80,7 +80,8 @@ async fn first_session_creates_the_node_and_later_ones_keep_its_spec() {
     let revision = cluster.store.revision();
     let (_again, complete) = Agent::start(&dispatcher, "n1").await;
     assert_eq!(cluster.store.revision(), revision, "nothing has changed");
-    let route: Value = serde_json::from_slice(&complete.changes[1].object_json).unwrap();
+    let route: Value =
+        serde_json::from_slice(&complete.changes[1].object().unwrap().object_json).unwrap();
     assert_eq!(route["spec"]["podCIDR"], "10.244.1.0/24");
     assert!(route["status"].get("conditions").is_none(), "routes need no conditions");
 }
@@ -99,7 +100,8 @@ async fn node_labels_and_taints_are_sent_before_a_pod() {
         }
     };
     assert_eq!(names(&first), ["nodes.own/n1", "namespaces/default", "pods/web"]);
-    let received: Value = serde_json::from_slice(&first.changes[0].object_json).unwrap();
+    let received: Value =
+        serde_json::from_slice(&first.changes[0].object().unwrap().object_json).unwrap();
     assert_eq!(received, node);
 }
 

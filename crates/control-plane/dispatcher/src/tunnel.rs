@@ -24,12 +24,13 @@ use kontiki_base::limits::{self, TUNNEL_CHUNKS};
 use kontiki_base::metrics::METRICS;
 use kontiki_base::status::{Reason, Status};
 use kontiki_base::trace;
+use kontiki_internal_proto::node::SessionResponse;
+use kontiki_internal_proto::node::session_response::Message as ToAgent;
 use kontiki_proto::node::open_tunnel::Request as Open;
-use kontiki_proto::node::session_response::Message as ToAgent;
 use kontiki_proto::node::tunnel_request::Message;
 use kontiki_proto::node::tunnel_response::Message as Response;
 use kontiki_proto::node::{
-    ChannelData, OpenTunnel, SessionResponse, TunnelEnd, TunnelHello, TunnelRequest, TunnelResponse,
+    ChannelData, OpenTunnel, TunnelEnd, TunnelHello, TunnelRequest, TunnelResponse,
 };
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};

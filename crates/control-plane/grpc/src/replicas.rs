@@ -31,10 +31,11 @@ const SURGE_TIME: Duration = Duration::from_secs(30);
 const STREAMS_PER_SECOND_OF_SLACK: usize = 125;
 const MAX_SLACK: Duration = Duration::from_secs(12);
 /// Services whose clients should go to another replica if this one does not serve.
-const NEED_A_LEADER: [&str; 3] = [
+const NEED_A_LEADER: [&str; 4] = [
     "/kontiki.cluster.v1.ReplicaService/",
     "/kontiki.api.v1.GatewayService/",
     "/kontiki.node.v1.NodeService/Session",
+    "/kontiki.node.v2.NodeService/Session",
 ];
 
 pub struct Service {

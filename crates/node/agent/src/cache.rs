@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{Pod, Secret};
 use kontiki_apimachinery::network_policy;
 use kontiki_apimachinery::scheduling::OWN_NODE_RESOURCE;
 use kontiki_base::resources::{self, ResourceId};
-use kontiki_proto::node::AssignmentChange;
+use kontiki_feed::{ChangedObjects, CompactSlice};
 use kontiki_routes::{CERTIFICATES, ROUTES};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -27,7 +27,10 @@ type Key = (ResourceId, String, String);
 pub struct ObjectCache {
     /// By uid.
     static_pods: Mutex<BTreeMap<String, Arc<Pod>>>,
+    /// All objects but EndpointSlices.
     objects: Mutex<BTreeMap<Key, CachedObject>>,
+    /// By namespace and name.
+    slices: Mutex<BTreeMap<(String, String), Arc<CompactSlice>>>,
     /// Accumulates until `take_network_delta` is called.
     delta: Mutex<NetworkDelta>,
     /// Accumulates until `take_pod_warnings` is called.
@@ -65,13 +68,15 @@ pub struct ChangedResources {
 
 impl ObjectCache {
     /// Applies an assignment. A complete one replaces all objects.
-    pub fn apply(&self, complete: bool, changes: Vec<AssignmentChange>) -> ChangedResources {
+    pub fn apply_assignment(&self, complete: bool, changes: ChangedObjects) -> ChangedResources {
         let mut changed = ChangedResources::default();
         let mut objects = self.objects.lock();
+        let mut slices = self.slices.lock();
         let mut delta = self.delta.lock();
         let mut replaced = BTreeMap::new();
         if complete {
             replaced = std::mem::take(&mut *objects);
+            slices.clear();
             replaced.retain(|_, stored| stored.pod.is_some());
             *delta =
                 NetworkDelta { complete, nodes: true, isolation: true, ..NetworkDelta::default() };
@@ -83,12 +88,19 @@ impl ObjectCache {
                 routes: true,
             };
         }
-        for change in changes {
+        changed.services |= !changes.slices.is_empty();
+        for (name, slice) in changes.slices {
+            delta.slices.insert(name.clone());
+            match slice {
+                Some(slice) => slices.insert(name, slice),
+                None => slices.remove(&name),
+            };
+        }
+        for change in changes.objects {
             let resource = ResourceId::new(&change.resource);
             let name = || (change.namespace.clone(), change.name.clone());
             match &resource {
                 resources::SERVICES => drop(delta.services.insert(name())),
-                resources::ENDPOINT_SLICES => drop(delta.slices.insert(name())),
                 resources::NODES | OWN_NODE_RESOURCE => delta.nodes = true,
                 resources::PODS | network_policy::RESOURCE => delta.isolation = true,
                 _ => {}
@@ -101,9 +113,7 @@ impl ObjectCache {
                 | resources::PERSISTENT_VOLUME_CLAIMS => {
                     changed.config = true;
                 }
-                resources::SERVICES | resources::ENDPOINT_SLICES | network_policy::RESOURCE => {
-                    changed.services = true;
-                }
+                resources::SERVICES | network_policy::RESOURCE => changed.services = true,
                 resources::NODES | OWN_NODE_RESOURCE => changed.nodes = true,
                 ROUTES | CERTIFICATES => changed.routes = true,
                 _ => {}
@@ -221,6 +231,15 @@ impl ObjectCache {
         parse(&json)
     }
 
+    pub fn slice(&self, name: &(String, String)) -> Option<Arc<CompactSlice>> {
+        self.slices.lock().get(name).cloned()
+    }
+
+    /// All EndpointSlices, by namespace and name.
+    pub fn slices(&self) -> BTreeMap<(String, String), Arc<CompactSlice>> {
+        self.slices.lock().clone()
+    }
+
     /// The data of a Secret as text.
     pub fn secret_texts(&self, ns: &str, name: &str) -> Option<BTreeMap<String, String>> {
         let secret: Secret = self.get(resources::SECRETS, ns, name)?;
@@ -255,6 +274,8 @@ pub(crate) fn parse<T: DeserializeOwned>(json: &Bytes) -> Option<T> {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_proto::node::AssignmentChange;
+
     use super::*;
 
     fn change(name: &str, uid: &str, present: bool) -> AssignmentChange {
@@ -283,5 +304,23 @@ mod tests {
         assert_eq!(uids(&cache), ["3"]);
         let changed = cache.apply(true, Vec::new());
         assert!(changed.services && uids(&cache).is_empty());
+    }
+
+    #[test]
+    fn slices_are_stored_removed_and_replaced() {
+        let cache = ObjectCache::default();
+        let key = |name: &str| ("d".to_owned(), name.to_owned());
+        for (complete, name, is_present, expected) in [
+            (false, "a", true, vec![key("a")]),
+            (false, "b", true, vec![key("a"), key("b")]),
+            (false, "a", false, vec![key("b")]),
+            (true, "c", true, vec![key("c")]),
+        ] {
+            let slices = vec![(key(name), is_present.then(Arc::default))];
+            let changes = ChangedObjects { objects: Vec::new(), slices };
+            assert!(cache.apply_assignment(complete, changes).services);
+            assert_eq!(cache.take_network_delta().slices, BTreeSet::from([key(name)]));
+            assert_eq!(Vec::from_iter(cache.slices().into_keys()), expected);
+        }
     }
 }

@@ -26,7 +26,6 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
 pub use self::default_certificate::CertificateFiles;
-use self::endpoints::Slices;
 use crate::cache::{ObjectCache, parse};
 use crate::config::IngressPorts;
 use crate::task::{AbortOnDrop, stopped};
@@ -90,7 +89,6 @@ pub(crate) struct ProxyConfig {
     compiled: BTreeMap<(String, String), (CompiledRoutes, Vec<Backend>)>,
     certificates: JsonObjects,
     backends: Vec<Backend>,
-    slices: Slices,
 }
 
 struct Port {
@@ -229,7 +227,7 @@ impl ProxyConfig {
         });
         // Update endpoints first, so that a new route never points to a backend without endpoints.
         if !self.backends.is_empty() || new_table.is_some() {
-            proxy.set_backends(self.slices.backends(cache, &self.backends));
+            proxy.set_backends(endpoints::backends(cache, &self.backends));
         }
         if let Some(table) = new_table {
             proxy.set_routes(table);

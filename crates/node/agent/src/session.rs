@@ -22,8 +22,8 @@ use kontiki_base::backoff::Backoff;
 use kontiki_base::random::SystemRandom;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_failover::SessionActivity;
-use kontiki_feed::Mirror;
-use kontiki_proto::node::session_response;
+use kontiki_feed::{ChangedObjects, FeedCache};
+use kontiki_internal_proto::node::session_response;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
@@ -66,8 +66,9 @@ pub async fn fetch_cluster_id(
             let server = Server::connect(config).await?;
             let (channel, activity) = (server.channel.clone(), server.activity.clone());
             let welcome = async {
+                let feed = FeedCache::default().request();
                 let mut link =
-                    Link::open(config, channel, activity, status, &health, Vec::new(), None)
+                    Link::open(config, channel, activity, status, &health, Vec::new(), feed)
                         .await?;
                 let welcome = tokio::time::timeout(WELCOME_TIMEOUT, link.welcome()).await;
                 welcome.unwrap_or(Err(SessionEnd::TimedOut))
@@ -105,7 +106,7 @@ pub async fn run(
         network_changed,
         tasks: Vec::new(),
         assignments: Assignments::default(),
-        feed: Mirror::default(),
+        feed: FeedCache::default(),
         heartbeat_period: Duration::ZERO,
         backoff: RECONNECT,
     };
@@ -162,7 +163,7 @@ struct SessionRunner<'a> {
     assignments: Assignments,
     stall: StallDetector,
     /// Outlasts a session, so that the next one only needs the changes.
-    feed: Mirror,
+    feed: FeedCache,
     /// The interval that the server asks for.
     heartbeat_period: Duration,
     backoff: Backoff,
@@ -181,9 +182,9 @@ impl SessionRunner<'_> {
     ) -> Result<Infallible, SessionEnd> {
         let health = self.deps.status.initial_health().await;
         let running = self.pods.running_uids();
-        let (status, position) = (&self.deps.status, self.feed.position());
+        let (status, feed) = (&self.deps.status, self.feed.request());
         let mut link =
-            Link::open(self.config, channel, activity, status, &health, running, position).await?;
+            Link::open(self.config, channel, activity, status, &health, running, feed).await?;
         let welcome = tokio::time::timeout(WELCOME_TIMEOUT, link.welcome()).await;
         let welcome = welcome.unwrap_or(Err(SessionEnd::TimedOut))?;
         let deps = &self.deps;
@@ -262,9 +263,10 @@ impl SessionRunner<'_> {
             session_response::Message::Assignment(assignment) => {
                 // Not acknowledged, because no version of the server needs it.
                 let update = self.assignments.take(assignment);
-                if let Some(mut update) = update.map_err(|_| SessionEnd::OutOfSequence)? {
-                    update.changes = self.feed.expand(update.complete, update.changes)?;
-                    self.assigned(update);
+                let update = update.map_err(|_| SessionEnd::OutOfSequence)?;
+                if let Some(AssignmentUpdate { complete, changes }) = update {
+                    let objects = self.feed.apply(complete, changes)?;
+                    self.assigned(complete, objects);
                 }
             }
             session_response::Message::StatusAck(ack) => {
@@ -286,8 +288,8 @@ impl SessionRunner<'_> {
         Ok(())
     }
 
-    fn assigned(&mut self, AssignmentUpdate { complete, changes }: AssignmentUpdate) {
-        let changed = self.deps.cache.apply(complete, changes);
+    fn assigned(&mut self, complete: bool, objects: ChangedObjects) {
+        let changed = self.deps.cache.apply_assignment(complete, objects);
         self.pods.assigned(changed);
         let SessionDeps { cache, tokens, .. } = &self.deps;
         if changed.services

@@ -6,11 +6,14 @@ use std::sync::Arc;
 
 use kontiki_base::clock::{ManualClock, SharedClock};
 use kontiki_base::random::SeededRandom;
+use kontiki_feed::FeedCache;
+use kontiki_internal_proto::node::Change;
 use kontiki_network::hollow::Hollow;
 use kontiki_proto::node::AssignmentChange;
 use kontiki_runtime::fake::{Fake, exit_if_once};
 use serde_json::Value;
 
+use crate::cache::{ChangedResources, ObjectCache};
 use crate::components::Components;
 use crate::config::{Capacity, Thresholds};
 use crate::node::{NodeAddresses, NodeInfo};
@@ -71,6 +74,14 @@ pub fn change(resource: &str, ns: &str, name: &str, uid: &str, object: &Value) -
         uid: uid.into(),
         revision: 1,
         object_json: object.to_string().into(),
+    }
+}
+
+impl ObjectCache {
+    /// Applies an assignment of whole objects.
+    pub fn apply(&self, complete: bool, objects: Vec<AssignmentChange>) -> ChangedResources {
+        let changes = objects.into_iter().map(Change::from).collect();
+        self.apply_assignment(complete, FeedCache::default().apply(complete, changes).unwrap())
     }
 }
 

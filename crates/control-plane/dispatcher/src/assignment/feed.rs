@@ -16,11 +16,9 @@ mod tests;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use kontiki_base::resources::{ENDPOINT_SLICES, NODES, ResourceId, SERVICES};
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_feed::Offer;
-use kontiki_proto::node::AssignmentChange;
+use kontiki_internal_proto::node::FeedRequest;
 use kontiki_state::{Store, Subscription};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
@@ -90,12 +88,12 @@ impl Feed {
     }
 
     /// A reader of the form that the agent knows, which resumes at the agent's position if it can.
-    pub(crate) fn reader(&self, offer: Option<Offer>) -> Reader {
-        let table = match offer {
+    pub(crate) fn reader(&self, request: Option<FeedRequest>) -> Reader {
+        let table = match request {
             Some(_) => Arc::clone(&self.tables.compact),
             None => self.tables.whole(),
         };
-        Reader::new(table, self.epoch, offer)
+        Reader::new(table, self.epoch, request.unwrap_or_default())
     }
 }
 
@@ -154,21 +152,15 @@ impl Follower {
     }
 }
 
-/// The change in which a message of the feed travels.
-fn carrying(resource: &str, content: Bytes) -> AssignmentChange {
-    AssignmentChange {
-        resource: resource.to_owned(),
-        object_json: content,
-        ..AssignmentChange::default()
-    }
-}
-
 fn rest(n_sessions: usize) -> Duration {
     let n_sessions = u32::try_from(n_sessions).unwrap_or(u32::MAX);
     REST_PER_SESSION.saturating_mul(n_sessions).min(MAX_REST)
 }
 
 /// FNV-1a, which unlike the standard library's hash is the same in every build.
+///
+/// A release that changes what the feed contains of an object must also change the epoch, or agents
+/// would resume with objects of two forms.
 fn epoch(history_id: &str) -> u64 {
     history_id.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)

@@ -6,8 +6,9 @@
 use bytes::Bytes;
 use kontiki_apimachinery::json::{child_mut, items_mut, object_mut};
 use kontiki_base::resources::PODS;
+use kontiki_internal_proto::node::Hello;
 use kontiki_kinds::version::is_agent_of_1_35;
-use kontiki_proto::node::{AssignmentChange, Hello};
+use kontiki_proto::node::AssignmentChange;
 use serde_json::{Value, json};
 
 const SOURCES: [&str; 2] = ["clusterTrustBundle", "podCertificate"];

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use kontiki_base::resources::NETWORK_POLICIES;
-use kontiki_feed::{PATCH_RESOURCE, patch};
+use kontiki_feed::patch;
+use kontiki_internal_proto::node::change::Content;
+use kontiki_internal_proto::node::{Change, PolicyPatch};
 use kontiki_proto::node::AssignmentChange;
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -61,27 +63,30 @@ fn size(entry: &[Bytes; 3]) -> usize {
 pub(crate) struct Patcher(BTreeMap<(String, String), Bytes>);
 
 impl Patcher {
-    /// Records the policies among `changes` as sent, and replaces each with a patch if that is smaller.
-    pub(crate) fn shrink(&mut self, changes: &mut [AssignmentChange], cache: &PatchCache) {
-        let is_policy = |it: &&mut AssignmentChange| it.resource == NETWORK_POLICIES.as_str();
-        for change in changes.iter_mut().filter(is_policy) {
-            let name = (change.namespace.clone(), change.name.clone());
-            if change.object_json.len() < MIN_POLICY_BYTES {
-                self.0.remove(&name);
-            } else if let Some(old) = self.0.insert(name, change.object_json.clone()) {
-                let patch = cache.patch(&old, &change.object_json);
-                if patch.len() < change.object_json.len() {
-                    change.resource = PATCH_RESOURCE.to_owned();
-                    change.object_json = patch;
-                }
+    /// Records a policy as sent, and replaces it with a patch if that is smaller. Other objects
+    /// stay whole.
+    pub(crate) fn shrink(&mut self, change: AssignmentChange, cache: &PatchCache) -> Change {
+        if change.resource != NETWORK_POLICIES.as_str() {
+            return change.into();
+        }
+        let key = (change.namespace.clone(), change.name.clone());
+        if change.object_json.len() < MIN_POLICY_BYTES {
+            self.0.remove(&key);
+        } else if let Some(old) = self.0.insert(key, change.object_json.clone()) {
+            let patch = cache.patch(&old, &change.object_json);
+            if patch.len() < change.object_json.len() {
+                let AssignmentChange { namespace, name, uid, revision, .. } = change;
+                let policy = PolicyPatch { namespace, name, uid, revision, patch };
+                return Content::PolicyPatch(policy).into();
             }
         }
+        change.into()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use kontiki_feed::Mirror;
+    use kontiki_feed::FeedCache;
     use kontiki_state::Key;
 
     use super::*;
@@ -98,8 +103,8 @@ mod tests {
 
     #[test]
     fn node_rebuilds_each_version_of_a_policy() {
-        let (cache, mut patcher, mut mirror) =
-            (PatchCache::default(), Patcher::default(), Mirror::default());
+        let (cache, mut patcher, mut node) =
+            (PatchCache::default(), Patcher::default(), FeedCache::default());
         for (peers, is_patch) in [
             (0..1000, false),
             (1..1001, true),
@@ -108,12 +113,12 @@ mod tests {
             (0..1000, false),
             (0..3, false),
         ] {
-            let whole = vec![policy(peers)];
-            let mut sent = whole.clone();
-            patcher.shrink(&mut sent, &cache);
-            assert_eq!(sent[0].resource == PATCH_RESOURCE, is_patch);
-            assert!(!is_patch || sent[0].object_json.len() < 64);
-            assert_eq!(mirror.expand(false, sent).unwrap(), whole);
+            let whole = policy(peers);
+            let sent = patcher.shrink(whole.clone(), &cache);
+            let is_small_patch =
+                matches!(&sent.content, Some(Content::PolicyPatch(it)) if it.patch.len() < 64);
+            assert_eq!((is_small_patch, sent.object().is_none()), (is_patch, is_patch));
+            assert_eq!(node.apply(false, vec![sent]).unwrap().objects, [whole]);
         }
     }
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use kontiki_base::metrics::METRICS;
 use kontiki_base::resources::{NETWORK_POLICIES, PERSISTENT_VOLUMES, PODS, ResourceId};
-use kontiki_feed::Offer;
-use kontiki_proto::node::{Assignment, AssignmentChange, Hello};
+use kontiki_internal_proto::node::{Assignment, Change, Hello};
+use kontiki_proto::node::AssignmentChange;
 use kontiki_state::{Interest, Key, Revision, Snapshot, Subscription};
 use prost::Message as _;
 use tokio::sync::broadcast::error::RecvError;
@@ -56,7 +56,7 @@ pub(super) struct Assigner {
     ingress_revision: Option<Revision>,
     ingress_batches: Option<broadcast::Receiver<Arc<ingress::Batch>>>,
     /// Changes that are recorded as sent, but are not in a message yet.
-    queued: VecDeque<AssignmentChange>,
+    queued: VecDeque<Change>,
     n_parts_ahead: usize,
     complete: Option<Complete>,
     sequence: u64,
@@ -93,7 +93,6 @@ impl Assigner {
         let subscriptions =
             [subscribe(PODS, &pods_changed), subscribe(PERSISTENT_VOLUMES, &others_changed)];
         let has_network = !hello.without_network;
-        let offer = Offer::of(hello);
         let serves_ingress = hello.serves_ingress && ingress::may_serve(&replica.snapshot(), &node);
         let rounds = has_network.then(|| replica.feed.rounds());
         let mut assigner = Self {
@@ -106,8 +105,8 @@ impl Assigner {
             policies: replica.policies.clone(),
             sent_policies: SentPolicies::default(),
             awaits_policies: false,
-            patcher: offer.map(|_| Patcher::default()),
-            reader: has_network.then(|| replica.feed.reader(offer)),
+            patcher: hello.feed.map(|_| Patcher::default()),
+            reader: has_network.then(|| replica.feed.reader(hello.feed)),
             rounds,
             has_unread: false,
             ingress_revision: serves_ingress.then_some(0),
@@ -239,19 +238,19 @@ impl Assigner {
         Ok(message)
     }
 
-    fn next_of_complete(&mut self) -> Result<Option<AssignmentChange>, Outdated> {
+    fn next_of_complete(&mut self) -> Result<Option<Change>, Outdated> {
         while self.queued.is_empty() && self.has_unread {
             self.queued = self.read_feed()?.into();
         }
         if self.queued.is_empty()
             && let Some(routes) = self.complete.as_mut().and_then(|it| it.routes.take())
         {
-            self.queued = routes.into();
+            self.queued = routes.into_iter().map(Change::from).collect();
         }
         Ok(self.queued.pop_front())
     }
 
-    fn read_feed(&mut self) -> Result<Vec<AssignmentChange>, Outdated> {
+    fn read_feed(&mut self) -> Result<Vec<Change>, Outdated> {
         let part = self.reader.as_mut().map(Reader::read).transpose()?;
         self.has_unread = part.as_ref().is_some_and(|part| !part.is_last);
         Ok(part.map(|part| part.changes).unwrap_or_default())
@@ -271,10 +270,11 @@ impl Assigner {
         }
         // Before the patcher records what the node has.
         oversized::set_aside(&self.writer, &mut changes);
-        if let Some(patcher) = &mut self.patcher {
-            patcher.shrink(&mut changes, &self.replica.patches);
-        }
-        self.queued = changes.into();
+        let changes = changes.into_iter();
+        self.queued = match &mut self.patcher {
+            Some(patcher) => changes.map(|it| patcher.shrink(it, &self.replica.patches)).collect(),
+            None => changes.map(Change::from).collect(),
+        };
         self.n_parts_ahead = MAX_PARTS_AHEAD;
     }
 

@@ -8,18 +8,18 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::{BufMut as _, Bytes};
-use futures::{StreamExt as _, stream};
+use futures::StreamExt as _;
+use futures::stream::{self, BoxStream};
 use http::HeaderMap;
 use http_body::Frame;
 use kontiki_base::limits::RPC_MESSAGE_BYTES;
 use kontiki_failover::SessionActivity;
-use kontiki_proto::node::SessionResponse;
 use parking_lot::Mutex;
-use prost::Message as _;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::dispatcher::SessionResponses;
+/// The messages of a session, in either version of the protocol.
+type Messages<M> = BoxStream<'static, Result<M, Status>>;
 
 /// Messages that are ready are added to a frame until it has this size.
 const FRAME_BYTES: usize = 32 << 10;
@@ -28,14 +28,14 @@ const PREFIX_BYTES: usize = 5;
 
 /// Carries the body through tonic, whose handlers can only return streams. An extension has to be `Clone` and `Sync`.
 #[derive(Clone)]
-struct BodyExtension(Arc<Mutex<Option<SessionBody>>>);
+struct BodyExtension(Arc<Mutex<Option<Body>>>);
 
 /// The response of a session's handler. It is empty until [`install`] has been applied to it.
-pub(crate) fn response(
-    responses: SessionResponses,
+pub(crate) fn response<M: prost::Message + 'static>(
+    responses: Messages<M>,
     activity: SessionActivity,
-) -> tonic::Response<SessionResponses> {
-    let body = SessionBody { responses, activity, state: State::Open };
+) -> tonic::Response<Messages<M>> {
+    let body = Body::new(SessionBody { responses, activity, state: State::Open });
     let mut response = tonic::Response::new(stream::empty().boxed());
     let extension = BodyExtension(Arc::new(Mutex::new(Some(body))));
     response.extensions_mut().insert(extension);
@@ -46,13 +46,13 @@ pub(crate) fn response(
 pub(crate) fn install(mut response: http::Response<Body>) -> http::Response<Body> {
     let extension = response.extensions_mut().remove::<BodyExtension>();
     if let Some(body) = extension.and_then(|extension| extension.0.lock().take()) {
-        *response.body_mut() = Body::new(body);
+        *response.body_mut() = body;
     }
     response
 }
 
-struct SessionBody {
-    responses: SessionResponses,
+struct SessionBody<M> {
+    responses: Messages<M>,
     activity: SessionActivity,
     state: State,
 }
@@ -64,7 +64,7 @@ enum State {
     Ended,
 }
 
-impl http_body::Body for SessionBody {
+impl<M: prost::Message> http_body::Body for SessionBody<M> {
     type Data = Bytes;
     type Error = Status;
 
@@ -100,7 +100,7 @@ impl http_body::Body for SessionBody {
 }
 
 /// Appends a message in gRPC's framing.
-fn encode(message: &SessionResponse, data: &mut Vec<u8>) -> Result<(), Status> {
+fn encode<M: prost::Message>(message: &M, data: &mut Vec<u8>) -> Result<(), Status> {
     let n_bytes = message.encoded_len();
     if n_bytes > RPC_MESSAGE_BYTES {
         return Err(Status::out_of_range(format!(
@@ -122,8 +122,10 @@ mod tests {
 
     use futures::FutureExt as _;
     use http_body::Body as _;
+    use kontiki_internal_proto::node::SessionResponse;
+    use kontiki_internal_proto::node::session_response::Message;
     use kontiki_proto::node::Redirect;
-    use kontiki_proto::node::session_response::Message;
+    use prost::Message as _;
     use tokio::time::{Instant, advance};
 
     use super::*;
@@ -133,7 +135,7 @@ mod tests {
         SessionResponse { message: Some(Message::Redirect(Redirect { reason })) }
     }
 
-    fn body(responses: SessionResponses, activity: &SessionActivity) -> Body {
+    fn body(responses: Messages<SessionResponse>, activity: &SessionActivity) -> Body {
         let (_, _, extensions) = response(responses, activity.clone()).into_parts();
         let mut response = http::Response::new(Body::empty());
         *response.extensions_mut() = extensions;

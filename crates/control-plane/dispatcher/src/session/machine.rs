@@ -8,8 +8,9 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use kontiki_base::resources::NODES;
+use kontiki_internal_proto::node::Hello;
+use kontiki_proto::node::NodeHttpRequest;
 use kontiki_proto::node::open_tunnel::Request as Open;
-use kontiki_proto::node::{Hello, NodeHttpRequest};
 use kontiki_state::Snapshot;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -87,8 +88,8 @@ struct Holder(Option<String>);
 #[cfg(test)]
 mod tests {
     use futures::{StreamExt as _, stream};
-    use kontiki_proto::node::session_request::Message as ToServer;
-    use kontiki_proto::node::session_response::Message as ToAgent;
+    use kontiki_internal_proto::node::session_request::Message as ToServer;
+    use kontiki_internal_proto::node::session_response::Message as ToAgent;
     use kontiki_proto::node::tunnel_request::Message as ToTunnel;
     use kontiki_proto::node::{Heartbeat, TunnelHello, TunnelRequest};
     use tonic::Code;

@@ -61,8 +61,8 @@ mod tests {
     use std::sync::Arc;
 
     use kontiki_base::resources::{EVENTS, NETWORK_POLICIES, PODS};
-    use kontiki_proto::node::session_response::Message;
-    use kontiki_proto::node::{Assignment, SessionResponse};
+    use kontiki_internal_proto::node::session_response::Message;
+    use kontiki_internal_proto::node::{Assignment, Change, SessionResponse};
     use kontiki_registry::AdmitAll;
     use kontiki_state::Key;
 
@@ -89,6 +89,7 @@ mod tests {
             change(PODS, "web", MAX_CHANGE_BYTES - 100),
         ];
         set_aside(&writer, &mut changes);
+        let changes = changes.into_iter().map(Change::from).collect();
         let assignment = Assignment { changes, sequence: u64::MAX, complete: true, more: true };
         assert_eq!(names(&assignment), [format!("-{ROUTES}/huge"), "pods/web".to_owned()]);
         let message = Some(Message::Assignment(assignment));

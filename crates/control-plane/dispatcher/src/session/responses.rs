@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 
 use futures::Stream;
 use kontiki_base::limits;
-use kontiki_proto::node::SessionResponse;
+use kontiki_internal_proto::node::SessionResponse;
 use tokio::sync::{Notify, mpsc};
 use tonic::Status;
 

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use kontiki_base::metrics::METRICS;
-use kontiki_proto::node::SessionResponse;
+use kontiki_internal_proto::node::SessionResponse;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use kontiki_base::clock::SharedClock;
 use kontiki_base::random::Random;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_proto::node::Hello;
+use kontiki_feed::FeedCache;
+use kontiki_internal_proto::node::Hello;
 
 use crate::components::{Components, node_info};
 use crate::config::AgentConfig;
@@ -50,7 +51,10 @@ impl Unconnected {
 
     /// Applies an assignment. After a complete one, pods that are not assigned are removed.
     pub async fn assigned(&self, update: AssignmentUpdate) {
-        let touched = self.agent.cache.apply(update.complete, update.changes);
+        // The Hello does not ask for the feed, so no state has to outlast an assignment.
+        let objects = FeedCache::default().apply(update.complete, update.changes);
+        let objects = objects.expect("whole objects always apply");
+        let touched = self.agent.cache.apply_assignment(update.complete, objects);
         self.pods.assigned(touched);
         if update.complete
             && let Err(error) = self.pods.sweep().await

@@ -4,78 +4,60 @@
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
 
-use bytes::Bytes;
 use k8s_openapi::api::core::v1::{Service, ServicePort};
-use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kontiki_base::resources;
+use kontiki_feed::CompactSlice;
 use kontiki_ingress::{Backends, Endpoints};
 use kontiki_routes::{Backend, Port};
 
-use crate::cache::{ObjectCache, parse};
+use crate::cache::ObjectCache;
 use crate::network::services::budget;
 
-/// The label that links an EndpointSlice to its Service.
-const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// HTTP/2 without TLS, as the Gateway API and Services name it.
 const H2C: &str = "kubernetes.io/h2c";
 
-/// Parsed EndpointSlices with their JSON, so that unchanged ones are not parsed again.
-#[derive(Default)]
-pub struct Slices(BTreeMap<(String, String), (Bytes, EndpointSlice)>);
-
-impl Slices {
-    pub fn backends(&mut self, cache: &ObjectCache, requested: &[Backend]) -> Backends {
-        // Many rules may name the same port, and many ports the same Service.
-        let mut wanted: HashMap<&str, HashMap<&str, HashMap<&Port, &Backend>>> = HashMap::new();
-        for backend in requested {
-            let services = wanted.entry(&backend.namespace).or_default();
-            let ports = services.entry(&backend.service).or_default();
-            ports.insert(&backend.port, backend);
-        }
-        let mut before = std::mem::take(&mut self.0);
-        for (key, json) in cache.list_json(resources::ENDPOINT_SLICES) {
-            if !wanted.contains_key(key.0.as_str()) {
-                continue;
-            }
-            let existing = before.remove(&key).filter(|(old, _)| *old == json);
-            let parsed = existing.or_else(|| parse(&json).map(|slice| (json, slice)));
-            if let Some(parsed) = parsed {
-                self.0.insert(key, parsed);
-            }
-        }
-        let mut by_service: BTreeMap<(&str, &str), Vec<&EndpointSlice>> = BTreeMap::new();
-        for ((namespace, _), (_, slice)) in &self.0 {
-            let labels = slice.metadata.labels.as_ref();
-            if let Some(service) = labels.and_then(|labels| labels.get(SERVICE_NAME)) {
-                by_service.entry((namespace, service)).or_default().push(slice);
-            }
-        }
-        let mut backends = Backends::default();
-        for (namespace, services) in &wanted {
-            for (name, ports) in services {
-                if let Some(service) = cache.get::<Service>(resources::SERVICES, namespace, name) {
-                    let slices = by_service.get(&(*namespace, *name));
-                    add_service(&mut backends, &service, slices.map_or(&[], Vec::as_slice), ports);
-                }
-            }
-        }
-        backends
+/// The endpoints of the requested backends.
+pub fn backends(cache: &ObjectCache, requested: &[Backend]) -> Backends {
+    // Many rules may name the same port, and many ports the same Service.
+    let mut wanted: HashMap<&str, HashMap<&str, HashMap<&Port, &Backend>>> = HashMap::new();
+    for backend in requested {
+        let services = wanted.entry(&backend.namespace).or_default();
+        let ports = services.entry(&backend.service).or_default();
+        ports.insert(&backend.port, backend);
     }
+    let all_slices = cache.slices();
+    let mut by_service: BTreeMap<(&str, &str), Vec<&CompactSlice>> = BTreeMap::new();
+    for ((namespace, _), slice) in &all_slices {
+        if wanted.contains_key(namespace.as_str()) {
+            let service = (namespace.as_str(), slice.header.service.as_str());
+            by_service.entry(service).or_default().push(slice.as_ref());
+        }
+    }
+    let mut backends = Backends::default();
+    for (namespace, services) in &wanted {
+        for (name, ports) in services {
+            if let Some(service) = cache.get::<Service>(resources::SERVICES, namespace, name) {
+                let slices = by_service.get(&(*namespace, *name));
+                add_service(&mut backends, &service, slices.map_or(&[], Vec::as_slice), ports);
+            }
+        }
+    }
+    backends
 }
 
 /// Adds the wanted ports of a Service, within the same budget as its rules in the kernel.
 fn add_service(
     backends: &mut Backends,
     service: &Service,
-    slices: &[&EndpointSlice],
+    slices: &[&CompactSlice],
     wanted: &HashMap<&Port, &Backend>,
 ) {
     let addresses: Vec<_> = slices.iter().map(|slice| addresses(slice)).collect();
     let mut by_name: HashMap<&str, Vec<(u16, &Addresses)>> = HashMap::new();
     for (slice, addresses) in slices.iter().zip(&addresses) {
-        for port in slice.ports.iter().flatten() {
+        for port in &slice.header.ports {
             let number = port.port.and_then(|number| u16::try_from(number).ok());
-            let sources = by_name.entry(name_of(&port.name)).or_default();
+            let sources = by_name.entry(port.name.as_str()).or_default();
             sources.extend(number.map(|number| (number, addresses)));
         }
     }
@@ -121,15 +103,13 @@ fn name_of(name: &Option<String>) -> &str {
 /// The addresses of a slice's ready endpoints, and of those that are not ready but still serve.
 type Addresses = [Vec<IpAddr>; 2];
 
-fn addresses(slice: &EndpointSlice) -> Addresses {
+fn addresses(slice: &CompactSlice) -> Addresses {
     let (mut ready, mut serving) = (Vec::new(), Vec::new());
-    for endpoint in slice.endpoints.iter().flatten() {
-        let conditions = endpoint.conditions.clone().unwrap_or_default();
-        let ips = endpoint.addresses.iter().filter_map(|it| it.parse::<IpAddr>().ok());
-        if conditions.ready != Some(false) {
-            ready.extend(ips);
-        } else if conditions.serving == Some(true) {
-            serving.extend(ips);
+    for ((address, _), endpoint) in &slice.endpoints {
+        if endpoint.ready {
+            ready.push(*address);
+        } else if endpoint.serving {
+            serving.push(*address);
         }
     }
     [ready, serving]

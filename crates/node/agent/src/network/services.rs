@@ -1,6 +1,6 @@
 //! Translates Service, EndpointSlice and Node objects for the network crate.
 //!
-//! EndpointSlices are parsed once and kept in a compact form, so the cost of a change does not depend on the number of Services.
+//! EndpointSlices are converted once and indexed by their Service, so the cost of a change does not depend on the number of Services.
 //! Each address family is tracked separately, and ignores addresses of the other one.
 
 pub(crate) mod budget;
@@ -14,13 +14,12 @@ use std::time::Duration;
 
 use hints::{Hints, Topology};
 use k8s_openapi::api::core::v1::{Node as NodeObject, Pod, Service as ServiceObject, ServicePort};
-use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kontiki_apimachinery::meta::AUTHORITIES_ANNOTATION;
 use kontiki_apimachinery::network_policy::Policy;
 use kontiki_apimachinery::scheduling::OWN_NODE_RESOURCE;
 use kontiki_apimachinery::{label_selector, network_policy};
 use kontiki_base::resources;
-use kontiki_feed::SET_ASIDE_FIELD;
+use kontiki_feed::{CompactSlice, SET_ASIDE_FIELD};
 use kontiki_network::{
     Address, Change, Endpoint, Host, Ipv6Config, Isolation, NamedPorts, Networks, NodeNetwork,
     Peer, Port, Protocol, Service, ServiceName, Target, Warning,
@@ -32,8 +31,6 @@ use crate::cache::{NetworkDelta, ObjectCache, parse};
 use crate::network::NetworkManager;
 use crate::pod::PodExt as _;
 
-/// The label that links an EndpointSlice to its Service.
-const SERVICE_NAME: &str = "kubernetes.io/service-name";
 const ZONE: &str = "topology.kubernetes.io/zone";
 const DEFAULT_AFFINITY: Duration = Duration::from_secs(10_800);
 
@@ -104,8 +101,8 @@ impl<A: Address> Slices<A> {
             .map(|(namespace, name)| ServiceName { namespace, name })
             .collect();
         for key in delta.slices {
-            let found = cache.get::<EndpointSlice>(resources::ENDPOINT_SLICES, &key.0, &key.1);
-            touched.extend(self.set(key, found));
+            let found = cache.slice(&key);
+            touched.extend(self.set(key, found.as_deref()));
         }
         let change = |name: ServiceName| {
             let object =
@@ -124,7 +121,7 @@ impl<A: Address> Slices<A> {
     }
 
     /// Replaces a slice. Returns the Services that it belonged to before and belongs to now.
-    fn set(&mut self, key: (String, String), slice: Option<EndpointSlice>) -> Vec<ServiceName> {
+    fn set(&mut self, key: (String, String), slice: Option<&CompactSlice>) -> Vec<ServiceName> {
         let mut touched = Vec::new();
         if let Some(before) = self.services.remove(&key) {
             if let Some(slices) = self.by_service.get_mut(&before) {
@@ -135,13 +132,11 @@ impl<A: Address> Slices<A> {
             }
             touched.push(before);
         }
-        let labels = slice.as_ref().and_then(|it| it.metadata.labels.as_ref());
-        let owner = labels.and_then(|labels| labels.get(SERVICE_NAME)).cloned();
-        if let (Some(slice), Some(name)) = (slice, owner) {
-            let namespace = key.0.clone();
+        if let Some(slice) = slice.filter(|it| !it.header.service.is_empty()) {
+            let (namespace, name) = (key.0.clone(), slice.header.service.clone());
             let service = ServiceName { namespace, name };
             let slices = self.by_service.entry(service.clone()).or_default();
-            slices.insert(key.1.clone(), compact(&slice, &self.topology));
+            slices.insert(key.1.clone(), convert_slice(slice, &self.topology));
             self.services.insert(key, service.clone());
             touched.push(service);
         }
@@ -309,34 +304,31 @@ fn topology(cache: &ObjectCache, node_name: &str) -> Topology {
     }
 }
 
-fn compact<A: Address>(slice: &EndpointSlice, topology: &Topology) -> Slice<A> {
-    let ports = slice.ports.iter().flatten().filter_map(|port| {
+/// The ports of a slice, and its endpoints of one address family.
+fn convert_slice<A: Address>(slice: &CompactSlice, topology: &Topology) -> Slice<A> {
+    let ports = slice.header.ports.iter().filter_map(|port| {
         let number = u16::try_from(port.port?).ok()?;
-        let name = port.name.clone().unwrap_or_default();
-        Some((name, protocol(port.protocol.as_deref())?, number))
+        let protocol_name = (!port.protocol.is_empty()).then_some(port.protocol.as_str());
+        Some((port.name.clone(), protocol(protocol_name)?, number))
     });
     let mut endpoints = Vec::new();
-    for endpoint in slice.endpoints.iter().flatten() {
-        let conditions = endpoint.conditions.clone().unwrap_or_default();
-        // An absent `ready` means true, and an absent `serving` defaults to `ready`.
-        let ready = conditions.ready != Some(false);
-        for ip in endpoint.addresses.iter().filter_map(|it| it.parse().ok()) {
-            let found = Endpoint {
+    for ((address, _), endpoint) in &slice.endpoints {
+        let Some(ip) = A::from_ip(*address) else {
+            continue;
+        };
+        endpoints.push(SliceEndpoint {
+            endpoint: Endpoint {
                 ip,
                 port: 0,
-                ready,
-                serving: conditions.serving.unwrap_or(ready),
-                terminating: conditions.terminating == Some(true),
-                local: endpoint.node_name.as_deref() == Some(&*topology.node),
+                ready: endpoint.ready,
+                serving: endpoint.serving,
+                terminating: endpoint.terminating,
+                local: endpoint.node_name == topology.node,
                 near: true,
-            };
-            let name = endpoint.hostname.as_deref().filter(|name| !name.is_empty());
-            endpoints.push(SliceEndpoint {
-                endpoint: found,
-                name: name.map(Box::from),
-                hints: Hints::new(endpoint.hints.as_ref(), topology),
-            });
-        }
+            },
+            name: (!endpoint.hostname.is_empty()).then(|| endpoint.hostname.as_str().into()),
+            hints: Hints::new(endpoint, topology),
+        });
     }
     // A Service beyond its budget uses the first endpoints: the ready and local ones, and otherwise others on each node.
     endpoints.sort_by_cached_key(|SliceEndpoint { endpoint, .. }: &SliceEndpoint<A>| {

@@ -1,19 +1,19 @@
 //! Reassembles assignments from their parts and detects gaps. It does no I/O, so that the simulation can use it too.
 
-use kontiki_proto::node::{Assignment, AssignmentChange};
+use kontiki_internal_proto::node::{Assignment, Change};
 
 #[derive(Debug, Default)]
 pub struct Assignments {
     last: Option<u64>,
     /// The parts of a complete assignment that have arrived so far.
-    parts: Option<Vec<AssignmentChange>>,
+    parts: Option<Vec<Change>>,
 }
 
 #[derive(Debug, PartialEq)]
 pub struct AssignmentUpdate {
     /// These are all objects, not only the changed ones.
     pub complete: bool,
-    pub changes: Vec<AssignmentChange>,
+    pub changes: Vec<Change>,
 }
 
 /// An assignment does not follow the previous one, so the session has to be reopened.
@@ -43,16 +43,18 @@ impl Assignments {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_proto::node::AssignmentChange;
+
     use super::*;
 
     fn message(sequence: u64, complete: bool, more: bool, name: &str) -> Assignment {
         let change = AssignmentChange { name: name.into(), ..AssignmentChange::default() };
-        Assignment { sequence, complete, more, changes: vec![change] }
+        Assignment { sequence, complete, more, changes: vec![change.into()] }
     }
 
     fn names(taken: Result<Option<AssignmentUpdate>, OutOfSequence>) -> (bool, String) {
         let update = taken.unwrap().unwrap();
-        let names = update.changes.into_iter().map(|change| change.name);
+        let names = update.changes.iter().map(|change| change.object().unwrap().name.as_str());
         (update.complete, names.collect())
     }
 

@@ -1,24 +1,30 @@
 //! The transport of a session: connecting, the handshake, sending and receiving.
 
+#[cfg(test)]
+mod tests;
+
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
 use kontiki_base::limits::{
     CONNECTION_WINDOW_BYTES, RPC_MESSAGE_BYTES, STREAM_WINDOW_BYTES, TUNNEL_FRAME_BYTES,
 };
 use kontiki_base::random::Random;
 use kontiki_failover::{Connection, SessionActivity, root_cause};
-use kontiki_feed::FeedPosition;
-use kontiki_proto::node::node_service_client::NodeServiceClient;
-use kontiki_proto::node::{
-    Heartbeat, Hello, SessionRequest, SessionResponse, StatusBatch, Welcome, session_request,
-    session_response,
+use kontiki_internal_proto::node::node_service_client::NodeServiceClient;
+use kontiki_internal_proto::node::{
+    FeedRequest, Hello, SessionRequest, SessionResponse, session_request, session_response,
 };
+use kontiki_internal_proto::v1::node::{request_to_v1, response_from_v1};
+use kontiki_proto::node::node_service_client::NodeServiceClient as V1Client;
+use kontiki_proto::node::{Heartbeat, StatusBatch, Welcome};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::{Code, Status};
 
 use crate::config::{AgentConfig, NetworkConfig};
 use crate::error::Error;
@@ -54,17 +60,18 @@ pub enum SessionEnd {
     Fatal(Error),
 }
 
+type Responses = BoxStream<'static, Result<SessionResponse, Status>>;
+
 pub struct Link {
     channel: Channel,
-    client: NodeServiceClient<Channel>,
     outgoing: mpsc::Sender<SessionRequest>,
-    incoming: Streaming<SessionResponse>,
+    incoming: Responses,
     activity: SessionActivity,
     n_heartbeats: u64,
 }
 
 impl Link {
-    /// Opens the stream and sends `Hello`, which asks for the feed from `position` on.
+    /// Opens the stream and sends `Hello`, which asks for the feed unless the node has no network.
     pub async fn open(
         config: &AgentConfig,
         channel: Channel,
@@ -72,22 +79,15 @@ impl Link {
         status: &StatusReporter,
         health: &Health,
         running_pod_uids: Vec<String>,
-        position: Option<FeedPosition>,
+        feed: FeedRequest,
     ) -> Result<Self, SessionEnd> {
-        let mut client = NodeServiceClient::new(channel.clone())
-            .max_decoding_message_size(RPC_MESSAGE_BYTES)
-            .max_encoding_message_size(RPC_MESSAGE_BYTES);
-        let (outgoing, receiver) = mpsc::channel(OUTGOING);
         let mut hello = hello(config, status, health, running_pod_uids);
-        if !hello.without_network {
-            kontiki_feed::offer(&mut hello, position);
-        }
-        let first = SessionRequest { message: Some(session_request::Message::Hello(hello)) };
-        outgoing.send(first).await.map_err(|error| SessionEnd::Broken(error.to_string()))?;
-        let opening = client.session(ReceiverStream::new(receiver));
-        let response = tokio::time::timeout(ACCEPT_TIMEOUT, opening).await;
-        let incoming = response.map_err(|_| SessionEnd::TimedOut)?.map_err(broken)?.into_inner();
-        Ok(Self { channel, client, outgoing, incoming, activity, n_heartbeats: 0 })
+        hello.feed = (!hello.without_network).then_some(feed);
+        // Boxed, so that its memory is freed while the session lasts.
+        let opening = Box::pin(open_stream(channel.clone(), hello));
+        let opened = tokio::time::timeout(ACCEPT_TIMEOUT, opening).await;
+        let (outgoing, incoming) = opened.map_err(|_| SessionEnd::TimedOut)?.map_err(broken)?;
+        Ok(Self { channel, outgoing, incoming, activity, n_heartbeats: 0 })
     }
 
     pub async fn welcome(&mut self) -> Result<Welcome, SessionEnd> {
@@ -102,7 +102,7 @@ impl Link {
 
     pub async fn next(&mut self) -> Result<session_response::Message, SessionEnd> {
         loop {
-            let response = self.incoming.message().await.map_err(broken)?;
+            let response = self.incoming.next().await.transpose().map_err(broken)?;
             self.activity.record_message();
             match response {
                 Some(SessionResponse { message: Some(message) }) => return Ok(message),
@@ -119,11 +119,11 @@ impl Link {
         self.send(session_request::Message::Heartbeat(heartbeat)).await
     }
 
-    pub async fn statuses(&self, batch: StatusBatch) -> Result<(), SessionEnd> {
+    pub async fn statuses(&mut self, batch: StatusBatch) -> Result<(), SessionEnd> {
         self.send(session_request::Message::Statuses(batch)).await
     }
 
-    async fn send(&self, message: session_request::Message) -> Result<(), SessionEnd> {
+    async fn send(&mut self, message: session_request::Message) -> Result<(), SessionEnd> {
         let request = SessionRequest { message: Some(message) };
         let sent = self.outgoing.send(request).await;
         sent.map_err(|_| SessionEnd::Broken("the server stopped listening".into()))
@@ -133,9 +133,45 @@ impl Link {
         self.channel.clone()
     }
 
-    pub fn client(&self) -> NodeServiceClient<Channel> {
-        self.client.clone()
+    /// The client for requesting tokens.
+    pub fn client(&self) -> V1Client<Channel> {
+        v1_client(self.channel())
     }
+}
+
+/// Opens the stream of a session, in the first version of the protocol if the replica lacks the
+/// second. Each session asks again, because the replica may have been upgraded or rolled back.
+async fn open_stream(
+    channel: Channel,
+    hello: Hello,
+) -> Result<(mpsc::Sender<SessionRequest>, Responses), Status> {
+    let mut client = NodeServiceClient::new(channel.clone())
+        .max_decoding_message_size(RPC_MESSAGE_BYTES)
+        .max_encoding_message_size(RPC_MESSAGE_BYTES);
+    let (outgoing, requests) = request_queue(hello.clone());
+    match client.session(requests).await {
+        Ok(response) => return Ok((outgoing, response.into_inner().boxed())),
+        Err(status) if status.code() == Code::Unimplemented => drop(outgoing),
+        Err(status) => return Err(status),
+    }
+    let mut client = v1_client(channel);
+    let (outgoing, requests) = request_queue(hello);
+    let response = client.session(requests.map(request_to_v1)).await?;
+    Ok((outgoing, response.into_inner().map_ok(response_from_v1).boxed()))
+}
+
+/// Both ends of a queue of requests that begins with `hello`.
+fn request_queue(hello: Hello) -> (mpsc::Sender<SessionRequest>, ReceiverStream<SessionRequest>) {
+    let (sender, receiver) = mpsc::channel(OUTGOING);
+    let message = Some(session_request::Message::Hello(hello));
+    sender.try_send(SessionRequest { message }).expect("a new queue has room");
+    (sender, ReceiverStream::new(receiver))
+}
+
+fn v1_client(channel: Channel) -> V1Client<Channel> {
+    V1Client::new(channel)
+        .max_decoding_message_size(RPC_MESSAGE_BYTES)
+        .max_encoding_message_size(RPC_MESSAGE_BYTES)
 }
 
 /// The first message of a session, with the Node object and the running pods.
@@ -154,6 +190,7 @@ pub fn hello(
         agent_version: config.version.clone(),
         serves_ingress: config.ingress.is_some(),
         without_network: config.network == NetworkConfig::Hollow,
+        feed: None,
     }
 }
 
@@ -253,7 +290,7 @@ async fn open(endpoint: Endpoint) -> Result<Channel, SessionEnd> {
     channel.map_err(|error| SessionEnd::Broken(format!("cannot connect: {}", root_cause(&error))))
 }
 
-fn broken(status: tonic::Status) -> SessionEnd {
+fn broken(status: Status) -> SessionEnd {
     // An error of the transport, such as a refused certificate, only names its cause in its source.
     let reason =
         std::error::Error::source(&status).map_or_else(|| status.message().to_owned(), root_cause);

@@ -14,14 +14,14 @@ use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_base::resources::PODS;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_failover::{ReplicaPicker, SessionActivity};
-use kontiki_feed::{Tracker, UPDATE_RESOURCE};
-use kontiki_proto::node::node_service_client::NodeServiceClient;
-use kontiki_proto::node::session_request::Message as Request;
-use kontiki_proto::node::session_response::Message as Response;
-use kontiki_proto::node::{
-    Assignment, AssignmentChange, Heartbeat, Hello, RequestTokenRequest, SessionRequest,
-    StatusBatch,
-};
+use kontiki_feed::ProgressTracker;
+use kontiki_internal_proto::node::change::Content;
+use kontiki_internal_proto::node::node_service_client::NodeServiceClient;
+use kontiki_internal_proto::node::session_request::Message as Request;
+use kontiki_internal_proto::node::session_response::Message as Response;
+use kontiki_internal_proto::node::{Assignment, Hello, SessionRequest};
+use kontiki_proto::node::node_service_client::NodeServiceClient as V1Client;
+use kontiki_proto::node::{AssignmentChange, Heartbeat, RequestTokenRequest, StatusBatch};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -43,7 +43,7 @@ pub struct Node {
     name: String,
     link: Link,
     /// Lets the next session resume the feed.
-    tracker: Tracker,
+    tracker: ProgressTracker,
     backoff: Backoff,
     /// Of the current connection.
     activity: SessionActivity,
@@ -60,7 +60,7 @@ struct SyncedSession {
 }
 
 struct Session {
-    client: NodeServiceClient<Channel>,
+    channel: Channel,
     outgoing: mpsc::Sender<SessionRequest>,
     /// The uid of each pod that still asks for an action that was reported already, by namespace and name.
     answered: HashMap<(String, String), (String, Action)>,
@@ -81,7 +81,7 @@ impl Node {
             shared,
             idx,
             link,
-            tracker: Tracker::default(),
+            tracker: ProgressTracker::default(),
             backoff: RECONNECT,
             activity: SessionActivity::default(),
             first_sync: Some(first_sync),
@@ -124,7 +124,7 @@ impl Node {
     fn hello(&self) -> Hello {
         let node = machine::node(&self.shared.owner, self.idx, self.shared.max_pods);
         let is_real = self.link == Link::Real;
-        let mut hello = Hello {
+        Hello {
             node_name: self.name.clone(),
             boot_id: self.name.clone(),
             node_json: json_bytes(&node),
@@ -132,16 +132,15 @@ impl Node {
             agent_version: env!("CARGO_PKG_VERSION").to_owned(),
             serves_ingress: is_real,
             without_network: !is_real,
-        };
-        // Even without a network, so that NetworkPolicies cost what they do for an agent.
-        kontiki_feed::offer(&mut hello, self.tracker.position());
-        hello
+            // Even without a network, so that NetworkPolicies cost what they do for an agent.
+            feed: Some(self.tracker.request()),
+        }
     }
 
     async fn serve(&mut self, server: &str, channel: Channel) -> Result<Infallible> {
         let (outgoing, receiver) = mpsc::channel(OUTGOING);
         let mut session = Session {
-            client: NodeServiceClient::new(channel).max_decoding_message_size(RPC_MESSAGE_BYTES),
+            channel,
             outgoing,
             answered: HashMap::new(),
             unacknowledged: VecDeque::new(),
@@ -149,7 +148,9 @@ impl Node {
         };
         session.send(Request::Hello(self.hello())).await?;
         let opening = async {
-            let response = session.client.session(ReceiverStream::new(receiver)).await?;
+            let mut client = NodeServiceClient::new(session.channel.clone())
+                .max_decoding_message_size(RPC_MESSAGE_BYTES);
+            let response = client.session(ReceiverStream::new(receiver)).await?;
             let mut incoming = response.into_inner();
             match incoming.message().await?.and_then(|it| it.message) {
                 Some(Response::Welcome(welcome)) => Ok((incoming, welcome.heartbeat_period_ms)),
@@ -208,10 +209,14 @@ impl Node {
         self.tracker.observe(assignment)?;
         let mut batch = StatusBatch::default();
         for change in &assignment.changes {
-            if change.resource == UPDATE_RESOURCE {
-                self.shared.propagation.observe(self.idx, &change.object_json);
-            } else if change.resource == PODS.as_str() {
-                self.answer(session, change, &mut batch)?;
+            match &change.content {
+                Some(Content::FeedUpdate(update)) => {
+                    self.shared.propagation.observe(self.idx, update);
+                }
+                Some(Content::Object(object)) if object.resource == PODS.as_str() => {
+                    self.answer(session, object, &mut batch)?;
+                }
+                _ => {}
             }
         }
         if batch.pods.is_empty() {
@@ -261,12 +266,12 @@ impl Node {
         let pod_ip = self.shared.propagation.next_address(pod.is_behind_service());
         reporter.start(&pod, pod_ip, batch);
         if self.link == Link::Real {
-            self.request_token(session.client.clone(), pod.token_request());
+            self.request_token(V1Client::new(session.channel.clone()), pod.token_request());
         }
         Ok(())
     }
 
-    fn request_token(&self, mut client: NodeServiceClient<Channel>, request: RequestTokenRequest) {
+    fn request_token(&self, mut client: V1Client<Channel>, request: RequestTokenRequest) {
         let shared = Arc::clone(&self.shared);
         spawn(TaskKind::Command, async move {
             if let Ok(Ok(_)) = timeout(TOKEN_TIMEOUT, client.request_token(request)).await {

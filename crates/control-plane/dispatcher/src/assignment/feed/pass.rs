@@ -1,11 +1,11 @@
 //! Passes over the compact table that are encoded once, and then sent to many sessions as they are.
 
-use kontiki_feed::{COMPRESSED_RESOURCE, UPDATE_RESOURCE, compress};
-use kontiki_proto::node::{AssignmentChange, FeedPosition, FeedUpdate};
+use kontiki_feed::compress;
+use kontiki_internal_proto::node::{Change, change};
+use kontiki_proto::node::{FeedPosition, FeedUpdate};
 use kontiki_state::Revision;
 use prost::Message as _;
 
-use super::carrying;
 use super::table::{Content, Entry, State};
 use crate::assignment::PART_BYTES;
 
@@ -19,7 +19,7 @@ pub(super) struct SharedPass {
     pub(super) to: Revision,
     /// A node at this revision lacks none of the parts.
     pub(super) last_change: Revision,
-    pub(super) parts: Vec<AssignmentChange>,
+    pub(super) parts: Vec<Change>,
 }
 
 impl SharedPass {
@@ -35,7 +35,9 @@ impl SharedPass {
             };
             last.extend(progress.encode_to_vec());
         }
-        let parts = updates.into_iter().map(|update| carrying(UPDATE_RESOURCE, update.into()));
+        let parts = updates
+            .into_iter()
+            .map(|update| Change::from(change::Content::FeedUpdate(update.into())));
         Self::new(state, from, parts.collect())
     }
 
@@ -45,11 +47,11 @@ impl SharedPass {
         let present = entries.filter(|entry| !matches!(entry.content, Content::Deleted));
         let parts = encode(present, 0, UNCOMPRESSED_PART_BYTES)
             .into_iter()
-            .map(|update| carrying(COMPRESSED_RESOURCE, compress(&update)));
+            .map(|update| Change::from(change::Content::CompressedFeedUpdate(compress(&update))));
         Self::new(state, 0, parts.collect())
     }
 
-    fn new(state: &State, from: Revision, parts: Vec<AssignmentChange>) -> Self {
+    fn new(state: &State, from: Revision, parts: Vec<Change>) -> Self {
         let last = state.entries.last_key_value();
         Self { from, to: state.revision, last_change: last.map_or(0, |(place, _)| place.0), parts }
     }

@@ -2,15 +2,25 @@
 //!
 //! A pass goes from the position to the end of the table. Only at its end does the node have the state of one revision.
 //! Wherever it can, a reader takes a pass that is encoded already: that of the last round, or that of the whole table.
+//!
+//! ```text
+//! no position ─▶ Resetting ─ first part ─▶ Syncing ◀─ the agent's position, or `prepare_complete`
+//!                                           │   ▲
+//!                                  last part│   │a pass of the table has further parts
+//!                                           ▼   │
+//!                                      FollowingRounds ─ `catch_up` ─▶ CatchingUp
+//! ```
+//!
+//! From any phase, reading the table leads to `FollowingRounds` if the part is the last of its
+//! pass, and otherwise to `Syncing`.
 
 use std::sync::Arc;
 
-use kontiki_feed::{Offer, UPDATE_RESOURCE};
+use kontiki_internal_proto::node::{Change, FeedRequest, change};
 use kontiki_proto::node::{AssignmentChange, FeedPosition, FeedUpdate};
 use kontiki_state::Revision;
 use prost::Message as _;
 
-use super::carrying;
 use super::form::Form;
 use super::pass::SharedPass;
 use super::table::{Content, Entry, Place, Table};
@@ -28,17 +38,24 @@ pub(crate) struct Reader {
     start: Revision,
     /// The shared pass that is being read, and the index of its next part.
     shared: Option<(Arc<SharedPass>, usize)>,
-    /// Whether the node has exactly the state at `known`, and needs nothing newer than the last round. A node that resumes may
-    /// have parts of a later state, to which a round's changes do not apply.
-    follows_rounds: bool,
-    /// Whether the node has yet to be told to forget what it has.
-    must_reset: bool,
-    /// Whether the node has to be told the position at the end of this pass.
-    must_report: bool,
+    phase: Phase,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// The node has yet to be told to forget its objects.
+    Resetting,
+    /// The node waits for the position at the end of the pass, even if the pass finds nothing.
+    Syncing,
+    /// The node has the state at `known`, and needs changes that are newer than the last round.
+    CatchingUp,
+    /// The node has exactly the state at `known`, so the changes of a round apply to it. A node
+    /// that resumes is not in this phase, because it may have parts of a later state.
+    FollowingRounds,
 }
 
 pub(crate) struct Part {
-    pub(crate) changes: Vec<AssignmentChange>,
+    pub(crate) changes: Vec<Change>,
     /// Whether this part ends the pass.
     pub(crate) is_last: bool,
 }
@@ -48,28 +65,26 @@ pub(crate) struct Part {
 pub(crate) struct Outdated;
 
 impl Reader {
-    pub(super) fn new(table: Arc<Table>, epoch: u64, offer: Option<Offer>) -> Self {
+    pub(super) fn new(table: Arc<Table>, epoch: u64, request: FeedRequest) -> Self {
         table.catch_up();
         let state = table.read();
         let (start, resumable) = (state.revision, state.floor..=state.revision);
         drop(state);
-        let known = offer
-            .and_then(|offer| offer.position)
+        let known = request
+            .position
             .filter(|it| it.epoch == epoch && resumable.contains(&it.revision))
             .map(|position| position.revision);
         let mut reader = Self {
             table,
             epoch,
-            accepts_compression: offer.is_some_and(|offer| offer.accepts_compression),
+            accepts_compression: request.accepts_compression,
             known: known.unwrap_or(0),
             cursor: (known.unwrap_or(0), u64::MAX),
             start: known.unwrap_or(start),
             shared: None,
-            follows_rounds: false,
-            must_reset: known.is_none(),
-            must_report: true,
+            phase: if known.is_some() { Phase::Syncing } else { Phase::Resetting },
         };
-        if reader.must_reset && reader.accepts_compression {
+        if reader.phase == Phase::Resetting && reader.accepts_compression {
             let pass = reader.table.full_pass();
             reader.start = pass.to;
             reader.advance_to(pass.to);
@@ -80,8 +95,8 @@ impl Reader {
 
     /// Makes the next pass send everything.
     pub(crate) fn rewind(&mut self) {
-        let offer = Offer { position: None, accepts_compression: self.accepts_compression };
-        *self = Self::new(Arc::clone(&self.table), self.epoch, Some(offer));
+        let request = FeedRequest { position: None, accepts_compression: self.accepts_compression };
+        *self = Self::new(Arc::clone(&self.table), self.epoch, request);
     }
 
     /// Makes the next pass fit for a complete assignment, after which only an agent of the compact form keeps its objects.
@@ -89,7 +104,9 @@ impl Reader {
         match self.table.form {
             Form::Compact => {
                 self.catch_up();
-                self.must_report = true;
+                if self.phase == Phase::CatchingUp {
+                    self.phase = Phase::Syncing;
+                }
             }
             Form::Whole => self.rewind(),
         }
@@ -98,7 +115,9 @@ impl Reader {
     /// Makes the pass include everything that the store has now.
     pub(crate) fn catch_up(&mut self) {
         self.table.catch_up();
-        self.follows_rounds = false;
+        if self.phase == Phase::FollowingRounds {
+            self.phase = Phase::CatchingUp;
+        }
     }
 
     /// Whether the store may have a change of a Service that the node lacks.
@@ -109,7 +128,7 @@ impl Reader {
     /// The next entries, of about [`PART_BYTES`].
     pub(crate) fn read(&mut self) -> Result<Part, Outdated> {
         if self.shared.is_none()
-            && self.follows_rounds
+            && self.phase == Phase::FollowingRounds
             && let Some(round) = self.table.round().filter(|it| it.from <= self.known)
         {
             let has_news = round.last_change > self.known;
@@ -123,6 +142,7 @@ impl Reader {
     }
 
     fn advance_to(&mut self, revision: Revision) {
+        debug_assert!(revision >= self.known, "a reader only moves forward");
         self.known = revision;
         self.cursor = (revision, u64::MAX);
     }
@@ -130,17 +150,16 @@ impl Reader {
     fn read_shared(&mut self) -> Option<Part> {
         let (pass, idx) = self.shared.take()?;
         let mut changes = vec![pass.parts.get(idx)?.clone()];
-        if self.must_reset
-            && let Some(reset) = self.wrap(Vec::new(), false)
-        {
-            changes.insert(0, reset);
+        if self.phase == Phase::Resetting {
+            changes.insert(0, self.wrap(Vec::new(), false));
+            self.phase = Phase::Syncing;
         }
         if idx + 1 < pass.parts.len() {
             self.shared = Some((pass, idx + 1));
         }
         // The session may have been woken for another round meanwhile, and will not be woken for it again.
         let is_last = self.shared.is_none()
-            && self.follows_rounds
+            && self.phase == Phase::FollowingRounds
             && self.table.round().is_some_and(|it| it.to <= self.known);
         Some(Part { changes, is_last })
     }
@@ -168,7 +187,7 @@ impl Reader {
                     n_bytes = update.len();
                 }
                 Form::Whole => {
-                    let change = whole(entry, place.0);
+                    let change = Change::from(whole(entry, place.0));
                     n_bytes += change.encoded_len();
                     changes.push(change);
                 }
@@ -177,27 +196,24 @@ impl Reader {
         if is_last {
             self.advance_to(state.revision);
         }
-        self.follows_rounds = is_last;
         drop(state);
-        if table.form == Form::Compact {
-            changes.extend(self.wrap(update, is_last));
+        let awaits_position = matches!(self.phase, Phase::Resetting | Phase::Syncing);
+        if table.form == Form::Compact && (awaits_position || !update.is_empty()) {
+            changes.push(self.wrap(update, is_last));
         }
+        self.phase = if is_last { Phase::FollowingRounds } else { Phase::Syncing };
         Ok(Part { changes, is_last })
     }
 
-    /// Completes an encoded `FeedUpdate`. Returns `None` for a pass that has found nothing.
-    fn wrap(&mut self, mut update: Vec<u8>, is_last: bool) -> Option<AssignmentChange> {
-        if update.is_empty() && !self.must_report {
-            return None;
-        }
-        self.must_report = !is_last;
+    /// Adds the reset and the position to an encoded `FeedUpdate`, if they are due.
+    fn wrap(&self, mut update: Vec<u8>, is_last: bool) -> Change {
         let progress = FeedUpdate {
-            reset: std::mem::take(&mut self.must_reset),
+            reset: self.phase == Phase::Resetting,
             position: is_last.then_some(FeedPosition { epoch: self.epoch, revision: self.known }),
             ..FeedUpdate::default()
         };
         update.extend(progress.encode_to_vec());
-        Some(carrying(UPDATE_RESOURCE, update.into()))
+        change::Content::FeedUpdate(update.into()).into()
     }
 }
 

@@ -1,14 +1,17 @@
 //! Tests of the feed: through sessions, and with readers that are driven step by step.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
 use kontiki_base::random::{Random, SeededRandom};
 use kontiki_base::resources::NETWORK_POLICIES;
-use kontiki_feed::{COMPRESSED_RESOURCE, FeedPosition, Mirror, Tracker};
-use kontiki_proto::node::session_response::Message as ToAgent;
-use kontiki_proto::node::{Assignment, AssignmentChange};
+use kontiki_feed::{CompactSlice, FeedCache, ProgressTracker};
+use kontiki_internal_proto::node::change::Content;
+use kontiki_internal_proto::node::session_response::Message as ToAgent;
+use kontiki_internal_proto::node::{Assignment, Change};
+use kontiki_proto::node::{FeedEndpoint, FeedPort, FeedPosition, FeedSliceHeader};
 use kontiki_registry::AdmitAll;
 use prost::Message as _;
 use serde_json::{Value, json};
@@ -22,11 +25,17 @@ use crate::testing::{Agent, TestCluster, hello, names};
 /// What a node makes of the changes that it is sent.
 #[derive(Default)]
 struct Node {
-    mirror: Mirror,
-    /// By resource and name.
-    objects: BTreeMap<(String, String), Bytes>,
+    feed: FeedCache,
+    objects: Objects,
     /// The parts of a complete assignment so far.
-    parts: Option<Vec<AssignmentChange>>,
+    parts: Option<Vec<Change>>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq)]
+struct Objects {
+    /// By resource and name.
+    json: BTreeMap<(String, String), Bytes>,
+    slices: BTreeMap<String, Arc<CompactSlice>>,
 }
 
 impl Node {
@@ -42,20 +51,27 @@ impl Node {
             return;
         }
         if complete {
-            self.objects.clear();
+            self.objects = Objects::default();
         }
-        for change in self.mirror.expand(complete, changes).unwrap() {
+        let changed = self.feed.apply(complete, changes).unwrap();
+        for change in changed.objects {
             let key = (change.resource, change.name);
             if change.object_json.is_empty() {
-                self.objects.remove(&key);
+                self.objects.json.remove(&key);
             } else {
-                self.objects.insert(key, change.object_json);
+                self.objects.json.insert(key, change.object_json);
             }
+        }
+        for ((_, name), slice) in changed.slices {
+            match slice {
+                Some(slice) => self.objects.slices.insert(name, slice),
+                None => self.objects.slices.remove(&name),
+            };
         }
     }
 
     fn get(&self, resource: &ResourceId, name: &str) -> Option<Value> {
-        let json = self.objects.get(&(resource.to_string(), name.to_owned()))?;
+        let json = self.objects.json.get(&(resource.to_string(), name.to_owned()))?;
         Some(serde_json::from_slice(json).unwrap())
     }
 
@@ -63,7 +79,7 @@ impl Node {
     async fn connect(&mut self, dispatcher: &Dispatcher, form: Form) -> (Agent, Vec<Assignment>) {
         let mut hello = hello("n1", "");
         if form == Form::Compact {
-            kontiki_feed::offer(&mut hello, self.mirror.position());
+            hello.feed = Some(self.feed.request());
         }
         let mut agent = Agent::open(dispatcher, "n1", hello, Arc::new(AdmitAll)).await;
         assert!(matches!(agent.next().await, Ok(ToAgent::Welcome(_))));
@@ -78,8 +94,8 @@ impl Node {
     }
 }
 
-fn offer(position: Option<FeedPosition>, accepts_compression: bool) -> Offer {
-    Offer { position, accepts_compression }
+fn request(position: Option<FeedPosition>, accepts_compression: bool) -> FeedRequest {
+    FeedRequest { position, accepts_compression }
 }
 
 /// A node that reads a table directly.
@@ -96,9 +112,9 @@ impl Receiver {
     }
 
     fn with_compression(table: &Arc<Table>, mut node: Node, accepts: bool) -> Self {
-        let offer = offer(node.mirror.position(), accepts && table.form == Form::Compact);
+        let request = request(node.feed.request().position, accepts && table.form == Form::Compact);
         node.parts = Some(Vec::new());
-        Self { reader: Reader::new(Arc::clone(table), 1, Some(offer)), node, is_in_complete: true }
+        Self { reader: Reader::new(Arc::clone(table), 1, request), node, is_in_complete: true }
     }
 
     /// Reads one part. Returns whether it was the last one.
@@ -224,10 +240,14 @@ fn put_large_services(cluster: &TestCluster, version: &str) {
 }
 
 /// Asserts that the readers' next parts are the same memory, and returns the last change of them.
-fn read_shared(readers: &mut [Reader; 2]) -> AssignmentChange {
-    let next = |reader: &mut Reader| reader.read().unwrap().changes.pop().unwrap();
+fn read_shared(readers: &mut [Reader; 2]) -> Content {
+    let next = |reader: &mut Reader| reader.read().unwrap().changes.pop().unwrap().content.unwrap();
     let [first, second] = readers.each_mut().map(next);
-    assert_eq!(first.object_json.as_ptr(), second.object_json.as_ptr());
+    let address = |content: &Content| match content {
+        Content::FeedUpdate(update) | Content::CompressedFeedUpdate(update) => update.as_ptr(),
+        other => panic!("not an update: {other:?}"),
+    };
+    assert_eq!(address(&first), address(&second));
     first
 }
 
@@ -236,10 +256,10 @@ fn first_pass_and_rounds_are_encoded_once() {
     let cluster = TestCluster::new();
     cluster.put(ENDPOINT_SLICES, "default", "web-1", rollout(0));
     let table = Arc::new(Table::new(cluster.store.clone(), Form::Compact));
-    let new_reader = |()| Reader::new(Arc::clone(&table), 1, Some(offer(None, true)));
+    let new_reader = |()| Reader::new(Arc::clone(&table), 1, request(None, true));
     let mut readers = [(); 2].map(new_reader);
     table.end_round(1);
-    assert_eq!(read_shared(&mut readers).resource, COMPRESSED_RESOURCE);
+    assert!(matches!(read_shared(&mut readers), Content::CompressedFeedUpdate(_)));
     assert!(readers[0].read().unwrap().is_last);
     // The second reader is ahead of the round's start.
     cluster.put(ENDPOINT_SLICES, "default", "web-1", rollout(1));
@@ -249,7 +269,7 @@ fn first_pass_and_rounds_are_encoded_once() {
         cluster.put(ENDPOINT_SLICES, "default", "web-1", rollout(n_ready));
         table.catch_up();
         table.end_round(1);
-        assert!(read_shared(&mut readers).object_json.len() < 100);
+        assert!(matches!(read_shared(&mut readers), Content::FeedUpdate(it) if it.len() < 100));
     }
     table.end_round(1);
     assert!(readers[0].read().unwrap().changes.is_empty());
@@ -294,9 +314,8 @@ fn slice_with_many_addresses_per_endpoint_stays_within_the_message_limit() {
     cluster.put(ENDPOINT_SLICES, "default", "web-1", huge);
     let table = Arc::new(Table::new(cluster.store.clone(), Form::Compact));
     let mut receiver = Receiver::with_compression(&table, Node::default(), true);
-    let received = receiver.finish().get(ENDPOINT_SLICES, "web-1").unwrap();
-    let last = received["endpoints"].as_array().unwrap().last().unwrap();
-    assert_eq!(last["addresses"], json!(["10.0.49.0"]));
+    let received = &receiver.finish().objects.slices["web-1"];
+    assert_eq!(received.endpoints.keys().next_back(), Some(&(IpAddr::from([10, 0, 49, 0]), 0)));
 }
 
 #[test]
@@ -304,9 +323,9 @@ fn position_of_another_history_or_out_of_reach_is_not_resumed() {
     let cluster = TestCluster::new();
     let table = Arc::new(Table::new(cluster.store.clone(), Form::Compact));
     let resumes = |epoch, revision| {
-        let offer = offer(Some(FeedPosition { epoch, revision }), true);
-        let part = Reader::new(Arc::clone(&table), 1, Some(offer)).read().unwrap();
-        let mut tracker = Tracker::default();
+        let request = request(Some(FeedPosition { epoch, revision }), true);
+        let part = Reader::new(Arc::clone(&table), 1, request).read().unwrap();
+        let mut tracker = ProgressTracker::default();
         let message = Assignment { changes: part.changes, ..Assignment::default() };
         tracker.observe(&message).unwrap();
         tracker.n_resets() == 0
@@ -347,20 +366,27 @@ async fn compact_form_has_what_nodes_use() {
         "conditions": {"ready": false, "serving": true, "terminating": true},
         "hints": {"forNodes": [{"name": "n2"}], "forZones": [{"name": "a"}]},
     });
-    let stored = slice(vec![draining.clone(), json!({"addresses": ["10.0.0.1"]})]);
-    cluster.put(ENDPOINT_SLICES, "default", "web-1", stored.clone());
+    let stored = slice(vec![draining, json!({"addresses": ["10.0.0.1"]})]);
+    cluster.put(ENDPOINT_SLICES, "default", "web-1", stored);
 
     let mut node = Node::default();
     node.connect(&cluster.replica(1), Form::Compact).await;
     assert_eq!(node.get(SERVICES, "web"), Some(used));
-    let received = node.get(ENDPOINT_SLICES, "web-1").unwrap();
-    let conditions = json!({"ready": true, "serving": true, "terminating": false});
-    let ready = json!({"addresses": ["10.0.0.1"], "conditions": conditions});
-    assert_eq!(received["endpoints"], json!([draining, ready]));
-    assert_eq!(received["ports"], stored["ports"]);
-    assert_eq!(received["metadata"]["labels"], stored["metadata"]["labels"]);
-    let own = cluster.get(NODES, "", "n1").unwrap().value();
-    assert!(own["metadata"]["annotations"]["kontiki.io/feed"].is_null());
+    let address = Bytes::from_static(&[10, 0, 0, 1]);
+    let serving = FeedEndpoint { address, serving: true, ..FeedEndpoint::default() };
+    let ready = FeedEndpoint { occurrence: 1, ready: true, ..serving.clone() };
+    let draining = FeedEndpoint {
+        terminating: true,
+        node_name: "n2".into(),
+        hostname: "web-0".into(),
+        for_nodes: vec!["n2".into()],
+        for_zones: vec!["a".into()],
+        ..serving
+    };
+    let received = &node.objects.slices["web-1"];
+    assert_eq!(Vec::from_iter(received.endpoints.values().cloned()), [draining, ready]);
+    let http = FeedPort { name: "http".into(), protocol: String::new(), port: Some(8080) };
+    assert_eq!(received.header, FeedSliceHeader { service: "web".into(), ports: vec![http] });
 }
 
 #[tokio::test]
@@ -384,9 +410,8 @@ async fn change_and_resume_at_another_replica_cost_single_endpoints() {
     cluster.put(ENDPOINT_SLICES, "default", "web-1", rollout(2));
     let (_agent, messages) = node.connect(&second, Form::Compact).await;
     assert!(messages.iter().map(|it| it.encoded_len()).sum::<usize>() < 400);
-    let endpoints = node.get(ENDPOINT_SLICES, "web-1").unwrap()["endpoints"].take();
-    let ready = [0, 1, 2, 99].map(|idx| endpoints[idx]["conditions"]["ready"].as_bool());
-    assert_eq!(ready, [true, true, false, false].map(Some));
+    let endpoints = Vec::from_iter(node.objects.slices["web-1"].endpoints.values());
+    assert_eq!([0, 1, 2, 99].map(|idx| endpoints[idx].ready), [true, true, false, false]);
 }
 
 #[tokio::test]
@@ -441,7 +466,8 @@ async fn changes_during_a_rest_are_merged_but_precede_a_new_pod() {
     assert!(agent.next().now_or_never().is_none());
     let merged = agent.assignment().await;
     assert_eq!(names(&merged), ["services/web"]);
-    let service: Value = serde_json::from_slice(&merged.changes[0].object_json).unwrap();
+    let service: Value =
+        serde_json::from_slice(&merged.changes[0].object().unwrap().object_json).unwrap();
     assert_eq!(service["spec"]["externalName"], "5");
 
     rounds[0].mark_unchanged();
@@ -507,7 +533,7 @@ async fn new_peer_of_a_policy_travels_as_a_patch() {
 
     put_pod("n2", 100);
     let message = agent.assignment().await;
-    assert_eq!(names(&message), ["patches.feed/all"]);
+    assert_eq!(names(&message), ["patch/all"]);
     assert!(message.encoded_len() < 200);
     node.receive(message);
     let policy = node.get(NETWORK_POLICIES, "all").unwrap();

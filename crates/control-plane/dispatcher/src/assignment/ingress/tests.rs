@@ -36,7 +36,8 @@ async fn nodes_get_routes_and_certificates_instead_of_objects() {
     cluster.put("secrets", "default", "tls", data);
     let update = agent.assignment().await;
     assert_eq!(names(&update), ["certificates.ingress/tls"]);
-    let json: Value = serde_json::from_slice(&update.changes[0].object_json).unwrap();
+    let json: Value =
+        serde_json::from_slice(&update.changes[0].object().unwrap().object_json).unwrap();
     assert_eq!(json["chainPem"], "cert");
     assert_eq!(json["keyPem"], "key");
 
@@ -70,7 +71,8 @@ async fn nodes_get_only_the_password_hashes_of_an_adopted_ingress() {
     cluster.put(SECRETS, "default", "users", json!({"data": data}));
     let update = agent.assignment().await;
     assert_eq!(names(&update), ["routes.ingress/Ingress/web"]);
-    let json: Value = serde_json::from_slice(&update.changes[0].object_json).unwrap();
+    let json: Value =
+        serde_json::from_slice(&update.changes[0].object().unwrap().object_json).unwrap();
     let users = &json["annotated"]["policy"]["basicAuth"]["users"];
     assert_eq!(*users, json!({"ann": "{PLAIN}pw"}));
 

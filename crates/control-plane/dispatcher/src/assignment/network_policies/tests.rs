@@ -36,7 +36,8 @@ async fn node_gets_the_policies_of_its_pods_with_peer_addresses() {
     cluster.put(RESOURCE, "default", "of-db", policy("db"));
     let first = agent.assignment().await;
     assert_eq!(names(&first), ["networkpolicies.networking.k8s.io/of-db"]);
-    let sent: Policy = serde_json::from_slice(&first.changes[0].object_json).unwrap();
+    let sent: Policy =
+        serde_json::from_slice(&first.changes[0].object().unwrap().object_json).unwrap();
     let web = Ipv4Addr::new(10, 244, 2, 2);
     let rule = |to| Rule {
         peers: Some(Peers { pods: vec![web], blocks: Vec::new() }),
@@ -51,7 +52,8 @@ async fn node_gets_the_policies_of_its_pods_with_peer_addresses() {
     cluster.put("pods", "default", "web-2", pod("n2", "web", "10.244.2.4"));
     let more = agent.assignment().await;
     assert_eq!(names(&more), ["networkpolicies.networking.k8s.io/of-db"]);
-    let sent: Policy = serde_json::from_slice(&more.changes[0].object_json).unwrap();
+    let sent: Policy =
+        serde_json::from_slice(&more.changes[0].object().unwrap().object_json).unwrap();
     let peers = sent.ingress.unwrap().remove(0).peers.unwrap();
     assert_eq!(peers.pods, [web, Ipv4Addr::new(10, 244, 2, 4)]);
 }

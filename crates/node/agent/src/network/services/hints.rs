@@ -2,8 +2,8 @@
 //! topology-aware routing (upstream's `CategorizeEndpoints`). Hints are only used if all ready endpoints have one and some of
 //! them are for this node. Otherwise the remaining endpoints would be overloaded.
 
-use k8s_openapi::api::discovery::v1::EndpointHints;
 use kontiki_network::{Address, Endpoint};
+use kontiki_proto::node::FeedEndpoint;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Topology {
@@ -27,22 +27,19 @@ pub struct Hints {
 }
 
 impl Hint {
-    fn new<'a>(names: impl IntoIterator<Item = &'a String>, own: &str) -> Self {
-        let mut names = names.into_iter().peekable();
-        if names.peek().is_none() {
+    fn new(names: &[String], own: &str) -> Self {
+        if names.is_empty() {
             return Self::Absent;
         }
-        if names.any(|name| name == own) { Self::Here } else { Self::Elsewhere }
+        if names.iter().any(|name| name == own) { Self::Here } else { Self::Elsewhere }
     }
 }
 
 impl Hints {
-    pub fn new(hints: Option<&EndpointHints>, topology: &Topology) -> Self {
-        let nodes = hints.and_then(|hints| hints.for_nodes.as_ref());
-        let zones = hints.and_then(|hints| hints.for_zones.as_ref());
+    pub fn new(endpoint: &FeedEndpoint, topology: &Topology) -> Self {
         Self {
-            node: Hint::new(nodes.into_iter().flatten().map(|it| &it.name), &topology.node),
-            zone: Hint::new(zones.into_iter().flatten().map(|it| &it.name), &topology.zone),
+            node: Hint::new(&endpoint.for_nodes, &topology.node),
+            zone: Hint::new(&endpoint.for_zones, &topology.zone),
         }
     }
 }
@@ -71,14 +68,11 @@ pub fn select<A: Address>(endpoints: Vec<(Endpoint<A>, Hints)>) -> Vec<Endpoint<
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
-
     use super::*;
 
-    fn near(endpoints: &[(bool, Value)]) -> Vec<bool> {
+    fn near(endpoints: &[(bool, FeedEndpoint)]) -> Vec<bool> {
         let topology = Topology { node: "n1".into(), zone: "a".into() };
-        let endpoint = |(ready, hints): &(bool, Value)| {
-            let hints: EndpointHints = serde_json::from_value(hints.clone()).unwrap();
+        let endpoint = |(ready, hints): &(bool, FeedEndpoint)| {
             let endpoint: Endpoint = Endpoint {
                 ip: [10, 0, 0, 1].into(),
                 port: 80,
@@ -88,7 +82,7 @@ mod tests {
                 local: false,
                 near: true,
             };
-            (endpoint, Hints::new(Some(&hints), &topology))
+            (endpoint, Hints::new(hints, &topology))
         };
         let selected = select(endpoints.iter().map(endpoint).collect());
         selected.iter().map(|endpoint| endpoint.near).collect()
@@ -96,15 +90,17 @@ mod tests {
 
     #[test]
     fn node_hints_take_precedence_over_zone_hints() {
-        let hints = |node: &str, zone: &str| json!({"forNodes": [{"name": node}], "forZones": [{"name": zone}]});
-        let zone = |zone: &str| json!({"forZones": [{"name": zone}]});
+        let zone =
+            |zone: &str| FeedEndpoint { for_zones: vec![zone.into()], ..FeedEndpoint::default() };
+        let hints =
+            |node: &str, name: &str| FeedEndpoint { for_nodes: vec![node.into()], ..zone(name) };
         let cases = [
             (vec![(true, hints("n1", "a")), (true, hints("n2", "a"))], [true, false]),
             (vec![(false, hints("n1", "b")), (true, hints("n2", "a"))], [false, true]),
             (vec![(true, zone("a")), (true, zone("b"))], [true, false]),
             (vec![(true, zone("b")), (true, zone("c"))], [true, true]),
-            (vec![(true, zone("a")), (true, json!({}))], [true, true]),
-            (vec![(true, zone("a")), (false, json!({}))], [true, false]),
+            (vec![(true, zone("a")), (true, FeedEndpoint::default())], [true, true]),
+            (vec![(true, zone("a")), (false, FeedEndpoint::default())], [true, false]),
         ];
         for (endpoints, expected) in cases {
             assert_eq!(near(&endpoints), expected, "{endpoints:?}");
