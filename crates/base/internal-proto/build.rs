@@ -8,11 +8,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let (internal, public) = (folder.join("proto"), folder.join("../../../proto"));
     println!("cargo::rerun-if-changed={}", internal.display());
     println!("cargo::rerun-if-changed={}", public.display());
-    let files = [internal.join("node.proto")];
+    let files = [internal.join("cluster.proto"), internal.join("node.proto")];
     let descriptors = protox::compile(files, [internal, public])?;
     tonic_prost_build::configure()
         .bytes(".")
         .codec_path("crate::codec::SmallBuffers")
+        .extern_path(".kontiki.cluster.v1", "::kontiki_proto::cluster")
         .extern_path(".kontiki.node.v1", "::kontiki_proto::node")
         .compile_fds(descriptors)?;
     Ok(())

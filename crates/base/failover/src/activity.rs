@@ -5,9 +5,6 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// The header by which a caller of `WatchReplicas` says that it counts its session's messages as keep-alives.
-pub const COUNTS_SESSION_HEADER: &str = "kontiki-counts-session";
-
 /// The sessions of one connection, as one of its ends sees them. Clones share the state.
 #[derive(Debug, Clone, Default)]
 pub struct SessionActivity(Arc<Mutex<State>>);

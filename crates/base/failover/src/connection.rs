@@ -8,14 +8,16 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use kontiki_base::limits::HANDSHAKE_TIMEOUT;
-use kontiki_proto::cluster::replica_service_client::ReplicaServiceClient;
-use kontiki_proto::cluster::{WatchReplicasRequest, WatchReplicasResponse};
+use kontiki_internal_proto::cluster::WatchReplicasRequest;
+use kontiki_internal_proto::cluster::replica_service_client::ReplicaServiceClient;
+use kontiki_internal_proto::v1::cluster::watch_request_to_v1;
+use kontiki_proto::cluster::WatchReplicasResponse;
+use kontiki_proto::cluster::replica_service_client::ReplicaServiceClient as V1Client;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 
-use crate::{COUNTS_SESSION_HEADER, ReplicaPicker, SessionActivity};
+use crate::{ReplicaPicker, SessionActivity};
 
 /// How long an attempt runs before the next replica is tried in parallel. A paused replica accepts connections but never answers.
 const HEAD_START: Duration = Duration::from_secs(2);
@@ -120,14 +122,15 @@ impl ReplicaPicker {
 
     /// Checks that the replica behind a channel is serving, and fetches the members from it. The caller must apply a time-out.
     pub async fn verify(&self, endpoint: &str, channel: Channel) -> Result<Connection, Failure> {
-        let mut request = Request::new(WatchReplicasRequest {});
-        let metadata = request.metadata_mut();
-        metadata.insert(COUNTS_SESSION_HEADER, MetadataValue::from_static("true"));
-        if let Some(value) = &self.authorization {
-            metadata.insert("authorization", value.clone());
-        }
         let mut client = ReplicaServiceClient::new(channel.clone());
-        let watch = match client.watch_replicas(request).await {
+        let opened = match client.watch_replicas(self.watch_request()).await {
+            Err(status) if status.code() == Code::Unimplemented => {
+                let mut client = V1Client::new(channel.clone());
+                client.watch_replicas(watch_request_to_v1(self.watch_request())).await
+            }
+            opened => opened,
+        };
+        let watch = match opened {
             Ok(response) => {
                 let mut lists = response.into_inner();
                 Some((self.next_list(&mut lists).await?, lists))
@@ -142,6 +145,14 @@ impl ReplicaPicker {
             activity: SessionActivity::default(),
             watch,
         })
+    }
+
+    fn watch_request(&self) -> Request<WatchReplicasRequest> {
+        let mut request = Request::new(WatchReplicasRequest { counts_session: true });
+        if let Some(value) = &self.authorization {
+            request.metadata_mut().insert("authorization", value.clone());
+        }
+        request
     }
 
     /// Tracks membership changes until the replica stops serving. Never returns if the replica does not support `WatchReplicas`.

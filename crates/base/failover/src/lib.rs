@@ -13,6 +13,6 @@ mod picker;
 #[cfg(test)]
 mod tests;
 
-pub use activity::{COUNTS_SESSION_HEADER, SessionActivity};
+pub use activity::SessionActivity;
 pub use connection::{Connection, Failure, NoReplica, root_cause};
 pub use picker::ReplicaPicker;

@@ -5,11 +5,16 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_proto::cluster::replica_service_server::{ReplicaService, ReplicaServiceServer};
-use kontiki_proto::cluster::{ReplicaEndpoint, WatchReplicasRequest, WatchReplicasResponse};
+use kontiki_internal_proto::cluster::WatchReplicasRequest;
+use kontiki_internal_proto::cluster::replica_service_server::{
+    ReplicaService, ReplicaServiceServer,
+};
+use kontiki_internal_proto::v1::cluster::watch_request_from_v1;
+use kontiki_proto::cluster::{self as v1, ReplicaEndpoint, WatchReplicasResponse};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_stream::wrappers::{TcpListenerStream, WatchStream};
+use tonic::service::Routes;
 use tonic::transport::{Channel, Server};
 use tonic::{Request, Response, Status};
 
@@ -25,10 +30,23 @@ impl ReplicaService for Service {
 
     async fn watch_replicas(
         &self,
-        _: Request<WatchReplicasRequest>,
+        request: Request<WatchReplicasRequest>,
     ) -> Result<Response<Self::WatchReplicasStream>, Status> {
+        assert!(request.get_ref().counts_session);
         self.0.borrow().clone()?;
         Ok(Response::new(WatchStream::new(self.0.clone()).boxed()))
+    }
+}
+
+#[tonic::async_trait]
+impl v1::replica_service_server::ReplicaService for Service {
+    type WatchReplicasStream = BoxStream<'static, WatchResult>;
+
+    async fn watch_replicas(
+        &self,
+        request: Request<v1::WatchReplicasRequest>,
+    ) -> Result<Response<Self::WatchReplicasStream>, Status> {
+        ReplicaService::watch_replicas(self, watch_request_from_v1(request)).await
     }
 }
 
@@ -40,9 +58,13 @@ struct Replica {
 impl Replica {
     /// Starts a replica that is not serving yet.
     async fn start() -> Self {
+        Self::start_with(|service| Routes::new(ReplicaServiceServer::new(service))).await
+    }
+
+    async fn start_with(routes: fn(Service) -> Routes) -> Self {
         let (listener, endpoint) = listen().await;
         let (response, responses) = watch::channel(Err(Status::unavailable("no leader")));
-        let server = Server::builder().add_service(ReplicaServiceServer::new(Service(responses)));
+        let server = Server::builder().add_routes(routes(Service(responses)));
         let serving = server.serve_with_incoming(TcpListenerStream::new(listener));
         spawn(TaskKind::Listener, serving);
         Self { endpoint, response }
@@ -164,6 +186,18 @@ async fn messages_of_a_session_count_as_keep_alives() {
         activity.record_message();
     }
     assert!(matches!(following.await, Failure::Unreachable(_)));
+}
+
+#[tokio::test]
+async fn falls_back_to_the_first_version_of_the_service() {
+    fn routes(service: Service) -> Routes {
+        Routes::new(v1::replica_service_server::ReplicaServiceServer::new(service))
+    }
+    let older = Replica::start_with(routes).await;
+    older.serve(7, &[&older]);
+    let picker = ReplicaPicker::new(vec![older.endpoint.clone()]);
+    let connection = connect(&picker).await.unwrap();
+    assert_eq!(connection.replicas().map(|list| list.generation), Some(7));
 }
 
 #[tokio::test]

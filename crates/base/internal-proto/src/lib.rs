@@ -11,6 +11,11 @@
 mod codec;
 pub mod v1;
 
+/// `kontiki.cluster.v2`: the list of replicas.
+#[allow(missing_docs, clippy::all, clippy::unwrap_used)]
+pub mod cluster {
+    tonic::include_proto!("kontiki.cluster.v2");
+}
 /// `kontiki.node.v2`: the agent's session.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used)]
 pub mod node {

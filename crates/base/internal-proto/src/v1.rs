@@ -5,4 +5,5 @@
 //! The messages of the first version cannot get new fields, so they carry some data elsewhere: in
 //! an annotation, under reserved resource names, or in gRPC metadata.
 
+pub mod cluster;
 pub mod node;

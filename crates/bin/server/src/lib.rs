@@ -287,11 +287,9 @@ fn all_routers(
         kontiki_grpc::require_authentication(grpc.clone().into_axum_router(), api.clone());
     let rest = kontiki_dashboard::replica::mount(rest, administration, has_dashboard);
     let gateways = kontiki_grpc::gateway_service(api.clone(), rest.clone(), joins);
-    let grpc = dispatcher
-        .add_services(grpc, api.clone())
-        .add_service(kontiki_grpc::replica_service(directory.list.clone()))
-        .add_service(upgrades)
-        .add_service(gateways);
+    let grpc = kontiki_grpc::add_replica_services(grpc, directory.list.clone());
+    let grpc =
+        dispatcher.add_services(grpc, api.clone()).add_service(upgrades).add_service(gateways);
     let grpc = kontiki_grpc::require_leader(grpc.into_axum_router(), contact.clone());
     let grpc = kontiki_grpc::require_authentication(grpc, api.clone());
     Routers::with_grpc(rest, kontiki_grpc::correct_status_codes(grpc))

@@ -45,7 +45,7 @@ use kontiki_proto::api::object_service_server::ObjectServiceServer;
 use kontiki_proto::cluster::cluster_service_server::ClusterServiceServer;
 use kontiki_proto::cluster::join_service_server::JoinServiceServer;
 use kontiki_proto::cluster::revocation_service_server::RevocationServiceServer;
-pub use replicas::{require_leader, service as replica_service};
+pub use replicas::{add_replica_services, require_leader};
 use tokio::sync::watch::Receiver;
 use tonic::service::Routes;
 
@@ -98,7 +98,7 @@ fn object_routes(api: ApiServer) -> Routes {
     Routes::new(object)
 }
 
-/// The services of the public port, which reflection lists.
+/// The services that reflection lists: all of the public port except for the internal ones.
 const PUBLIC_SERVICES: &[&str] = &[
     "kontiki.api.v1.ObjectService",
     "kontiki.api.v1.GatewayService",

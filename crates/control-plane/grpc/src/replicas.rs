@@ -1,4 +1,4 @@
-//! `kontiki.cluster.v1.ReplicaService`: streams the list of replicas to clients, which also use it as a heartbeat.
+//! `ReplicaService` in both versions: streams the list of replicas to clients, which also use it as a heartbeat.
 //!
 //! A message of an agent's session proves as much, so the list is not repeated to an agent that counts those.
 
@@ -11,11 +11,16 @@ use axum::middleware::{Next, from_fn_with_state};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use kontiki_consensus::Contact;
-use kontiki_failover::{COUNTS_SESSION_HEADER, SessionActivity};
-use kontiki_proto::cluster::replica_service_server::{ReplicaService, ReplicaServiceServer};
-use kontiki_proto::cluster::{WatchReplicasRequest, WatchReplicasResponse};
+use kontiki_failover::SessionActivity;
+use kontiki_internal_proto::cluster::WatchReplicasRequest;
+use kontiki_internal_proto::cluster::replica_service_server::{
+    ReplicaService, ReplicaServiceServer,
+};
+use kontiki_internal_proto::v1::cluster::watch_request_from_v1;
+use kontiki_proto::cluster::{self as v1, WatchReplicasResponse};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
+use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
 use crate::guard::MAX_OPEN_MESSAGE_BYTES;
@@ -31,24 +36,31 @@ const SURGE_TIME: Duration = Duration::from_secs(30);
 const STREAMS_PER_SECOND_OF_SLACK: usize = 125;
 const MAX_SLACK: Duration = Duration::from_secs(12);
 /// Services whose clients should go to another replica if this one does not serve.
-const NEED_A_LEADER: [&str; 4] = [
+const NEED_A_LEADER: [&str; 5] = [
     "/kontiki.cluster.v1.ReplicaService/",
+    "/kontiki.cluster.v2.ReplicaService/",
     "/kontiki.api.v1.GatewayService/",
     "/kontiki.node.v1.NodeService/Session",
     "/kontiki.node.v2.NodeService/Session",
 ];
 
-pub struct Service {
+struct Service {
     list: watch::Receiver<WatchReplicasResponse>,
     /// Each stream holds a clone, so the reference count is their number.
     streams: Arc<()>,
 }
 
 /// Serves the given list. Its `interval_ms` is filled in here.
-pub fn service(list: watch::Receiver<WatchReplicasResponse>) -> ReplicaServiceServer<Service> {
-    let streams = Arc::default();
-    ReplicaServiceServer::new(Service { list, streams })
-        .max_decoding_message_size(MAX_OPEN_MESSAGE_BYTES)
+pub fn add_replica_services(
+    routes: Routes,
+    list: watch::Receiver<WatchReplicasResponse>,
+) -> Routes {
+    let service = Arc::new(Service { list, streams: Arc::default() });
+    let first = v1::replica_service_server::ReplicaServiceServer::from_arc(Arc::clone(&service))
+        .max_decoding_message_size(MAX_OPEN_MESSAGE_BYTES);
+    let second =
+        ReplicaServiceServer::from_arc(service).max_decoding_message_size(MAX_OPEN_MESSAGE_BYTES);
+    routes.add_service(first).add_service(second)
 }
 
 /// In whole seconds, so that a few more clients do not change what all are told.
@@ -68,7 +80,7 @@ impl ReplicaService for Service {
         &self,
         request: Request<WatchReplicasRequest>,
     ) -> Result<Response<Self::WatchReplicasStream>, Status> {
-        let counts_session = request.metadata().contains_key(COUNTS_SESSION_HEADER);
+        let counts_session = request.get_ref().counts_session;
         let activity = request.extensions().get::<SessionActivity>();
         let subscriber = Subscriber {
             list: self.list.clone(),
@@ -82,6 +94,18 @@ impl ReplicaService for Service {
             Some((Ok(subscriber.message()), subscriber))
         });
         Ok(Response::new(lists.boxed()))
+    }
+}
+
+#[tonic::async_trait]
+impl v1::replica_service_server::ReplicaService for Service {
+    type WatchReplicasStream = BoxStream<'static, Result<WatchReplicasResponse, Status>>;
+
+    async fn watch_replicas(
+        &self,
+        request: Request<v1::WatchReplicasRequest>,
+    ) -> Result<Response<Self::WatchReplicasStream>, Status> {
+        ReplicaService::watch_replicas(self, watch_request_from_v1(request)).await
     }
 }
 
@@ -160,7 +184,11 @@ async fn check_contact(
 
 #[cfg(test)]
 mod tests {
+    use axum::body::Body;
+    use kontiki_internal_proto::{cluster, node};
     use tokio::time::timeout;
+    use tonic::Code;
+    use tower::ServiceExt as _;
 
     use super::*;
 
@@ -173,12 +201,8 @@ mod tests {
     }
 
     async fn subscribe(service: &Service, activity: &SessionActivity, counts: bool) -> Lists {
-        let mut request = Request::new(WatchReplicasRequest {});
+        let mut request = Request::new(WatchReplicasRequest { counts_session: counts });
         request.extensions_mut().insert(activity.clone());
-        if counts {
-            let value = "true".parse().unwrap();
-            request.metadata_mut().insert(COUNTS_SESSION_HEADER, value);
-        }
         service.watch_replicas(request).await.unwrap().into_inner()
     }
 
@@ -217,6 +241,23 @@ mod tests {
             sender.send_modify(|list| list.generation += 1);
         }
         assert_eq!(slack(100), Duration::ZERO);
+    }
+
+    #[tokio::test]
+    async fn replica_without_a_leader_refuses_both_versions() {
+        let (_sender, contact) = watch::channel(Contact::Lost);
+        let services = require_leader(Routes::default().into_axum_router(), contact);
+        for (service, method) in [
+            (v1::replica_service_server::SERVICE_NAME, "WatchReplicas"),
+            (cluster::replica_service_server::SERVICE_NAME, "WatchReplicas"),
+            (kontiki_proto::node::node_service_server::SERVICE_NAME, "Session"),
+            (node::node_service_server::SERVICE_NAME, "Session"),
+        ] {
+            let request = http::Request::post(format!("/{service}/{method}")).body(Body::empty());
+            let response = services.clone().oneshot(request.unwrap()).await.unwrap();
+            let code = Code::from_bytes(response.headers()["grpc-status"].as_bytes());
+            assert_eq!(code, Code::Unavailable, "{service}");
+        }
     }
 
     #[test]
