@@ -11,7 +11,7 @@
 mod codec;
 pub mod v1;
 
-/// `kontiki.cluster.v2`: the list of replicas.
+/// `kontiki.cluster.v2`: the status of the cluster, and the list of replicas.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used)]
 pub mod cluster {
     tonic::include_proto!("kontiki.cluster.v2");

@@ -3,10 +3,9 @@
 pub mod backups;
 mod certificates;
 mod encryption;
-pub mod free_space;
 mod peer_call;
 pub mod revocations;
-pub mod store_usage;
+mod status;
 pub mod upgrades;
 
 use std::collections::HashMap;
@@ -16,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Bytes;
-use futures::future::{BoxFuture, join, join_all};
+use futures::future::{BoxFuture, join_all};
 use futures::{Stream, StreamExt as _};
 use kontiki_apimachinery::pod::PodPhase;
 use kontiki_apiserver::{Context, User};
@@ -24,6 +23,8 @@ use kontiki_base::resources::{NODES, PODS, ResourceId};
 use kontiki_base::status::{Reason, Status};
 use kontiki_consensus::transport::Peer;
 use kontiki_consensus::{Consensus, MembershipError, check_endpoint};
+use kontiki_internal_proto::cluster as v2;
+use kontiki_internal_proto::v1::cluster::status_to_v1;
 use kontiki_proto::cluster as proto;
 use kontiki_proto::cluster::cluster_service_server::ClusterService;
 use kontiki_replication::{CallError, CallHandler, CallStream, Member, ReplicaId};
@@ -268,13 +269,10 @@ impl ClusterService for Service {
         &self,
         request: Request<proto::GetStatusRequest>,
     ) -> RpcResult<proto::GetStatusResponse> {
-        let method = "/kontiki.cluster.v1.ClusterService/GetStatus";
-        let gather = async { Ok(join(self.status(), free_space::gather(&self.consensus)).await) };
-        let response = self.interceptor.as_admin(method, &request, gather).await?;
-        let (mut metadata, (status, free), extensions) = response.into_parts();
-        free_space::write(&free, &mut metadata);
-        store_usage::write(self.consensus.store(), &mut metadata);
-        Ok(Response::from_parts(metadata, status, extensions))
+        let request = request.map(|_| v2::GetStatusRequest {});
+        v2::cluster_service_server::ClusterService::get_status(self, request)
+            .await
+            .map(status_to_v1)
     }
 
     async fn add_member(

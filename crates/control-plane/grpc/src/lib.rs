@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 pub use cluster::backups::service as backup_service;
 pub use cluster::revocations::has_outdated_replica;
-pub use cluster::{free_space, running_voters, store_usage, upgrades};
+pub use cluster::{running_voters, upgrades};
 pub use codes::correct_status_codes;
 pub use error::to_tonic;
 pub use gateway::service as gateway_service;
@@ -41,6 +41,7 @@ pub use join::{
 use kontiki_apiserver::ApiServer;
 use kontiki_base::limits::RPC_MESSAGE_BYTES;
 use kontiki_consensus::{Consensus, Contact};
+use kontiki_internal_proto::cluster as v2;
 use kontiki_proto::api::object_service_server::ObjectServiceServer;
 use kontiki_proto::cluster::cluster_service_server::ClusterServiceServer;
 use kontiki_proto::cluster::join_service_server::JoinServiceServer;
@@ -64,12 +65,16 @@ pub fn routes(
     contact: Receiver<Contact>,
     authority: Arc<dyn JoinAuthority>,
 ) -> Routes {
-    let cluster = cluster::Service::new(
+    let cluster = Arc::new(cluster::Service::new(
         CallInterceptor::new(api.clone()),
         consensus.clone(),
         authority.clone(),
-    );
-    let cluster = ClusterServiceServer::new(cluster)
+    ));
+    let cluster_v2 =
+        v2::cluster_service_server::ClusterServiceServer::from_arc(Arc::clone(&cluster))
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES);
+    let cluster = ClusterServiceServer::from_arc(cluster)
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
     let (auditor, clock) = (api.options().auditor.clone(), api.options().clock.clone());
@@ -84,6 +89,7 @@ pub fn routes(
     add_reflection(
         object_routes(api)
             .add_service(cluster)
+            .add_service(cluster_v2)
             .add_service(join)
             .add_service(revocations)
             .add_service(health),

@@ -1,19 +1,24 @@
 //! The gRPC client of the administrative commands.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use http::{HeaderMap, Uri};
 use hyper_util::rt::TokioIo;
+use kontiki_internal_proto::cluster as v2;
+pub use kontiki_internal_proto::cluster::StoreUsage;
+use kontiki_internal_proto::v1::cluster::status_from_v1;
 use kontiki_pki::CertKeyPair;
 use kontiki_proto::cluster::backup_service_client::BackupServiceClient;
 use kontiki_proto::cluster::cluster_service_client::ClusterServiceClient;
+use kontiki_proto::cluster::{GetStatusRequest, GetStatusResponse};
 use tonic::metadata::MetadataMap;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use crate::config::ClientConfig;
 use crate::transport;
@@ -25,6 +30,8 @@ pub const SERVER_NAME: &str = "kubernetes";
 /// A channel that sends the client's token and impersonation with each call.
 pub type AuthorizedChannel = InterceptedService<Channel, AuthHeaders>;
 pub type Cluster = ClusterServiceClient<AuthorizedChannel>;
+/// Free bytes by replica. Replicas that are unreachable or do not report the value are missing.
+pub type FreeBytes = BTreeMap<u64, u64>;
 
 /// Opens a channel to an API server. It presents the client certificate, but no token.
 pub async fn channel(config: &ClientConfig) -> Result<Channel> {
@@ -98,6 +105,29 @@ pub async fn connect<T>(
 
 pub async fn cluster(config: &ClientConfig) -> Result<Cluster> {
     connect(config, ClusterServiceClient::with_origin).await
+}
+
+/// The status of the cluster, the free disk space of its replicas, and the store's usage if the
+/// store has a quota.
+pub async fn status(
+    config: &ClientConfig,
+) -> Result<(GetStatusResponse, FreeBytes, Option<StoreUsage>)> {
+    let channel = authorize(channel(config).await?, config)?;
+    let origin: Uri = config.server.parse()?;
+    let mut client = v2::cluster_service_client::ClusterServiceClient::with_origin(
+        channel.clone(),
+        origin.clone(),
+    );
+    let response = match client.get_status(v2::GetStatusRequest {}).await {
+        Err(status) if status.code() == Code::Unimplemented => {
+            let mut client = ClusterServiceClient::with_origin(channel, origin);
+            client.get_status(GetStatusRequest {}).await.map(status_from_v1)
+        }
+        response => response,
+    };
+    let response = response.map_err(status_error)?.into_inner();
+    let summary = response.summary.context("the replica's response has no status")?;
+    Ok((summary, response.free_bytes, response.store))
 }
 
 pub async fn backups(config: &ClientConfig) -> Result<BackupServiceClient<AuthorizedChannel>> {

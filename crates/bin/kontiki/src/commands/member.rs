@@ -5,9 +5,8 @@ mod recover;
 use anyhow::Result;
 use clap::Subcommand;
 use kontiki_actions::health::{self, Quorum};
-use kontiki_client::grpc;
+use kontiki_client::grpc::{self, FreeBytes};
 use kontiki_client::kubeconfig::KubeconfigArgs;
-use kontiki_grpc::free_space::{self, FreeBytes};
 use kontiki_io::output;
 use kontiki_io::style::Style;
 use kontiki_proto::cluster::{
@@ -77,13 +76,12 @@ pub async fn run(args: Args) -> Result<()> {
     if let Action::Recover(args) = args.action {
         return recover::run(args).await;
     }
-    let mut cluster = args.kubeconfig.cluster_client().await?;
+    let config = args.kubeconfig.load_with_failover().await?;
+    let mut cluster = grpc::cluster(&config).await?;
     match args.action {
         Action::List { format } => {
-            let status = cluster.get_status(GetStatusRequest {}).await;
-            let status = status.map_err(grpc::status_error)?;
-            let free = free_space::read(status.metadata());
-            let members = status.into_inner().members;
+            let (status, free, _) = grpc::status(&config).await?;
+            let members = status.members;
             if format.is_document() {
                 format.print(&members_json(&members, &free))?;
             } else {

@@ -8,7 +8,7 @@ use anyhow::Result;
 use kontiki_client::grpc;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_io::style::Style;
-use kontiki_proto::cluster::{GetStatusRequest, WatchReplicasResponse};
+use kontiki_proto::cluster::WatchReplicasResponse;
 use serde_json::json;
 
 use self::backup::BackupStatus;
@@ -26,12 +26,7 @@ pub struct Args {
 pub async fn run(args: Args) -> Result<()> {
     let (client_config, replicas) = args.kubeconfig.find_replica().await?;
     let virtual_ip = replicas.as_ref().and_then(virtual_ip);
-    let mut cluster = grpc::cluster(&client_config).await?;
-    let status = cluster.get_status(GetStatusRequest {}).await;
-    let status = status.map_err(grpc::status_error)?;
-    let free = kontiki_grpc::free_space::read(status.metadata());
-    let store_usage = kontiki_grpc::store_usage::read(status.metadata());
-    let status = status.into_inner();
+    let (status, free, store_usage) = grpc::status(&client_config).await?;
     let backup = BackupStatus::get(&client_config).await?;
     let (n_nodes, has_leader) = (status.n_nodes, status.leader_id != 0);
     let pod_network = PodNetworkStatus::get(&client_config, n_nodes, has_leader).await;

@@ -4,13 +4,10 @@ use anyhow::Result;
 use kontiki_apimachinery::time::human_since;
 use kontiki_base::clock::SystemClock;
 use kontiki_client::config::ClientConfig;
-use kontiki_client::grpc;
-use kontiki_grpc::free_space::{self, FreeBytes};
-use kontiki_grpc::store_usage::{self, StoreUsage};
+use kontiki_client::grpc::{self, FreeBytes, StoreUsage};
 use kontiki_io::style::Style;
 use kontiki_proto::cluster::{
-    GetBackupStatusResponse, GetCertificatesRequest, GetCertificatesResponse, GetStatusRequest,
-    GetStatusResponse,
+    GetBackupStatusResponse, GetCertificatesRequest, GetCertificatesResponse, GetStatusResponse,
 };
 
 use super::report::{Report, in_time};
@@ -28,7 +25,7 @@ const OVERDUE_INTERVALS: u64 = 2;
 
 /// A cluster of `kontiki up` is not expected to have backups.
 pub async fn check(report: &mut Report, config: &ClientConfig, is_local: bool) {
-    match in_time(status(config)).await {
+    match in_time(grpc::status(config)).await {
         Ok((status, free, usage)) => {
             if !check_replicas(report, &status, &free) {
                 return;
@@ -55,17 +52,6 @@ pub async fn check(report: &mut Report, config: &ClientConfig, is_local: bool) {
         Err(error) => report.skip("backups", &error),
     }
     workloads::check(report, config).await;
-}
-
-async fn status(
-    config: &ClientConfig,
-) -> Result<(GetStatusResponse, FreeBytes, Option<StoreUsage>)> {
-    let mut cluster = grpc::cluster(config).await?;
-    let response = cluster.get_status(GetStatusRequest {}).await;
-    let response = response.map_err(grpc::status_error)?;
-    let free = free_space::read(response.metadata());
-    let usage = store_usage::read(response.metadata());
-    Ok((response.into_inner(), free, usage))
 }
 
 async fn certificates(config: &ClientConfig) -> Result<GetCertificatesResponse> {

@@ -1,6 +1,6 @@
 //! How full the store is, in the words of `kontiki status` and `kontiki doctor`.
 
-use kontiki_grpc::store_usage::StoreUsage;
+use kontiki_client::grpc::StoreUsage;
 use kontiki_io::output::size;
 use kontiki_io::style::Style;
 
