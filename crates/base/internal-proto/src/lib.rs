@@ -9,6 +9,7 @@
 // `kontiki-proto` keeps its codec private.
 #[path = "../../proto/src/codec.rs"]
 mod codec;
+pub mod session;
 pub mod v1;
 
 /// `kontiki.cluster.v2`: the status of the cluster, and the list of replicas.

@@ -1,30 +1,22 @@
 //! The transport of a session: connecting, the handshake, sending and receiving.
 
-#[cfg(test)]
-mod tests;
-
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::stream::BoxStream;
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::StreamExt as _;
 use kontiki_base::limits::{
     CONNECTION_WINDOW_BYTES, RPC_MESSAGE_BYTES, STREAM_WINDOW_BYTES, TUNNEL_FRAME_BYTES,
 };
 use kontiki_base::random::Random;
 use kontiki_failover::{Connection, SessionActivity, root_cause};
-use kontiki_internal_proto::node::node_service_client::NodeServiceClient;
 use kontiki_internal_proto::node::{
     FeedRequest, Hello, SessionRequest, SessionResponse, session_request, session_response,
 };
-use kontiki_internal_proto::v1::node::{request_to_v1, response_from_v1};
-use kontiki_proto::node::node_service_client::NodeServiceClient as V1Client;
+use kontiki_internal_proto::session::{self, Requests, Responses};
+use kontiki_proto::node::node_service_client::NodeServiceClient;
 use kontiki_proto::node::{Heartbeat, StatusBatch, Welcome};
-use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
-use tonic::{Code, Status};
 
 use crate::config::{AgentConfig, NetworkConfig};
 use crate::error::Error;
@@ -39,8 +31,6 @@ const KEEPALIVE: Duration = Duration::from_secs(10);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The flow control window of a tunnel towards the agent.
 const TUNNEL_WINDOW_BYTES: u32 = 1024 * 1024;
-/// The capacity of the queue of messages to the server.
-const OUTGOING: usize = 32;
 
 #[derive(Debug, thiserror::Error)]
 pub enum SessionEnd {
@@ -60,11 +50,9 @@ pub enum SessionEnd {
     Fatal(Error),
 }
 
-type Responses = BoxStream<'static, Result<SessionResponse, Status>>;
-
 pub struct Link {
     channel: Channel,
-    outgoing: mpsc::Sender<SessionRequest>,
+    outgoing: Requests,
     incoming: Responses,
     activity: SessionActivity,
     n_heartbeats: u64,
@@ -84,7 +72,7 @@ impl Link {
         let mut hello = hello(config, status, health, running_pod_uids);
         hello.feed = (!hello.without_network).then_some(feed);
         // Boxed, so that its memory is freed while the session lasts.
-        let opening = Box::pin(open_stream(channel.clone(), hello));
+        let opening = Box::pin(session::open(channel.clone(), hello));
         let opened = tokio::time::timeout(ACCEPT_TIMEOUT, opening).await;
         let (outgoing, incoming) = opened.map_err(|_| SessionEnd::TimedOut)?.map_err(broken)?;
         Ok(Self { channel, outgoing, incoming, activity, n_heartbeats: 0 })
@@ -134,44 +122,11 @@ impl Link {
     }
 
     /// The client for requesting tokens.
-    pub fn client(&self) -> V1Client<Channel> {
-        v1_client(self.channel())
+    pub fn client(&self) -> NodeServiceClient<Channel> {
+        NodeServiceClient::new(self.channel())
+            .max_decoding_message_size(RPC_MESSAGE_BYTES)
+            .max_encoding_message_size(RPC_MESSAGE_BYTES)
     }
-}
-
-/// Opens the stream of a session, in the first version of the protocol if the replica lacks the
-/// second. Each session asks again, because the replica may have been upgraded or rolled back.
-async fn open_stream(
-    channel: Channel,
-    hello: Hello,
-) -> Result<(mpsc::Sender<SessionRequest>, Responses), Status> {
-    let mut client = NodeServiceClient::new(channel.clone())
-        .max_decoding_message_size(RPC_MESSAGE_BYTES)
-        .max_encoding_message_size(RPC_MESSAGE_BYTES);
-    let (outgoing, requests) = request_queue(hello.clone());
-    match client.session(requests).await {
-        Ok(response) => return Ok((outgoing, response.into_inner().boxed())),
-        Err(status) if status.code() == Code::Unimplemented => drop(outgoing),
-        Err(status) => return Err(status),
-    }
-    let mut client = v1_client(channel);
-    let (outgoing, requests) = request_queue(hello);
-    let response = client.session(requests.map(request_to_v1)).await?;
-    Ok((outgoing, response.into_inner().map_ok(response_from_v1).boxed()))
-}
-
-/// Both ends of a queue of requests that begins with `hello`.
-fn request_queue(hello: Hello) -> (mpsc::Sender<SessionRequest>, ReceiverStream<SessionRequest>) {
-    let (sender, receiver) = mpsc::channel(OUTGOING);
-    let message = Some(session_request::Message::Hello(hello));
-    sender.try_send(SessionRequest { message }).expect("a new queue has room");
-    (sender, ReceiverStream::new(receiver))
-}
-
-fn v1_client(channel: Channel) -> V1Client<Channel> {
-    V1Client::new(channel)
-        .max_decoding_message_size(RPC_MESSAGE_BYTES)
-        .max_encoding_message_size(RPC_MESSAGE_BYTES)
 }
 
 /// The first message of a session, with the Node object and the running pods.
@@ -290,7 +245,7 @@ async fn open(endpoint: Endpoint) -> Result<Channel, SessionEnd> {
     channel.map_err(|error| SessionEnd::Broken(format!("cannot connect: {}", root_cause(&error))))
 }
 
-fn broken(status: Status) -> SessionEnd {
+fn broken(status: tonic::Status) -> SessionEnd {
     // An error of the transport, such as a refused certificate, only names its cause in its source.
     let reason =
         std::error::Error::source(&status).map_or_else(|| status.message().to_owned(), root_cause);

@@ -7,34 +7,32 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use futures::TryStreamExt as _;
 use kontiki_apimachinery::time::rfc3339;
 use kontiki_base::backoff::Backoff;
-use kontiki_base::limits::RPC_MESSAGE_BYTES;
 use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_base::resources::PODS;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_failover::{ReplicaPicker, SessionActivity};
 use kontiki_feed::ProgressTracker;
 use kontiki_internal_proto::node::change::Content;
-use kontiki_internal_proto::node::node_service_client::NodeServiceClient;
 use kontiki_internal_proto::node::session_request::Message as Request;
 use kontiki_internal_proto::node::session_response::Message as Response;
 use kontiki_internal_proto::node::{Assignment, Hello, SessionRequest};
-use kontiki_proto::node::node_service_client::NodeServiceClient as V1Client;
+use kontiki_internal_proto::session::{Requests, open};
+use kontiki_proto::node::node_service_client::NodeServiceClient;
 use kontiki_proto::node::{AssignmentChange, Heartbeat, RequestTokenRequest, StatusBatch};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 use super::pod::{Action, Pod, Reporter};
 use super::{Behaviour, Link, Shared, machine};
 use crate::load::json_bytes;
 
-/// An agent's back-off, and its limits of time and of queued messages.
+/// An agent's back-off, and its time limits.
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(180);
-const OUTGOING: usize = 32;
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Node {
@@ -60,8 +58,8 @@ struct SyncedSession {
 }
 
 struct Session {
-    channel: Channel,
-    outgoing: mpsc::Sender<SessionRequest>,
+    client: NodeServiceClient<Channel>,
+    outgoing: Requests,
     /// The uid of each pod that still asks for an action that was reported already, by namespace and name.
     answered: HashMap<(String, String), (String, Action)>,
     /// The number of starts in each batch that is not acknowledged yet.
@@ -138,27 +136,24 @@ impl Node {
     }
 
     async fn serve(&mut self, server: &str, channel: Channel) -> Result<Infallible> {
-        let (outgoing, receiver) = mpsc::channel(OUTGOING);
+        let hello = self.hello();
+        let opening = async {
+            let (outgoing, mut incoming) = Box::pin(open(channel.clone(), hello)).await?;
+            match incoming.try_next().await?.and_then(|it| it.message) {
+                Some(Response::Welcome(it)) => Ok((outgoing, incoming, it.heartbeat_period_ms)),
+                _ => bail!("the server's first message is not a Welcome"),
+            }
+        };
+        let opened = timeout(WELCOME_TIMEOUT, opening).await;
+        let (outgoing, mut incoming, mut period_ms) =
+            opened.context("timed out waiting for a Welcome")??;
         let mut session = Session {
-            channel,
+            client: NodeServiceClient::new(channel),
             outgoing,
             answered: HashMap::new(),
             unacknowledged: VecDeque::new(),
             n_acknowledged: 0,
         };
-        session.send(Request::Hello(self.hello())).await?;
-        let opening = async {
-            let mut client = NodeServiceClient::new(session.channel.clone())
-                .max_decoding_message_size(RPC_MESSAGE_BYTES);
-            let response = client.session(ReceiverStream::new(receiver)).await?;
-            let mut incoming = response.into_inner();
-            match incoming.message().await?.and_then(|it| it.message) {
-                Some(Response::Welcome(welcome)) => Ok((incoming, welcome.heartbeat_period_ms)),
-                _ => bail!("the server's first message is not a Welcome"),
-            }
-        };
-        let opened = timeout(WELCOME_TIMEOUT, opening).await;
-        let (mut incoming, mut period_ms) = opened.context("timed out waiting for a Welcome")??;
         self.activity.record_message();
         self.backoff.reset();
         // Nodes that connect together must not send their heartbeats together.
@@ -167,7 +162,7 @@ impl Node {
         let mut sequence = 0;
         loop {
             let message = tokio::select! {
-                message = incoming.message() => message?.context("the server closed the session")?,
+                message = incoming.try_next() => message?.context("the server closed the session")?,
                 () = &mut heartbeat => {
                     sequence += 1;
                     session.send(Request::Heartbeat(Heartbeat { sequence })).await?;
@@ -266,12 +261,12 @@ impl Node {
         let pod_ip = self.shared.propagation.next_address(pod.is_behind_service());
         reporter.start(&pod, pod_ip, batch);
         if self.link == Link::Real {
-            self.request_token(V1Client::new(session.channel.clone()), pod.token_request());
+            self.request_token(session.client.clone(), pod.token_request());
         }
         Ok(())
     }
 
-    fn request_token(&self, mut client: V1Client<Channel>, request: RequestTokenRequest) {
+    fn request_token(&self, mut client: NodeServiceClient<Channel>, request: RequestTokenRequest) {
         let shared = Arc::clone(&self.shared);
         spawn(TaskKind::Command, async move {
             if let Ok(Ok(_)) = timeout(TOKEN_TIMEOUT, client.request_token(request)).await {

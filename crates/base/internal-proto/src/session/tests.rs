@@ -1,17 +1,19 @@
 //! Tests of the choice of the protocol's version, against fake replicas on loopback.
 
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_internal_proto::node::node_service_server::{NodeService, NodeServiceServer};
 use kontiki_proto::node::node_service_server::{
     NodeService as V1Service, NodeServiceServer as V1Server,
 };
-use kontiki_proto::node::{self as v1, Redirect};
+use kontiki_proto::node::{self as v1, Heartbeat, Redirect};
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::service::Routes;
+use tonic::transport::Server;
 use tonic::{Request, Response, Streaming};
 
 use super::*;
+use crate::node::node_service_server::{NodeService, NodeServiceServer};
+use crate::node::{FeedRequest, session_response};
 
 /// Answers each request with a Redirect that describes it.
 struct FakeReplica {
@@ -92,13 +94,13 @@ fn new_replica(refusal: Option<Code>) -> Routes {
 async fn exchange(replica: Routes) -> Result<Vec<String>, Status> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
-    let server = tonic::transport::Server::builder().add_routes(replica);
+    let server = Server::builder().add_routes(replica);
     spawn(TaskKind::Listener, server.serve_with_incoming(TcpListenerStream::new(listener)));
-    let channel = Endpoint::from_shared(address).unwrap().connect().await.unwrap();
+    let channel = Channel::from_shared(address).unwrap().connect().await.unwrap();
 
     let feed = Some(FeedRequest { position: None, accepts_compression: true });
     let hello = Hello { node_json: "{}".into(), feed, ..Hello::default() };
-    let (outgoing, mut incoming) = open_stream(channel, hello).await?;
+    let (outgoing, mut incoming) = open(channel, hello).await?;
     let message = Some(session_request::Message::Heartbeat(Heartbeat { sequence: 1 }));
     outgoing.send(SessionRequest { message }).await.unwrap();
     let mut descriptions = Vec::new();
