@@ -14,7 +14,6 @@ pub mod metrics;
 pub mod procfs;
 pub mod random;
 pub mod resource_pattern;
-pub mod replica_usage;
 pub mod resources;
 pub mod status;
 pub mod storage_policy;

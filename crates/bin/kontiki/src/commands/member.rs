@@ -70,13 +70,12 @@ pub async fn run(args: Args) -> Result<()> {
     if let Action::Recover(args) = args.action {
         return recover::run(args).await;
     }
-    let mut cluster = args.kubeconfig.cluster_client().await?;
+    let config = args.kubeconfig.load_with_failover().await?;
+    let mut cluster = grpc::cluster(&config).await?;
     match args.action {
         Action::List { format } => {
-            let status = cluster.get_status(GetStatusRequest {}).await;
-            let status = status.map_err(grpc::status_error)?;
-            let free = health::free_bytes(status.metadata());
-            let members = status.into_inner().members;
+            let (status, free, _) = grpc::status(&config).await?;
+            let members = status.members;
             if format.is_document() {
                 format.print(&members_json(&members, &free))?;
             } else {

@@ -3,21 +3,19 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt as _;
 use kontiki_base::limits::{
     CONNECTION_WINDOW_BYTES, RPC_MESSAGE_BYTES, STREAM_WINDOW_BYTES, TUNNEL_FRAME_BYTES,
 };
 use kontiki_base::random::Random;
 use kontiki_failover::{Connection, SessionActivity, root_cause};
-use kontiki_feed::FeedPosition;
-use kontiki_proto::node::node_service_client::NodeServiceClient;
-use kontiki_proto::node::{
-    Heartbeat, Hello, SessionRequest, SessionResponse, StatusBatch, Welcome, session_request,
-    session_response,
+use kontiki_internal_proto::node::{
+    FeedRequest, Hello, SessionRequest, SessionResponse, session_request, session_response,
 };
-use tokio::sync::mpsc;
+use kontiki_internal_proto::session::{self, Requests, Responses};
+use kontiki_proto::node::node_service_client::NodeServiceClient;
+use kontiki_proto::node::{Heartbeat, StatusBatch, Welcome};
 use tokio::time::Instant;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
 use crate::config::{AgentConfig, NetworkConfig};
@@ -33,8 +31,6 @@ const KEEPALIVE: Duration = Duration::from_secs(10);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The flow control window of a tunnel towards the agent.
 const TUNNEL_WINDOW_BYTES: u32 = 1024 * 1024;
-/// The capacity of the queue of messages to the server.
-const OUTGOING: usize = 32;
 
 #[derive(Debug, thiserror::Error)]
 pub enum SessionEnd {
@@ -56,15 +52,14 @@ pub enum SessionEnd {
 
 pub struct Link {
     channel: Channel,
-    client: NodeServiceClient<Channel>,
-    outgoing: mpsc::Sender<SessionRequest>,
-    incoming: Streaming<SessionResponse>,
+    outgoing: Requests,
+    incoming: Responses,
     activity: SessionActivity,
     n_heartbeats: u64,
 }
 
 impl Link {
-    /// Opens the stream and sends `Hello`, which asks for the feed from `position` on.
+    /// Opens the stream and sends `Hello`, which asks for the feed unless the node has no network.
     pub async fn open(
         config: &AgentConfig,
         channel: Channel,
@@ -72,22 +67,15 @@ impl Link {
         status: &StatusReporter,
         health: &Health,
         running_pod_uids: Vec<String>,
-        position: Option<FeedPosition>,
+        feed: FeedRequest,
     ) -> Result<Self, SessionEnd> {
-        let mut client = NodeServiceClient::new(channel.clone())
-            .max_decoding_message_size(RPC_MESSAGE_BYTES)
-            .max_encoding_message_size(RPC_MESSAGE_BYTES);
-        let (outgoing, receiver) = mpsc::channel(OUTGOING);
         let mut hello = hello(config, status, health, running_pod_uids);
-        if !hello.without_network {
-            kontiki_feed::offer(&mut hello, position);
-        }
-        let first = SessionRequest { message: Some(session_request::Message::Hello(hello)) };
-        outgoing.send(first).await.map_err(|error| SessionEnd::Broken(error.to_string()))?;
-        let opening = client.session(ReceiverStream::new(receiver));
-        let response = tokio::time::timeout(ACCEPT_TIMEOUT, opening).await;
-        let incoming = response.map_err(|_| SessionEnd::TimedOut)?.map_err(broken)?.into_inner();
-        Ok(Self { channel, client, outgoing, incoming, activity, n_heartbeats: 0 })
+        hello.feed = (!hello.without_network).then_some(feed);
+        // Boxed, so that its memory is freed while the session lasts.
+        let opening = Box::pin(session::open(channel.clone(), hello));
+        let opened = tokio::time::timeout(ACCEPT_TIMEOUT, opening).await;
+        let (outgoing, incoming) = opened.map_err(|_| SessionEnd::TimedOut)?.map_err(broken)?;
+        Ok(Self { channel, outgoing, incoming, activity, n_heartbeats: 0 })
     }
 
     pub async fn welcome(&mut self) -> Result<Welcome, SessionEnd> {
@@ -102,7 +90,7 @@ impl Link {
 
     pub async fn next(&mut self) -> Result<session_response::Message, SessionEnd> {
         loop {
-            let response = self.incoming.message().await.map_err(broken)?;
+            let response = self.incoming.next().await.transpose().map_err(broken)?;
             self.activity.record_message();
             match response {
                 Some(SessionResponse { message: Some(message) }) => return Ok(message),
@@ -119,11 +107,11 @@ impl Link {
         self.send(session_request::Message::Heartbeat(heartbeat)).await
     }
 
-    pub async fn statuses(&self, batch: StatusBatch) -> Result<(), SessionEnd> {
+    pub async fn statuses(&mut self, batch: StatusBatch) -> Result<(), SessionEnd> {
         self.send(session_request::Message::Statuses(batch)).await
     }
 
-    async fn send(&self, message: session_request::Message) -> Result<(), SessionEnd> {
+    async fn send(&mut self, message: session_request::Message) -> Result<(), SessionEnd> {
         let request = SessionRequest { message: Some(message) };
         let sent = self.outgoing.send(request).await;
         sent.map_err(|_| SessionEnd::Broken("the server stopped listening".into()))
@@ -133,8 +121,11 @@ impl Link {
         self.channel.clone()
     }
 
+    /// The client for requesting tokens.
     pub fn client(&self) -> NodeServiceClient<Channel> {
-        self.client.clone()
+        NodeServiceClient::new(self.channel())
+            .max_decoding_message_size(RPC_MESSAGE_BYTES)
+            .max_encoding_message_size(RPC_MESSAGE_BYTES)
     }
 }
 
@@ -154,6 +145,7 @@ pub fn hello(
         agent_version: config.version.clone(),
         serves_ingress: config.ingress.is_some(),
         without_network: config.network == NetworkConfig::Hollow,
+        feed: None,
     }
 }
 

@@ -7,34 +7,32 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use futures::TryStreamExt as _;
 use kontiki_apimachinery::time::rfc3339;
 use kontiki_base::backoff::Backoff;
-use kontiki_base::limits::RPC_MESSAGE_BYTES;
 use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_base::resources::PODS;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_failover::{ReplicaPicker, SessionActivity};
-use kontiki_feed::{Tracker, UPDATE_RESOURCE};
+use kontiki_feed::ProgressTracker;
+use kontiki_internal_proto::node::change::Content;
+use kontiki_internal_proto::node::session_request::Message as Request;
+use kontiki_internal_proto::node::session_response::Message as Response;
+use kontiki_internal_proto::node::{Assignment, Hello, SessionRequest};
+use kontiki_internal_proto::session::{Requests, open};
 use kontiki_proto::node::node_service_client::NodeServiceClient;
-use kontiki_proto::node::session_request::Message as Request;
-use kontiki_proto::node::session_response::Message as Response;
-use kontiki_proto::node::{
-    Assignment, AssignmentChange, Heartbeat, Hello, RequestTokenRequest, SessionRequest,
-    StatusBatch,
-};
-use tokio::sync::{mpsc, oneshot};
+use kontiki_proto::node::{AssignmentChange, Heartbeat, RequestTokenRequest, StatusBatch};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 use super::pod::{Action, Pod, Reporter};
 use super::{Behaviour, Link, Shared, machine};
 use crate::load::json_bytes;
 
-/// An agent's back-off, and its limits of time and of queued messages.
+/// An agent's back-off, and its time limits.
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(180);
-const OUTGOING: usize = 32;
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Node {
@@ -43,7 +41,7 @@ pub struct Node {
     name: String,
     link: Link,
     /// Lets the next session resume the feed.
-    tracker: Tracker,
+    tracker: ProgressTracker,
     backoff: Backoff,
     /// Of the current connection.
     activity: SessionActivity,
@@ -61,7 +59,7 @@ struct SyncedSession {
 
 struct Session {
     client: NodeServiceClient<Channel>,
-    outgoing: mpsc::Sender<SessionRequest>,
+    outgoing: Requests,
     /// The uid of each pod that still asks for an action that was reported already, by namespace and name.
     answered: HashMap<(String, String), (String, Action)>,
     /// The number of starts in each batch that is not acknowledged yet.
@@ -81,7 +79,7 @@ impl Node {
             shared,
             idx,
             link,
-            tracker: Tracker::default(),
+            tracker: ProgressTracker::default(),
             backoff: RECONNECT,
             activity: SessionActivity::default(),
             first_sync: Some(first_sync),
@@ -124,7 +122,7 @@ impl Node {
     fn hello(&self) -> Hello {
         let node = machine::node(&self.shared.owner, self.idx, self.shared.max_pods);
         let is_real = self.link == Link::Real;
-        let mut hello = Hello {
+        Hello {
             node_name: self.name.clone(),
             boot_id: self.name.clone(),
             node_json: json_bytes(&node),
@@ -132,32 +130,30 @@ impl Node {
             agent_version: env!("CARGO_PKG_VERSION").to_owned(),
             serves_ingress: is_real,
             without_network: !is_real,
-        };
-        // Even without a network, so that NetworkPolicies cost what they do for an agent.
-        kontiki_feed::offer(&mut hello, self.tracker.position());
-        hello
+            // Even without a network, so that NetworkPolicies cost what they do for an agent.
+            feed: Some(self.tracker.request()),
+        }
     }
 
     async fn serve(&mut self, server: &str, channel: Channel) -> Result<Infallible> {
-        let (outgoing, receiver) = mpsc::channel(OUTGOING);
+        let hello = self.hello();
+        let opening = async {
+            let (outgoing, mut incoming) = Box::pin(open(channel.clone(), hello)).await?;
+            match incoming.try_next().await?.and_then(|it| it.message) {
+                Some(Response::Welcome(it)) => Ok((outgoing, incoming, it.heartbeat_period_ms)),
+                _ => bail!("the server's first message is not a Welcome"),
+            }
+        };
+        let opened = timeout(WELCOME_TIMEOUT, opening).await;
+        let (outgoing, mut incoming, mut period_ms) =
+            opened.context("timed out waiting for a Welcome")??;
         let mut session = Session {
-            client: NodeServiceClient::new(channel).max_decoding_message_size(RPC_MESSAGE_BYTES),
+            client: NodeServiceClient::new(channel),
             outgoing,
             answered: HashMap::new(),
             unacknowledged: VecDeque::new(),
             n_acknowledged: 0,
         };
-        session.send(Request::Hello(self.hello())).await?;
-        let opening = async {
-            let response = session.client.session(ReceiverStream::new(receiver)).await?;
-            let mut incoming = response.into_inner();
-            match incoming.message().await?.and_then(|it| it.message) {
-                Some(Response::Welcome(welcome)) => Ok((incoming, welcome.heartbeat_period_ms)),
-                _ => bail!("the server's first message is not a Welcome"),
-            }
-        };
-        let opened = timeout(WELCOME_TIMEOUT, opening).await;
-        let (mut incoming, mut period_ms) = opened.context("timed out waiting for a Welcome")??;
         self.activity.record_message();
         self.backoff.reset();
         // Nodes that connect together must not send their heartbeats together.
@@ -166,7 +162,7 @@ impl Node {
         let mut sequence = 0;
         loop {
             let message = tokio::select! {
-                message = incoming.message() => message?.context("the server closed the session")?,
+                message = incoming.try_next() => message?.context("the server closed the session")?,
                 () = &mut heartbeat => {
                     sequence += 1;
                     session.send(Request::Heartbeat(Heartbeat { sequence })).await?;
@@ -208,10 +204,14 @@ impl Node {
         self.tracker.observe(assignment)?;
         let mut batch = StatusBatch::default();
         for change in &assignment.changes {
-            if change.resource == UPDATE_RESOURCE {
-                self.shared.propagation.observe(self.idx, &change.object_json);
-            } else if change.resource == PODS.as_str() {
-                self.answer(session, change, &mut batch)?;
+            match &change.content {
+                Some(Content::FeedUpdate(update)) => {
+                    self.shared.propagation.observe(self.idx, update);
+                }
+                Some(Content::Object(object)) if object.resource == PODS.as_str() => {
+                    self.answer(session, object, &mut batch)?;
+                }
+                _ => {}
             }
         }
         if batch.pods.is_empty() {
