@@ -4,10 +4,8 @@
 use std::fmt;
 
 use kontiki_apimachinery::time::rfc3339;
-use kontiki_base::replica_usage::{FREE_BYTES_KEY, FreeBytes, STORE_USAGE_KEY, StoreUsage};
 use kontiki_proto::cluster::{GetBackupStatusResponse, GetCertificatesResponse, Member};
 use serde_json::{Value, json};
-use tonic::metadata::MetadataMap;
 use tonic::{Code, Response, Status};
 
 const DAY_S: i64 = 24 * 60 * 60;
@@ -49,25 +47,6 @@ impl fmt::Display for Quorum {
             Some(spare) => write!(f, "{spare} may fail"),
         }
     }
-}
-
-/// Parses the metadata of a `GetStatus` response.
-pub fn free_bytes(metadata: &MetadataMap) -> FreeBytes {
-    metadata
-        .get(FREE_BYTES_KEY)
-        .and_then(|value| value.to_str().ok())
-        .unwrap_or_default()
-        .split(',')
-        .filter_map(|pair| {
-            let (id, bytes) = pair.split_once('=')?;
-            Some((id.parse().ok()?, bytes.parse().ok()?))
-        })
-        .collect()
-}
-
-/// Parses the metadata of a `GetStatus` response; `None` if the replica's version has no quota.
-pub fn store_usage(metadata: &MetadataMap) -> Option<StoreUsage> {
-    serde_json::from_slice(&metadata.get_bin(STORE_USAGE_KEY)?.to_bytes().ok()?).ok()
 }
 
 /// How many log entries a member is behind the most advanced one; `None` if no leader reports that.

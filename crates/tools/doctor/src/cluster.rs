@@ -3,7 +3,6 @@
 use anyhow::Result;
 use kontiki_apimachinery::time::human_since;
 use kontiki_base::clock::SystemClock;
-use kontiki_base::replica_usage::{FreeBytes, StoreUsage};
 use kontiki_client::health::{self, Quorum};
 use kontiki_client::config::ClientConfig;
 use kontiki_client::grpc::{self, FreeBytes, StoreUsage};

@@ -58,8 +58,7 @@ pub async fn check(host: &str) -> Result<()> {
     }
     let advice = || {
         format!(
-            "no Docker Engine responds at {host}: install it (Debian: apt-get install docker.io), start it, \
-             or run scripts/up, which does both"
+            "no Docker Engine responds at {host}: install it (Debian: apt-get install docker.io) and start it"
         )
     };
     let response = match get(host, "/_ping").await {

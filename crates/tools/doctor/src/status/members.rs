@@ -1,6 +1,6 @@
 //! The replicas in the output of `kontiki status` and `kontiki member list`.
 
-use kontiki_base::replica_usage::FreeBytes;
+use kontiki_client::grpc::FreeBytes;
 use kontiki_client::health;
 use kontiki_io::output;
 use kontiki_io::style::Style;
