@@ -1,5 +1,6 @@
 //! Keeps the content of the compact feed, and turns its updates and patches into the new states of
-//! objects. The rest of the agent therefore knows only one form, whichever the replica sends.
+//! objects. The rest of the agent therefore handles only one form, whichever form the replica
+//! sends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::{CompactSlice, Error, patch};
 /// Namespace and name.
 type Name = (String, String);
 
-/// What a node has received of the feed. Keep it from one session to the next.
+/// The part of the feed that a node has received. Keep the cache from one session to the next.
 #[derive(Debug, Default)]
 pub struct FeedCache {
     shared: SharedObjects,
@@ -44,7 +45,8 @@ struct SharedObjects {
     nodes: BTreeMap<Name, Bytes>,
     /// A slice that has been passed on is copied before it is changed.
     slices: BTreeMap<Name, Arc<CompactSlice>>,
-    /// Held back until a position arrives. Before that, two Services could for example seem to have the same port.
+    /// Changes are held back until a position arrives. Before that, the state may be inconsistent:
+    /// for example, two Services could seem to have the same port.
     pending: PendingChanges,
 }
 

@@ -4,7 +4,8 @@
 use bytes::Bytes;
 use kontiki_proto::node::{FeedEdit, FeedPatch};
 
-/// How many items of each text are searched for the end of a difference. If it is longer, the rest is replaced.
+/// How many items of each text are searched for the end of a difference. If the difference is
+/// longer, the rest of the text is replaced.
 const LOOKAHEAD_ITEMS: usize = 256;
 /// Equal parts are skipped in blocks of this size.
 const BLOCK_BYTES: usize = 64;

@@ -11,8 +11,10 @@ use kontiki_proto::node::{FeedEndpoint, FeedPort, FeedSliceHeader};
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 /// The field `endpoints` of `FeedSlice`.
 const ENDPOINTS_FIELD: u32 = 5;
-/// The limit for a slice's addresses other than the first of each endpoint, which is the only one that Kubernetes gives a
-/// meaning. Each repeats its endpoint's details, so a valid slice could outgrow the largest message that an agent accepts.
+/// The size limit for a slice's additional addresses: all but the first of each endpoint, which is
+/// the only address that has a meaning in Kubernetes. Each additional address repeats its
+/// endpoint's details, so a valid slice could otherwise outgrow the largest message that an agent
+/// accepts.
 const MAX_FURTHER_ADDRESS_BYTES: usize = kontiki_base::limits::RPC_MESSAGE_BYTES / 4;
 
 /// An address, and the number of earlier endpoints that have it too.

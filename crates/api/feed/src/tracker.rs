@@ -53,7 +53,7 @@ impl ProgressTracker {
     /// Notes the progress in a message. Call it for each one, including the parts of a complete assignment.
     pub fn observe(&mut self, assignment: &Assignment) -> Result<(), Error> {
         for change in &assignment.changes {
-            // A compressed update has no progress.
+            // A compressed update carries neither a reset nor a position.
             let Some(Content::FeedUpdate(update)) = &change.content else {
                 continue;
             };
@@ -72,12 +72,13 @@ impl ProgressTracker {
         FeedRequest { position: self.position, accepts_compression: true }
     }
 
-    /// How often a server has begun to send everything, including the first time.
+    /// How often a server has started the feed from the beginning, including the first time.
     pub fn n_resets(&self) -> u64 {
         self.n_resets
     }
 
-    /// Calls `found` for each ready endpoint in a message. An address can come again although it has not changed.
+    /// Calls `found` for each ready endpoint in a message. An address may be reported again even if
+    /// it has not changed.
     pub fn ready_addresses(
         assignment: &Assignment,
         mut found: impl FnMut(IpAddr),
