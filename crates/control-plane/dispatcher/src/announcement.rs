@@ -1,10 +1,11 @@
-//! Passes on what an agent announces about its end of the pod network: from its Hello to its Node, and from there to all agents.
+//! Passes on an agent's announcement of its pod network settings: from its Hello to its Node, and
+//! from there to all agents.
 
 use k8s_openapi::api::core::v1::Node;
 use kontiki_apimachinery::meta::POD_NETWORK_ANNOTATION;
 use serde_json::{Map, Value};
 
-/// The text is only interpreted by agents.
+/// The value of the pod network annotation. Only agents interpret it.
 pub(crate) struct Announcement(Option<String>);
 
 impl Announcement {
@@ -23,7 +24,8 @@ impl Announcement {
     }
 }
 
-/// The annotations of a stored node that other nodes get. An empty map tells them that this replica knows announcements.
+/// The annotations of a stored node that other nodes get. An empty map tells those nodes that this
+/// replica supports announcements.
 pub(crate) fn for_peers(node: &Value) -> Map<String, Value> {
     let text = node["metadata"]["annotations"].get(POD_NETWORK_ANNOTATION);
     let entry = text.map(|text| (POD_NETWORK_ANNOTATION.to_owned(), text.clone()));

@@ -31,7 +31,7 @@ use crate::assignment::references::References;
 
 /// The size of the parts of a complete assignment and of the feed. Most parts then fit into one HTTP/2 frame and one TLS record.
 pub(crate) const PART_BYTES: usize = if cfg!(test) { 4 << 10 } else { 15 << 10 };
-/// The size beyond which the pods of a difference go into further messages.
+/// The size beyond which the pods of an incremental assignment go into further messages.
 const POD_MESSAGE_BYTES: usize = 16 << 10;
 /// The size limit for other changes, well below gRPC's. Routes and policies that replace each other should arrive together.
 const MESSAGE_BYTES: usize = kontiki_base::limits::RPC_MESSAGE_BYTES / 2;
@@ -53,7 +53,7 @@ pub(crate) fn subscribe_all<const N: usize>(
     (changed, subscriptions)
 }
 
-/// What a node needs besides its pods.
+/// The objects that a node needs besides its pods.
 struct NodeObjects {
     /// The objects that the pods refer to, their namespaces, and the node's volumes.
     objects: BTreeMap<Key, Arc<Object>>,
@@ -150,7 +150,8 @@ struct SentPod {
 pub(crate) struct PodChanges {
     pub(crate) removals: Vec<AssignmentChange>,
     pub(crate) updates: Vec<AssignmentChange>,
-    /// Whether a pod has come or gone, or has other labels or references. Most changes are only new statuses.
+    /// Whether a pod was added or removed, or its labels or references have changed. Most changes
+    /// are only new statuses.
     pub(crate) affect_others: bool,
 }
 
@@ -176,8 +177,9 @@ impl SentObjects {
     pub(crate) fn diff_pods(&mut self, snapshot: &Snapshot, node: &str) -> PodChanges {
         let mut current = snapshot.by_field(PODS, "spec.nodeName", node);
         current.sort_by(|a, b| a.key.cmp(&b.key));
-        let sent = std::mem::replace(&mut self.pods, Vec::with_capacity(current.len()));
-        let mut sent = sent.into_iter().peekable();
+        let mut sent = std::mem::replace(&mut self.pods, Vec::with_capacity(current.len()))
+            .into_iter()
+            .peekable();
         let mut changes = PodChanges::default();
         let remove = |pod: SentPod| removal(&pod.object.key, "", snapshot.revision());
         for object in current {
@@ -210,7 +212,8 @@ impl SentObjects {
         self.pods.iter().map(|pod| &*pod.object)
     }
 
-    /// Records what these pods need as sent. Returns the changes, removals first, and the keys that the pods refer to.
+    /// Records the objects that the node's pods need as sent. Returns the changes, removals first,
+    /// and the keys that the pods refer to.
     pub(crate) fn diff_others(
         &mut self,
         snapshot: &Snapshot,
@@ -259,7 +262,7 @@ pub(crate) fn is_pod_update(change: &AssignmentChange) -> bool {
     change.resource == PODS.as_str() && !change.object_json.is_empty()
 }
 
-/// Takes the changes for one message of a difference.
+/// Takes the changes for one message of an incremental assignment.
 pub(crate) fn take_message(changes: &mut VecDeque<Change>) -> Vec<Change> {
     let mut n_bytes = 0;
     let fitting = changes.iter().take_while(|change| {

@@ -74,7 +74,8 @@ impl Dispatcher {
         self.replica.stopping.send_replace(true);
     }
 
-    /// Waits briefly for the events that are still queued. Their agents have an acknowledgement, and will not send them again.
+    /// Waits briefly for queued events to be written. They have been acknowledged, so agents will
+    /// not send them again.
     pub async fn flush_events(&self) {
         crate::status::events::flush(&self.replica).await;
     }

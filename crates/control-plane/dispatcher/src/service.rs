@@ -53,8 +53,7 @@ impl NodeServiceHandler {
         request: Request<Incoming>,
     ) -> Result<(SessionResponses, SessionActivity), Status> {
         let caller = caller(&request, self.dispatcher.replica.now_unix_ms())?;
-        let activity = request.extensions().get::<SessionActivity>();
-        let activity = activity.cloned().unwrap_or_default();
+        let activity = request.extensions().get::<SessionActivity>().cloned().unwrap_or_default();
         activity.record_session();
         let admission = Arc::new(self.api.clone());
         Ok((self.dispatcher.open_session(caller, request.into_inner(), admission), activity))

@@ -74,9 +74,10 @@ pub(crate) async fn serve(
         let machine = machine::describe(&hello).filter(|_| caller != Caller::Administrator);
         let writer = NodeWriter { replica: Arc::clone(&replica), node, admission };
         let opening = Session::open(writer, hello, machine, outgoing.clone());
-        // Boxed, so that its memory is freed while the session lasts.
+        // Boxed, so that the future's memory is freed once the session is open.
         let opening = replica.open_queue.run(Box::pin(opening));
-        // An agent that has given up may have another session by now, which this one must not replace.
+        // An agent that has given up may have another session by now, which this session must not
+        // replace.
         let (mut session, registration) = tokio::select! {
             biased;
             () = outgoing.closed() => return Ok(()),
@@ -185,7 +186,8 @@ impl Session {
         drained: &Notify,
     ) -> Result<(), Status> {
         let mut stopping = self.replica.stopping.subscribe();
-        // These outlive the loop's turns, because registering them takes locks that all sessions share.
+        // These futures are kept across iterations of the loop, because registering them takes
+        // locks that all sessions share.
         let mut stopped = pin!(async { drop(stopping.wait_for(|stopping| *stopping).await) });
         let mut silence = pin!(sleep(self.silence_limit()));
         loop {

@@ -61,7 +61,8 @@ impl PendingUpdates {
         let room = MAX_PENDING_EVENTS - self.events.len().min(MAX_PENDING_EVENTS);
         let n_dropped = batch.events_json.len().saturating_sub(room);
         METRICS.events_shed_total.add(n_dropped as u64);
-        // Copied, because a slice would keep its whole message in memory, which the limits of the queue do not count.
+        // The events are copied, because a slice would keep its whole message in memory, which the
+        // limits of the queue do not count.
         let kept = batch.events_json.iter().take(room);
         self.events.extend(kept.map(|json| Bytes::copy_from_slice(json)));
         self.n_batches += 1;

@@ -146,11 +146,15 @@ async fn updated_pod_gets_exactly_the_objects_that_it_refers_to() {
 #[tokio::test]
 async fn reported_fields_are_managed_by_kubelet() {
     let owned = |object: &Value, subresource: &str| {
-        let entries = object["metadata"]["managedFields"].as_array().cloned();
-        let mut entries = entries.unwrap_or_default().into_iter().filter(|entry| {
-            entry["manager"] == "kubelet"
-                && entry["subresource"].as_str().unwrap_or_default() == subresource
-        });
+        let mut entries = object["metadata"]["managedFields"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default()
+            .into_iter()
+            .filter(|entry| {
+                entry["manager"] == "kubelet"
+                    && entry["subresource"].as_str().unwrap_or_default() == subresource
+            });
         entries.next().unwrap_or_default()["fieldsV1"].take()
     };
     let (cluster, mut agent) = start().await;

@@ -155,8 +155,9 @@ fn unreachable_node(node: &str, reason: &str) -> Status {
 }
 
 async fn wait_until_ready(node: &str, opened: &mut Opened) -> Result<(), Status> {
-    let first = timeout(READY_TIMEOUT, opened.incoming.next()).await;
-    let first = first.map_err(|_| unreachable_node(node, "did not answer in time"))?;
+    let first = timeout(READY_TIMEOUT, opened.incoming.next())
+        .await
+        .map_err(|_| unreachable_node(node, "did not answer in time"))?;
     match first.map(|first| first.map(|request| request.message)) {
         Some(Ok(Some(Message::Ready(_)))) => Ok(()),
         Some(Ok(Some(Message::End(end)))) => Err(end_status(&end)),

@@ -1,9 +1,11 @@
-//! What every node needs: Services, EndpointSlices, and the fields of Nodes from which routes are made. They are read and
-//! encoded once for all sessions, each of which only holds its position in a table.
+//! The feed has the objects that every node needs: Services, EndpointSlices, and the fields of
+//! Nodes from which routes are made. They are read and encoded once for all sessions. Each session
+//! only holds its position in a table.
 //!
-//! Sessions are woken in rounds. The first change starts a round at once; the next round follows after a rest that grows with
-//! the number of sessions. So the number of messages depends on time, and not on the rate of changes. The changes of a
-//! round are encoded once, too. Only a session that resumes or has missed a round encodes a pass of its own.
+//! Sessions are woken in rounds. The first change starts a round at once; the next round follows
+//! after a pause that grows with the number of sessions. So the number of messages depends on time,
+//! and not on the rate of changes. The changes of a round are encoded once, too. Only a session
+//! that resumes or has missed a round encodes a pass of its own.
 
 mod form;
 mod pass;
@@ -31,9 +33,10 @@ use crate::assignment::network_policies::Policies;
 use crate::assignment::subscribe_all;
 
 const RESOURCES: [&ResourceId; 3] = [SERVICES, ENDPOINT_SLICES, NODES];
-/// The rest after a round, for each session that it has woken. It is several times what a message costs.
-const REST_PER_SESSION: Duration = Duration::from_micros(600);
-const MAX_REST: Duration = Duration::from_secs(1);
+/// The pause after a round, for each session that the round has woken. It is several times as long
+/// as sending one message takes.
+const PAUSE_PER_SESSION: Duration = Duration::from_micros(600);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// Up to this number of nodes, the compact table is built before a session needs it, so that nodes of other replicas can resume.
 /// Larger clusters may consist of hollow nodes, which never need it.
 const MAX_EAGER_NODES: usize = 20_000;
@@ -49,7 +52,7 @@ pub(crate) struct Feed {
 struct Tables {
     store: Store,
     compact: Arc<Table>,
-    /// Exists only while older agents read it.
+    /// The table in the whole form, which exists only while older agents read it.
     whole: Mutex<Weak<Table>>,
 }
 
@@ -82,7 +85,8 @@ impl Feed {
         Self { tables, rounds, epoch, _running: running }
     }
 
-    /// Changes with each round. Subscribe before reading, so that no change is missed.
+    /// A receiver that is notified of each round. Subscribe before reading, so that no change is
+    /// missed.
     pub(crate) fn rounds(&self) -> watch::Receiver<()> {
         self.rounds.subscribe()
     }
@@ -131,30 +135,31 @@ struct Follower {
 }
 
 impl Follower {
-    /// The tables follow the store during a rest too, so that they never fall behind its history of events.
+    /// The tables follow the store between rounds too, so that they never fall behind the store's
+    /// history of events.
     async fn run(mut self, mut stopped: oneshot::Receiver<()>) {
-        let (mut is_due, mut rested) = (false, Instant::now());
+        let (mut is_due, mut pause_end) = (false, Instant::now());
         loop {
             tokio::select! {
                 biased;
                 _ = &mut stopped => return,
-                () = sleep_until(rested), if is_due => {}
+                () = sleep_until(pause_end), if is_due => {}
                 Ok(()) = self.policies.changed() => is_due = true,
                 () = self.changed.notified() => is_due |= self.tables.follow(),
             }
-            if is_due && Instant::now() >= rested {
+            if is_due && Instant::now() >= pause_end {
                 self.tables.compact.end_round(self.epoch);
                 self.rounds.send_replace(());
                 is_due = false;
-                rested = Instant::now() + rest(self.rounds.receiver_count());
+                pause_end = Instant::now() + pause(self.rounds.receiver_count());
             }
         }
     }
 }
 
-fn rest(n_sessions: usize) -> Duration {
+fn pause(n_sessions: usize) -> Duration {
     let n_sessions = u32::try_from(n_sessions).unwrap_or(u32::MAX);
-    REST_PER_SESSION.saturating_mul(n_sessions).min(MAX_REST)
+    PAUSE_PER_SESSION.saturating_mul(n_sessions).min(MAX_PAUSE)
 }
 
 /// FNV-1a, which unlike the standard library's hash is the same in every build.

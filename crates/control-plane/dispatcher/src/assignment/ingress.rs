@@ -91,7 +91,8 @@ impl IngressRoutes {
         ingress_routes
     }
 
-    /// All future batches. Callers then call [`Self::complete`], and skip the batches that it contains.
+    /// Subscribes to all future batches. Callers then call [`Self::complete`], and skip the batches
+    /// that its result already contains.
     pub(crate) fn subscribe(&self) -> broadcast::Receiver<Arc<Batch>> {
         self.batches.subscribe()
     }
@@ -231,7 +232,8 @@ fn insert(objects: &mut Assignments, key: Key, source: &Object, object_json: Byt
     objects.insert(key, change);
 }
 
-/// The routes of an Ingress, with their other inputs: its claim, and the revision of its Secret with users.
+/// The routes of an Ingress, with the other inputs that they were computed from: the claim, and the
+/// revision of the Secret for basic authentication.
 #[derive(Default)]
 struct CachedRoutes(Mutex<Option<(Claim, Option<Revision>, Bytes)>>);
 
@@ -242,8 +244,8 @@ fn routes_json(
     claim: Claim,
     resolver: &SnapshotResolver<'_>,
 ) -> Bytes {
-    let users = ingress::auth_secret(ingress);
-    let users = users.and_then(|name| resolver.0.find(SECRETS, &object.key.namespace, name));
+    let users = ingress::auth_secret(ingress)
+        .and_then(|name| resolver.0.find(SECRETS, &object.key.namespace, name));
     let revision = users.map(|secret| secret.revision);
     let Ok(cached) = object.project(|_: &Object| Ok::<_, Infallible>(CachedRoutes::default()));
     let mut cached = cached.0.lock();

@@ -35,7 +35,8 @@ struct ResolvedPolicy {
 }
 
 type PolicySet = BTreeMap<Key, Arc<ResolvedPolicy>>;
-/// The number of policies and their newest revision. It changes whenever a policy is created, edited or deleted.
+/// The number of policies and their newest revision. The pair changes whenever a policy is created,
+/// edited or deleted.
 type Version = (usize, Revision);
 
 /// All policies, prepared so that a session's work does not grow with their number.
@@ -122,12 +123,13 @@ async fn follow(
 #[derive(Default)]
 pub(crate) struct SentPolicies {
     policies: PolicySet,
-    /// The version of the policies from which they were chosen.
+    /// The version of all policies at the time when `policies` were chosen from them.
     chosen_from: Version,
 }
 
 impl SentPolicies {
-    /// Records the policies that select one of the node's pods as sent, and returns the changes that lead to them.
+    /// Records the policies that select one of the node's pods as sent, and returns the changes
+    /// since the last call.
     pub(crate) fn diff<'a>(
         &mut self,
         all: &Policies,
@@ -150,8 +152,9 @@ impl SentPolicies {
         changes
     }
 
-    /// Like [`Self::diff`] for a node whose pods are the same, without matching selectors. Returns `None` and records nothing if
-    /// more than the addresses of peers may have changed.
+    /// Like [`Self::diff`] for a node whose pods have not changed, without matching selectors.
+    /// Returns `None` and records nothing if anything other than the addresses of peers may have
+    /// changed.
     pub(crate) fn diff_peers(&mut self, all: &Policies) -> Option<Vec<AssignmentChange>> {
         if self.chosen_from != all.version {
             return None;

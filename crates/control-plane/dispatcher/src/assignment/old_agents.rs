@@ -1,7 +1,9 @@
-//! Keeps an agent of Kubernetes 1.35 from starting a pod without the certificates that its volumes ask for.
+//! Keeps an agent that implements Kubernetes 1.35 from starting a pod without the certificates that
+//! its volumes ask for.
 //!
-//! Such an agent skips the sources `clusterTrustBundle` and `podCertificate` without a word. It is sent a ConfigMap that cannot
-//! exist in their place, so the pod waits until the agent is upgraded, and its events say why.
+//! Such an agent silently skips the sources `clusterTrustBundle` and `podCertificate`. The
+//! dispatcher replaces them with a reference to a ConfigMap that cannot exist, so the pod waits
+//! until the agent is upgraded, and the pod's events say why.
 
 use bytes::Bytes;
 use kontiki_apimachinery::json::{child_mut, items_mut, object_mut};
@@ -20,14 +22,15 @@ pub(crate) fn is_old(hello: &Hello) -> bool {
 
 pub(crate) fn hold_back(changes: &mut [AssignmentChange]) {
     for change in changes.iter_mut().filter(|change| change.resource == PODS.as_str()) {
-        if let Some(json) = replaced(&change.object_json) {
+        if let Some(json) = replace_certificate_sources(&change.object_json) {
             change.object_json = json;
         }
     }
 }
 
-/// `None` if the pod needs no change. One that already runs has started without these files, and its tokens must stay fresh.
-fn replaced(json: &[u8]) -> Option<Bytes> {
+/// The pod with its certificate sources replaced; `None` if it needs no change. A running pod is
+/// not changed: it has started without these files, and its tokens must stay fresh.
+fn replace_certificate_sources(json: &[u8]) -> Option<Bytes> {
     let mut pod: Value = serde_json::from_slice(json).ok()?;
     if pod["status"]["phase"] != "Pending" {
         return None;
@@ -58,10 +61,15 @@ mod tests {
         let certificate = json!({"podCertificate": {"keyPath": "key"}});
         let missing = json!({"configMap": {"name": "(upgrade the agent of this node: it cannot mount a podCertificate)"}});
         assert_eq!(
-            replaced(pod("Pending", &certificate).as_bytes()),
+            replace_certificate_sources(pod("Pending", &certificate).as_bytes()),
             Some(pod("Pending", &missing).into())
         );
-        assert_eq!(replaced(pod("Running", &certificate).as_bytes()), None);
-        assert_eq!(replaced(pod("Pending", &json!({"secret": {"name": "s"}})).as_bytes()), None);
+        assert_eq!(replace_certificate_sources(pod("Running", &certificate).as_bytes()), None);
+        assert_eq!(
+            replace_certificate_sources(
+                pod("Pending", &json!({"secret": {"name": "s"}})).as_bytes()
+            ),
+            None
+        );
     }
 }

@@ -17,7 +17,8 @@ const MIN_POLICY_BYTES: usize = 512;
 /// The limit for the cached patches and the texts that they belong to.
 const CACHE_BYTES: usize = 16 << 20;
 
-/// The address and length of the old and of the new text. Sessions share the texts, so equal versions have equal addresses.
+/// The memory address and length of the old and of the new text. Sessions share the texts, so equal
+/// versions have equal addresses.
 type Versions = [(usize, usize); 2];
 
 /// Recent patches, which most sessions of a round have in common.
@@ -26,7 +27,8 @@ pub(crate) struct PatchCache(Mutex<Cached>);
 
 #[derive(Default)]
 struct Cached {
-    /// The old text, the new one and the patch. The texts are kept so that their addresses are not used again.
+    /// The old text, the new text and the patch. The texts are kept so that their memory addresses
+    /// are not reused.
     patches: BTreeMap<Versions, [Bytes; 3]>,
     oldest_first: VecDeque<Versions>,
     n_bytes: usize,

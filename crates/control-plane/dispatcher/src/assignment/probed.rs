@@ -1,4 +1,5 @@
-//! Tells agents which other nodes answer probes of the pod network, so that silence of the others raises no alarm.
+//! Tells agents which other nodes answer probes of the pod network, so that the silence of the
+//! remaining nodes raises no alarm.
 
 use kontiki_routes::reachability::pod_network_condition;
 use serde_json::Value;

@@ -71,8 +71,8 @@ struct PartialStatus {
 pub(crate) struct References(pub(crate) Box<[Key]>);
 
 impl References {
-    /// A pod that cannot be decoded has none. Neither has a mirror pod, as for the node authorizer,
-    /// because the node creates those itself.
+    /// A pod that cannot be decoded has no references. Neither has a mirror pod, because the node
+    /// creates mirror pods itself. The node authorizer has the same rule.
     pub(crate) fn of_pod(key: &Key, json: &[u8]) -> Self {
         let PartialPod { metadata, spec, status } =
             serde_json::from_slice(json).unwrap_or_default();

@@ -1,5 +1,6 @@
-//! Lets a follower read the leader's heartbeats, so that every replica serves the same node Leases. It only asks while clients
-//! read Leases, and what it learns never decides whether a node is alive.
+//! Lets a follower read the leader's heartbeats, so that every replica serves the same node Leases.
+//! The follower only asks while clients read Leases, and its copy never decides whether a node is
+//! alive.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -17,7 +18,7 @@ use crate::replica::ReplicaState;
 const METHOD: &str = "read-heartbeats";
 /// How long a copy is used before the leader is asked again.
 const MAX_AGE_MS: u64 = 1_000;
-/// How long a read waits for the leader. After that it gets the previous copy.
+/// How long a read waits for the leader. After that, the read uses the previous copy.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The last heartbeat of each node, in milliseconds since the epoch.
@@ -37,7 +38,7 @@ pub(crate) async fn read(replica: &ReplicaState) -> Times {
     let Some(leader) = leader.filter(|leader| *leader != replica.peers.id()) else {
         return Times::default();
     };
-    // Held during the call, so that simultaneous reads share it.
+    // The lock is held during the call, so that simultaneous reads share one call.
     let mut copy = replica.heartbeats.of_leader.0.lock().await;
     let (times, asked_ms) = &mut *copy;
     if asked_ms.is_none_or(|asked_ms| asked_ms + MAX_AGE_MS <= replica.monotonic_ms()) {

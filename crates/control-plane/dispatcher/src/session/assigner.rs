@@ -24,7 +24,7 @@ use crate::replica::ReplicaState;
 use crate::session::oversized;
 use crate::status::writer::NodeWriter;
 
-/// How many parts of the feed may go ahead of the node's own changes.
+/// How many parts of the feed may be sent before the node's own queued changes.
 const MAX_PARTS_AHEAD: usize = 8;
 
 pub(super) struct Assigner {
@@ -43,14 +43,15 @@ pub(super) struct Assigner {
     sent: SentObjects,
     policies: watch::Receiver<Arc<Policies>>,
     sent_policies: SentPolicies,
-    /// Whether a pod was sent while a new policy had yet to be resolved. That policy may isolate it, so it waits for no round.
+    /// Whether a pod was sent while a new policy had yet to be resolved. The policy may isolate
+    /// that pod, so it is sent without waiting for a round.
     awaits_policies: bool,
     /// `None` if the agent does not know patches.
     patcher: Option<Patcher>,
-    /// These two are `None` for a node without a pod network.
+    /// `reader` and `rounds` are `None` for a node without a pod network.
     reader: Option<Reader>,
     rounds: Option<watch::Receiver<()>>,
-    /// Whether the reader may be behind.
+    /// Whether the feed may have changes that `reader` has not read.
     has_unread: bool,
     /// The revision of the routes in the last complete assignment; `None` if the node serves no Ingresses.
     ingress_revision: Option<Revision>,
@@ -65,7 +66,7 @@ pub(super) struct Assigner {
 /// A complete assignment that is being sent: the node's own objects, a pass of the feed, and the routes.
 struct Complete {
     is_first_part: bool,
-    /// Taken when the pass has ended.
+    /// The Ingress routes, which are queued when the pass of the feed has ended.
     routes: Option<Vec<AssignmentChange>>,
 }
 
@@ -132,7 +133,7 @@ impl Assigner {
         self.complete.is_some() || !self.queued.is_empty()
     }
 
-    /// Waits for a change, but not before the previous ones have been sent. Cancelling it loses nothing.
+    /// Waits for a change. Does not return while earlier changes are still unsent. Cancel safe.
     pub(super) async fn triggered(&mut self) -> Trigger {
         if self.is_busy() {
             return pending().await;
@@ -256,7 +257,8 @@ impl Assigner {
         Ok(part.map(|part| part.changes).unwrap_or_default())
     }
 
-    /// Lets the feed go ahead of the changes that are queued next, without waiting for a round.
+    /// Sends the feed's unread changes before the changes that are queued next, without waiting for
+    /// a round.
     fn send_feed_first(&mut self) {
         if let Some(reader) = &mut self.reader {
             reader.catch_up();
@@ -268,7 +270,7 @@ impl Assigner {
         if self.is_old_agent {
             old_agents::hold_back(&mut changes);
         }
-        // Before the patcher records what the node has.
+        // Oversized changes must be removed before the patcher records them as sent.
         oversized::set_aside(&self.writer, &mut changes);
         let changes = changes.into_iter();
         self.queued = match &mut self.patcher {
@@ -278,7 +280,8 @@ impl Assigner {
         self.n_parts_ahead = MAX_PARTS_AHEAD;
     }
 
-    /// Drops what has not been sent, even of an earlier complete assignment.
+    /// Begins a complete assignment. Drops all unsent changes, including the rest of an earlier
+    /// complete assignment.
     fn begin_complete(&mut self) {
         self.sent = SentObjects::default();
         self.sent_policies = SentPolicies::default();

@@ -1,7 +1,8 @@
 //! Encodes a session's messages as the body of its gRPC response.
 //!
-//! tonic encodes into one buffer for each stream, which keeps the size of the largest burst for as long as the stream lives. This
-//! body keeps nothing between frames, so it can afford large ones. They also keep h2's queue short, whose memory never shrinks.
+//! tonic encodes into one buffer for each stream, which keeps the size of the largest burst for as
+//! long as the stream lives. This body keeps no buffer between frames, so it can afford large
+//! frames. Large frames also shorten h2's queue, whose memory never shrinks.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Sets aside changes that fit into no message. Sending one would end the session, and then every
-//! later one, so that the node would get no assignments at all.
+//! Removes changes that are too large for any message. Sending such a change would end the session,
+//! and every later session too, so that the node would get no assignments at all.
 
 use kontiki_base::limits::RPC_MESSAGE_BYTES;
 use kontiki_base::resources::ResourceId;
@@ -14,8 +14,9 @@ use crate::status::writer::NodeWriter;
 /// The largest change, which leaves room for the other fields of its message.
 const MAX_CHANGE_BYTES: usize = RPC_MESSAGE_BYTES - 1024;
 
-/// Takes the oversized changes out of `changes`, and reports each. The node keeps the version that
-/// it has, except of a route, whose new version may restrict access.
+/// Takes the oversized changes out of `changes`, and reports each. The node keeps its current
+/// version of the object. An oversized route is removed from the node instead, because the new
+/// version may restrict access.
 pub(super) fn set_aside(writer: &NodeWriter, changes: &mut Vec<AssignmentChange>) {
     changes.retain_mut(|change| {
         if change.encoded_len() <= MAX_CHANGE_BYTES {
@@ -47,7 +48,7 @@ fn report(writer: &NodeWriter, change: &AssignmentChange) {
     events::warn(writer, involved_object(node, change), "FailedDelivery", &message);
 }
 
-/// The changed object, or the node if the change is no object of the API.
+/// The changed object, or the node if the change is not about an API object.
 fn involved_object(node: &str, change: &AssignmentChange) -> Value {
     match kontiki_kinds::by_resource(&ResourceId::new(&change.resource)) {
         Some(kind) => json!({"apiVersion": kind.api_version(), "kind": kind.kind(),

@@ -1,7 +1,8 @@
 //! The events of all nodes that wait to be written, and the limits beyond which they are dropped.
 //!
-//! The length of this queue is the only sign of overload. Slow commits are none: they make the next proposal larger, and cheaper
-//! for each event. `Normal` events are dropped first, so that there is still room for warnings.
+//! The length of this queue is the only sign of overload. Slow commits are not one: they make the
+//! next proposal larger, and so cheaper per event. `Normal` events are dropped first, so that there
+//! is still room for warnings.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -11,13 +12,15 @@ use kontiki_base::metrics::METRICS;
 use kontiki_registry::Admission;
 use serde::Deserialize;
 
-/// The size that an event counts as at least, which is about that of a typical one. So the limits of bytes also limit the number.
+/// Each event counts as at least this size, which is about that of a typical event. The byte limits
+/// therefore also limit the number of events.
 const MIN_EVENT_BYTES: usize = 512;
-/// Beyond this, only warnings are queued. It is about 32,000 events, those of 10,000 pods that start.
+/// Beyond this size, only warnings are queued. It is about 32,000 events, as many as 10,000
+/// starting pods cause.
 const MAX_NORMAL_BYTES: usize = 16 << 20;
 /// Beyond this, warnings are dropped too.
 const MAX_BYTES: usize = 24 << 20;
-/// One node's share, so that it cannot displace the events of the others.
+/// The limit for one node, so that a node cannot displace the events of the others.
 const MAX_NODE_BYTES: usize = 2 << 20;
 /// A batch is closed when it reaches this size.
 const BATCH_BYTES: usize = 512 * MIN_EVENT_BYTES;

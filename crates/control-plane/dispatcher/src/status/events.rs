@@ -1,4 +1,5 @@
-//! Creates core/v1 Events from the events that agents report. One task writes those of all nodes, many in each proposal.
+//! Creates core/v1 Events from the events that agents report. One task writes the events of all
+//! nodes, many in each proposal.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -26,9 +27,11 @@ use crate::status::writer::NodeWriter;
 
 /// The number of reports that may wait for admission webhooks at the same time.
 const MAX_ADMITTING: usize = 64;
-/// How long webhooks may take for the events of one report, which hold up those of other nodes meanwhile.
+/// How long webhooks may take for the events of one report. The events of other nodes wait
+/// meanwhile.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a replica that stops waits for its events. Without a quorum they would never be written.
+/// How long a stopping replica waits for its queued events to be written. Without a quorum they
+/// never would be.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest message of the dispatcher's own events, which may quote users' text.
 const MESSAGE_BYTES: usize = 1024;
@@ -94,7 +97,8 @@ async fn write_queued(replica: Arc<ReplicaState>) {
     }
 }
 
-/// Keeps the last operation on each Event. It has the highest count, and would fail after an earlier one.
+/// Keeps only the last operation on each Event. That operation has the highest count, and would
+/// fail if an earlier one preceded it.
 fn latest_per_event(mut ops: Vec<Op>) -> Vec<Op> {
     let mut seen = BTreeSet::new();
     ops.reverse();
@@ -152,8 +156,7 @@ async fn create_or_update(
     event: &Event,
 ) -> Result<Vec<Op>, Status> {
     let involved = &event.involved_object;
-    let namespace = involved.namespace.as_deref().filter(|it| !it.is_empty());
-    let namespace = namespace.unwrap_or("default");
+    let namespace = involved.namespace.as_deref().filter(|it| !it.is_empty()).unwrap_or("default");
     let prefix = involved.name.as_deref().unwrap_or(node);
     let name = format!("{prefix}.{:016x}", fingerprint(event));
     let mut reported = json!(event);

@@ -69,8 +69,8 @@ fn merged_status(old: &Value, sent: &[u8], pod: &Object) -> Option<Value> {
         return None;
     }
     let fields = new.as_object_mut()?;
-    // A change of these is ignored instead of rejected, because agents repeat the values that the
-    // pod had when it arrived, which may be outdated.
+    // A change of a protected field is ignored instead of rejected, because agents repeat the
+    // values that the pod had when it arrived, which may be outdated.
     fields.retain(|field, _| !PROTECTED_POD_STATUS_FIELDS.contains(&field.as_str()));
     for kept in ["qosClass", "nominatedNodeName"].into_iter().chain(PROTECTED_POD_STATUS_FIELDS) {
         if let Some(value) = old.get(kept).filter(|_| !fields.contains_key(kept)) {

@@ -51,8 +51,10 @@ impl CallHandler for Handler {
         Box::pin(async move {
             let refused = |reason: &str| CallError::Refused(reason.to_owned());
             let replica = replica.ok_or_else(|| refused("stopping"))?;
-            let end = payload.iter().position(|byte| *byte == 0);
-            let end = end.ok_or_else(|| refused("malformed request"))?;
+            let end = payload
+                .iter()
+                .position(|byte| *byte == 0)
+                .ok_or_else(|| refused("malformed request"))?;
             let node = String::from_utf8_lossy(&payload[..end]);
             let message = OpenTunnel::decode(&payload[end + 1..])
                 .map_err(|_| refused("malformed request"))?;

@@ -1,4 +1,4 @@
-//! What nodes are sent of Services and Nodes.
+//! The fields of Services and Nodes that are sent to nodes.
 
 use std::convert::Infallible;
 

@@ -12,8 +12,8 @@ use crate::assignment::PART_BYTES;
 /// The size of a part before it is compressed.
 const UNCOMPRESSED_PART_BYTES: usize = 2 * PART_BYTES;
 
-/// Takes a node to the revision `to`. It may start at any revision from `from` on, because updates carry states, and a state
-/// that a node has already does no harm.
+/// The updates that bring a node to the revision `to`. The node may be at `from` or any later
+/// revision, because updates carry whole states, and receiving a state twice does no harm.
 pub(super) struct SharedPass {
     pub(super) from: Revision,
     pub(super) to: Revision,
@@ -41,7 +41,8 @@ impl SharedPass {
         Self::new(state, from, parts.collect())
     }
 
-    /// All objects, compressed, for a node that has none. It has no position, because it may be older than its session.
+    /// All objects, compressed, for a node that has none. The pass has no position, because it may
+    /// be older than the session that reads it.
     pub(super) fn full(state: &State) -> Self {
         let entries = state.entries.values();
         let present = entries.filter(|entry| !matches!(entry.content, Content::Deleted));
@@ -57,7 +58,8 @@ impl SharedPass {
     }
 }
 
-/// Encoded `FeedUpdate`s for a node at `known`. Only one with a single entry can exceed `max_bytes`.
+/// Encoded `FeedUpdate`s for a node at revision `known`. Only an update with a single entry can
+/// exceed `max_bytes`.
 fn encode<'a>(
     entries: impl Iterator<Item = &'a Entry>,
     known: Revision,

@@ -1,7 +1,9 @@
-//! One session's position in a table of the feed. It reads in small parts, as fast as its agent takes them.
+//! One session's position in a table of the feed. The reader returns small parts, as fast as the
+//! agent takes them.
 //!
-//! A pass goes from the position to the end of the table. Only at its end does the node have the state of one revision.
-//! Wherever it can, a reader takes a pass that is encoded already: that of the last round, or that of the whole table.
+//! A pass goes from the position to the end of the table. The node has the state of a single
+//! revision only at the end of a pass. Whenever possible, a reader uses a pass that is already
+//! encoded: the last round's, or the pass over the whole table.
 //!
 //! ```text
 //! no position ─▶ Resetting ─ first part ─▶ Syncing ◀─ the agent's position, or `prepare_complete`
@@ -30,7 +32,8 @@ pub(crate) struct Reader {
     table: Arc<Table>,
     epoch: u64,
     accepts_compression: bool,
-    /// The revision at which the last pass ended, or the shared one will end; 0 if the node has nothing.
+    /// The revision at which the last pass ended, or at which the current shared pass will end; 0
+    /// if the node has no objects.
     known: Revision,
     /// The last entry that was read.
     cursor: Place,
@@ -99,7 +102,8 @@ impl Reader {
         *self = Self::new(Arc::clone(&self.table), self.epoch, request);
     }
 
-    /// Makes the next pass fit for a complete assignment, after which only an agent of the compact form keeps its objects.
+    /// Prepares the next pass for a complete assignment. Only an agent that reads the compact form
+    /// keeps its objects across such an assignment.
     pub(crate) fn prepare_complete(&mut self) {
         match self.table.form {
             Form::Compact => {
@@ -157,7 +161,8 @@ impl Reader {
         if idx + 1 < pass.parts.len() {
             self.shared = Some((pass, idx + 1));
         }
-        // The session may have been woken for another round meanwhile, and will not be woken for it again.
+        // The session may have been woken for another round meanwhile, and will not be woken for
+        // that round again.
         let is_last = self.shared.is_none()
             && self.phase == Phase::FollowingRounds
             && self.table.round().is_some_and(|it| it.to <= self.known);
@@ -217,7 +222,8 @@ impl Reader {
     }
 }
 
-/// A removal has no uid, because the node may have an earlier object of that name than the one that was deleted last.
+/// The change for an entry in the whole form. A removal has no uid, because the node may still have
+/// an earlier object with the same name as the deleted one.
 fn whole(entry: &Entry, revision: Revision) -> AssignmentChange {
     match entry.content.json() {
         Some((uid, json)) => {

@@ -14,7 +14,8 @@ const SLICES_FIELD: u32 = 4;
 /// A slice remembers as many removed endpoints as it has present ones, and at least this many.
 const MIN_REMOVED: usize = 8;
 
-/// All bytes are encoded `FeedSlice`s with some of the fields. Protobuf merges messages that are written one after another.
+/// All byte fields are encoded `FeedSlice` messages with only some fields set. Protobuf merges
+/// messages that are concatenated.
 pub(super) struct Slice {
     name: Vec<u8>,
     header: Vec<u8>,
@@ -61,8 +62,7 @@ impl Slice {
         let mut old: BTreeMap<_, _> = self.endpoints.drain(..).map(|it| (it.id, it)).collect();
         let mut endpoints = Vec::new();
         for endpoint in new.endpoints {
-            let same = old.remove(&endpoint.id);
-            let same = same.filter(|old| old.encoded == endpoint.encoded);
+            let same = old.remove(&endpoint.id).filter(|old| old.encoded == endpoint.encoded);
             endpoints.push(same.unwrap_or(endpoint));
         }
         let mut removed: Vec<_> = old.into_values().map(|it| it.removed(revision)).collect();
@@ -80,7 +80,7 @@ impl Slice {
         has_changed
     }
 
-    /// Appends what has changed after `known` to an encoded `FeedUpdate`.
+    /// Appends the changes after the revision `known` to an encoded `FeedUpdate`.
     pub(super) fn encode_since(&self, known: Revision, update: &mut Vec<u8>) {
         let is_whole = known < self.floor;
         let is_needed = |endpoint: &&SliceEndpoint| {

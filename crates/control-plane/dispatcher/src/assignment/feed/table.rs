@@ -1,7 +1,8 @@
 //! The latest state of each shared object in one form, ordered by the revision of its last change.
 //!
-//! What a node lacks is therefore always the end of the table, however long it was away and whichever replica it came from. An
-//! object that changes often moves to the end, so a slow reader skips its older states. A deleted object leaves a tombstone.
+//! The changes that a node lacks are therefore always at the end of the table, however long the
+//! node was away and whichever replica served it before. An object that changes often moves to the
+//! end, so a slow reader skips its older states. A deleted object leaves a tombstone.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -30,9 +31,10 @@ pub(super) struct Table {
     store: Store,
     pub(super) form: Form,
     state: RwLock<State>,
-    /// The revision at which the last round ended, and its changes unless the table had forgotten some.
+    /// The revision at which the last round ended, and that round's changes. They are `None` if the
+    /// table had dropped tombstones that the round needs.
     round: Mutex<(Revision, Option<Arc<SharedPass>>)>,
-    /// Exists only while sessions read it.
+    /// The encoded pass over all objects, which exists only while sessions read it.
     full_pass: Mutex<Weak<SharedPass>>,
 }
 
@@ -45,7 +47,8 @@ pub(super) struct State {
     pub(super) floor: Revision,
     pub(super) entries: BTreeMap<Place, Entry>,
     places: BTreeMap<Key, Place>,
-    /// Oldest first. The entry is gone if its name has been used again.
+    /// The places of the tombstones, oldest first. A tombstone's entry is gone if its name has been
+    /// used again.
     tombstones: VecDeque<Place>,
     next_serial: u64,
     has_changed: bool,
@@ -118,7 +121,7 @@ impl Table {
         !events.is_ok_and(|events| events.is_empty())
     }
 
-    /// Applies what has happened in the store.
+    /// Applies the store's changes since the last call.
     pub(super) fn catch_up(&self) {
         let mut state = self.state.write();
         let revision = self.store.revision();
@@ -222,7 +225,7 @@ impl State {
 }
 
 impl Entry {
-    /// Appends what a node at `known` lacks to an encoded `FeedUpdate`.
+    /// Appends the changes that a node at revision `known` lacks to an encoded `FeedUpdate`.
     pub(super) fn encode_since(&self, known: Revision, encoded: &mut Vec<u8>) {
         if let Content::Slice(slice) = &self.content {
             return slice.encode_since(known, encoded);

@@ -22,12 +22,12 @@ use crate::Dispatcher;
 use crate::assignment::PART_BYTES;
 use crate::testing::{Agent, TestCluster, hello, names};
 
-/// What a node makes of the changes that it is sent.
+/// A simulated node: the state that results from the changes that it receives.
 #[derive(Default)]
 struct Node {
     feed: FeedCache,
     objects: Objects,
-    /// The parts of a complete assignment so far.
+    /// The parts of a complete assignment that have arrived so far.
     parts: Option<Vec<Change>>,
 }
 
@@ -239,7 +239,7 @@ fn put_large_services(cluster: &TestCluster, version: &str) {
     }
 }
 
-/// Asserts that the readers' next parts are the same memory, and returns the last change of them.
+/// Asserts that the readers' next parts share their memory, and returns the last change in them.
 fn read_shared(readers: &mut [Reader; 2]) -> Content {
     let next = |reader: &mut Reader| reader.read().unwrap().changes.pop().unwrap().content.unwrap();
     let [first, second] = readers.each_mut().map(next);
@@ -447,7 +447,7 @@ async fn session_that_misses_too_many_deletions_starts_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn changes_during_a_rest_are_merged_but_precede_a_new_pod() {
+async fn changes_during_a_pause_are_merged_but_precede_a_new_pod() {
     let cluster = TestCluster::new();
     let dispatcher = cluster.replica(1);
     let (mut agent, _) = Agent::start(&dispatcher, "n1").await;
@@ -461,7 +461,7 @@ async fn changes_during_a_rest_are_merged_but_precede_a_new_pod() {
     rounds[0].mark_unchanged();
     for version in 1..=5 {
         put(version);
-        tokio::time::sleep(MAX_REST / 10).await;
+        tokio::time::sleep(MAX_PAUSE / 10).await;
     }
     assert!(agent.next().now_or_never().is_none());
     let merged = agent.assignment().await;
@@ -542,7 +542,7 @@ async fn new_peer_of_a_policy_travels_as_a_patch() {
 }
 
 #[test]
-fn rest_grows_with_the_sessions_up_to_its_limit() {
-    let expected = [Duration::ZERO, 10 * REST_PER_SESSION, MAX_REST];
-    assert_eq!([0, 10, usize::MAX].map(rest), expected);
+fn pause_grows_with_the_sessions_up_to_its_limit() {
+    let expected = [Duration::ZERO, 10 * PAUSE_PER_SESSION, MAX_PAUSE];
+    assert_eq!([0, 10, usize::MAX].map(pause), expected);
 }

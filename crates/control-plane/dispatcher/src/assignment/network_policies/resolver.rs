@@ -1,4 +1,5 @@
-//! Resolves NetworkPolicies by difference: only those that have changed, or one of whose peers has gained or lost a pod.
+//! Resolves NetworkPolicies incrementally: only policies that have changed, or that have a peer
+//! that has gained or lost a pod.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -96,8 +97,7 @@ struct Builder<'a> {
 
 impl Builder<'_> {
     fn build(&mut self, object: Arc<Object>) -> Option<ResolvedPolicy> {
-        let spec = object.typed::<NetworkPolicy>().ok()?.spec.clone();
-        let mut spec = spec.unwrap_or_default();
+        let mut spec = object.typed::<NetworkPolicy>().ok()?.spec.clone().unwrap_or_default();
         let mut excess = policy_excess(&spec);
         if excess.is_some() {
             (spec.ingress, spec.egress) = (None, None);
@@ -152,8 +152,10 @@ impl Builder<'_> {
         let peers = peers.map(|peers| {
             let endpoints = self.endpoints(Some(peers), None);
             let pods: Vec<Ipv4Addr> = endpoints.into_iter().map(|(ip, _)| ip).collect();
-            let blocks = peers.iter().filter_map(|peer| peer.ip_block.clone());
-            let blocks = blocks.map(|block| (block.cidr, block.except.unwrap_or_default()));
+            let blocks = peers
+                .iter()
+                .filter_map(|peer| peer.ip_block.clone())
+                .map(|block| (block.cidr, block.except.unwrap_or_default()));
             Peers { pods, blocks: blocks.collect() }
         });
         Rule { peers, ports }
@@ -180,7 +182,8 @@ impl Builder<'_> {
         Port { protocol, to }
     }
 
-    /// The sorted endpoints of the pods that any of the peers selects. No peers stand for all pods.
+    /// The sorted endpoints of the pods that any of the peers selects. If `peers` is `None`, all
+    /// pods are selected.
     fn endpoints(
         &mut self,
         peers: Option<&[NetworkPolicyPeer]>,

@@ -17,7 +17,8 @@ use kontiki_state::{Collection, Difference, Key, Object, Snapshot};
 
 /// Identifies the selection of a query.
 pub(super) type SelectionId = Arc<str>;
-/// A pod's address, and the number of the query's port, or 0 if it has none.
+/// A pod's address, and the number of the query's named port. The number is 0 if the query has no
+/// port.
 pub(super) type Endpoint = (Ipv4Addr, u16);
 
 /// The pods of one peer.
@@ -39,7 +40,8 @@ pub(super) enum Scope {
 
 struct Selection {
     query: Query,
-    /// How many pods have each endpoint. A new pod may have an address before the end of its last user is reported.
+    /// How many pods have each endpoint. A new pod may get an address before the termination of the
+    /// address' previous pod is reported.
     endpoints: BTreeMap<Endpoint, usize>,
     /// The policies that use the selection.
     users: BTreeSet<Key>,
@@ -63,7 +65,7 @@ impl Scope {
         }
     }
 
-    /// Whether the scope has a selector that does not select a namespace.
+    /// Whether the scope has a namespace selector that does not match `namespace`.
     fn excludes(&self, namespace: Option<&Arc<Object>>) -> bool {
         match self {
             Self::Matching(selector) => {
@@ -127,7 +129,8 @@ impl Selections {
         let (pods, namespaces) = (self.pods.clone(), snapshot.collection(NAMESPACES));
         let mut changed = BTreeSet::new();
         if !self.selections.is_empty() {
-            // First the pods change within the old namespaces, then the namespaces change with their new pods.
+            // Pod changes are applied first, against the old namespaces. Then namespace changes are
+            // applied, against the new pods.
             for difference in old_pods.diff(&pods) {
                 self.change_pod(difference, &mut changed);
             }
@@ -194,7 +197,8 @@ impl Selections {
         policy: &Key,
         snapshot: &Snapshot,
     ) -> SelectionId {
-        // Selectors have no order, and their usual text is ambiguous if a value is invalid.
+        // Selectors do not implement `Ord`, and their usual text form is ambiguous if a value is
+        // invalid.
         let id: SelectionId = format!("{query:?}").into();
         let selection = self.selections.entry(Arc::clone(&id)).or_insert_with(|| {
             self.index.insert(&query.scope.index_name(), &id, query.pods.clone());

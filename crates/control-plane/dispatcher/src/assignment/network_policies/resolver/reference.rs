@@ -1,4 +1,5 @@
-//! Resolves all policies from scratch, by scanning and decoding pods. Tests compare the resolver with it.
+//! Resolves all policies from scratch, by scanning and decoding pods. Tests compare the incremental
+//! resolver with this reference implementation.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -100,8 +101,10 @@ impl Resolver<'_> {
             let mut pods: Vec<Ipv4Addr> = pods.filter_map(|pod| pod.ip).collect();
             pods.sort();
             pods.dedup();
-            let blocks = peers.iter().filter_map(|peer| peer.ip_block.clone());
-            let blocks = blocks.map(|block| (block.cidr, block.except.unwrap_or_default()));
+            let blocks = peers
+                .iter()
+                .filter_map(|peer| peer.ip_block.clone())
+                .map(|block| (block.cidr, block.except.unwrap_or_default()));
             Peers { pods, blocks: blocks.collect() }
         });
         Rule { peers, ports }
