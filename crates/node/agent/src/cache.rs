@@ -121,8 +121,8 @@ impl ObjectCache {
             let is_pod = resource == resources::PODS && !change.object_json.is_empty();
             let pod = is_pod.then(|| {
                 let key = (resource.clone(), change.namespace.clone(), change.name.clone());
-                let previous = objects.get(&key).or(replaced.get(&key));
-                let previous = previous.and_then(|stored| stored.pod.clone());
+                let previous =
+                    objects.get(&key).or(replaced.get(&key)).and_then(|stored| stored.pod.clone());
                 assigned_pod::decode(&change, previous, &mut self.pod_warnings.lock())
             });
             let key = (resource, change.namespace, change.name);
@@ -191,7 +191,8 @@ impl ObjectCache {
     }
 
     /// The uid of the static pod that `pod` mirrors. The annotation alone is no proof: any user can
-    /// write another pod's uid into it, and would get that pod's logs and a shell in it.
+    /// write another pod's uid into the annotation, and would then get that pod's logs and a shell
+    /// in it.
     pub fn mirrored_uid<'a>(&self, pod: &'a Pod) -> Option<&'a str> {
         let uid = static_pod_uid(pod)?;
         let static_pods = self.static_pods.lock();

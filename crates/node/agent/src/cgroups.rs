@@ -42,7 +42,7 @@ use crate::pod::PodExt as _;
 
 /// Interval at which the cgroups are checked, and failed changes are retried.
 const PERIOD: Duration = Duration::from_secs(5);
-/// The engine is asked for its cgroup driver again after this many periods.
+/// The number of periods after which the engine is asked for its cgroup driver again.
 const DETECT_EVERY: u32 = 12;
 /// How often a cleanup tries to remove the cgroups, which stay busy for a moment after their last process has ended.
 const REMOVE_ATTEMPTS: u32 = 50;
@@ -94,13 +94,14 @@ struct State {
     applied: BTreeMap<Group, Limits>,
 }
 
-/// The check whether the engine uses the cgroups that the agent creates. It does not if the agent runs in a container with a view
-/// of its own, or if the engine is rootless. Only a running container can show that.
+/// Checks whether the engine uses the cgroups that the agent creates. The engine does not if it is
+/// rootless, or if the agent runs in a container with its own view of the cgroups. Only a running
+/// container can show the result.
 #[derive(Default, PartialEq, Eq)]
 enum Check {
     #[default]
     NotStarted,
-    /// The name of the sandbox that will show it.
+    /// The name of the sandbox whose start will show the result.
     Waiting(String),
     Passed,
     Failed,
@@ -170,7 +171,7 @@ impl Cgroups {
         let Some(tree) = self.tree() else {
             return Ok(None);
         };
-        let (group, desired) = self.note(pod, None);
+        let (group, desired) = self.record_spec(pod, None);
         let limits = if tree.exists(&group) {
             let applied = self.state.lock().applied.get(&group).copied();
             desired.at_least(applied.unwrap_or_else(|| tree.limits(&group)))
@@ -187,11 +188,11 @@ impl Cgroups {
     /// Notes the current spec of a pod. `may_lower` says whether all of its running containers have the resources of that spec.
     pub fn update(&self, pod: &Arc<Pod>, may_lower: bool) {
         if self.node.writes_files {
-            self.note(pod, Some(may_lower));
+            self.record_spec(pod, Some(may_lower));
         }
     }
 
-    fn note(&self, pod: &Arc<Pod>, may_lower: Option<bool>) -> (Group, Limits) {
+    fn record_spec(&self, pod: &Arc<Pod>, may_lower: Option<bool>) -> (Group, Limits) {
         let (group, limits) = (Group::of_pod(pod), Limits::of_pod(pod).startable());
         let mut state = self.state.lock();
         let same = state.pods.get(pod.uid()).filter(|it| it.limits == limits);
@@ -217,7 +218,8 @@ impl Cgroups {
         }
     }
 
-    /// Completes the cgroup of a container that has just been started or changed.
+    /// Sets `memory.oom.group` for a container that has just been started or changed, and completes
+    /// the `Check` if it waits for that container.
     pub fn observe(&self, pod: &Pod, container: &Container) {
         let Some(tree) = self.tree().filter(|_| container.state.is_running()) else {
             return;
@@ -232,7 +234,7 @@ impl Cgroups {
             state.check = Check::Passed;
         } else {
             state.check = Check::Failed;
-            self.give_up(&mut state, &Error::OtherHierarchy);
+            self.disable_with_warning(&mut state, &Error::OtherHierarchy);
         }
     }
 
@@ -240,7 +242,8 @@ impl Cgroups {
         self.state.lock().tree.clone()
     }
 
-    /// Sets up the cgroups for the engine's driver, unless that is done. Only fails if the engine does not answer.
+    /// Sets up the cgroups for the engine's driver, unless they are set up already. Only fails if
+    /// the engine does not answer.
     async fn detect(&self) -> Result<(), Error> {
         let driver = self.runtime.info().await?.cgroup_driver;
         self.use_driver(driver).await;
@@ -263,7 +266,7 @@ impl Cgroups {
         state.driver = Some(driver);
         match opened {
             Ok(tree) => state.tree = tree.map(Arc::new),
-            Err(error) => self.give_up(&mut state, &error),
+            Err(error) => self.disable_with_warning(&mut state, &error),
         }
     }
 
@@ -275,7 +278,7 @@ impl Cgroups {
         Ok(tree)
     }
 
-    fn give_up(&self, state: &mut State, error: &Error) {
+    fn disable_with_warning(&self, state: &mut State, error: &Error) {
         state.tree = None;
         if !std::mem::replace(&mut state.has_warned, true) {
             let message = format!(
@@ -364,7 +367,7 @@ impl Cgroups {
         };
         let uids: Vec<String> = self.state.lock().pods.keys().cloned().collect();
         for uid in uids {
-            self.settle(&tree, &uid).await;
+            self.apply_exact_limits(&tree, &uid).await;
         }
         let in_use = || -> BTreeSet<Group> {
             let state = self.state.lock();
@@ -388,7 +391,7 @@ impl Cgroups {
     }
 
     /// Gives the cgroup of a pod exactly the limits of its spec, once its containers are within them.
-    async fn settle(&self, tree: &Tree, pod_uid: &str) {
+    async fn apply_exact_limits(&self, tree: &Tree, pod_uid: &str) {
         let _guard = self.changing.lock().await;
         let due = {
             let state = self.state.lock();

@@ -76,9 +76,10 @@ impl Components {
     pub fn from_config(config: &AgentConfig, node: NodeInfo) -> Self {
         let pod_network: Arc<dyn PodNetwork> = match &config.network {
             NetworkConfig::Linux { backend, mtu, plugins, localhost } => {
-                let network = Linux::new(&node.cluster_id, &node.name, *mtu, plugins.clone());
-                let network = network.with_backend(*backend).with_data_dir(&node.data_dir);
-                let network = network.with_resolv_conf(node.resolv_conf.clone());
+                let network = Linux::new(&node.cluster_id, &node.name, *mtu, plugins.clone())
+                    .with_backend(*backend)
+                    .with_data_dir(&node.data_dir)
+                    .with_resolv_conf(node.resolv_conf.clone());
                 Arc::new(if *localhost { network.with_localhost() } else { network })
             }
             NetworkConfig::Hollow => Arc::new(Hollow::with(hollow::pods(node.ip()))),

@@ -33,7 +33,8 @@ use crate::pod::PodExt as _;
 
 /// The file in a pod's directory that records its prepared claims.
 const RECORD_FILE: &str = "devices.json";
-/// Stands for the claim of a pod's extended resources. No entry of `resourceClaims` can have this name.
+/// The entry name for the claim of a pod's extended resources. No entry of `resourceClaims` can
+/// have this name.
 const EXTENDED_ENTRY: &str = "(extended resources)";
 
 #[derive(Debug, thiserror::Error)]
@@ -107,7 +108,8 @@ pub async fn prepare(
         prepared.extend(split_by_driver(pod, entry, &claim)?);
     }
     let _guard = devices.lock().await;
-    // A claim that is recorded for a missing driver could not be unprepared either, and its pod would never go.
+    // A claim that is recorded for a missing driver could not be unprepared either, so its pod
+    // could never be removed.
     for part in &prepared {
         devices.require(&part.driver)?;
     }

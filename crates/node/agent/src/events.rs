@@ -23,7 +23,7 @@ const FORGET_MS: u64 = 600_000;
 const MESSAGE_BYTES: usize = 12 << 10;
 
 /// Cuts the middle out of a message that exceeds `max_bytes`. Messages quote users' text of any
-/// length, and the cause often follows it.
+/// length, and the cause of the failure often follows that text.
 pub fn shorten(message: &str, max_bytes: usize) -> String {
     if message.len() <= max_bytes {
         return message.to_owned();
@@ -78,7 +78,8 @@ impl EventRecorder {
             "namespace": namespace,
             "name": name,
         });
-        // Nodes do not know these objects' uids, by which events are counted.
+        // Repetitions are counted by uid and message. Nodes do not know these objects' uids, so the
+        // message includes the name.
         let message = format!("{}: {}", warning.name, warning.message);
         self.enqueue(object, "Warning", warning.reason, &message);
     }

@@ -54,8 +54,7 @@ impl ImageManager {
         };
         let request = ImageRequest { images: self, pod, container, reference, parts };
         let policy = container.image_pull_policy.as_deref();
-        let local = self.runtime.image(reference).await;
-        let local = local.map_err(|error| ImageError {
+        let local = self.runtime.image(reference).await.map_err(|error| ImageError {
             reason: "ImageInspectError",
             message: error.to_string(),
             retry_ms: Some(self.node.monotonic_ms() + 1000),
@@ -109,8 +108,9 @@ pub struct PullTracker {
     machine_credentials: MachineCredentials,
 }
 
-/// The lock that is held while a missing image is pulled. It hands the error of a stalled pull to the pods that wait for it,
-/// which would otherwise each wait for a timeout of their own, one after the other.
+/// The lock that is held while a missing image is pulled. The lock passes the error of a stalled
+/// pull to the waiting pods. Otherwise each of them would wait for its own timeout, one after the
+/// other.
 type PullLock = Arc<tokio::sync::Mutex<Option<PullError>>>;
 
 #[derive(Debug, Clone, thiserror::Error)]
@@ -249,7 +249,8 @@ impl ImageRequest<'_> {
             images.events.warning(self.pod, None, reason, &message);
         }
         let requested = Instant::now();
-        // A pod whose image is here only needs the registry's word, so it does not queue behind another pod's download.
+        // If the image is already on the node, the pull only checks it with the registry, so the
+        // pod does not queue behind another pod's download.
         let (image, took) =
             if is_here { self.pull_now(&auths).await? } else { self.pull_in_turn(&auths).await? };
         images.pulls.succeeded(self.pod.uid(), reference);
@@ -299,8 +300,9 @@ impl ImageRequest<'_> {
         Ok((image, started.elapsed()))
     }
 
-    /// Tries the pod's credentials in turn and then the machine's, or pulls anonymously if there are none. Also returns the
-    /// secret that worked. The machine's come last, because getting them may take a program and a call to a cloud.
+    /// Tries the pod's credentials in turn and then the machine's, or pulls anonymously if there
+    /// are none. Also returns the secret that worked. The machine's credentials come last, because
+    /// getting them may mean running a program that calls a cloud's API.
     async fn pull_with_any<'s>(
         &self,
         auths: &'s [RegistryAuth],

@@ -1,7 +1,8 @@
 //! The kubelet's root directory, parts of which the pods of CSI drivers and device plugins mount from the host.
 //!
-//! All agents of a machine share it, possibly with a kubelet. Empty files in `.kontiki` record which agents use it and what they
-//! have added, so that the last one to leave can remove exactly that.
+//! All agents of a machine share the directory, possibly with a kubelet. Empty files in `.kontiki`
+//! record which agents use it and which directories and mounts they have added, so that the last
+//! agent to leave can remove exactly those.
 
 use std::path::Path;
 use std::{fs, io};
@@ -47,7 +48,8 @@ pub fn enter(root: &Path, node: &NodeInfo) -> Result<(), PathError> {
     Ok(())
 }
 
-/// Removes what agents have added and is empty, unless another agent still uses the directory.
+/// Removes the mount and the empty directories that agents have added, unless another agent still
+/// uses the kubelet's directory.
 pub fn leave(root: &Path, node: &NodeInfo) -> io::Result<()> {
     let records = root.join(RECORDS);
     let own = records.join(format!("agent-{}", owner_id(node)));

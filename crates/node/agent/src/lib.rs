@@ -145,7 +145,7 @@ impl Agent {
         tokio::select! {
             ended = sessions => ended?,
             () = exit => {}
-            // The proxy has no backends left on this node, and is not waited for.
+            // The proxy has no backends left on this node, so the agent does not wait for it.
             () = halted => ingress.abort(),
         }
         // Let the proxy finish its requests. This cannot be an error: a panic would have ended the process.
@@ -204,7 +204,8 @@ fn watch_host(
     tasks
 }
 
-/// The stored id of the cluster, or else that of a server. `None` if the agent is stopped first.
+/// The stored id of the cluster, or else the id that a server reports. `None` if the agent is
+/// stopped first.
 async fn find_cluster_id(
     config: &AgentConfig,
     shutdown: watch::Receiver<bool>,

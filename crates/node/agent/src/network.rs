@@ -84,12 +84,12 @@ impl NetworkManager {
         *self.settings.lock() = settings;
     }
 
-    /// Has the network configured again, after a change of the node's address.
+    /// Triggers a new configuration of the network, after a change of the node's address.
     pub fn refresh(&self) {
         self.refreshed.notify_one();
     }
 
-    /// The annotations of the Node object that tell other nodes how to reach this one's pods.
+    /// The annotations of the Node object that tell other nodes how to reach this node's pods.
     pub fn annotations(&self) -> BTreeMap<&'static str, String> {
         let announcement = self.pod_network.announcement().into_iter();
         announcement.map(|it| (POD_NETWORK_ANNOTATION, it.to_string())).collect()
@@ -197,7 +197,7 @@ impl NetworkSyncer {
         }
     }
 
-    /// Records an event for each object that is not applied as it asks.
+    /// Records an event for each object that cannot be applied as specified.
     fn report_warnings(&mut self) {
         let mut current = self.network.pod_network.warnings();
         current.extend(self.slices.warnings.values().cloned());
@@ -220,7 +220,8 @@ impl NetworkSyncer {
         self.assigned.filter(|_| is_missing)
     }
 
-    /// Follows changes of the machine and restores what others have removed, if a check is due.
+    /// If a check is due, applies changes of the machine's network and restores configuration that
+    /// other programs have removed.
     async fn check(&mut self) {
         if self.polled.elapsed() < POLL_PERIOD {
             return;
@@ -250,7 +251,7 @@ impl NetworkSyncer {
         served.and(configured)
     }
 
-    /// Applies the NetworkPolicies and Services of a delta, and notes the rest for `apply`.
+    /// Applies the NetworkPolicies and Services of a delta, and notes changes of nodes for `apply`.
     async fn serve(&mut self, delta: NetworkDelta) -> Result<()> {
         if delta.complete && self.assigned.is_none() {
             self.assigned = Some(Instant::now());
@@ -280,7 +281,7 @@ impl NetworkSyncer {
             }
             outcome
         };
-        // Both take the network's locks, so neither may be paused for the other.
+        // Both futures take the network's locks, so both must keep being polled.
         let (configured, served) = tokio::join!(configuring, serving);
         configured.and(served)
     }

@@ -16,7 +16,8 @@ use crate::pods::PodManager;
 
 /// Interval at which the machine's addresses are read.
 const PERIOD: Duration = Duration::from_secs(3);
-/// Stands in for the address of a machine that has none yet. The control plane does not publish it.
+/// The placeholder for the address of a machine that has none yet. The control plane does not
+/// publish it.
 const NO_ADDRESS: Ipv4Addr = Ipv4Addr::LOCALHOST;
 
 /// The addresses with which the agent starts. Fails if the configured interface has none, because its name may be wrong.
@@ -26,7 +27,7 @@ pub async fn initial(config: &AgentConfig) -> Result<NodeAddresses, Error> {
         poll(&mut detector).await;
     }
     let none = NodeAddresses { ip: NO_ADDRESS, ipv6: None };
-    let addresses = chosen(config, &detector, none);
+    let addresses = choose_addresses(config, &detector, none);
     match &config.node_interface {
         Some(interface) if addresses.ip == NO_ADDRESS => Err(Error::NoAddress(interface.clone())),
         _ => Ok(addresses),
@@ -61,7 +62,7 @@ pub async fn follow(
         tokio::time::sleep(PERIOD).await;
         let has_machine_changed = poll(&mut detector).await;
         let old = *network.node.addresses.borrow();
-        let new = chosen(&config, &detector, old);
+        let new = choose_addresses(&config, &detector, old);
         if new != old {
             network.node.addresses.send_replace(new);
             // This wakes every worker. Volumes of the downward API may contain the address too.
@@ -72,7 +73,8 @@ pub async fn follow(
             tracing::info!(old = %old.ip, new = %new.ip, "the node's address has changed");
             events.node_normal("NodeAddressChanged", &message);
         }
-        // When an address goes, the kernel deletes the routes that depend on it, and does not restore them when it returns.
+        // When an address is removed, the kernel deletes the routes that depend on it, and does not
+        // restore them when the address returns.
         if has_machine_changed || new != old {
             network.refresh();
         }
@@ -87,7 +89,11 @@ async fn poll(detector: &mut AddressDetector) -> bool {
     })
 }
 
-fn chosen(config: &AgentConfig, detector: &AddressDetector, last: NodeAddresses) -> NodeAddresses {
+fn choose_addresses(
+    config: &AgentConfig,
+    detector: &AddressDetector,
+    last: NodeAddresses,
+) -> NodeAddresses {
     NodeAddresses {
         ip: config.node_ip.or(detector.ipv4()).unwrap_or(last.ip),
         ipv6: config.node_ipv6.or(detector.ipv6()).or(last.ipv6),

@@ -300,8 +300,10 @@ fn conditions(health: &Health, ingress: Option<IngressCondition>, now_ms: u64) -
         }
         reachable
     });
-    let stall = health.assignments_stall.as_ref();
-    let stall = stall.map(|it| condition(ASSIGNMENTS_CONDITION, true, "NoCompleteAssignment", it));
+    let stall = health
+        .assignments_stall
+        .as_ref()
+        .map(|it| condition(ASSIGNMENTS_CONDITION, true, "NoCompleteAssignment", it));
     all.into_iter().chain(ingress).chain(pod_network).chain(stall).collect()
 }
 

@@ -80,10 +80,16 @@ impl PodExt for Pod {
 
     fn used_volumes(&self) -> Vec<&Volume> {
         let spec = self.spec();
-        let lasting = self.init_containers().iter().chain(&spec.containers);
-        let lasting = lasting.map(|it| (&it.volume_mounts, &it.volume_devices));
-        let ephemeral = spec.ephemeral_containers.iter().flatten();
-        let ephemeral = ephemeral.map(|it| (&it.volume_mounts, &it.volume_devices));
+        let lasting = self
+            .init_containers()
+            .iter()
+            .chain(&spec.containers)
+            .map(|it| (&it.volume_mounts, &it.volume_devices));
+        let ephemeral = spec
+            .ephemeral_containers
+            .iter()
+            .flatten()
+            .map(|it| (&it.volume_mounts, &it.volume_devices));
         let mut used = BTreeSet::new();
         for (mounts, devices) in lasting.chain(ephemeral) {
             used.extend(mounts.iter().flatten().map(|mount| &mount.name));

@@ -37,7 +37,8 @@ use crate::{csi, devices};
 
 /// Interval at which all containers are listed, in case engine events were lost.
 const RELIST_PERIOD: Duration = Duration::from_secs(60);
-/// Pause between the periodic lists of two pods. Each concurrent request to the engine takes a connection and about 75 KB.
+/// Pause between the periodic relists of two pods. Each concurrent request to the engine takes a
+/// connection and about 75 KB.
 const RELIST_GAP: Duration = Duration::from_millis(100);
 /// Pause before subscribing to engine events again.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
@@ -172,7 +173,8 @@ impl PodManager {
         workers.insert(uid, entry);
     }
 
-    /// Takes over a pod that the previous agent has admitted or rejected, which its status may not show.
+    /// Takes over a pod that the previous agent has admitted or rejected. The pod's status may not
+    /// show that decision.
     fn resume(&self, pod: Arc<Pod>, saved: &Checkpoint) -> WorkerHandle {
         let failure = saved.failure.as_ref();
         if !failure.is_some_and(|failure| failure.is_rejection) {
@@ -362,7 +364,7 @@ impl PodManager {
             let selector = self.deps.node.label_selector();
             match self.deps.runtime.events(selector).await {
                 Ok(mut events) => {
-                    // Catch up on what happened before the stream was open.
+                    // Catch up on the changes from before the stream was open.
                     self.mailboxes().iter().for_each(|mailbox| mailbox.relist());
                     while let Some(event) = events.next().await {
                         let workers = self.workers.lock();
@@ -382,7 +384,8 @@ impl PodManager {
         }
     }
 
-    /// Has the workers list their containers periodically, one after the other, in case an event was missed.
+    /// Makes the workers relist their containers periodically, one after the other, in case an
+    /// event was missed.
     pub async fn relist_periodically(self: Arc<Self>) {
         loop {
             tokio::time::sleep(RELIST_PERIOD).await;
@@ -421,7 +424,8 @@ fn pod_from_labels(uid: &str, container_labels: &BTreeMap<String, String>) -> Po
 /// Removes all containers and pod directories of a node. Checkpoints stay with the data directory, so that nothing runs twice if
 /// the node starts again.
 pub async fn remove_everything(deps: &WorkerDeps, grace: Grace) -> Result<(), RuntimeError> {
-    // Recorded first, so that a job that exits with 0 on its stop signal does not count as completed.
+    // The containers are recorded first, so that a job that exits with 0 on its stop signal does
+    // not count as completed.
     teardown::record_all(deps).await?;
     if grace == Grace::Honour {
         halt::stop_remaining(deps).await?;

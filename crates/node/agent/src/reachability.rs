@@ -1,7 +1,8 @@
 //! Probes the pod network to a sample of other nodes, and reports broken paths as a node condition and an event.
 //!
-//! `kontiki-network` sends the probes, and `verdict` turns their results into the condition. It taints nothing: a node cannot
-//! tell whether it or its peer is at fault, and evictions would not repair a network.
+//! `kontiki-network` sends the probes, and `verdict` turns their results into the condition. No
+//! node is tainted: a node cannot tell whether it or its peer is at fault, and evictions would not
+//! repair a network.
 
 mod verdict;
 
@@ -46,20 +47,21 @@ enum Error {
     Network(#[from] kontiki_network::Error),
 }
 
-/// What an agent is told about a node.
+/// A node, as the control plane describes it to agents.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Member {
     name: String,
     pod_cidr: Cidr,
     ip: Option<Ipv4Addr>,
-    /// The control plane only says so of a node that is ready, and whose agent probes too.
+    /// The control plane sets this only for a node that is ready and whose agent sends probes too.
     answers_probes: bool,
 }
 
 #[derive(Debug, Default)]
 struct Sample {
     peers: Vec<(Member, Ipv4Addr, Path)>,
-    /// Whether any node runs on another machine. It may probe this one even if it is not known to answer probes itself.
+    /// Whether any node runs on another machine. Such a node may probe this node even if it is not
+    /// known to answer probes itself.
     has_remote_nodes: bool,
 }
 
@@ -100,7 +102,7 @@ impl NetworkProbe {
             }
         };
         prober.attach(pod_network.as_ref()).await?;
-        // Without a session, nobody says which peers are down.
+        // Without a session, the agent does not learn which peers are down.
         if self.api_client.client().is_err() {
             history.forget_suspicions();
             return Ok(());

@@ -114,7 +114,8 @@ pub async fn run(
         let end = match Server::connect(config).await {
             Ok(server) => {
                 let (endpoint, channel) = (server.endpoint.clone(), server.channel.clone());
-                // Pinned here, because `while_serving` would hold the future twice.
+                // Pinned here, because `while_serving` would otherwise hold two copies of the
+                // future.
                 let session =
                     std::pin::pin!(runner.session(&endpoint, channel, server.activity.clone()));
                 match server.while_serving(config, session).await {
@@ -162,7 +163,7 @@ struct SessionRunner<'a> {
     tasks: Vec<AbortOnDrop>,
     assignments: Assignments,
     stall: StallDetector,
-    /// Outlasts a session, so that the next one only needs the changes.
+    /// Kept across sessions, so that the next session only needs the changes.
     feed: FeedCache,
     /// The interval that the server asks for.
     heartbeat_period: Duration,
@@ -185,8 +186,9 @@ impl SessionRunner<'_> {
         let (status, feed) = (&self.deps.status, self.feed.request());
         let mut link =
             Link::open(self.config, channel, activity, status, &health, running, feed).await?;
-        let welcome = tokio::time::timeout(WELCOME_TIMEOUT, link.welcome()).await;
-        let welcome = welcome.unwrap_or(Err(SessionEnd::TimedOut))?;
+        let welcome = tokio::time::timeout(WELCOME_TIMEOUT, link.welcome())
+            .await
+            .unwrap_or(Err(SessionEnd::TimedOut))?;
         let deps = &self.deps;
         if welcome.cluster_id != deps.node.cluster_id {
             let node_cluster = deps.node.cluster_id.clone();
@@ -262,8 +264,8 @@ impl SessionRunner<'_> {
         match message {
             session_response::Message::Assignment(assignment) => {
                 // Not acknowledged, because no version of the server needs it.
-                let update = self.assignments.take(assignment);
-                let update = update.map_err(|_| SessionEnd::OutOfSequence)?;
+                let update =
+                    self.assignments.take(assignment).map_err(|_| SessionEnd::OutOfSequence)?;
                 if let Some(AssignmentUpdate { complete, changes }) = update {
                     let objects = self.feed.apply(complete, changes)?;
                     self.assigned(complete, objects);

@@ -26,7 +26,8 @@ const CACHE_MS: u64 = 5_000;
 const STALE_MS: u64 = 120_000;
 /// Pause between two samples when there is no recent one to compare with.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// An engine that is asked for usage answers all waiting requests together, about once a second.
+/// How many containers are sampled at once. The engine answers all waiting requests for usage
+/// together, about once a second.
 const CONCURRENCY: usize = 64;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -96,7 +97,8 @@ impl StatsSampler {
     pub async fn take(&self, node: &NodeInfo, runtime: &dyn Runtime) -> Result<Usage> {
         let mut last = self.last.lock().await;
         let now = node.now_ms();
-        // A sample from the future, which the clock was set back after, is as useless as an old one.
+        // A sample has a time in the future if the clock was set back since. It then counts as
+        // stale.
         let age = |usage: &Usage| now.checked_sub(usage.node.at_ms).unwrap_or(u64::MAX);
         if let Some(usage) = last.as_ref()
             && age(usage) < CACHE_MS
@@ -132,8 +134,7 @@ fn compare(before: &Usage, usage: &mut Usage) {
         before.containers.iter().map(|container| (container.id.as_str(), container.used)).collect();
     for container in &mut usage.containers {
         // A container without a previous sample gets its average since it started, over at least a second.
-        let before = existing.get(container.id.as_str()).copied();
-        let before = before.unwrap_or(CpuMemoryUsage {
+        let before = existing.get(container.id.as_str()).copied().unwrap_or(CpuMemoryUsage {
             at_ms: container.started_ms.min(container.used.at_ms.saturating_sub(1000)),
             ..CpuMemoryUsage::default()
         });

@@ -44,8 +44,8 @@ use crate::volumes::projected::Projection;
 use crate::volumes::tokens::TokenManager;
 use crate::volumes::trust_bundles::TrustBundles;
 
-/// Larger volumes are written on a thread for blocking work, so that they hold up no other pod. For
-/// all volumes, that would start a thread for each pod of the node whenever a ConfigMap changes.
+/// Larger volumes are written on a blocking thread, so that they delay no other pod. Doing that for
+/// all volumes would start a thread for each pod of the node whenever a ConfigMap changes.
 const MAX_INLINE_WRITE_BYTES: usize = 256 << 10;
 
 pub struct VolumeManager {
@@ -61,8 +61,8 @@ pub struct VolumeManager {
 }
 
 impl VolumeManager {
-    /// Fetches the trust bundles and certificates of a pod's volumes. Returns whether it has any, in which case this has to be
-    /// repeated from time to time.
+    /// Fetches the trust bundles and certificates of a pod's volumes. Returns whether the pod has
+    /// any, in which case the call has to be repeated periodically.
     pub async fn prepare_certificates(&self, pod: &Pod) -> Result<bool, VolumeError> {
         let (api, node) = (&*self.api_client, &self.node);
         let bundles = self.trust_bundles.prepare(api, pod, node.monotonic_ms()).await;
@@ -95,7 +95,7 @@ impl VolumeManager {
         }
         if let Some(host) = &volume.host_path {
             let kind = host.type_.as_deref().unwrap_or("");
-            // A directory in place of a missing device would keep that from appearing.
+            // A directory in place of a missing device would prevent the device from appearing.
             if kind.is_empty() && compose::is_device(pod, &volume.name) {
                 return Ok(());
             }
@@ -133,7 +133,8 @@ impl VolumeManager {
         if let Some(name) = csi::name(&self.cache, pod, volume) {
             return self.csi.target_path(pod.uid(), &name);
         }
-        // `ensure` has resolved the claim before. If it has lost its volume since, no other volume takes its place.
+        // `ensure` has resolved the claim before. If the claim has lost its volume since then, no
+        // other volume takes its place.
         claims::name(pod, volume)
             .and_then(|claim| claims::host_path_of(&self.node, &self.cache, pod, &claim).ok())
             .unwrap_or_else(|| volume_dir(&self.node, pod, &volume.name))

@@ -1,4 +1,4 @@
-//! Decodes a pod from the API, and takes out of it what the node must not act on.
+//! Decodes a pod from the API, and removes the parts that the node must not act on.
 
 use std::sync::Arc;
 
@@ -8,15 +8,15 @@ use kontiki_proto::node::AssignmentChange;
 use crate::pod::{SOURCE, static_pod_uid};
 use crate::pods::limits;
 
-/// Says that a pod, or a part of it, was set aside. It becomes an event.
+/// Says that the node ignores a pod or a part of it. The warning becomes an event.
 pub struct PodWarning {
     pub pod: Arc<Pod>,
     pub reason: &'static str,
     pub message: String,
 }
 
-/// Returns the pod to run. If the new version cannot be decoded, that is the `previous` one, so
-/// that its containers are not stopped.
+/// Returns the pod to run. If the new version cannot be decoded, returns `previous`, so that the
+/// pod's containers are not stopped.
 pub(super) fn decode(
     change: &AssignmentChange,
     previous: Option<Arc<Pod>>,

@@ -53,7 +53,7 @@ impl Hierarchy {
         }
     }
 
-    /// The directory of a cgroup. With cgroup v1, the memory hierarchy stands for all.
+    /// The directory of a cgroup. With cgroup v1, this is its directory in the memory hierarchy.
     pub fn main_dir(&self, path: &Path) -> PathBuf {
         self.dir("memory", path)
     }
@@ -122,7 +122,8 @@ impl Hierarchy {
             if read_number(&setting) != Some(0) || write(&setting, "1").is_err() {
                 continue;
             }
-            // Docker cannot make this setting before a container starts. Catch up on a kill that happened without it.
+            // Docker cannot set `memory.oom.group` before a container starts. If a process was
+            // OOM-killed before the write above, kill the others now.
             let events = read(&container.join("memory.events.local")).unwrap_or_default();
             if counter(&events, "oom_kill").is_some_and(|n_kills| n_kills > 0)
                 && let Err(error) = write(&container.join("cgroup.kill"), "1")
@@ -138,7 +139,8 @@ impl Hierarchy {
             Version::V1 => children(&self.root),
             Version::V2 => vec![self.root.clone()],
         };
-        // The main directory goes last, so that a failure is noticed and retried.
+        // The main directory is removed last, so that the cgroup still seems to exist after a
+        // failure and the removal is retried.
         roots.sort_by_key(|root| root.ends_with("memory"));
         for root in roots {
             for dir in subtree(&root.join(path)).iter().rev() {

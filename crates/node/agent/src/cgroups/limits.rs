@@ -56,8 +56,8 @@ impl Limits {
         }
     }
 
-    /// The limits of all pods together. They may exceed the allocatable memory by the eviction threshold, so that they are evicted
-    /// before the kernel kills one of them.
+    /// The limits of all pods together. The memory limit is the allocatable memory plus the
+    /// eviction threshold, so that pods are evicted before the kernel kills one of them.
     pub(super) fn of_node(node: &NodeInfo) -> Self {
         let capacity = node.capacity.memory_bytes;
         let threshold = node.thresholds.memory.resolve(capacity);

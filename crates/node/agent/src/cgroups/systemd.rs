@@ -87,7 +87,8 @@ impl Systemd {
         self.systemctl(&["stop", slice]).await
     }
 
-    /// Deletes the files of a stopped slice. `systemctl revert` would reload all units for that.
+    /// Deletes the files of a stopped slice. `systemctl revert` is not used, because it would
+    /// reload all units.
     pub fn forget(&self, slice: &str) -> Result<(), Error> {
         let properties = self.run_dir.join(format!("system.control/{slice}.d"));
         let unit = self.unit_file(slice);

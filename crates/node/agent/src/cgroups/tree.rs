@@ -97,7 +97,7 @@ pub struct Tree {
 }
 
 impl Tree {
-    /// The tree with the usual name, and the one with the owner's own.
+    /// The tree named `kubepods`, and the tree named `kubepods_OWNER`.
     fn candidates(host: &Host, driver: Driver, owner: &str) -> [Self; 2] {
         [TOP.to_owned(), format!("{TOP}_{owner}")].map(|top| Self {
             hierarchy: Hierarchy::at(&host.root),
@@ -113,7 +113,8 @@ impl Tree {
         candidates.find(Self::is_own)
     }
 
-    /// The tree of this owner, whose top cgroup gets the usual name if that is free.
+    /// Finds or creates the tree of this owner. Its top cgroup is named `kubepods` if that name is
+    /// free.
     pub fn claim(host: &Host, driver: Driver, owner: &str) -> Result<Self, Error> {
         Hierarchy::at(&host.root).check_controllers()?;
         if let Some(found) = Self::find(host, driver, owner) {

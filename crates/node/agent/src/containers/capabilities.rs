@@ -1,7 +1,8 @@
 //! The capabilities that a container adds and drops.
 //!
-//! containerd applies `add: [ALL]`, then `drop: [ALL]`, then the other additions, then the other drops, and ignores unknown names.
-//! Docker lets additions win and refuses unknown names, so it is given lists on which both agree.
+//! containerd applies `add: [ALL]`, then `drop: [ALL]`, then the other additions, then the other
+//! drops, and ignores unknown names. Docker lets additions win and refuses unknown names, so Docker
+//! is given lists that have the same result under both rules.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -32,8 +33,9 @@ fn canonical(name: &str) -> Option<&'static str> {
 /// The names in `add` and in `drop`.
 fn requested(container: &Container) -> [&[String]; 2] {
     let context = container.security_context.as_ref();
-    let lists = context.and_then(|context| context.capabilities.as_ref());
-    let lists = lists.map(|it| [&it.add, &it.drop].map(|it| it.as_deref().unwrap_or_default()));
+    let lists = context
+        .and_then(|context| context.capabilities.as_ref())
+        .map(|it| [&it.add, &it.drop].map(|it| it.as_deref().unwrap_or_default()));
     lists.unwrap_or_default()
 }
 

@@ -19,7 +19,8 @@ use crate::pod::{PodExt as _, is_read_only_volume};
 use crate::volumes::VolumeManager;
 use crate::volumes::fill::{STAGES, run};
 
-/// Stands for a pod's uid on the container that fills a volume, which belongs to no worker.
+/// The pod uid in the labels of the container that populates a volume. That container belongs to no
+/// pod worker.
 pub const FILL_POD_UID: &str = "fill";
 
 #[derive(Debug, thiserror::Error)]
@@ -46,8 +47,11 @@ fn parse(pod: &Pod) -> Result<Option<PodOptions>, Error> {
     // These become words of the pod's files in `/etc`.
     let is_word = |name: &str| !name.is_empty() && name.bytes().all(|it| it.is_ascii_graphic());
     let is_address = |ip: &str| ip == HOST_GATEWAY || ip.parse::<IpAddr>().is_ok();
-    let names = options.own_names.iter().chain(&options.hostname);
-    let names = names.chain(options.hosts.iter().map(|(name, _)| name));
+    let names = options
+        .own_names
+        .iter()
+        .chain(&options.hostname)
+        .chain(options.hosts.iter().map(|(name, _)| name));
     let addresses = options.hosts.iter().map(|(_, address)| address);
     let services = options.service.iter();
     let invalid = names
@@ -59,7 +63,8 @@ fn parse(pod: &Pod) -> Result<Option<PodOptions>, Error> {
     invalid.map_or(Ok(Some(options)), |name| Err(Error::Name(name)))
 }
 
-/// The options of a pod. Invalid ones count as absent here, because they keep all its containers from starting.
+/// The options of a pod. Invalid options count as absent here, because they prevent all of the
+/// pod's containers from starting anyway.
 pub fn pod_options(pod: &Pod) -> Option<PodOptions> {
     parse(pod).ok().flatten()
 }
@@ -69,12 +74,13 @@ pub fn container_options(pod: &Pod, container: &Container) -> Result<ContainerOp
     Ok(own.unwrap_or_default())
 }
 
-/// The image as the security settings see it, so that `runAsUser` and `runAsNonRoot` overrule the option `user`.
+/// The image with its user replaced by the option `user`. The security settings are applied to the
+/// result, so that `runAsUser` and `runAsNonRoot` overrule that option.
 pub fn with_user(image: &Image, options: &ContainerOptions) -> Image {
     Image { user: options.user.clone().unwrap_or_else(|| image.user.clone()), ..image.clone() }
 }
 
-/// Adds the options to a container that has its security settings.
+/// Adds the options to a container spec to which the security settings have already been applied.
 pub fn apply(
     spec: &mut ContainerSpec,
     pod: &Pod,
@@ -102,11 +108,13 @@ pub fn apply(
         spec.labels.insert(labels::HEALTH_CHECK.to_owned(), probe);
     }
     for device in options.devices {
-        let host = volume(pod, &device.volume).and_then(|it| it.host_path.as_ref());
-        let host = host.filter(|host| is_device_path(&host.path));
+        let host = volume(pod, &device.volume)
+            .and_then(|it| it.host_path.as_ref())
+            .filter(|host| is_device_path(&host.path));
         let mut mounts = container.volume_mounts.iter().flatten();
-        let mount = mounts.find(|it| it.name == device.volume && it.mount_path == device.target);
-        let mount = mount.filter(|it| it.sub_path.is_none() && it.sub_path_expr.is_none());
+        let mount = mounts
+            .find(|it| it.name == device.volume && it.mount_path == device.target)
+            .filter(|it| it.sub_path.is_none() && it.sub_path_expr.is_none());
         let (host, mount) = host.zip(mount).ok_or(Error::Device(device.volume))?;
         spec.devices.push(Device {
             source: node_container::host_path(&host.path).display().to_string(),
@@ -117,7 +125,8 @@ pub fn apply(
     Ok(())
 }
 
-/// The readiness probe that a container has from its image. It is in a label, so that it outlasts the agent and the image's tag.
+/// The readiness probe that comes from the health check of a container's image. The probe is stored
+/// in a label, so that it survives a restart of the agent and a change of the image's tag.
 pub fn image_probe(pod: &Pod, container_labels: &BTreeMap<String, String>) -> Option<Probe> {
     let probe = serde_json::from_str(container_labels.get(labels::HEALTH_CHECK)?).ok();
     probe.filter(|_| pod_options(pod).is_some())
@@ -139,19 +148,19 @@ pub fn capped_ulimits(spec: &ContainerSpec, granted: &BTreeMap<String, (i64, i64
 }
 
 /// A message for each `VOLUME` of the image that a Compose service has no mount for. Compose would keep its files.
-pub fn unkept_volumes(pod: &Pod, container: &Container, image: &Image) -> Vec<String> {
+pub fn unmounted_volume_warnings(pod: &Pod, container: &Container, image: &Image) -> Vec<String> {
     if image.volumes.is_empty() || pod_options(pod).is_none() {
         return Vec::new();
     }
     let mounts = container.volume_mounts.iter().flatten();
     let mounted: BTreeSet<&Path> = mounts.map(|it| Path::new(&it.mount_path)).collect();
-    let is_unkept = |path: &&String| !mounted.contains(Path::new(path));
+    let is_unmounted = |path: &&String| !mounted.contains(Path::new(path));
     let message = |path| {
         format!(
             "the files in {path}, a VOLUME of the image, are lost at each restart or update; to keep them, add that path to `volumes`"
         )
     };
-    image.volumes.iter().filter(is_unkept).map(message).collect()
+    image.volumes.iter().filter(is_unmounted).map(message).collect()
 }
 
 /// Whether a container of the pod asks for this volume as a device.
@@ -182,8 +191,8 @@ pub fn hosts(pod: &Pod, addresses: &PodAddresses) -> String {
     text
 }
 
-/// The mounts of a container that are to be filled from its image.
-pub fn fills(
+/// The volumes of a container that are to be populated from its image.
+pub fn volumes_to_populate(
     volumes: &VolumeManager,
     pod: &Pod,
     container: &Container,
@@ -191,17 +200,22 @@ pub fn fills(
 ) -> Vec<Fill> {
     let (node, options) = (&volumes.node, container_options(pod, container));
     let paths: BTreeSet<String> = options.into_iter().flat_map(|it| it.fill).collect();
-    let mounts = container.volume_mounts.iter().flatten();
-    let mounts = mounts.filter(|mount| node.writes_files && paths.contains(&mount.mount_path));
+    let mounts = container
+        .volume_mounts
+        .iter()
+        .flatten()
+        .filter(|mount| node.writes_files && paths.contains(&mount.mount_path));
     let fills = mounts.filter_map(|mount| {
         let volume = volume(pod, &mount.name)?;
-        // Docker also fills a volume that is mounted read-only. For shared files, policies rely on that flag.
+        // Docker also populates a volume that is mounted read-only. Shared files are exempt here,
+        // because policies rely on `readOnly` to protect them.
         let is_shared = volume.host_path.is_some() || volume.nfs.is_some();
         let is_protected =
             is_read_only_volume(volume) || is_shared && mount.read_only == Some(true);
         let is_whole = mount.sub_path.is_none() && mount.sub_path_expr.is_none();
-        // A container inherits the labels of its image. These would let it pose as a container of
-        // another pod, or name the directory that is deleted with it.
+        // A container inherits the labels of its image. Unless they are overridden, those labels
+        // could let it pose as a container of another pod, or name the directory that is deleted
+        // with it.
         let own = [(labels::POD_UID, FILL_POD_UID), (labels::CONTAINER, labels::PAUSE)];
         let own = own.map(|(key, value)| (key, value.to_owned()));
         let labels = node.label_selector().into_iter().chain(own);
@@ -216,8 +230,9 @@ pub fn fills(
     fills.collect()
 }
 
-/// Fills the directories that are empty. It goes on if the caller stops waiting, so that no container is left behind.
-pub fn fill(
+/// Populates the volumes that are empty. The work continues if the caller stops waiting, so that no
+/// container is left behind.
+pub fn populate_volumes(
     runtime: Arc<dyn Runtime>,
     data_dir: &Path,
     fills: Vec<Fill>,
@@ -341,12 +356,13 @@ mod tests {
     fn volumes_of_the_image_without_a_mount_are_reported() {
         let image =
             Image { volumes: vec!["/dev/logs/".into(), "/dev/logs/db".into()], ..Image::default() };
-        let unkept = |pod: &Pod| unkept_volumes(pod, &pod.spec().containers[0], &image);
+        let warnings =
+            |pod: &Pod| unmounted_volume_warnings(pod, &pod.spec().containers[0], &image);
         let mut pod = pod(&json!({}), &json!({}));
-        assert_eq!(unkept(&pod).len(), 1);
-        assert!(unkept(&pod)[0].contains("/dev/logs/db"));
+        assert_eq!(warnings(&pod).len(), 1);
+        assert!(warnings(&pod)[0].contains("/dev/logs/db"));
         pod.metadata.annotations = None;
-        assert!(unkept(&pod).is_empty());
+        assert!(warnings(&pod).is_empty());
     }
 
     #[test]
@@ -372,7 +388,7 @@ mod tests {
         let agent = crate::testing::agent_in(Some(dir.clone()));
         let pod = pod(&json!({"containers": {"c": {"fill": ["/dev/a"]}}}), &json!({}));
         let container = &pod.spec().containers[0];
-        let fills = fills(&agent.workers.volumes, &pod, container, &Image::default());
+        let fills = volumes_to_populate(&agent.workers.volumes, &pod, container, &Image::default());
         assert_eq!(fills[0].labels[labels::POD_UID], FILL_POD_UID);
         assert_eq!(fills[0].labels[labels::CONTAINER], labels::PAUSE);
     }

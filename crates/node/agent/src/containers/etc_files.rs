@@ -47,8 +47,7 @@ fn full_name(pod: &Pod, domain: &str) -> Option<String> {
     if pod.spec().hostname_override.is_some() {
         return None;
     }
-    let subdomain = pod.spec().subdomain.as_deref();
-    let subdomain = subdomain.filter(|name| !name.is_empty())?;
+    let subdomain = pod.spec().subdomain.as_deref().filter(|name| !name.is_empty())?;
     let (host, namespace) = (hostname(pod), pod.namespace());
     Some(format!("{host}.{subdomain}.{namespace}.svc.{domain}"))
 }

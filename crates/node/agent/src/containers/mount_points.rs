@@ -1,5 +1,6 @@
-//! Creates the mount points for what a container mounts below a ConfigMap, Secret, projected or downward API volume (upstream
-//! `MakeNestedMountpoints`). The engine cannot, because these volumes are read-only in the container.
+//! Creates the mount points for mounts that are nested in a ConfigMap, Secret, projected or
+//! downward API volume (upstream `MakeNestedMountpoints`). The engine cannot create them, because
+//! these volumes are read-only in the container.
 //!
 //! Mount points in other volumes are left to the engine, which creates them inside the container's root.
 
@@ -24,7 +25,8 @@ pub fn create(spec: &ContainerSpec, written_sources: &BTreeSet<String>) -> Resul
     sources.extend(spec.mounts.iter().map(|it| (Path::new(&it.target), Source::Host(&it.source))));
 
     let mut changed = BTreeSet::new();
-    // The mounts around the current one. Paths sort by components, so each comes right before those below it.
+    // The mounts that enclose the current one. Paths sort by components, so each mount comes right
+    // before the mounts below it.
     let mut enclosing: Vec<(&Path, Source<'_>)> = Vec::new();
     let result = sources.into_iter().try_for_each(|(target, source)| {
         while enclosing.pop_if(|(outer, _)| !target.starts_with(outer)).is_some() {}
@@ -39,7 +41,8 @@ pub fn create(spec: &ContainerSpec, written_sources: &BTreeSet<String>) -> Resul
         enclosing.push((target, source));
         Ok(())
     });
-    // This also follows a failure, because other containers need the links that were replaced until then.
+    // This runs after a failure too, because other containers need the links that were replaced
+    // before the failure.
     for root in changed.into_iter().filter(|root| atomic_writer::has_written(root)) {
         atomic_writer::link_names(root).map_err(crate::files::with_path(root))?;
     }
@@ -64,9 +67,10 @@ impl Source<'_> {
     }
 }
 
-/// Creates one mount point out of real directories. A link on the way is replaced and never followed: those of the volume lead
-/// into a set of files that the next update deletes, along with any mount in it, and others could lead out of the volume. Pods
-/// cannot add a link meanwhile, because they only get these volumes read-only.
+/// Creates one mount point out of real directories. A symbolic link in the path is replaced and
+/// never followed: the volume's own links lead into a set of files that the next update deletes,
+/// along with any mount in that set, and other links could lead out of the volume. Pods cannot add
+/// a link meanwhile, because they only get these volumes read-only.
 fn create_one(root: &Path, within: &Path, is_dir: bool) -> io::Result<()> {
     let depth = within.iter().count();
     if depth > MAX_DEPTH {

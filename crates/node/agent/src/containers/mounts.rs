@@ -43,7 +43,8 @@ pub fn add_volumes(
         if mount_path == "/" {
             return Err(Error::MountAtRoot(mount.name.clone()));
         }
-        // Of two spellings of one path, the later mount hides the earlier. The engine would refuse the pair.
+        // If two mounts spell the same path differently, the later one replaces the earlier one.
+        // The engine would refuse to mount both.
         spec.images.retain(|earlier| earlier.target != mount_path);
         spec.mounts.retain(|earlier| earlier.target != mount_path);
         spec.relabel.remove(&mount_path);
@@ -61,8 +62,12 @@ pub fn add_volumes(
                 sub_path = atomic_writer::pin_sub_path(&source, &sub_path, &container.name)
                     .map_err(with_path(&source))?;
             }
-            let target = volumes.node.pod_dir(pod.uid()).join(SUB_PATHS);
-            let target = target.join(&container.name).join(idx.to_string());
+            let target = volumes
+                .node
+                .pod_dir(pod.uid())
+                .join(SUB_PATHS)
+                .join(&container.name)
+                .join(idx.to_string());
             sub_path::expose(&source, &sub_path, &target)?;
             source = target;
         }
@@ -91,8 +96,8 @@ fn is_written_by_agent(volume: &Volume) -> bool {
         || volume.projected.is_some()
 }
 
-/// Expands a `subPathExpr`. A variable without a value is an error, because the path would name a directory that was not meant,
-/// and that other pods share.
+/// Expands a `subPathExpr`. A variable without a value is an error, because the path would then
+/// name an unintended directory that other pods share.
 fn expand_sub_path(
     expression: &str,
     lookup: impl Fn(&str) -> Option<String>,
@@ -117,11 +122,12 @@ fn expand_sub_path(
     }
 }
 
-/// Whether the files of a volume may get a container's SELinux label. Those of the host and of file servers keep theirs, and a
-/// file system that is mounted read-only cannot be changed.
+/// Whether the files of a volume may get a container's SELinux label. Files of the host and of file
+/// servers keep their labels, and a file system that is mounted read-only cannot be changed.
 fn may_relabel(node: &NodeInfo, pod: &Pod, volume: &Volume, source: &Path) -> bool {
     let is_foreign = volume.host_path.is_some() || volume.nfs.is_some() || volume.image.is_some();
-    // CSI drivers mount volumes outside the data directory, in one that is named after the pod.
+    // CSI drivers mount volumes outside the data directory, in a directory that is named after the
+    // pod's uid.
     let is_managed =
         source.starts_with(&node.data_dir) || source.iter().any(|part| part == pod.uid());
     let is_writable = || statvfs(source).is_ok_and(|it| !it.flags().contains(FsFlags::ST_RDONLY));

@@ -23,8 +23,7 @@ pub fn apply(
     let own = container.security_context.clone().unwrap_or_default();
     let pod_level = pod.spec().security_context.clone().unwrap_or_default();
     spec.user = user(pod, &own, &pod_level, image, &container.name)?;
-    let groups = pod_level.supplemental_groups.iter().flatten();
-    let groups = groups.chain(&pod_level.fs_group);
+    let groups = pod_level.supplemental_groups.iter().flatten().chain(&pod_level.fs_group);
     spec.groups = groups.map(ToString::to_string).collect();
     spec.privileged = own.privileged == Some(true);
     (spec.cap_add, spec.cap_drop) = capabilities::resolve(container);
@@ -48,8 +47,9 @@ pub fn apply(
     Ok(())
 }
 
-/// Pod Security allows any `Localhost` profile, but the engine passes its name to the kernel, for
-/// which `unconfined` means none, also within a namespace or a stack of profiles.
+/// Rejects a `Localhost` profile that would turn AppArmor off. Pod Security allows any such
+/// profile, but the engine passes its name to the kernel, for which `unconfined` means no profile,
+/// even within a namespace or a stack of profiles.
 fn localhost_apparmor(name: String) -> Result<String, Error> {
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '-' | '_' | '.');
     if name.split(is_separator).any(|part| part == "unconfined") {
@@ -84,12 +84,14 @@ pub fn is_labelled(spec: &ContainerSpec) -> bool {
 }
 
 pub fn needs_apparmor(pod: &Pod) -> bool {
-    let pod_level = pod.spec().security_context.as_ref();
-    let pod_level = pod_level.and_then(|context| context.app_armor_profile.as_ref());
+    let pod_level =
+        pod.spec().security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref());
     let mut containers = pod.init_containers().iter().chain(&pod.spec().containers);
     containers.any(|container| {
-        let own = container.security_context.as_ref();
-        let own = own.and_then(|context| context.app_armor_profile.as_ref());
+        let own = container
+            .security_context
+            .as_ref()
+            .and_then(|context| context.app_armor_profile.as_ref());
         own.or(pod_level).is_some_and(|it| it.type_ != "Unconfined")
     })
 }
@@ -118,8 +120,8 @@ fn user(
                 let user = image_user.to_owned();
                 return Err(Error::NonNumericUser { user, container });
             }
-            // The engine takes a number beyond 64 bits for a name. A smaller one that `/etc/passwd`
-            // lists is cut to 32 bits, so that 4294967296 is root.
+            // The engine treats a number beyond 64 bits as a name. A smaller number that
+            // `/etc/passwd` lists is truncated to 32 bits, so that 4294967296 means root.
             None if image_user.parse::<i32>().is_err() => {
                 let user = image_user.to_owned();
                 return Err(Error::InvalidUser { user, container });

@@ -1,7 +1,7 @@
 //! The sysctls of a pod.
 //!
-//! The engine sets them when it starts the sandbox. The pod's interfaces do not exist by then, so the agent sets theirs after it
-//! has connected the pod.
+//! The engine sets them when it starts the sandbox. The pod's interfaces do not exist yet at that
+//! time, so the agent sets the sysctls of interfaces after it has connected the pod.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -54,7 +54,7 @@ pub fn set_for_interfaces(pod: &Pod, pid: u32) -> io::Result<()> {
             "failed to set sysctls: the sandbox is in the host's network namespace",
         ));
     }
-    // A thread of its own, because it stays in the namespace.
+    // A dedicated thread is needed, because the thread stays in the pod's namespace.
     let thread = std::thread::Builder::new().spawn(move || {
         setns(namespace, CloneFlags::CLONE_NEWNET)?;
         sysctls.iter().try_for_each(|(path, value)| {

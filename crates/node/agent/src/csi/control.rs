@@ -27,8 +27,8 @@ pub async fn serve(volumes: &VolumeManager, driver: &str, method: &str, request:
             let request = parse_request(request)?;
             return volumes.local_path.call(&volumes.node, method, &request).await;
         }
-        let driver = volumes.csi.get(driver);
-        let driver = driver.map_err(|error| Status::unavailable(error.to_string()))?;
+        let driver =
+            volumes.csi.get(driver).map_err(|error| Status::unavailable(error.to_string()))?;
         dispatch(&volumes.csi, &driver, method, request).await
     };
     result.await.unwrap_or_else(
@@ -82,8 +82,8 @@ where
     Q: prost::Message + Default + 'static,
     A: prost::Message + Default + Serialize + 'static,
 {
-    let channel = connect(&driver.socket).await;
-    let channel = channel.map_err(|error| Status::unavailable(error.to_string()))?;
+    let channel =
+        connect(&driver.socket).await.map_err(|error| Status::unavailable(error.to_string()))?;
     let response: A = call(channel, path, request).await?;
     serde_json::to_value(response).map_err(|error| Status::internal(error.to_string()))
 }
@@ -94,8 +94,10 @@ fn published(
     driver: &Driver,
     handle: &str,
 ) -> Result<(PathBuf, Option<PathBuf>), Status> {
-    let all = csi.all_records().into_iter();
-    let mut all = all.filter(|(_, record)| record.driver == driver.name && record.handle == handle);
+    let mut all = csi
+        .all_records()
+        .into_iter()
+        .filter(|(_, record)| record.driver == driver.name && record.handle == handle);
     let (dir, record) = all.next().ok_or_else(|| {
         Status::failed_precondition(format!("volume {handle} is not mounted on this node"))
     })?;

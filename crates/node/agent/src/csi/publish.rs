@@ -39,8 +39,9 @@ pub async fn publish(volumes: &VolumeManager, pod: &Pod) -> Result<bool, VolumeE
         if is_mounted && !changes {
             continue;
         }
-        let published = publish_one(volumes, pod, request, &target, !is_mounted).await;
-        let published = published.map_err(|error| VolumeError::new(&volume.name, error));
+        let published = publish_one(volumes, pod, request, &target, !is_mounted)
+            .await
+            .map_err(|error| VolumeError::new(&volume.name, error));
         all = all.and_then(|republish| Ok(republish | published?));
     }
     all
@@ -92,7 +93,7 @@ async fn publish_one(
     };
     let tokens = tokens(volumes, pod, &spec).await?;
     if !tokens.is_empty() {
-        // Drivers keep secrets out of their logs, unlike the context.
+        // Drivers may log the volume context, but keep secrets out of their logs.
         let place = match spec.service_account_token_in_secrets {
             Some(true) => &mut request.secrets,
             _ => &mut request.volume_context,

@@ -24,7 +24,8 @@ use crate::session::api_client::{self, ApiClient, Objects as _};
 const PERIOD: Duration = Duration::from_secs(5);
 /// The timeout of a registration, after which it is retried with the next scan. Other plugins have to wait in the meantime.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a CSIDriver without `nodeAllocatableUpdatePeriodSeconds` is read, to see whether it has got one.
+/// How often a CSIDriver without `nodeAllocatableUpdatePeriodSeconds` is read, to see whether that
+/// field has been set.
 const NO_UPDATE_PERIOD_S: u64 = 300;
 const DEVICE_PLUGIN: &str = "DevicePlugin";
 
@@ -87,7 +88,8 @@ impl PluginWatcher {
         }
     }
 
-    /// Asks the drivers that are due how many volumes the node can attach now. Returns whether a number has changed.
+    /// Asks each driver whose update is due how many volumes the node can attach now. Returns
+    /// whether a limit has changed.
     async fn update_limits(&self, due_ms: &mut BTreeMap<String, u64>) -> bool {
         let (registered, now_ms) = (self.csi.registered.lock().clone(), self.node.monotonic_ms());
         due_ms.retain(|name, at_ms| now_ms < *at_ms && registered.contains_key(name));
@@ -192,7 +194,7 @@ impl PluginWatcher {
                 Ok(Plugin::Claims)
             }
             DEVICE_PLUGIN => {
-                // Without a socket of its own, a plugin serves on the one that it registered with.
+                // A plugin that names no endpoint serves on the socket that it registered with.
                 let endpoint = match info.endpoint.as_str() {
                     "" => socket,
                     endpoint => Path::new(endpoint),

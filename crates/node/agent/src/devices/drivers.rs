@@ -125,8 +125,11 @@ impl DraDrivers {
 
     fn get(&self, name: &str) -> Result<Driver, Error> {
         let drivers = self.drivers.lock();
-        let found = drivers.iter().rev().find(|(_, driver)| driver.name == name);
-        let found = found.map(|(_, driver)| driver.clone());
+        let found = drivers
+            .iter()
+            .rev()
+            .find(|(_, driver)| driver.name == name)
+            .map(|(_, driver)| driver.clone());
         found.ok_or_else(|| Error::NotRegistered(name.to_owned()))
     }
 

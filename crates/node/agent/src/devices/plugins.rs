@@ -131,7 +131,7 @@ pub struct DevicePlugins {
     resources: Mutex<BTreeMap<String, Resource>>,
     /// Held while the devices of a pod are chosen and recorded.
     allocating: tokio::sync::Mutex<()>,
-    /// Whether this agent is the one of its machine that serves device plugins.
+    /// Whether this agent serves device plugins. Only one agent per machine does.
     is_serving: AtomicBool,
     /// Notified when [`Self::counts`] may have changed.
     pub changed: Notify,
@@ -150,7 +150,7 @@ struct Resource {
 /// The task that receives the devices from the plugin that registered last.
 struct Watch {
     socket: PathBuf,
-    /// Tells this task from the one that it replaced, which may not have noticed yet.
+    /// Distinguishes this task from the task that it replaced, which may still be running.
     generation: u64,
     task: AbortOnDrop,
 }
@@ -293,7 +293,8 @@ impl DevicePlugins {
         update(&mut Resource::disconnect);
     }
 
-    /// Lets the plugins that ask for it prepare the devices of a container, before each of its starts.
+    /// Calls `PreStartContainer` on the plugins that require it. Runs before each start of a
+    /// container.
     pub async fn pre_start(&self, pod: &Pod, container: &str) -> Result<(), Error> {
         let devices = ContainerDevices::read(&self.node, pod, container);
         for allocation in devices.0.into_iter().filter(|it| it.needs_pre_start) {
@@ -321,9 +322,9 @@ impl Plugin {
             }
         };
         let options = call(channel.clone(), messages::GET_OPTIONS, Empty {});
-        let options = tokio::time::timeout(CONNECT_TIMEOUT, options).await;
-        let options =
-            options.map_err(|_| Error::Timeout("GetDevicePluginOptions", name.to_owned()))??;
+        let options = tokio::time::timeout(CONNECT_TIMEOUT, options)
+            .await
+            .map_err(|_| Error::Timeout("GetDevicePluginOptions", name.to_owned()))??;
         Ok(Self { channel, options })
     }
 

@@ -52,8 +52,9 @@ impl Unconnected {
     /// Applies an assignment. After a complete one, pods that are not assigned are removed.
     pub async fn assigned(&self, update: AssignmentUpdate) {
         // The Hello does not ask for the feed, so no state has to outlast an assignment.
-        let objects = FeedCache::default().apply(update.complete, update.changes);
-        let objects = objects.expect("whole objects always apply");
+        let objects = FeedCache::default()
+            .apply(update.complete, update.changes)
+            .expect("whole objects always apply");
         let touched = self.agent.cache.apply_assignment(update.complete, objects);
         self.pods.assigned(touched);
         if update.complete

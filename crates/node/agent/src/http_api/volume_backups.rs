@@ -1,4 +1,5 @@
-//! `POST /volumebackups`: switches to the protocol in which a replica orders a backup or a restore.
+//! `POST /volumebackups`: switches to the protocol in which a replica requests a backup or a
+//! restore.
 
 use std::sync::Arc;
 

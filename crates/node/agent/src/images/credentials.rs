@@ -29,7 +29,7 @@ struct Entry {
     identitytoken: String,
 }
 
-/// The part of a Docker config that pull secrets share with the machine's file.
+/// The part of the Docker config format that is read from both pull secrets and the machine's file.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Config {
@@ -166,9 +166,12 @@ fn decode(auth: &str) -> Option<(String, String)> {
 
 /// The repository prefix of a configuration key: `registry.example` for `https://registry.example/v1/`.
 fn prefix(key: &str) -> String {
-    let key = key.trim_start_matches("https://").trim_start_matches("http://");
-    let key = key.trim_end_matches('/');
-    let key = key.trim_end_matches("/v1").trim_end_matches("/v2");
+    let key = key
+        .trim_start_matches("https://")
+        .trim_start_matches("http://")
+        .trim_end_matches('/')
+        .trim_end_matches("/v1")
+        .trim_end_matches("/v2");
     let (host, path) = key.split_at(key.find('/').unwrap_or(key.len()));
     match host {
         "index.docker.io" | "registry-1.docker.io" => format!("docker.io{path}"),

@@ -27,7 +27,7 @@ pub struct ImageCollector {
 }
 
 impl ImageCollector {
-    /// The difference counts in both directions, because the clock may have been set back.
+    /// The time difference counts in both directions, because the clock may have been set back.
     fn is_due(&self, now_ms: u64) -> bool {
         now_ms.abs_diff(self.last_ms) >= PERIOD_MS
     }

@@ -97,8 +97,8 @@ impl PullRecords {
             record.references.insert(reference.to_owned());
             let access = record.access.entry(repository(reference));
             access.or_default().add(by);
-            let oldest = all.iter().min_by_key(|(_, record)| record.used_ms);
-            let oldest = oldest.map(|(id, _)| id.clone());
+            let oldest =
+                all.iter().min_by_key(|(_, record)| record.used_ms).map(|(id, _)| id.clone());
             if let Some(id) = oldest.filter(|_| all.len() > MAX_IMAGES) {
                 all.remove(&id);
             }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use kontiki_ingress::{CertificateError, Proxy};
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
-/// No more than this is read of a file.
+/// The most bytes that are read from a file.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// A certificate chain and its private key, in PEM format. Both may be in one file.
@@ -32,8 +32,8 @@ impl CertificateFiles {
         self.load_into(&Proxy::default())
     }
 
-    /// Loads the files periodically. While they are invalid, as between the renewal of one and the other, the last valid
-    /// certificate stays in use.
+    /// Reloads the files periodically. While they are invalid, for example when only one of the two
+    /// has been renewed, the last valid certificate stays in use.
     pub(super) async fn follow(self, proxy: Proxy) {
         let mut was_valid = true;
         loop {

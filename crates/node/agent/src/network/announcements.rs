@@ -7,7 +7,8 @@ use kontiki_apimachinery::meta::POD_NETWORK_ANNOTATION;
 use kontiki_network::Announcement;
 use parking_lot::Mutex;
 
-/// Far more than a cluster has nodes. The entries of deleted nodes are forgotten when it is reached.
+/// The most announcements that are remembered, far more than a cluster has nodes. The map is
+/// cleared at this size, which drops the entries of deleted nodes.
 const MAX_REMEMBERED: usize = 50_000;
 
 /// The last announcement of each node, by name. Replicas that predate announcements send nodes without any annotations, and

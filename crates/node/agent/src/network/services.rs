@@ -176,7 +176,7 @@ impl<A: Address> Slices<A> {
         let mut max_per_port = usize::MAX;
         if all.map(|(_, endpoints)| endpoints.len()).sum::<usize>() > n_allowed {
             max_per_port = (n_allowed / n_ports).max(1);
-            // Clients stay with the only endpoint anyway.
+            // With a single endpoint per port, session affinity makes no difference.
             service.affinity = service.affinity.filter(|_| max_per_port > 1);
             is_limited = true;
         }
@@ -330,7 +330,8 @@ fn convert_slice<A: Address>(slice: &CompactSlice, topology: &Topology) -> Slice
             hints: Hints::new(endpoint, topology),
         });
     }
-    // A Service beyond its budget uses the first endpoints: the ready and local ones, and otherwise others on each node.
+    // A Service that exceeds its budget uses only the first endpoints. Ready and local ones come
+    // first, and the rest are in a different order on each node.
     endpoints.sort_by_cached_key(|SliceEndpoint { endpoint, .. }: &SliceEndpoint<A>| {
         let mut hasher = DefaultHasher::new();
         (&topology.node, endpoint.ip).hash(&mut hasher);
@@ -366,11 +367,13 @@ pub fn policies(cache: &ObjectCache) -> Vec<Isolation> {
         .collect();
     let isolation = |((namespace, name), json): ((String, String), bytes::Bytes)| {
         let policy: Policy = parse(&json)?;
-        let selected = pods.iter().filter(|(_, pod, _)| {
-            pod.namespace() == namespace
-                && label_selector::matches(&policy.pods, pod.metadata.labels.as_ref())
-        });
-        let selected = selected.map(|(uid, _, ports)| ((*uid).clone(), ports.clone()));
+        let selected = pods
+            .iter()
+            .filter(|(_, pod, _)| {
+                pod.namespace() == namespace
+                    && label_selector::matches(&policy.pods, pod.metadata.labels.as_ref())
+            })
+            .map(|(uid, _, ports)| ((*uid).clone(), ports.clone()));
         let has_rules = policy.ingress.iter().chain(&policy.egress).any(|it| !it.is_empty());
         let fields = (!has_rules).then(|| parse::<Value>(&json)).flatten();
         Some(Isolation {

@@ -126,7 +126,7 @@ impl PodAdmitter {
     /// Allocates resources to a pod, or rejects it. A terminating pod keeps its allocation until it has stopped.
     pub fn admit(&self, pod: &Pod) -> Result<(), Rejection> {
         let mut allocations = self.allocated.lock();
-        // Unlike the other checks, this one also applies to a pod that is already being deleted.
+        // Unlike the other checks, the limits also apply to a pod that is already being deleted.
         if !has_started(pod) {
             limits::check(pod).map_err(|it| Rejection::new(limits::REASON, it.to_string()))?;
         }
@@ -338,8 +338,9 @@ fn check_host_ports<'a>(
     pod: &Pod,
 ) -> Result<(), Rejection> {
     let ports = BTreeSet::from_iter(host_ports(pod.spec()));
-    // A pod can have thousands of ports, so only those are compared that can conflict: the ones
-    // with the same address, with all addresses, and with the first address.
+    // A pod can have thousands of ports, so a taken port is only compared with the pod's ports that
+    // can conflict: the one with the same address, the one with the wildcard address, and the one
+    // with the lowest address.
     let is_wanted = |taken: &HostPort| {
         [taken.ip.as_str(), "0.0.0.0", ""].into_iter().any(|ip| {
             let first = HostPort { ip: ip.to_owned(), ..taken.clone() };

@@ -1,8 +1,9 @@
 //! Stops the containers of all pods when the node is stopped on purpose, as by `kontiki down`.
 //!
-//! Unlike an eviction, this fails no pod: the next agent continues each one by its restart policy.
-//! The running agent does it with hooks, in the order of sidecars, and while it still serves DNS.
-//! The cleanup that follows gives any container that is left its stop signal and grace period.
+//! Unlike an eviction, a halt fails no pod: the next agent continues each pod according to its
+//! restart policy. The running agent stops the containers with their hooks, sidecars last, and
+//! while it still serves DNS. The cleanup that follows gives any remaining container its stop
+//! signal and grace period.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -47,8 +48,8 @@ impl PodManager {
     }
 }
 
-/// Sends each running container its stop signal, and waits for it until its grace period is over.
-/// Only the labels of a container are known here, so no hooks run.
+/// Sends each running container its stop signal, and waits for the container to exit until its
+/// grace period is over. Only the labels of a container are known here, so no hooks run.
 pub(super) async fn stop_remaining(deps: &WorkerDeps) -> Result<(), RuntimeError> {
     let listed = deps.runtime.list(deps.node.label_selector()).await?;
     let running = listed.iter().filter(|it| it.running);
@@ -75,6 +76,6 @@ async fn stop(runtime: &Arc<dyn Runtime>, id: &str) -> Result<(), RuntimeError> 
         }
         Ok(())
     };
-    // The container's removal kills it if it still runs then.
+    // If the container still runs after the grace period, its removal kills it.
     timeout(grace, exit).await.unwrap_or(Ok(()))
 }

@@ -10,7 +10,8 @@ use crate::pod::PodExt as _;
 /// The reason of a pod's rejection, and of the event about its ephemeral containers.
 pub const REASON: &str = "PodTooLarge";
 
-/// Init containers count too. A pod can have as many ephemeral ones again.
+/// The limit for regular and init containers together. The same limit applies separately to
+/// ephemeral containers.
 const MAX_CONTAINERS: usize = 256;
 const MAX_MOUNTS_PER_CONTAINER: usize = 1024;
 /// A volume and a `subPath` each take up to one mount of the machine. With these limits, 110 pods
@@ -18,7 +19,8 @@ const MAX_MOUNTS_PER_CONTAINER: usize = 1024;
 const MAX_VOLUMES: usize = 256;
 const MAX_SUB_PATHS: usize = 512;
 const MAX_PROJECTED_SOURCES: usize = 1024;
-/// For each of pull secrets, resource claims, readiness gates and DNS options.
+/// The limit for each of these lists: pull secrets, resource claims, readiness gates and DNS
+/// options.
 const MAX_LIST_ITEMS: usize = 256;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -72,8 +74,8 @@ pub fn check(pod: &Pod) -> Result<(), LimitExceeded> {
     .try_for_each(|(count, parts)| at_most(MAX_LIST_ITEMS, count, parts))
 }
 
-/// Removes the ephemeral containers that exceed a limit, and returns one such limit. They are added
-/// to a pod that runs, which must go on.
+/// Removes the ephemeral containers that exceed a limit, and returns one such limit. The pod is not
+/// rejected, because ephemeral containers are added to a running pod, which must keep running.
 pub fn remove_excess_ephemeral_containers(pod: &mut Pod) -> Option<LimitExceeded> {
     let containers = pod.spec.as_mut()?.ephemeral_containers.as_mut()?;
     let check =

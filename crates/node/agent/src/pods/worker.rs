@@ -99,14 +99,14 @@ pub struct Worker {
     removed: bool,
     /// The node is being stopped.
     is_halting: bool,
-    /// The ids of the containers that were stopped for that reason.
+    /// The ids of the containers that were stopped because the node is being stopped.
     interrupted: BTreeSet<String>,
     containers: PodContainers,
     record: record::Record,
     state: WorkerState,
     /// When the worker was created, on the monotonic clock.
     created_ms: u64,
-    /// How long the pod had been active by then.
+    /// How long the pod had been active when the worker was created.
     active_before_ms: u64,
     probes: BTreeMap<(String, ProbeKind), AbortOnDrop>,
     terminations: BTreeMap<String, Termination>,
@@ -132,7 +132,8 @@ impl Worker {
         let (pod_ip, pod_ipv6) = if pod.on_host_network() {
             (Some(host_ip), host_ipv6)
         } else {
-            // An agent that has just started can ask neither the network nor CNI plugins yet, so keep the last status's addresses.
+            // An agent that has just started cannot ask the network or CNI plugins yet, so keep the
+            // addresses of the last status.
             let pod_ip = last.pod_ip.as_ref().and_then(|ip| ip.parse().ok());
             let mut last_ips = last.pod_ips.iter().flatten();
             (pod_ip, last_ips.find_map(|it| it.ip.parse().ok()))
@@ -177,7 +178,7 @@ impl Worker {
         worker.reserve_address();
         worker.created_ms = worker.now_ms();
         if let Some(start) = &worker.last.start_time {
-            // Only the wall clock spans the time in which no agent ran.
+            // Only the wall clock can measure the time during which no agent ran.
             worker.active_before_ms = worker.unix_ms().saturating_sub(time::unix_ms(start));
         }
         worker.resumed(pod)
@@ -290,7 +291,7 @@ impl Worker {
         }
     }
 
-    /// The monotonic clock, on which all delays and deadlines of the worker lie.
+    /// The time on the monotonic clock, which the worker uses for all delays and deadlines.
     fn now_ms(&self) -> u64 {
         self.deps.node.monotonic_ms()
     }
@@ -497,8 +498,8 @@ impl Worker {
             return;
         }
         let status_json = match serde_json::to_vec(&self.last) {
-            // No replica would store it, and it could exceed the limit of a message, which ends the
-            // session. An empty status changes nothing.
+            // No replica would store such a status, and it could exceed the size limit of a
+            // message, which ends the session. An empty status changes nothing.
             Ok(json) if json.len() > OBJECT_BYTES => {
                 let message = format!(
                     "The pod's status is outdated, because it would exceed {OBJECT_BYTES} bytes"

@@ -13,8 +13,10 @@ use super::Error;
 pub(super) async fn probe(ip: &str, port: u16, service: &str) -> Result<(), Error> {
     let address = format!("{ip}:{port}");
     let failed = |error| Error::GrpcConnect(address.clone(), error);
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(failed)?;
-    let endpoint = endpoint.user_agent(PROBE_USER_AGENT).map_err(failed)?;
+    let endpoint = Endpoint::from_shared(format!("http://{address}"))
+        .map_err(failed)?
+        .user_agent(PROBE_USER_AGENT)
+        .map_err(failed)?;
     let channel = endpoint.connect().await.map_err(failed)?;
     let request = HealthCheckRequest { service: service.to_owned() };
     match HealthClient::new(channel).check(request).await {

@@ -7,9 +7,12 @@ use kontiki_network::linux::probe::Fault;
 
 /// A path is broken after this many failed rounds in a row, if the peer has shown that it is up.
 const FAILED_ROUNDS: u32 = 3;
-/// The same if the peer may be down. This outlasts the 40 s after which the control plane says so, which ends its probes.
+/// The number of failed rounds in a row if the peer may be down. They last longer than the 40 s
+/// after which the control plane marks a silent peer as not ready, which ends the probes to that
+/// peer.
 const SILENT_ROUNDS: u32 = 7;
-/// A broken path works again after this many good rounds in a row, so that a lossy one does not change the Node all the time.
+/// A broken path counts as working after this many good rounds in a row, so that a lossy path does
+/// not update the Node all the time.
 const GOOD_ROUNDS: u32 = 2;
 
 /// The node's condition about the pod network.
@@ -134,7 +137,8 @@ impl Streak {
         self.last_reason = (reason, n_same);
         let is_due = match &self.confirmed {
             None => self.n_failed >= failure.rounds_to_confirm(),
-            // Lost packets make single diagnoses differ, which is not worth a write.
+            // Packet loss makes individual diagnoses differ, which is not worth an update of the
+            // Node.
             Some((confirmed, _)) => *confirmed != reason && n_same >= FAILED_ROUNDS,
         };
         if is_due {

@@ -71,7 +71,7 @@ impl Link {
     ) -> Result<Self, SessionEnd> {
         let mut hello = hello(config, status, health, running_pod_uids);
         hello.feed = (!hello.without_network).then_some(feed);
-        // Boxed, so that its memory is freed while the session lasts.
+        // Boxed, so that the future's memory is freed once the session is open.
         let opening = Box::pin(session::open(channel.clone(), hello));
         let opened = tokio::time::timeout(ACCEPT_TIMEOUT, opening).await;
         let (outgoing, incoming) = opened.map_err(|_| SessionEnd::TimedOut)?.map_err(broken)?;
@@ -162,15 +162,20 @@ pub struct Server {
     pub endpoint: String,
     pub channel: Channel,
     pub activity: SessionActivity,
-    /// `None` for hollow nodes: a stream of replica lists for each would double the streams on their shared connections.
+    /// `None` for hollow nodes: a stream of replica lists for each node would double the streams on
+    /// their shared connections.
     followed: Option<Box<Connection>>,
     _slot: Option<SessionSlot>,
 }
 
 impl Server {
     pub async fn connect(config: &AgentConfig) -> Result<Self, SessionEnd> {
-        let first = config.replicas.candidates().into_iter().next();
-        let first = first.ok_or_else(|| SessionEnd::Broken("no replica is known".into()))?;
+        let first = config
+            .replicas
+            .candidates()
+            .into_iter()
+            .next()
+            .ok_or_else(|| SessionEnd::Broken("no replica is known".into()))?;
         if let Some(host) = &config.host {
             let connect = || endpoint(config, &first).map(|it| it.connect_lazy());
             let (channel, slot) = host.join(&first, connect)?;
@@ -188,8 +193,9 @@ impl Server {
         }
         let dial = |server: String| async move { open(endpoint(config, &server)?).await };
         // Boxed, so that its memory is freed while the session lasts.
-        let connection = Box::pin(config.replicas.connect(dial)).await;
-        let connection = connection.map_err(|error| SessionEnd::Broken(error.to_string()))?;
+        let connection = Box::pin(config.replicas.connect(dial))
+            .await
+            .map_err(|error| SessionEnd::Broken(error.to_string()))?;
         Ok(Self {
             endpoint: connection.endpoint.clone(),
             channel: connection.channel.clone(),

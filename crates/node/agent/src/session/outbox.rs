@@ -19,7 +19,8 @@ use tokio::time::Instant;
 
 const MAX_EVENTS: usize = 512;
 const BATCH_PODS: usize = 200;
-/// A batch is closed when its statuses and events reach this size. The last one may be as large as any object.
+/// A batch is closed when its statuses and events reach this size. The last item of a batch may be
+/// as large as any object.
 const BATCH_BYTES: usize = RPC_MESSAGE_BYTES / 4;
 const BATCH_EVENTS: usize = 100;
 /// The maximum number of batches that are sent but not yet committed.

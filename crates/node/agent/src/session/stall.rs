@@ -1,4 +1,4 @@
-//! Notices that replicas accept the node's sessions, but no complete assignment arrives.
+//! Detects that replicas accept the node's sessions, but no complete assignment arrives.
 //!
 //! Such a node still sends heartbeats, so it stays ready. It must not become NotReady either: the
 //! cause may affect all nodes, whose pods would then be evicted and leave their Services.
@@ -8,11 +8,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Longer than a replica needs to serve the agents of another one that has failed.
+/// Longer than a replica needs to serve the agents of another replica that has failed.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct StallDetector {
-    /// The first Welcome since the last complete assignment.
+    /// When the first Welcome since the last complete assignment arrived.
     waiting_since: Option<Instant>,
     /// Why the last session has ended without a complete assignment.
     last_end: Option<String>,

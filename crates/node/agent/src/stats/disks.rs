@@ -111,8 +111,7 @@ impl Disks {
         let measure = async {
             // Volumes are mounted before the first container starts.
             let found = runtime.list(volumes.node.label_selector()).await?;
-            let running = found.iter().filter(|summary| summary.running);
-            let running = running.filter_map(|summary| {
+            let running = found.iter().filter(|summary| summary.running).filter_map(|summary| {
                 let is_pause = summary.labels.get(labels::CONTAINER)? == labels::PAUSE;
                 summary.labels.get(labels::POD_UID).filter(|_| !is_pause)
             });

@@ -13,9 +13,11 @@ pub(super) async fn attempts(
 ) -> Result<Vec<String>, Failure> {
     let mut selector = server.node.pod_label_selector(&server.cache.running_uid(pod_uid));
     selector.push((labels::CONTAINER, container.to_owned()));
-    let found = server.runtime.list(selector).await;
-    let mut found =
-        found.map_err(|error| Failure::new(Reason::ServiceUnavailable, error.to_string()))?;
+    let mut found = server
+        .runtime
+        .list(selector)
+        .await
+        .map_err(|error| Failure::new(Reason::ServiceUnavailable, error.to_string()))?;
     found.sort_by_key(|line| {
         let attempt = line.labels.get(labels::ATTEMPT);
         std::cmp::Reverse(attempt.and_then(|text| text.parse::<u32>().ok()))

@@ -50,8 +50,8 @@ impl Inbound {
             .header(CONTENT_TYPE, "application/grpc")
             .body(Body::new(body))
             .map_err(|error| Status::internal(error.to_string()))?;
-        let response = channel.oneshot(request).await;
-        let response = response.map_err(|error| Status::from_error(error.into()))?;
+        let response =
+            channel.oneshot(request).await.map_err(|error| Status::from_error(error.into()))?;
         match Status::from_header_map(response.headers()) {
             Some(rejection) if rejection.code() != Code::Ok => Err(rejection),
             _ if response.status() != StatusCode::OK => {

@@ -29,8 +29,7 @@ pub(super) async fn forward(
     let port = port(request.port)?;
     // The pause container holds the pod's network.
     let pause = containers::running(server, &request.pod_uid, labels::PAUSE).await?;
-    let stream = server.pod_network.dial_within(pause.pid, port).await;
-    let stream = stream.map_err(|error| {
+    let stream = server.pod_network.dial_within(pause.pid, port).await.map_err(|error| {
         let uid = &request.pod_uid;
         let reason = format!(
             "failed to execute portforward in network namespace of pod {uid}: \
@@ -54,8 +53,8 @@ pub(super) async fn dial(
         let reason = format!("dial tcp {address}:{port}: {reason}");
         Failure::new(Reason::ServiceUnavailable, reason)
     };
-    let stream = tokio::time::timeout(DIAL_TIMEOUT, TcpStream::connect((address, port))).await;
-    let stream = stream
+    let stream = tokio::time::timeout(DIAL_TIMEOUT, TcpStream::connect((address, port)))
+        .await
         .map_err(|_| failed("i/o timeout".into()))?
         .map_err(|error| failed(format!("connect: {error}")))?;
     // Do not delay small requests.

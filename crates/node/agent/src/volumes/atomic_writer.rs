@@ -52,8 +52,10 @@ pub fn write(root: &Path, files: &Files, group: Option<i64>) -> io::Result<()> {
     }
     make_dir(root, 0o755)?;
     let old = fs::read_link(&current).ok();
-    let last = old.as_ref().map(|old| old.to_string_lossy());
-    let last = last.and_then(|last| last.trim_start_matches(SET_PREFIX).parse::<u64>().ok());
+    let last = old
+        .as_ref()
+        .map(|old| old.to_string_lossy())
+        .and_then(|last| last.trim_start_matches(SET_PREFIX).parse::<u64>().ok());
     let name = format!("{SET_PREFIX}{}", last.unwrap_or(0) + 1);
     let fresh = root.join(&name);
     let _ = fs::remove_dir_all(&fresh);
@@ -71,8 +73,8 @@ pub fn write(root: &Path, files: &Files, group: Option<i64>) -> io::Result<()> {
     remove_unused_sets(root)
 }
 
-/// Where a container's `subPath` is in the volume at `root`. Such a mount gets no updates, so if it is a directory, its set of
-/// files is kept until the container starts again.
+/// The path of a container's `subPath` within the volume at `root`. Such a mount gets no updates,
+/// so if it is a directory, its set of files is kept until the container starts again.
 pub fn pin_sub_path(root: &Path, sub_path: &str, container: &str) -> io::Result<String> {
     let mut parts =
         Path::new(sub_path).components().filter(|part| *part != Component::CurDir).peekable();

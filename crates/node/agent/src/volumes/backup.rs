@@ -1,4 +1,4 @@
-//! Backs up and restores the directories of local volumes, on the order of a replica.
+//! Backs up and restores the directories of local volumes at the request of a replica.
 //!
 //! A restore writes to a hidden folder and renames the result, so a volume's directory is complete
 //! or absent. It never replaces a directory.
@@ -57,7 +57,7 @@ struct Access {
 /// A pod that mounts the job's volume.
 struct Consumer {
     pod: Arc<Pod>,
-    /// The names of the pod's volumes that refer to it.
+    /// The names of the pod's volumes that refer to the job's volume.
     volumes: Vec<String>,
     /// The names and ids of the running containers.
     running: Vec<(String, String)>,
@@ -190,7 +190,8 @@ impl BackupJobs {
         {
             outcome.add_error(&error);
         }
-        // A failed `after` command may mean that the backup is useless, so it displaces no other.
+        // A failed `after` command may mean that the backup is useless, so no older backup is
+        // removed.
         if let Some((backup, repository)) = saved.filter(|_| outcome.error.is_none())
             && let Err(error) =
                 run_blocking(move || repository.apply_retention(&backup, keep)).await
@@ -234,8 +235,8 @@ impl BackupJobs {
 fn restore(access: Access, id: &str, staging: &Path, volume: &Path) -> Result<Backup> {
     ensure!(!volume.try_exists()?, "the directory {} already exists", volume.display());
     let repository =
-        Repository::open(access.files, &access.password, access.runtime, access.failure)?;
-    let repository = repository.context("the claim has no backups")?;
+        Repository::open(access.files, &access.password, access.runtime, access.failure)?
+            .context("the claim has no backups")?;
     let (hidden, volumes) = (staging.parent().zip(volume.parent())).context("invalid path")?;
     dirs::make_dir(hidden, 0o700).with_context(|| format!("cannot create {}", hidden.display()))?;
     let restored = repository.restore(id, staging).and_then(|backup| {

@@ -1,7 +1,9 @@
 //! Fills empty volumes from images, as Docker does.
 //!
-//! The engine copies as root and follows symbolic links, so it never gets a directory that a pod can change. It fills one in the
-//! agent's data directory, which has the same path for both also if the node is a container. The agent copies from there.
+//! The engine copies as root and follows symbolic links, so it is never given a directory that a
+//! pod can change. Instead, the engine fills a private directory in the agent's data directory,
+//! whose path is the same for the agent and the engine even if the node is a container. The agent
+//! copies the files from there into the volume.
 
 mod attributes;
 mod copy;
@@ -39,7 +41,7 @@ fn name_of(fill: &Fill) -> String {
     format!("kontiki_fill_{}", hex::encode(&hash[..16]))
 }
 
-/// A directory of a file server can block.
+/// Runs file operations on the blocking pool, because access to a file server can block.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
@@ -64,7 +66,7 @@ pub async fn run(runtime: &dyn Runtime, stages: &Path, mut fill: Fill) -> io::Re
             dirs::make_dir(&parent, 0o700)?;
             dirs::remove(&path)?;
             fs::create_dir(&path)?;
-            volume.lend_access(&path)?;
+            volume.copy_owner_and_mode_to(&path)?;
             Ok(volume)
         })
         .await?;
@@ -76,7 +78,8 @@ pub async fn run(runtime: &dyn Runtime, stages: &Path, mut fill: Fill) -> io::Re
     filled
 }
 
-/// Removes what fills have left behind, for example because the agent was killed.
+/// Removes the containers and private directories of interrupted fills, for example after the agent
+/// was killed.
 async fn sweep(runtime: &dyn Runtime, stages: &Path) {
     let found: Vec<PathBuf> = files::list(stages).collect();
     for stage in found {
@@ -86,7 +89,8 @@ async fn sweep(runtime: &dyn Runtime, stages: &Path) {
     }
 }
 
-/// Removes the container of a private directory, and then the directory, by which a later sweep would find both.
+/// Removes the container of a private directory, and then the directory. The directory goes last,
+/// because a later sweep finds the container through it.
 async fn discard(runtime: &dyn Runtime, stage: PathBuf) {
     let name = stage.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let removed = match runtime.remove(&name).await {

@@ -5,7 +5,8 @@ use rand::{Rng as _, SeedableRng as _};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use rsa::pkcs8::EncodePrivateKey as _;
 
-/// What precedes the seed of an Ed25519 key in version 1 of PKCS #8. ring writes version 2, which OpenSSL 3.0 cannot read.
+/// The bytes that precede the seed of an Ed25519 key in version 1 of PKCS #8. ring writes version
+/// 2, which OpenSSL 3.0 cannot read.
 const ED25519_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 
 #[derive(Debug, thiserror::Error)]
@@ -27,7 +28,7 @@ pub struct NewKey {
     pub stub: Vec<u8>,
 }
 
-/// Generates a key on a thread of its own, because one for RSA takes seconds.
+/// Generates a key on a blocking thread, because generating an RSA key takes seconds.
 pub async fn generate(key_type: &str) -> Result<NewKey, Error> {
     let key_type = key_type.to_owned();
     let generated = tokio::task::spawn_blocking(move || {

@@ -1,7 +1,8 @@
 //! The directories of the built-in provisioner's volumes.
 //!
-//! A directory is only deleted on request: by the control plane for a released volume with the reclaim policy `Delete`, or by
-//! `kontiki volume delete`. That no PersistentVolume refers to it means nothing, since a restore may have taken the object away.
+//! A directory is only deleted on request: by the control plane for a released volume with the
+//! reclaim policy `Delete`, or by `kontiki volume delete`. A directory without a PersistentVolume
+//! is kept, because a restore may have removed that object.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -131,7 +132,8 @@ pub fn list(node: &NodeInfo) -> io::Result<Value> {
 /// Serves the control plane's calls in the form that CSI drivers have.
 #[derive(Default)]
 pub struct LocalPathDriver {
-    /// Held during a deletion, which goes on if its request times out. The repeated request waits for it.
+    /// Held during a deletion, which continues if its request times out. A repeated request waits
+    /// for that deletion.
     deleting: Arc<Mutex<()>>,
 }
 

@@ -102,8 +102,9 @@ async fn mount(export: &NfsMount, target: &Path) -> Result<(), Error> {
     command.stdin(Stdio::null()).stdout(Stdio::null());
     let child = command.stderr(Stdio::piped()).spawn().map_err(Error::Mount)?;
     let mut group = ProcessGroupGuard(child.id());
-    let output = tokio::time::timeout(WAIT, child.wait_with_output()).await;
-    let output = output.map_err(|_| Error::NfsTimeout)?;
+    let output = tokio::time::timeout(WAIT, child.wait_with_output())
+        .await
+        .map_err(|_| Error::NfsTimeout)?;
     group.0 = None;
     let output = output.map_err(Error::Mount)?;
     if output.status.success() {

@@ -47,8 +47,9 @@ pub async fn apply_fs_group(volumes: &VolumeManager, pod: &Pod) -> Result<(), Vo
             is_read_only: is_read_only_volume(volume),
             trusts_root: context.fs_group_change_policy.as_deref() == Some("OnRootMismatch"),
         };
-        let result = tokio::task::spawn_blocking(move || change.apply()).await;
-        let result = result.unwrap_or_else(|error| Err(io::Error::other(error)));
+        let result = tokio::task::spawn_blocking(move || change.apply())
+            .await
+            .unwrap_or_else(|error| Err(io::Error::other(error)));
         result.map_err(|error| VolumeError::new(&volume.name, Error::FsGroup(error)))?;
     }
     Ok(())

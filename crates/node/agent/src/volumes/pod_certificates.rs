@@ -1,5 +1,6 @@
-//! Certificates for the pods of this node (upstream `pkg/kubelet/podcertificate`): generates a key, asks the signer with a
-//! PodCertificateRequest, and does both again when the signer says that it is time.
+//! Certificates for the pods of this node (upstream `pkg/kubelet/podcertificate`): generates a key,
+//! asks the signer with a PodCertificateRequest, and does both again at the refresh time that the
+//! signer has set.
 //!
 //! Keys are kept in memory, so a restarted agent asks for new certificates. This module writes no files: `projected` reads the
 //! cached credentials.
@@ -65,7 +66,8 @@ enum Attempt {
     Refused { reason: String, retry_ms: u64 },
 }
 
-/// A source: the uid of its pod, its volume, and its paths, which no other source of the volume has.
+/// Identifies a projected source: the uid of its pod, its volume, and its paths, which are unique
+/// within the volume.
 type SourceKey = (String, String, [Option<String>; 3]);
 
 #[derive(Default)]
@@ -181,7 +183,7 @@ impl State {
     }
 }
 
-/// Creates a request for a new key. Returns its name and the key.
+/// Generates a key and creates a request for it. Returns the request's name and the key.
 async fn ask(
     api: &impl Objects,
     pod: &Pod,
@@ -189,11 +191,14 @@ async fn ask(
 ) -> Result<(String, String), Error> {
     let (node_name, account_name) =
         (pod.spec().node_name.or_empty(), pod.spec().service_account_name.or_empty());
-    let node = api.find::<Node>("", node_name).await?;
-    let node = node.ok_or_else(|| Error::NotFound("node", node_name.to_owned()))?;
-    let account = api.find::<ServiceAccount>(pod.namespace(), account_name).await?;
-    let account =
-        account.ok_or_else(|| Error::NotFound("serviceaccount", account_name.to_owned()))?;
+    let node = api
+        .find::<Node>("", node_name)
+        .await?
+        .ok_or_else(|| Error::NotFound("node", node_name.to_owned()))?;
+    let account = api
+        .find::<ServiceAccount>(pod.namespace(), account_name)
+        .await?
+        .ok_or_else(|| Error::NotFound("serviceaccount", account_name.to_owned()))?;
     let key = keys::generate(&source.key_type).await?;
     let owner = OwnerReference {
         api_version: "v1".to_owned(),

@@ -20,7 +20,7 @@ const PRIVATE_MODE: u32 = 0o600;
 /// How much larger the volumes of a pod may be than one copy of each of its ConfigMaps and Secrets.
 /// A pod could otherwise project one value of 1 MiB to 30,000 paths.
 const MAX_EXTRA_BYTES: usize = 32 << 20;
-/// What a file or directory counts as besides its content: a block, or a page of a tmpfs.
+/// The size that a file or directory counts as besides its content: a block, or a page of a tmpfs.
 const ENTRY_BYTES: usize = 4096;
 
 /// The space that a file takes, with the directories in its path.
@@ -49,7 +49,8 @@ pub struct Projection<'a> {
     objects: ReferencedObjects<'a>,
     /// See [`only_user`].
     user: Option<u32>,
-    /// For all volumes together. A file stays counted if another one replaces it.
+    /// The remaining bytes for all volumes together. A file stays counted if another one replaces
+    /// it.
     bytes_left: usize,
     /// The default mode and the files of the current volume.
     mode: i32,
@@ -195,8 +196,8 @@ impl<'a> Projection<'a> {
                 (Some(reference), _) => field(self.pod, self.addresses, &reference.field_path)?,
                 (None, Some(reference)) => {
                     let name = reference.container_name.as_deref().unwrap_or("");
-                    let container = self.pod.container(name);
-                    let container = container.ok_or(Error::UnknownContainer(name.to_owned()))?;
+                    let container =
+                        self.pod.container(name).ok_or(Error::UnknownContainer(name.to_owned()))?;
                     resource(&self.volumes.node, container, reference)?
                 }
                 (None, None) => String::new(),
@@ -212,7 +213,7 @@ impl<'a> Projection<'a> {
         self.insert_private(&source.path, token.ok_or(Error::MissingToken)?)
     }
 
-    /// Adds a file that only the pod's user and group may read, if the pod has these.
+    /// Adds a file that only the pod's user and `fsGroup` may read, if the pod sets either.
     fn insert_private(&mut self, path: &str, content: String) -> Result<(), Error> {
         let owner = self.user;
         let mode = if owner.is_some() || self.pod.fs_group().is_some() {
@@ -227,8 +228,7 @@ impl<'a> Projection<'a> {
 
 /// The user that all containers of the pod run as, or `None` if that is unknown or they differ.
 fn only_user(pod: &Pod) -> Option<u32> {
-    let pod_level = pod.spec().security_context.as_ref();
-    let pod_level = pod_level.and_then(|context| context.run_as_user);
+    let pod_level = pod.spec().security_context.as_ref().and_then(|context| context.run_as_user);
     let all = pod.init_containers().iter().chain(&pod.spec().containers);
     let mut users = all.map(|container| {
         let own = container.security_context.as_ref();

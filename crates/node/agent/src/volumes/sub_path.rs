@@ -103,7 +103,7 @@ fn find(root: &Path, within: &Path) -> io::Result<OwnedFd> {
     Ok(at)
 }
 
-/// Checks what can be checked without looking at the volume.
+/// Validates a path as far as that is possible without reading the volume.
 pub fn check(within: &str) -> Result<(), Error> {
     let path = Path::new(within);
     let is_plain = |part| matches!(part, Component::Normal(_) | Component::CurDir);

@@ -96,8 +96,12 @@ impl TokenKey {
     }
 
     fn request(&self, pod: &Pod) -> RequestTokenRequest {
-        let account = pod.spec().service_account_name.as_deref();
-        let account = account.filter(|name| !name.is_empty()).unwrap_or("default");
+        let account = pod
+            .spec()
+            .service_account_name
+            .as_deref()
+            .filter(|name| !name.is_empty())
+            .unwrap_or("default");
         let audience = Some(self.audience.clone()).filter(|audience| !audience.is_empty());
         RequestTokenRequest {
             namespace: pod.namespace().to_owned(),

@@ -26,7 +26,7 @@ pub struct TrustBundles(Mutex<BTreeMap<String, Cached>>);
 
 struct Cached {
     bundles: Arc<Vec<ClusterTrustBundle>>,
-    /// When they were last asked for, on the monotonic clock.
+    /// When the bundles were last requested from the API, on the monotonic clock.
     asked_ms: u64,
 }
 
@@ -38,7 +38,8 @@ fn field_selector(source: &ClusterTrustBundleProjection) -> String {
 }
 
 impl TrustBundles {
-    /// Reads the bundles of a pod's volumes, unless they are fresh. While the API cannot be reached, the last ones stay.
+    /// Reads the bundles of a pod's volumes, unless they are fresh. While the API cannot be
+    /// reached, the cached bundles are used.
     pub async fn prepare(
         &self,
         api: &impl Objects,
@@ -49,7 +50,7 @@ impl TrustBundles {
         for (volume, source) in sources(pod, |source| source.cluster_trust_bundle.as_ref()) {
             let selector = field_selector(source);
             let age_ms = self.0.lock().get(&selector).map(|it| now_ms.saturating_sub(it.asked_ms));
-            // A pod that waits for its bundle asks at each of its attempts.
+            // A missing bundle is requested again at each attempt of the pod that waits for it.
             if age_ms.is_some_and(|age_ms| age_ms < MAX_AGE_MS) && self.get(source).is_ok() {
                 continue;
             }

@@ -10,11 +10,13 @@ use nix::unistd::{SysconfVar, sysconf};
 use crate::containers::Error;
 use crate::pod::PodExt as _;
 
-/// The most that Linux passes to a program, whatever the limit of its stack (`execve(2)`).
+/// The most bytes of arguments and variables that Linux passes to a program, whatever the limit of
+/// its stack (`execve(2)`).
 const MAX_CONTAINER_BYTES: usize = 6 << 20;
-/// The containers of a pod share this equally, because the engine keeps all of it in memory.
+/// The limit for all containers of a pod, which share it equally. The engine keeps all their
+/// arguments and variables in memory.
 const MAX_POD_BYTES: usize = 16 << 20;
-/// What Linux counts for a string besides its text: a pointer and a NUL.
+/// The bytes that Linux counts for a string besides its text: a pointer and a NUL.
 const STRING_OVERHEAD_BYTES: usize = 9;
 
 /// The longest argument or `NAME=value` that Linux passes to a program: 32 pages, less the NUL.
@@ -44,7 +46,8 @@ impl Budget {
         Self { limit, used: 0 }
     }
 
-    /// Counts one string. It stays counted if it is replaced later, which limits the work too.
+    /// Counts one string. The string stays counted if it is replaced later, so the budget also
+    /// limits the work.
     pub fn charge(&mut self, n_bytes: usize) -> Result<(), Error> {
         self.used += n_bytes + STRING_OVERHEAD_BYTES;
         if self.used > self.limit {
@@ -78,7 +81,8 @@ pub fn expand<V: AsRef<str>>(
     let mut result = String::with_capacity(text.len().min(max_bytes));
     let mut push =
         |part: &str| (result.len() + part.len() <= max_bytes).then(|| result.push_str(part));
-    // Without this, each `$(` after the last `)` would search the rest of the text.
+    // The length of the text after the last `)`. Without it, each `$(` there would search the rest
+    // of the text.
     let tail_bytes = text.rfind(')').map_or(text.len(), |at| text.len() - at - 1);
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('$') {

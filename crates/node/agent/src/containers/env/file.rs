@@ -21,7 +21,8 @@ pub struct SyntaxError {
     reason: &'static str,
 }
 
-/// Counts what the variables of one container have read, because each reads its file anew.
+/// Counts the bytes that the variables of one container have read, because each variable reads its
+/// file again.
 #[derive(Default)]
 pub(super) struct EnvFiles {
     n_bytes_read: usize,
@@ -81,8 +82,9 @@ fn find(text: &str, key: &str) -> Result<Option<String>, SyntaxError> {
             ""
         } else {
             // The value may continue on the following lines.
-            let open = rest.find('=').map_or("", |at| &rest[at + 1..]);
-            let open = open
+            let open = rest
+                .find('=')
+                .map_or("", |at| &rest[at + 1..])
                 .strip_prefix('\'')
                 .ok_or_else(|| to_error("expected a value in single quotes"))?;
             let closed = open.split_once('\'');

@@ -37,7 +37,8 @@ impl DevicePlugins {
         }
         let _guard = self.allocating.lock().await;
         let mut in_use = record::in_use(&self.node);
-        // All pools first, so that no plugin is called while the pod waits for another one.
+        // All pools are created first, so that no plugin is called while the pod waits for another
+        // plugin.
         let pools = names.iter().map(|name| {
             let in_use = in_use.remove(*name).unwrap_or_default();
             self.pool(pod, name, &in_use)

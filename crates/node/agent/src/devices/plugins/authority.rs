@@ -1,4 +1,5 @@
-//! Replaces the request headers of an HTTP/2 connection, so that the plugins that people use can register.
+//! Replaces the request headers of an HTTP/2 connection, so that common device plugins can
+//! register.
 //!
 //! gRPC clients that dial a Unix socket by its path send that path as `:authority`, which the `h2` crate rejects as malformed
 //! (<https://github.com/hyperium/h2/pull/487>). The registration service has a single method and reads no metadata. So each header
@@ -18,7 +19,8 @@ const CONTINUATION: u8 = 0x9;
 const END_STREAM: u8 = 0x1;
 const END_HEADERS: u8 = 0x4;
 
-/// Copies what a client sends, with the headers of a call of `Register` in the place of its own. Ends with the connection.
+/// Copies a client's frames to the server, and replaces each header block with the headers of a
+/// `Register` call. Returns when the connection ends.
 pub async fn replace_headers(
     mut client: impl AsyncRead + Unpin,
     mut server: impl AsyncWrite + Unpin,

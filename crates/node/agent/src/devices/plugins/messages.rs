@@ -45,7 +45,7 @@ pub struct Device {
     pub health: String,
 }
 
-/// The specification has a message of this shape for each use.
+/// A list of device ids. The specification has a separate message of this shape for each use.
 #[derive(Clone, PartialEq, Message)]
 pub struct DeviceIds {
     #[prost(string, repeated, tag = "1")]

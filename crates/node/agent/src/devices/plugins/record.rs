@@ -61,7 +61,8 @@ fn write<T: Serialize>(path: &Path, items: Vec<T>) -> Result<(), PathError> {
     written().map_err(with_path(path))
 }
 
-/// The file with the names of all resources that plugins have ever registered. It does not exist before the first one.
+/// The file with the names of all resources that plugins have ever registered. The file does not
+/// exist before the first registration.
 pub(super) fn resources_path(node: &NodeInfo) -> PathBuf {
     node.data_dir.join(FILE)
 }
@@ -111,8 +112,8 @@ pub struct ContainerDevices(pub(super) Vec<Allocation>);
 
 impl ContainerDevices {
     pub fn read(node: &NodeInfo, pod: &Pod, container: &str) -> Self {
-        let all = node.writes_files.then(|| read_pod(node, pod.uid()));
-        let mut all = all.flatten().unwrap_or_default();
+        let mut all =
+            node.writes_files.then(|| read_pod(node, pod.uid())).flatten().unwrap_or_default();
         all.retain(|allocation| allocation.container == container);
         Self(all)
     }
@@ -121,7 +122,8 @@ impl ContainerDevices {
         self.0.iter().map(|allocation| &allocation.edits)
     }
 
-    /// Adds the plugins' variables to those of the container, which have precedence.
+    /// Adds the plugins' environment variables to `env`. The container's own variables have
+    /// precedence.
     pub fn with_env(&self, mut env: BTreeMap<String, String>) -> BTreeMap<String, String> {
         for (name, value) in self.edits().flat_map(|edits| &edits.envs) {
             env.entry(name.clone()).or_insert_with(|| value.clone());
@@ -129,7 +131,8 @@ impl ContainerDevices {
         env
     }
 
-    /// Adds everything but the variables. Where two mounts or devices have the same path, the first one stays.
+    /// Applies all edits except environment variables. If two mounts or devices have the same path,
+    /// the first one is kept.
     pub fn apply(&self, spec: &mut ContainerSpec) {
         for mount in self.edits().flat_map(|edits| &edits.mounts) {
             let target = Path::new(&mount.container_path);

@@ -1,8 +1,9 @@
 //! Serves `kubelet.sock`, at which device plugins register.
 //!
-//! A machine has one such socket, and its devices must not be given out twice. So only one agent of a machine serves device
-//! plugins: the one that holds a lock on their directory. Once a plugin has registered, a link to that agent's record of resources
-//! keeps the others out while it restarts.
+//! A machine has one such socket, and its devices must not be allocated twice. So only one agent of
+//! a machine serves device plugins: the agent that holds a lock on their directory. Once a plugin
+//! has registered, a link to that agent's record of resources keeps other agents from taking over
+//! while that agent restarts.
 
 use std::convert::Infallible;
 use std::os::unix::fs::{FileTypeExt as _, symlink};
@@ -31,7 +32,7 @@ pub(super) const SOCKET: &str = "kubelet.sock";
 const OWNER_LINK: &str = "kontiki-owner";
 /// Interval at which the agent checks that its socket still exists, or tries again to get it.
 const PERIOD: Duration = Duration::from_secs(5);
-/// Further plugins wait until a connection has ended.
+/// The most connections at a time. Further plugins wait until a connection has ended.
 const MAX_CONNECTIONS: usize = 64;
 /// A connection is closed after this time. A plugin only needs it for one call, but may leave it open.
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
@@ -93,7 +94,8 @@ impl DevicePlugins {
         std::path::absolute(&path).unwrap_or(path)
     }
 
-    /// Removes the sockets and gives up the directory, if this agent had it, after its containers are removed.
+    /// Removes the sockets and releases the directory, if this agent owns it. Call this after the
+    /// agent's containers are removed.
     pub fn clean_up(&self) {
         let link = self.dir.join(OWNER_LINK);
         if fs::read_link(&link).is_ok_and(|owner| owner == self.own_record()) {

@@ -77,9 +77,9 @@ impl FakePlugin {
             }
             messages::LIST_AND_WATCH => {
                 let service = tower::service_fn(|_: Request<Empty>| {
-                    let lists = WatchStream::new(self.devices.subscribe());
-                    let lists = lists.scan((), |(), devices| std::future::ready(devices));
-                    let lists = lists.map(|devices| Ok(ListAndWatchResponse { devices }));
+                    let lists = WatchStream::new(self.devices.subscribe())
+                        .scan((), |(), devices| std::future::ready(devices))
+                        .map(|devices| Ok(ListAndWatchResponse { devices }));
                     std::future::ready(Ok(Response::new(lists)))
                 });
                 let mut grpc = tonic::server::Grpc::new(ProstCodec::default());

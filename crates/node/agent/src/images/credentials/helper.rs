@@ -13,11 +13,12 @@ use super::program;
 const HUB_ADDRESS: &str = "https://index.docker.io/v1/";
 /// The user name that marks a secret as an identity token.
 const TOKEN_USER: &str = "<token>";
-/// What a helper prints if it has nothing for a registry.
+/// The output of a helper that has no credentials for a registry.
 const NOT_FOUND: &[u8] = b"credentials not found in native keychain";
 
-/// The helpers that the machine's Docker config names. This type is never read from a pull secret: whoever can create a pod
-/// would choose a program that runs as root, and get the machine's credentials for any registry.
+/// The helpers that the machine's Docker config names. This type is never read from a pull secret:
+/// anyone who can create a pod could then choose a program that runs as root, and get the machine's
+/// credentials for any registry.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Helpers {

@@ -27,8 +27,9 @@ pub struct CredentialSources {
 impl CredentialSources {
     /// These plugins, and the config that `docker` uses in the agent's environment.
     pub fn from_environment(providers: Vec<CredentialProvider>) -> Self {
-        let dir = std::env::var_os("DOCKER_CONFIG").filter(|dir| !dir.is_empty());
-        let dir = dir.map_or_else(|| home().join(".docker"), PathBuf::from);
+        let dir = std::env::var_os("DOCKER_CONFIG")
+            .filter(|dir| !dir.is_empty())
+            .map_or_else(|| home().join(".docker"), PathBuf::from);
         Self { docker_config: Some(dir.join("config.json")), helper_path: None, providers }
     }
 }

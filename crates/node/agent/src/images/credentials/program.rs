@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 
-/// As for the kubelet's plugins.
+/// How long a program may run. The kubelet has the same timeout for its plugins.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The limit of each of standard output and standard error.
 const OUTPUT_BYTES: u64 = 1 << 20;
@@ -73,7 +73,7 @@ struct KillGroupOnDrop(Option<Pid>);
 impl Drop for KillGroupOnDrop {
     fn drop(&mut self) {
         if let Some(group) = self.0 {
-            // This fails only if all of them have ended.
+            // This fails only if all processes of the group have ended.
             let _ = killpg(group, Signal::SIGKILL);
         }
     }
@@ -104,9 +104,8 @@ pub async fn run(mut command: Command, input: &[u8]) -> Result<Output, Error> {
         let ((), stdout, stderr) = tokio::try_join!(write, read(stdout), read(stderr))?;
         Ok::<_, Error>(Output { status: child.wait().await?, stdout, stderr })
     };
-    let output = tokio::time::timeout(TIMEOUT, finish).await;
-    let output = output.map_err(|_| Error::Timeout)??;
-    // What a finished program has left running, such as gpg-agent, is meant to stay.
+    let output = tokio::time::timeout(TIMEOUT, finish).await.map_err(|_| Error::Timeout)??;
+    // Processes that a finished program has left running, such as gpg-agent, must not be killed.
     group.0 = None;
     Ok(output)
 }
@@ -164,7 +163,8 @@ mod tests {
         nix::unistd::mkfifo(&fifo, nix::sys::stat::Mode::S_IRWXU).unwrap();
         let script = format!("sleep 3600 >{} & wait", fifo.display());
         let mut running = Box::pin(shell(&script));
-        // Opening returns when the child has started, and reading when it has ended.
+        // Opening the FIFO returns when the child has started, and reading it returns when the
+        // child has ended.
         let mut output = tokio::select! {
             opened = tokio::fs::File::open(&fifo) => opened.unwrap(),
             ended = &mut running => panic!("{ended:?}"),

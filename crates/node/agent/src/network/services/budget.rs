@@ -1,11 +1,13 @@
 //! Keeps the rules of a Service linear in its size. A node needs an entry for each combination of a port, an address and an
 //! endpoint. Beyond a budget, it uses only some endpoints of each port, and different nodes use different ones.
 
-/// The entries that any Service may have, those that each of its ports and endpoints adds, and the most that it can have.
+/// The budget of a Service: the base number of entries, the entries that each of its ports and
+/// endpoints adds, and the maximum.
 const BASE_ENTRIES: usize = 32_768;
 const ENTRIES_PER_ITEM: usize = 16;
 pub const MAX_ENTRIES: usize = 131_072;
-/// With session affinity, each endpoint of each port is a set. The kernel's time for creating one grows with their number.
+/// With session affinity, each endpoint of each port needs its own set in the kernel. The time to
+/// create a set grows with the number of sets.
 pub const MAX_AFFINITY_SETS: usize = 2048;
 
 /// The entries for a Service with this many ports and endpoints together.

@@ -1,4 +1,5 @@
-//! What routes are made of, for each Node. A Node is only decoded again when it has changed.
+//! The pod CIDRs and addresses of each Node, from which routes are made. A Node is only decoded
+//! again when it has changed.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};

@@ -74,7 +74,7 @@ enum State {
     Exited { code: i32, oom: bool, started_ms: u64, finished_ms: u64, error: String },
 }
 
-/// Whether a write has to survive a loss of power. Every write survives the agent.
+/// Whether a write has to survive a loss of power. Every write survives a crash of the agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
     Synced,
@@ -141,7 +141,7 @@ impl Checkpoint {
         PodContainers(self.attempts.iter().map(Attempt::to_container).collect())
     }
 
-    /// By container id.
+    /// The termination messages by container id.
     pub fn termination_messages(&self) -> BTreeMap<String, String> {
         let attempts = self.attempts.iter();
         attempts.filter_map(|it| Some((it.id.clone(), it.termination_message.clone()?))).collect()
@@ -189,8 +189,9 @@ impl Checkpoint {
         };
         let json = serde_json::to_vec(self).expect("strings and numbers can be serialized");
         let target = path.clone();
-        let written = tokio::task::spawn_blocking(move || write(&target, &json, durability)).await;
-        let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));
+        let written = tokio::task::spawn_blocking(move || write(&target, &json, durability))
+            .await
+            .unwrap_or_else(|error| Err(io::Error::other(error)));
         written.map_err(with_path(&path))
     }
 }
@@ -226,7 +227,7 @@ pub fn exists(node: &NodeInfo, pod_uid: &str) -> bool {
     path(node, pod_uid).is_some_and(|path| path.exists())
 }
 
-/// The uids of the pods that have a checkpoint, or the beginning of one.
+/// The uids of the pods that have a checkpoint, even a partly written one.
 pub fn pods(node: &NodeInfo) -> Vec<String> {
     if !node.writes_files {
         return Vec::new();

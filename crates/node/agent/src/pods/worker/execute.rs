@@ -19,7 +19,8 @@ impl Worker {
         let (context, about) = (context.cloned(), self.full_name());
         let acting = async {
             for (idx, step) in steps.into_iter().enumerate() {
-                // A start that fails may never wait, and a pod can have hundreds of them.
+                // Yield between steps: a start that fails may never await anything, and a pod can
+                // have hundreds of starts.
                 if idx > 0 {
                     tokio::task::yield_now().await;
                 }
@@ -59,7 +60,8 @@ impl Worker {
         }
     }
 
-    /// Creates a container. If the agent created it before a restart, that one is returned, whatever has become of it.
+    /// Creates a container. If the agent already created it before a restart, returns the existing
+    /// container, whatever its state.
     pub(super) async fn create(&self, spec: &ContainerSpec) -> Result<String, RuntimeError> {
         let spec = &self.provision_container(spec).await?;
         match self.deps.runtime.create(spec).await {

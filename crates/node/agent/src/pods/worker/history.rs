@@ -1,7 +1,9 @@
-//! Merges what the engine and the API say into the recorded containers of a pod.
+//! Merges the engine's containers and the pod's status in the API into the recorded containers of a
+//! pod.
 //!
-//! An attempt only moves forward, from created over running to exited. It stays in the record when the engine loses it, and its
-//! result stays when somebody starts it again.
+//! An attempt only moves forward: from created to running to exited. An attempt stays in the record
+//! when the engine loses its container, and keeps its result when somebody starts that container
+//! again.
 
 use std::collections::BTreeSet;
 
@@ -67,13 +69,13 @@ impl PodContainers {
         if rivals.any(|it| existing.contains(&it.id)) {
             return Observation::Copy;
         }
-        // Agents without checkpoints use the numbers of removed containers again.
+        // Agents without checkpoints reuse the attempt numbers of removed containers.
         self.0.retain(|it| !is_same(it));
         self.0.push(found);
         Observation::Recorded
     }
 
-    /// Ends an attempt whose result cannot be known, unless it has one already.
+    /// Ends an attempt whose result cannot be known, unless it already has a result.
     pub fn lose(&mut self, id: &str, unix_ms: u64) {
         if let Some(recorded) = self.0.iter_mut().find(|it| it.id == id) {
             mark_lost(recorded, unix_ms);
@@ -87,7 +89,8 @@ impl PodContainers {
         running.filter(has_successor).map(|it| it.id.clone()).collect()
     }
 
-    /// Adds what a pod's status knows beyond the record, which is everything if there is no checkpoint.
+    /// Adds the attempts and states that are in a pod's status but not in the record. Without a
+    /// checkpoint, that is all of them.
     pub fn merge_status(&mut self, status: &PodStatus) {
         for reported in container_statuses(status).filter_map(reported_attempt) {
             let is_newer = reported.attempt >= self.next_attempt(&reported.container);
@@ -101,7 +104,8 @@ impl PodContainers {
         }
     }
 
-    /// Decides the sandbox of containers that do not name theirs: those of older agents, and those known only from a status.
+    /// Assigns a sandbox to containers without a sandbox label: those of older agents, and those
+    /// known only from a status.
     pub fn assign_sandboxes(&mut self) {
         let is_unassigned = |it: &Container| !it.is_pause() && it.sandbox_id().is_none();
         if !self.0.iter().any(is_unassigned) {
@@ -132,7 +136,8 @@ pub fn container_statuses(status: &PodStatus) -> impl Iterator<Item = &Container
     lists.into_iter().flatten().flatten()
 }
 
-/// While Docker removes a container that never ran, it describes it like one that has exited with 0.
+/// While Docker removes a container that never ran, Docker describes the container as exited with
+/// code 0.
 fn is_removed_before_start(state: &ContainerState) -> bool {
     matches!(state, ContainerState::Exited { code: 0, started_ms: 0, error, .. } if error.is_empty())
 }
@@ -192,9 +197,11 @@ fn reported_attempt(status: &ContainerStatus) -> Option<Attempt> {
     let id = status.container_id.as_deref()?.strip_prefix("docker://")?;
     let current = status.state.as_ref()?;
     // During a back-off, the latest attempt is shown as the last state.
-    let last = status.last_state.as_ref();
-    let last = last.and_then(|it| it.terminated.as_ref());
-    let last = last.filter(|it| it.container_id == status.container_id);
+    let last = status
+        .last_state
+        .as_ref()
+        .and_then(|it| it.terminated.as_ref())
+        .filter(|it| it.container_id == status.container_id);
     let (state, started) = match (&current.running, current.terminated.as_ref().or(last)) {
         (Some(running), _) => {
             let started_ms = millis(running.started_at.as_ref());

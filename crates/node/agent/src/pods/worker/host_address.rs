@@ -14,7 +14,8 @@ impl Worker {
         (addresses.host_ip, addresses.host_ipv6) = (ip, ipv6);
         if self.pod.on_host_network() {
             (addresses.pod_ip, addresses.pod_ipv6) = (Some(ip), ipv6);
-            // Probes of the lost address would fail and kill healthy containers. They start again with the new one.
+            // Probes of the old address would fail and kill healthy containers. The probes start
+            // again with the new address.
             self.probes.clear();
         }
     }

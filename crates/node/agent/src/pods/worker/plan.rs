@@ -76,7 +76,7 @@ pub struct WorkerState {
     pub resize: Option<Resize>,
     /// The pod has reached a terminal phase.
     pub is_terminal: bool,
-    /// The last status is final, whatever becomes of the containers.
+    /// The last status is final, whatever happens to the containers.
     pub keeps_status: bool,
     /// All containers have stopped, but the pod's devices are still in use. This must not be reported yet, because the control
     /// plane would reassign the devices.
@@ -137,7 +137,8 @@ pub fn is_finished(pod: &Pod, pod_containers: &PodContainers, state: &WorkerStat
         || is_stranded(pod, pod_containers)
 }
 
-/// Whether a pod has lost its sandbox and gets no other, because that would mean starting over (upstream `computePodActions`).
+/// Whether a pod has lost its sandbox and gets no new one, because the pod never restarts and has
+/// already run (upstream `computePodActions`).
 fn is_stranded(pod: &Pod, containers: &PodContainers) -> bool {
     let all = pod.init_containers().iter().chain(&pod.spec().containers);
     let mut own = all.filter(|spec| !is_sidecar_of(pod, spec));

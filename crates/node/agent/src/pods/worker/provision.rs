@@ -93,7 +93,8 @@ pub(super) fn cgroup_error(error: cgroups::Error) -> RuntimeError {
     }
 }
 
-/// Removes what was set up for all pods of a node, after their containers.
+/// Removes the node-wide state for pods: device plugin sockets, the kubelet's directory and
+/// cgroups. Call this after the containers are removed.
 pub async fn remove_all(deps: &WorkerDeps) -> Result<(), RuntimeError> {
     deps.device_plugins.clean_up();
     let root = deps.volumes.csi.root();

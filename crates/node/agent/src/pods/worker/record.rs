@@ -12,7 +12,7 @@ use super::{DEADLINE_EXCEEDED, Worker};
 use crate::files::PathError;
 use crate::pod::{PodExt as _, is_static};
 
-/// How the record relates to the engine and to the disk.
+/// How the recorded containers relate to the engine's containers and to the checkpoint on disk.
 #[derive(Debug, Default)]
 pub(super) struct Record {
     /// The ids of the recorded containers that the engine is known to have.
@@ -20,7 +20,7 @@ pub(super) struct Record {
     /// Whether the engine's containers have been listed since the worker started.
     is_listed: bool,
     saved: Option<Checkpoint>,
-    /// Whether the last write has failed, which is logged only once.
+    /// Whether the last write has failed. Consecutive failures are logged only once.
     is_failing: bool,
 }
 
@@ -51,7 +51,8 @@ impl Worker {
         let missing: Vec<String> =
             recorded.filter(|id| listed.iter().all(|summary| summary.id != *id)).collect();
         missing.iter().for_each(|id| self.vanished(id));
-        // Recorded containers go first, so that no copy takes the place of one.
+        // Recorded containers are inspected first, so that a copy with the same labels cannot
+        // replace one.
         listed.sort_by_key(|summary| self.containers.get(&summary.id).is_none());
         for summary in listed {
             // An exited container only changes if somebody starts it.
@@ -146,7 +147,7 @@ impl Worker {
         self.lose(id);
     }
 
-    /// Ends an attempt with an unknown result, unless it has a result.
+    /// Ends an attempt with an unknown result, unless the attempt already has a result.
     fn lose(&mut self, id: &str) {
         self.forget(id);
         let unfinished = self.containers.get(id).filter(|_| !self.has_exited(id));
@@ -185,7 +186,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Saves the record if it has changed. A failure stops nothing, or a full disk would prevent the eviction that frees it.
+    /// Saves the record if it has changed. A failure is only logged; otherwise a full disk would
+    /// prevent the eviction that frees space.
     pub(super) async fn save(&mut self) {
         let saved = self.try_save().await;
         let was_failing = std::mem::replace(&mut self.record.is_failing, saved.is_err());
@@ -215,8 +217,9 @@ impl Worker {
         Ok(())
     }
 
-    /// The pod's failure, if it outlasts the agent. Nothing replaces a static pod that was rejected or ended by a shutdown, so
-    /// the next agent runs it again.
+    /// The pod's failure, if it must survive a restart of the agent. No controller replaces a
+    /// static pod that was rejected or ended by a shutdown, so the restarted agent runs such a pod
+    /// again.
     fn lasting_failure(&self) -> Option<Failure> {
         let (reason, message) = self.state.failed.clone()?;
         (!is_static(&self.pod) || reason == DEADLINE_EXCEEDED).then_some(Failure {
@@ -227,7 +230,7 @@ impl Worker {
         })
     }
 
-    /// A pod that restarts all of its containers anyway does not wait for the disk.
+    /// Checkpoints need not be synced for a pod that restarts all of its containers anyway.
     fn durability(&self) -> Durability {
         let spec = self.pod.spec();
         let containers = self.pod.init_containers().iter().chain(&spec.containers);

@@ -16,7 +16,8 @@ use crate::network::services::protocol;
 use crate::pod::PodExt as _;
 use crate::session::api_client;
 
-/// An agent that has just started configures the node's network while its workers already run. For this long, that is no error.
+/// An agent that has just started configures the node's network while its workers already run. For
+/// this long, an unconfigured network is not reported as an error.
 const NETWORK_GRACE_MS: u64 = 30_000;
 /// Interval at which a worker checks whether the node's network is configured.
 const NETWORK_POLL: Duration = Duration::from_millis(200);
@@ -165,14 +166,15 @@ impl Worker {
 
     fn set_pod_ip(&mut self, address: Ipv4Addr) {
         if self.addresses.pod_ip != Some(address) {
-            // They may have started with the address of an outdated status.
+            // The probes may have started with the address from an outdated status.
             self.probes.clear();
         }
         self.addresses.pod_ip = Some(address);
         self.addresses.pod_ipv6 = self.deps.network.pod_network.ipv6_address(address);
     }
 
-    /// Keeps the address in the pod's status from being given to another pod before this one's sandbox is adopted.
+    /// Reserves the address in the pod's status, so that no other pod gets it before this pod's
+    /// sandbox is adopted.
     pub(super) fn reserve_address(&self) {
         if let Some(address) = self.reported_address() {
             let network = &self.deps.network.pod_network;
@@ -194,7 +196,8 @@ impl Worker {
         address.parse().ok()
     }
 
-    /// Connects the running sandbox if there is one, and notes why that is not possible yet.
+    /// Connects the running sandbox if there is one. If that is not possible yet, records the
+    /// reason in `self.connection`.
     pub(super) async fn connect(&mut self) {
         if self.containers.running_sandbox().is_none() {
             // The wait for the network continues as long as a sandbox is to be created.
@@ -234,7 +237,8 @@ impl Worker {
         }
     }
 
-    /// Whether the running sandbox is connected. One with running containers was connected by the previous agent.
+    /// Whether the running sandbox is connected. A sandbox with running containers was connected by
+    /// the previous agent.
     pub(super) fn has_network(&self) -> bool {
         self.containers.running_sandbox().is_some_and(|sandbox| {
             self.connected.as_ref() == Some(&sandbox.id)
@@ -255,8 +259,7 @@ impl Worker {
             self.connected = Some(sandbox.id.clone());
             return Ok(());
         }
-        let address = sandbox.labels.get(labels::POD_IP);
-        let address = address.and_then(|text| text.parse().ok());
+        let address = sandbox.labels.get(labels::POD_IP).and_then(|text| text.parse().ok());
         let (id, pid) = (sandbox.id.clone(), sandbox.pid);
         if let Some(address) = address {
             self.deps.network.pod_network.adopt(self.pod.uid(), address);

@@ -29,8 +29,7 @@ impl Worker {
         let Some(found) = self.containers.running_sandbox() else {
             return Ok(());
         };
-        let runtime = found.labels.get(labels::RUNTIME).cloned();
-        let runtime = runtime.unwrap_or_default();
+        let runtime = found.labels.get(labels::RUNTIME).cloned().unwrap_or_default();
         let sandbox = found.id.clone();
         if self.awaits_network() {
             return Ok(());
@@ -44,7 +43,8 @@ impl Worker {
         let Some(image) = self.provide_image(spec, &sandbox).await else {
             return Ok(());
         };
-        // Before the mounts are prepared, because a `subPath` creates a directory in its volume.
+        // Volumes are populated before the mounts are prepared, because a `subPath` creates a
+        // directory in its volume.
         if !self.fill_volumes(spec, &image, &sandbox).await {
             return Ok(());
         }
@@ -81,7 +81,7 @@ impl Worker {
         if let Some(text) = crate::containers::capabilities::warning(spec) {
             self.record_warning(Some(&spec.name), "UnknownCapability", &text);
         }
-        let mut differences = compose::unkept_volumes(&self.pod, spec, &image);
+        let mut differences = compose::unmounted_volume_warnings(&self.pod, spec, &image);
         if !container_spec.ulimits.is_empty() {
             let granted = self.deps.runtime.ulimits(&container_spec).await;
             differences.extend(compose::capped_ulimits(&container_spec, &granted));
@@ -94,12 +94,12 @@ impl Worker {
 
     /// Fills the empty volumes of a Compose service from its image. Returns whether the container should start now.
     async fn fill_volumes(&mut self, spec: &Spec, image: &Image, sandbox: &str) -> bool {
-        let fills = compose::fills(&self.deps.volumes, &self.pod, spec, image);
+        let fills = compose::volumes_to_populate(&self.deps.volumes, &self.pod, spec, image);
         if fills.is_empty() {
             return true;
         }
         let data_dir = &self.deps.volumes.node.data_dir;
-        let filling = compose::fill(Arc::clone(&self.deps.runtime), data_dir, fills);
+        let filling = compose::populate_volumes(Arc::clone(&self.deps.runtime), data_dir, fills);
         match self.while_reconciling(spec, filling).await {
             Some(Ok(())) => {
                 let current = self.containers.running_sandbox();
@@ -114,8 +114,8 @@ impl Worker {
         }
     }
 
-    /// The image of a container. `None` if there is none yet, which is noted as a failed start, or if the container should no
-    /// longer start in this sandbox.
+    /// The image of a container. `None` if the image is not available yet, which is recorded as a
+    /// failed start, or if the container should no longer start in this sandbox.
     async fn provide_image(&mut self, spec: &Spec, sandbox: &str) -> Option<Image> {
         let (deps, pod) = (Arc::clone(&self.deps), Arc::clone(&self.pod));
         let image = deps.images.ensure(&pod, spec);

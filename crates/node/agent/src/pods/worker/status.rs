@@ -182,7 +182,8 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
     if state.terminated.is_none()
         && let Some(before) = before.filter(|before| has_final_result(inputs.pod, spec, before))
     {
-        // An init container runs again in a new sandbox, but the API rejects a status that takes its result back.
+        // An init container runs again in a new sandbox, but the API rejects a status that reverts
+        // its final result.
         return before.clone();
     }
     let last_state = match last {
@@ -248,8 +249,8 @@ fn state_of(inputs: &StatusInputs<'_>, found: &Container) -> ContainerState {
             };
             let written = inputs.termination_messages.get(&found.id);
             let mut messages = written.into_iter().chain([error]);
-            let message = messages.find(|text| !text.is_empty());
-            let message = message.map(|text| shorten(text, MESSAGE_BYTES));
+            let message =
+                messages.find(|text| !text.is_empty()).map(|text| shorten(text, MESSAGE_BYTES));
             // A container that never started gets its creation time as start time.
             let started_ms = if *started_ms == 0 { found.created_ms } else { *started_ms };
             ContainerState {

@@ -1,4 +1,5 @@
-//! Brings checkpoints up to date before `kontiki down` removes all containers, which may have exited since the agent stopped.
+//! Updates checkpoints before `kontiki down` removes all containers, because containers may have
+//! exited since the agent stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,15 +33,14 @@ async fn record_pod(deps: &WorkerDeps, uid: &str, found: Vec<Container>) {
     let saved = Checkpoint::load(node, uid);
     let saved = saved.as_ref();
     let mut containers = saved.map(Checkpoint::containers).unwrap_or_default();
-    let messages = saved.map(Checkpoint::termination_messages);
-    let mut messages = messages.unwrap_or_default();
+    let mut messages = saved.map(Checkpoint::termination_messages).unwrap_or_default();
     let existing: BTreeSet<String> = found.iter().map(|it| it.id.clone()).collect();
     for container in found {
         containers.observe(container, &existing, node.now_ms());
     }
     let interrupted = saved.into_iter().flat_map(Checkpoint::interrupted_starts);
     let interrupted: BTreeSet<&str> = interrupted.collect();
-    // A container that never ran may still run once.
+    // A container that never ran is left out of the checkpoint, so that it can still run once.
     containers.0.retain(|it| {
         let never_ran = it.state == ContainerState::Created && existing.contains(&it.id);
         !never_ran || interrupted.contains(it.id.as_str())
@@ -53,7 +53,8 @@ async fn record_pod(deps: &WorkerDeps, uid: &str, found: Vec<Container>) {
     let start_ms = saved.and_then(|saved| saved.start_ms);
     let failure = saved.and_then(|saved| saved.failure.clone());
     let current = Checkpoint::new(&containers, &messages, start_ms, failure);
-    // The containers are removed anyway, because that may be what frees a full disk.
+    // The containers are removed even if this write fails, because their removal may be what frees
+    // a full disk.
     if saved != Some(&current)
         && let Err(error) = current.save(node, uid, Durability::Synced).await
     {

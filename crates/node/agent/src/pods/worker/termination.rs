@@ -126,8 +126,9 @@ impl Worker {
         running.into_iter().map(|(id, _)| id).collect()
     }
 
-    /// Stops the containers of a pod that the next agent will continue. Returns `None` once none
-    /// runs. The pod's status and checkpoint stay as they are; the cleanup records the exit codes.
+    /// Stops the containers of a pod that the next agent will continue. Returns `None` once no
+    /// container runs. The pod's status and checkpoint stay as they are; the cleanup records the
+    /// exit codes.
     pub(super) async fn halt_pod(&mut self) -> Result<Option<Duration>, RuntimeError> {
         let running = self.stop_running();
         self.interrupted.extend(running.iter().cloned());
@@ -136,7 +137,8 @@ impl Worker {
             let spec = self.pod.container(found.container());
             let would_complete = found.exit_code() == Some(0)
                 && spec.is_some_and(|spec| !should_restart(spec, policy, 0));
-            // An interrupted job has not done its work. Without the container, its result is unknown.
+            // An interrupted job has not done its work. Removing the container makes its result
+            // unknown instead of successful.
             if would_complete {
                 self.deps.runtime.remove(&found.id).await?;
             }
@@ -154,7 +156,8 @@ impl Worker {
         }
         self.remove_all().await?;
         self.report(true);
-        // While the pod is assigned, this status may be lost, and the next agent needs the exit codes.
+        // While the pod is still assigned, the checkpoint stays: the final status may be lost, and
+        // the next agent then needs the exit codes.
         if self.removed {
             checkpoint::remove(&self.deps.node, self.pod.uid());
         }
@@ -163,7 +166,8 @@ impl Worker {
 
     /// Reports the status of the pod, and saves its record.
     pub(super) async fn report_state(&mut self) -> Result<(), RuntimeError> {
-        // A failure must not be reported and then forgotten, and a result must not wait for drivers. All else is reported
+        // The record is saved first if the pod has failed or ended: a reported failure must not be
+        // forgotten, and saving a result must not wait for drivers. Any other status is reported
         // first, so that it does not wait for the disk.
         if self.state.failed.is_some() || !self.is_busy() {
             self.save().await;
@@ -180,8 +184,9 @@ impl Worker {
         self.containers.running().next().is_some() || !is_over()
     }
 
-    /// Reports the status of the pod. A terminal phase is only reported after its devices are unprepared, because other pods may
-    /// get them then. Unmounting its volumes may take longer, which the node's status shows.
+    /// Reports the status of the pod. A terminal phase is only reported after the pod's devices are
+    /// unprepared, because other pods may get them then. Unmounting the pod's volumes may take
+    /// longer; the node's status shows which are still in use.
     async fn release_and_report(&mut self) -> Result<(), RuntimeError> {
         if !self.deps.node.writes_files || self.is_busy() {
             self.report(false);

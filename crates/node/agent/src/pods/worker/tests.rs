@@ -19,11 +19,11 @@ use crate::components::Components;
 use crate::testing::{self, EPOCH_MS, TempDir};
 
 mod clock;
+mod external_docker_commands;
 mod halting;
 mod host_address;
 mod images;
 mod large_pods;
-mod meddling;
 mod normalizing;
 mod preemption;
 mod reclaiming;
@@ -178,7 +178,7 @@ impl Rig {
         json!(self.container_status(idx).state)["terminated"].take()
     }
 
-    /// Stops the agent. The API has its last status only if that `was_delivered`.
+    /// Stops the agent. The pod's last status is in the API only if `was_delivered` is true.
     fn stop_agent(&mut self, was_delivered: bool) {
         self.worker.abort();
         if was_delivered {
@@ -264,8 +264,7 @@ async fn crashed_container_restarts_with_exponential_back_off() {
     rig.fake.finish("kontiki_main", 1);
     rig.advance(SECOND).await;
     assert_eq!(rig.waiting_reason(0).unwrap(), "CrashLoopBackOff");
-    let last = rig.container_status(0).last_state.unwrap();
-    let last = last.terminated.unwrap();
+    let last = rig.container_status(0).last_state.unwrap().terminated.unwrap();
     assert_eq!((last.exit_code, last.reason.as_deref()), (1, Some("Error")));
     rig.advance(8 * SECOND).await;
     assert!(rig.fake.running("kontiki_main").is_none());

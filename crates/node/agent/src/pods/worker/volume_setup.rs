@@ -34,11 +34,11 @@ enum Error {
 #[derive(Debug, Default)]
 pub(super) struct Volumes {
     is_ready: bool,
-    /// When to refresh them, on the monotonic clock.
+    /// When to refresh the volumes, on the monotonic clock.
     due_ms: Option<u64>,
     /// When to renew a token, in Unix milliseconds, because tokens expire by the wall clock.
     renewal_ms: Option<u64>,
-    /// When to prepare them again after a failure, on the monotonic clock.
+    /// When to prepare the volumes again after a failure, on the monotonic clock.
     retry_ms: u64,
 }
 

@@ -1,7 +1,7 @@
 //! The commands that run in a pod before and after the backup of its volume.
 //!
-//! They are annotations of the pod rather than the claim, because whoever may edit a claim need not
-//! have the right to run commands in its pods.
+//! The commands are annotations of the pod rather than the claim, because a user who may edit a
+//! claim does not necessarily have the right to run commands in its pods.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -149,8 +149,8 @@ mod tests {
 
     #[test]
     fn annotations_select_the_commands_the_container_and_the_volume() {
-        let found = hooks(&[("before", "[ -e a ]\n"), ("after", r#"["rm", "a b"]"#)]);
-        let found = found.unwrap().unwrap();
+        let found =
+            hooks(&[("before", "[ -e a ]\n"), ("after", r#"["rm", "a b"]"#)]).unwrap().unwrap();
         assert_eq!(found.before.unwrap(), ["/bin/sh", "-c", "[ -e a ]"]);
         assert_eq!(found.after.unwrap(), ["rm", "a b"]);
         assert_eq!((&*found.container, found.container_id), ("main", None));

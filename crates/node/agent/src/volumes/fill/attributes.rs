@@ -8,10 +8,12 @@ use rustix::io::Errno;
 
 /// The kernel's limit for a value, and for the list of names.
 const MAX_BYTES: usize = 64 << 10;
-/// The starts of the names that are copied. Others, such as SELinux labels, describe where a file is stored.
+/// The name prefixes of the attributes that are copied. Other attributes, such as SELinux labels,
+/// describe where a file is stored.
 const KEPT: [&str; 3] = ["user.", "security.capability", "system.posix_acl_"];
 
-/// As under Docker, a file system that has no such attributes gets the file without them.
+/// Copies the attributes of a file. As in Docker, they are skipped if a file system does not
+/// support them.
 pub fn copy(from: &File, to: &File) -> io::Result<()> {
     let mut names = vec![0; MAX_BYTES];
     let length = match flistxattr(from, &mut names[..]) {

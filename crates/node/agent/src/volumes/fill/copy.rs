@@ -21,7 +21,8 @@ use super::attributes;
 use crate::volumes::sub_path::open_plain;
 use crate::volumes::tree::{all_names, exists, names, open_dir, remove};
 
-/// The start of the name of an incomplete copy. Several can exist in a volume of a file server.
+/// The name prefix of an incomplete copy. A volume on a file server can contain several such
+/// copies.
 const INCOMPLETE: &str = ".kontiki-fill-";
 /// The name of a complete copy.
 const COMPLETE: &str = ".kontiki-filled";
@@ -56,8 +57,9 @@ impl EmptyVolume {
         Ok(None)
     }
 
-    /// Gives the private directory the volume's owner and mode, which so remain if the image lacks the path.
-    pub fn lend_access(&self, stage: &Path) -> io::Result<()> {
+    /// Gives the private directory the volume's owner and mode, so that the volume keeps them if
+    /// the image lacks the path.
+    pub fn copy_owner_and_mode_to(&self, stage: &Path) -> io::Result<()> {
         set_access(&File::open(stage)?, &self.root.metadata()?)
     }
 
@@ -69,7 +71,7 @@ impl EmptyVolume {
             return set_access(&self.root, &found);
         }
         if let Err(error) = self.write(stage, &found) {
-            // If this fails too, the next attempt repeats it.
+            // If the removal fails too, the next attempt repeats it.
             let _ = remove(&self.root, &self.own);
             return Err(error);
         }
@@ -129,7 +131,8 @@ fn copy_file(from: &Path, found: &Metadata, to: &File, name: &OsStr) -> io::Resu
     let mut from = File::open(from)?;
     io::copy(&mut from, &mut made)?;
     set_access(&made, found)?;
-    // After the content and the owner, because a change of either clears file capabilities.
+    // Attributes are copied after the content and the owner, because a change of either clears file
+    // capabilities.
     attributes::copy(&from, &made)?;
     set_times(&made, found)
 }
@@ -142,10 +145,11 @@ fn copy_link(from: &Path, found: &Metadata, to: &File, name: &OsStr) -> io::Resu
     Ok(utimensat(to, name, &accessed, &modified, UtimensatFlags::NoFollowSymlink)?)
 }
 
-/// Changes only what differs, because a file server may refuse any change.
+/// Sets the owner and the mode, but only where they differ, because a file server may refuse any
+/// change.
 fn set_access(file: &File, wanted: &Metadata) -> io::Result<()> {
     let found = file.metadata()?;
-    // The owner goes first, because a change of it clears the setuid bit.
+    // The owner is set first, because changing it clears the setuid bit.
     if (found.uid(), found.gid()) != (wanted.uid(), wanted.gid()) {
         fchown(file, Some(wanted.uid()), Some(wanted.gid()))?;
     }
@@ -167,7 +171,8 @@ fn set_times(file: &File, wanted: &Metadata) -> io::Result<()> {
     Ok(futimens(file, &accessed, &modified)?)
 }
 
-/// Moves the entries of the complete copy into the volume, and removes all copies. What a pod has written meanwhile stays.
+/// Moves the entries of the complete copy into the volume, and removes all copies. Entries that a
+/// pod has created meanwhile are not replaced.
 fn move_up(root: &File) -> io::Result<()> {
     let complete = open_dir(root, OsStr::new(COMPLETE))?;
     for name in all_names(&complete)? {

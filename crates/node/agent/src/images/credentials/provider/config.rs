@@ -55,7 +55,7 @@ pub struct CredentialProvider {
     pub(super) program: PathBuf,
     match_images: Vec<String>,
     pub(super) default_cache_duration: GoDuration,
-    /// The version of its requests and responses.
+    /// The API version of the plugin's requests and responses.
     pub(super) api_version: String,
     pub(super) args: Option<Vec<String>>,
     pub(super) env: Option<Vec<Variable>>,

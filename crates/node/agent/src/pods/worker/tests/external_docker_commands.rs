@@ -1,4 +1,4 @@
-//! Somebody uses the engine behind the agent's back.
+//! A user removes, restarts or copies a pod's containers with `docker` commands, without the agent.
 
 use super::*;
 

@@ -171,8 +171,7 @@ async fn recursive_read_only_depends_on_the_runtime() {
     let expected =
         [RecursiveReadOnly::Enabled, RecursiveReadOnly::IfPossible, RecursiveReadOnly::Disabled];
     assert_eq!(modes, expected);
-    let reported = rig.container_status(0);
-    let reported = reported.volume_mounts.unwrap().into_iter();
+    let reported = rig.container_status(0).volume_mounts.unwrap().into_iter();
     let reported: Vec<String> = reported.filter_map(|it| it.recursive_read_only).collect();
     assert_eq!(reported, ["Enabled", "Enabled", "Disabled"]);
     rig.delete(0);
