@@ -119,12 +119,14 @@ pub(crate) trait Plugin: Sync {
         &[]
     }
 
-    /// The only phase in which it does anything. It saves the other phase the call of an expensive `handles`.
+    /// The only phase in which the plugin acts. This avoids calling an expensive `handles` in the
+    /// other phase.
     fn only_phase(&self) -> Option<Phase> {
         None
     }
 
-    /// Whether it reads the managed fields of the new object. If not, it may not get them.
+    /// Whether the plugin reads the managed fields of the new object. If not, the object that it
+    /// gets may lack them.
     fn reads_managed_fields(&self) -> bool {
         false
     }

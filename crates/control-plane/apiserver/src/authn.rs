@@ -98,7 +98,8 @@ impl ApiServer {
             return self.authenticate(credentials);
         }
         if let Some(token) = bearer.filter(|_| first.is_err())
-            // Boxed, so that an HTTP client's future is not part of every request's.
+            // Boxed, so that the HTTP client's future does not add to the size of every request's
+            // future.
             && Box::pin(self.options().oidc.refresh_keys_for(token, self.now_unix_ms())).await
         {
             return self.authenticate(credentials);

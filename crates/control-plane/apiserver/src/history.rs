@@ -1,7 +1,8 @@
 //! The history of changes (`kontiki_state::history`): which writes it records, and who may read it.
 //!
-//! `versions` serves the changes of one kind with their objects, and `overview` those of all kinds without them. Both need the
-//! rights that a watch from the past needs: to list and to watch the kind.
+//! `versions` serves the changes of one kind with their objects, and `overview` serves the changes
+//! of all kinds without objects. Both require the same permissions as a watch from an old revision:
+//! to list and to watch the kind.
 
 mod overview;
 mod versions;
@@ -28,18 +29,20 @@ use crate::server::ApiServer;
 pub const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Longer user names are cut.
 const MAX_USER_BYTES: usize = 512;
-/// What the names of nodes and of the control plane's components begin with. Their writes are not recorded.
+/// The prefixes of the user names of nodes and control plane components. Their writes are not
+/// recorded.
 const COMPONENTS: [&str; 4] =
     ["system:node:", "system:kube-", "system:kontiki", "system:apiserver"];
 const NEVER_RECORDED: [&ResourceId; 2] = [EVENTS, LEASES];
-/// Objects of these resources that have an owner are made again by its controller.
+/// Objects of these resources are recreated by their owner's controller, if they have an owner.
 const DERIVED: [&ResourceId; 5] = [CONTROLLER_REVISIONS, ENDPOINT_SLICES, JOBS, PODS, REPLICA_SETS];
 const VERBS: [&str; 2] = ["list", "watch"];
 
 /// Selects changes, and a page of them.
 #[derive(Debug, Clone, Default)]
 pub struct HistoryOptions {
-    /// Only the changes of this revision: that of one object, and the deletions of its contents.
+    /// Selects only the changes at this revision: the change of one object, and the deletions of
+    /// its contents.
     pub revision: Option<Revision>,
     /// The maximum number of changes; 0 for as many as a response can hold.
     pub limit: usize,
@@ -78,7 +81,7 @@ impl ApiServer {
         }))
     }
 
-    /// What controllers will delete together with an object.
+    /// The objects that controllers will delete together with an object.
     fn contents(&self, key: &Key) -> Vec<Scope> {
         if key.resource == CUSTOM_RESOURCE_DEFINITIONS {
             return vec![Scope {
@@ -94,7 +97,8 @@ impl ApiServer {
         let namespaced = kinds.stored().filter(|kind| kind.namespaced());
         let mut resources: Vec<_> = namespaced.map(|kind| kind.resource()).collect();
         resources.retain(|resource| !NEVER_RECORDED.contains(resource));
-        // If not everything can be recorded, pods are missed least, and then the objects that the cluster has most of.
+        // The last resources are dropped if not everything can be recorded. So pods come last,
+        // preceded by the resources with the most objects.
         resources.sort_by_key(|resource| (*resource == PODS, snapshot.count(resource)));
         let scope = |resource: &ResourceId| Scope {
             resource: resource.clone(),

@@ -95,8 +95,9 @@ impl Request<'_> {
         self.plugins(None).next().is_some()
     }
 
-    /// The plugins that handle this request. Those that are skipped share one snapshot. After a plugin has run, the search goes on
-    /// with a new one: the plugin may have waited for this replica to catch up, and later ones must see what has arrived.
+    /// The plugins that handle this request. Consecutive plugins that are skipped share one
+    /// snapshot. After a plugin has run, the search continues with a new snapshot: the plugin may
+    /// have waited for this replica to catch up, and later plugins must see the new state.
     fn plugins(&self, phase: Option<Phase>) -> HandlingPlugins<'_> {
         HandlingPlugins { request: self, phase, remaining: PLUGINS.iter() }
     }

@@ -17,7 +17,7 @@ pub(crate) struct ClientContext<'a> {
 }
 
 impl<'a> Request<'a> {
-    /// Begins an attempt to write, which has effects of its own.
+    /// Begins one attempt to write. Each attempt collects its own admission effects.
     pub(crate) fn begin(self) -> Write<'a, ClientContext<'a>> {
         let user = &self.context.user;
         Write {

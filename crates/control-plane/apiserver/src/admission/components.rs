@@ -74,7 +74,7 @@ impl Admission for ApiServer {
         charges: &'a mut Vec<Op>,
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {
-            // Only the object has the name that was generated for it.
+            // A generated name is only in the object, not in the write's attributes.
             let name = match (write.operation, write.subresource, &new) {
                 (Operation::Create, None, Some(new)) => Meta::new(new).name(),
                 _ => write.name,

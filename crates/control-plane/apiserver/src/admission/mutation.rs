@@ -9,7 +9,8 @@ use serde_json::Value;
 use super::Request;
 use crate::request::decode::{check_type, match_namespace, strict_errors};
 
-/// What has mutated the object. The two differ in which results they reject, and with which code.
+/// The source of a mutation. Webhooks and policies differ in which results they reject, and with
+/// which code.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mutator {
     Webhook,

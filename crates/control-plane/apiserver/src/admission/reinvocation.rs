@@ -46,7 +46,7 @@ impl Reinvocation {
 
     /// Ends the plugin's part of a round.
     pub(super) fn leave(&mut self, object: Option<&Value>) {
-        // The copy only decides about hooks that are not due yet.
+        // The copy is only needed to detect changes for hooks that are not due yet.
         if !self.called.is_empty() && !self.is_second_round {
             self.last_output = object.cloned();
         }

@@ -1,4 +1,5 @@
-//! `RouteWarnings`: tells the author of an Ingress, a Gateway or an HTTPRoute what it asks for and will not get.
+//! `RouteWarnings`: warns the author of an Ingress, a Gateway or an HTTPRoute about settings that
+//! will have no effect.
 //!
 //! It rejects nothing, so that a chart with one unsupported annotation can still be installed.
 

@@ -216,8 +216,10 @@ impl Record {
             (_, Some(name)) => (format!("gateway {name:?}"), "it needs a new join token"),
             _ => (format!("user {:?}", self.name), "ask an administrator for a new one"),
         };
-        let when = self.revoked.as_ref();
-        let when = when.map_or_else(String::new, |revoked| format!(" at {}", date(revoked.unix_s)));
+        let when = self
+            .revoked
+            .as_ref()
+            .map_or_else(String::new, |revoked| format!(" at {}", date(revoked.unix_s)));
         format!("the certificate of {holder} was revoked{when}; {advice}")
     }
 }

@@ -95,7 +95,7 @@ fn split_columns(record: &str) -> Option<StringRecord> {
         records.next()?.ok().filter(|_| records.next().is_none())
     };
     let mut columns = parse(record)?;
-    // A spreadsheet that expects semicolons takes the line for one cell, and quotes it as a whole.
+    // A spreadsheet that expects semicolons treats the line as one cell, and quotes it as a whole.
     if columns.len() == 1 {
         columns = parse(&columns[0])?;
     }
@@ -104,8 +104,9 @@ fn split_columns(record: &str) -> Option<StringRecord> {
     (columns.len() >= 3 && !has_line_break).then_some(columns)
 }
 
-/// Upstream ignores the columns after the fourth. In a record without quotes, such as `token,user,uid,dev,ops`, they are more
-/// groups, because existing files rely on that.
+/// Upstream ignores the columns after the fourth. In a record without quotes, such as
+/// `token,user,uid,dev,ops`, they are read as additional groups, because existing files rely on
+/// that.
 fn parse_user(columns: &StringRecord, has_quotes: bool, line: usize) -> Option<User> {
     let has_more_groups = !has_quotes
         && columns.get(3).is_some_and(|groups| !groups.is_empty())

@@ -37,7 +37,7 @@ pub use kontiki_outbound::{Error, Identity, Trust, read_body};
 pub(crate) use peer::parse_ca_bundle;
 pub use peer::{Destination, Peer};
 use pool::Pool;
-pub(crate) use resolve::endpoints;
+pub(crate) use resolve::{NO_ENDPOINTS, NO_SERVICE_PORT, SERVICE_NOT_FOUND_SUFFIX, endpoints};
 pub use through_nodes::ThroughNodes;
 
 pub type Body = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;

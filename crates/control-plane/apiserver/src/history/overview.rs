@@ -62,7 +62,8 @@ impl ApiServer {
         namespace: Option<&str>,
         options: &HistoryOptions,
     ) -> Result<Value, Status> {
-        // Whoever may discover the API may ask. Rights to the kinds decide what the answer contains.
+        // Any user who may use discovery may send this request. Permissions on each kind decide
+        // which changes the response contains.
         self.authorize_path(context, "get", "/api").await?;
         self.read_barrier(context).await?;
         let (snapshot, kinds) = (self.store().snapshot(), self.kinds());

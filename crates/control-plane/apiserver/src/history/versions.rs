@@ -19,7 +19,7 @@ use crate::server::ApiServer;
 /// A page ends with the change that makes it exceed this size.
 const PAGE_BYTES: usize = 2 << 20;
 
-/// Where a change is in the order of the responses.
+/// The sort key of a change in responses.
 type Position<'a> = (Reverse<Revision>, &'a str, &'a str);
 
 /// An object, and what the store knows about its creation.
@@ -122,7 +122,8 @@ impl ApiServer {
                 && (is_in_all_namespaces || *key.namespace == *namespace)
                 && name.is_none_or(|name| *key.name == *name)
                 && options.revision.is_none_or(|it| it == change.revision);
-            // A Namespace is authorized as being in itself, so for it the request's own check is the exact one.
+            // Requests for a Namespace are authorized within that namespace, so the request's own
+            // authorization already covers it.
             if is_selected && (key.namespace.is_empty() || rights.may_see(key, change.revision)) {
                 selected.push(Arc::clone(change));
             }

@@ -1,7 +1,8 @@
 //! The Leases that kubelets would renew. They are computed from the heartbeats in memory, so a renewal costs no write.
 //!
-//! A stored Lease of the same name, such as that of a real kubelet, takes precedence. A computed one has no revision of its own:
-//! it carries that of the read or of the watch's position, from which a client can resume.
+//! A stored Lease of the same name, such as that of a real kubelet, takes precedence. A computed
+//! Lease has no revision of its own. It carries the revision of the read or the watch's position,
+//! from which a client can resume.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use crate::verbs::watch::WatchStream;
 const NAMESPACE: &str = "kube-node-lease";
 /// The kubelet's default lease duration.
 const LEASE_SECONDS: u32 = 40;
-/// How often a watch looks for renewals: twice in the period of the heartbeats.
+/// How often a watch looks for renewals: twice per heartbeat period.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Replicas exchange heartbeats as ages, so the time of the same heartbeat varies a little from one read to the next.
 const JITTER_MS: u64 = 500;
@@ -46,13 +47,13 @@ struct PartialMetadata {
     creation_timestamp: Option<String>,
 }
 
-/// What a computed Lease is made of.
+/// The inputs of a computed Lease.
 struct Lease {
     node: Arc<Object>,
     renewed_ms: Option<u64>,
 }
 
-/// By the name of the node.
+/// Computed Leases by node name.
 type Leases = BTreeMap<Arc<str>, Lease>;
 
 impl Lease {
@@ -131,8 +132,11 @@ impl ApiServer {
         }
         let selection = Selection::for_list(target, options)?;
         let name = selection.single(target).map(|(_, name)| name);
-        let leases = self.node_leases(name.as_deref()).await.into_values();
-        let leases = leases.map(|lease| lease.render(page.revision));
+        let leases = self
+            .node_leases(name.as_deref())
+            .await
+            .into_values()
+            .map(|lease| lease.render(page.revision));
         let mut items: Vec<_> = page.items.iter_lazy().collect();
         items.extend(leases.filter(|lease| selection.matches(lease)));
         items.sort_by(|a, b| a.key.cmp(&b.key));
@@ -149,7 +153,7 @@ pub(crate) struct LeaseWatch {
     name: Option<String>,
     /// The Leases as the client has last seen them.
     seen: Leases,
-    /// The client has got all stored events up to here.
+    /// The client has received all stored events up to this revision.
     revision: Revision,
 }
 
@@ -199,7 +203,7 @@ impl LeaseWatch {
                         yield event;
                     }
                 }
-                // Without a result, the stored events have ended before the pause.
+                // There is no result if the stream of stored events ended before the pause did.
                 if events.take_result().is_none() {
                     return;
                 }
@@ -221,7 +225,8 @@ impl LeaseWatch {
         self.seen.retain(|name, before| {
             let is_same = |now: &Lease| now.node.header.uid == before.node.header.uid;
             let is_kept = current.get(name).is_some_and(is_same);
-            // A stored Lease has taken the place of the computed one with its own event.
+            // If a stored Lease has replaced the computed one, the client gets the stored Lease's
+            // event instead of a deletion.
             if !is_kept && !is_stored(&snapshot, name) {
                 emit(WatchEvent::Deleted, before);
             }

@@ -14,7 +14,7 @@ use serde_json::{Map, Value};
 /// list with that many items.
 const MAX_SHIFTED_ITEMS: usize = 2 * limits::PATCH_OPS * limits::PATCH_OPS;
 
-/// The fields of an operation that hold strings. The only other one is `value`.
+/// The fields of an operation that hold strings. The only other field is `value`.
 const TEXT_FIELDS: [&str; 3] = ["op", "path", "from"];
 
 /// Why an operation was not applied.
@@ -127,7 +127,7 @@ fn decode(patch: &Value) -> Result<&[Value], Status> {
 struct Patcher<'a> {
     document: &'a mut Value,
     copied: Budget,
-    /// Values that were moved to a greater depth, which requires measuring them.
+    /// The budget for values that are moved to a greater depth, because each has to be measured.
     moved: Budget,
     n_shifted_items: usize,
 }
@@ -263,7 +263,7 @@ fn parent<'a>(document: &'a mut Value, path: &str) -> Result<(Parent<'a>, String
     }
 }
 
-/// The position among `len` that a step of `path` selects.
+/// The index that a step of `path` selects in a list of `len` items.
 fn index(step: &str, len: usize, path: &str) -> Result<usize, Error> {
     let idx = step.parse::<isize>().ok().and_then(|idx| match idx {
         ..0 => len.checked_add_signed(idx),

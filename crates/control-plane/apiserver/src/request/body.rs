@@ -44,7 +44,8 @@ impl Body {
             duplicates: &duplicates,
             n_objects: &n_objects,
         };
-        // One check of the whole text is faster than one for each string, but only the decoder tells where the error is.
+        // Validating the whole text as UTF-8 once is faster than validating each string, but only
+        // the decoder reports the position of an error.
         let value = match str::from_utf8(bytes) {
             Ok(text) => tree.read_all(serde_json::Deserializer::from_str(text)),
             Err(_) => tree.read_all(serde_json::Deserializer::from_slice(bytes)),

@@ -34,10 +34,14 @@ pub(crate) fn decode(
     Ok(object)
 }
 
-/// Removes duplicate owner references, which clients create that append without looking. `when` is a part of the warning.
+/// Removes duplicate owner references, which come from clients that append without checking. `when`
+/// is a part of the warning.
 pub(crate) fn dedup_owners(object: &mut Value, when: &str) -> Option<String> {
-    let owners = object.get_mut("metadata")?.get_mut("ownerReferences")?;
-    let owners = owners.as_array_mut().filter(|owners| owners.len() > 1)?;
+    let owners = object
+        .get_mut("metadata")?
+        .get_mut("ownerReferences")?
+        .as_array_mut()
+        .filter(|owners| owners.len() > 1)?;
     let mut seen = HashSet::new();
     let mut dropped = Vec::new();
     owners.retain(|owner| {

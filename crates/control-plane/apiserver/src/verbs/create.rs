@@ -118,8 +118,8 @@ impl ApiServer {
         let mut write = request.begin();
         write.mutate(&mut object).await?;
         warnings.append(&mut write.context.effects.warnings);
-        let revision = Meta::new(&object).get("resourceVersion");
-        let revision = revision.filter(|_| options.dry_run).cloned();
+        let revision =
+            Meta::new(&object).get("resourceVersion").filter(|_| options.dry_run).cloned();
         let answer = self.name_and_store(&request, object, warnings).await?;
         Ok(echo(answer, "resourceVersion", revision))
     }

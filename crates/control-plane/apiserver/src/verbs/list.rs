@@ -66,15 +66,19 @@ impl ApiServer {
     ) -> Result<Page, Status> {
         check(options)?;
         let selection = Selection::for_list(target, options)?;
-        let token = options.continue_.as_deref().filter(|token| !token.is_empty());
-        let token = token.map(|token| PageToken::decode(token, target)).transpose()?;
+        let token = options
+            .continue_
+            .as_deref()
+            .filter(|token| !token.is_empty())
+            .map(|token| PageToken::decode(token, target))
+            .transpose()?;
         let view = match &token {
             Some(token) => self.view_of_token(context, target, token).await?,
             None => self.view_of_options(context, target, options).await?,
         };
         let (history, resource) = (&self.0.history, target.kind.resource());
         if token.is_some() {
-            // Unless there turns out to be a further page, for which the view is kept again below.
+            // Treat this as the last page. If another page follows, the view is kept again below.
             history.finish(resource, view.revision());
         }
         if options.limit == 0 && options.max_bytes == 0 && selection.is_everything() {

@@ -32,7 +32,8 @@ pub(crate) struct Change<'w> {
     pub(crate) writer: Option<FieldManager<'w>>,
     /// The client has named a revision, so a conflict is returned to it instead of retrying.
     pub(crate) has_revision: bool,
-    /// Another uid is a conflict. In the result of a patch it is an invalid change instead.
+    /// Whether a different uid is a conflict. In the result of a patch, it is an invalid change
+    /// instead.
     pub(crate) is_uid_precondition: bool,
     /// For a Scale that was applied: the managed fields of its workload.
     pub(crate) managed_fields: Option<Value>,

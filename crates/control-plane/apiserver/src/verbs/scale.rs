@@ -93,7 +93,8 @@ impl ApiServer {
                     });
                 }
             }
-            // A patch that leaves a value of the wrong type is invalid, whereas such a body of a PUT is a bad request.
+            // A patch that results in a value of the wrong type is `Invalid`, whereas a PUT with
+            // such a value is a `BadRequest`.
             if let Err(error) = kontiki_scheme::scale::check(&mut scale.clone()) {
                 let error = FieldError::invalid("patch", scale.to_string(), error.0);
                 return Err(invalid_status("", "", "", &[error]));
@@ -212,8 +213,7 @@ fn decode_scale(
         ))
     };
     let checked = kontiki_scheme::scale::check(scale).map_err(|error| malformed(error.0))?;
-    let unknown = checked.unknown.iter();
-    let unknown = unknown.map(|path| format!("unknown field \"{path}\""));
+    let unknown = checked.unknown.iter().map(|path| format!("unknown field \"{path}\""));
     let mut warnings = Vec::new();
     report(unknown.collect(), validation, &mut warnings)
         .map_err(|error| malformed(format!("strict decoding error: {error}")))?;

@@ -36,7 +36,8 @@ pub type WatchStream = BoxStream<'static, Result<WatchEvent, Status>>;
 
 /// Time between bookmarks. Upstream's is about a minute.
 pub(crate) const BOOKMARK_INTERVAL: Duration = Duration::from_secs(55);
-/// How often a watch checks whether other objects have changed so much that its client needs a bookmark earlier.
+/// How often a watch checks whether changes to other objects have left its client so far behind
+/// that it needs an early bookmark.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum lifetime of a watch without a timeout (upstream's `--min-request-timeout`).
 const MIN_TIMEOUT: Duration = Duration::from_secs(1800);

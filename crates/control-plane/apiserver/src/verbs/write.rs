@@ -40,7 +40,7 @@ fn is_system(user: &str) -> bool {
     user.starts_with("system:") && !user.starts_with(service_accounts::PREFIX)
 }
 
-/// Whose room in the store's quota a transaction takes. Administrators have that of the system in
+/// Which share of the store's quota a transaction may use. Administrators get the system's share in
 /// `kube-system`, because adding a replica and upgrading create objects there.
 pub(crate) fn quota_writer(context: &Context, ops: &[Op]) -> Writer {
     let is_in_kube_system = |op: &Op| !op.writes() || &*op.key().namespace == "kube-system";

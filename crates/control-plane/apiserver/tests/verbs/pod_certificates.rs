@@ -22,7 +22,7 @@ fn node(name: &str) -> Context {
     context
 }
 
-/// The message with which a create is refused, or an empty one.
+/// The message with which a create is refused; empty if the create succeeds.
 async fn refusal(
     server: &ApiServer,
     context: &Context,
@@ -51,7 +51,7 @@ async fn allow_jane(server: &ApiServer, verb: &str, resource: &str, names: &[&st
     create(server, "clusterrolebindings.rbac.authorization.k8s.io", "", binding).await;
 }
 
-/// Creates the pod `web` on the node `n1`, and returns a true request for it.
+/// Creates the pod `web` on the node `n1`, and returns a PodCertificateRequest that matches it.
 async fn request_for_new_pod(server: &ApiServer) -> Value {
     create_empty(server, "nodes", "", "n1").await;
     create_empty(server, "nodes", "", "n2").await;

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::{create_empty, merge, remove};
 
-/// This many changes of `LARGE_BYTES` are more than a ring keeps at any age.
+/// This many changes of `LARGE_BYTES` exceed the reserve that a ring keeps regardless of age.
 const LARGE_CHANGES: usize = 7;
 const LARGE_BYTES: usize = 900 * 1024;
 
@@ -133,7 +133,7 @@ async fn quiet_watch_gets_a_bookmark_when_other_objects_fill_the_ring() {
     let mut stream = watch(&server, "a", Some(start)).await.unwrap();
     assert!(futures::poll!(stream.next()).is_pending());
     make_large_changes(&server).await;
-    // On the paused clock, and long before the periodic bookmark.
+    // The timeout runs on the paused clock, and ends long before the periodic bookmark.
     let next = tokio::time::timeout(Duration::from_secs(10), stream.next());
     let event = next.await.unwrap().unwrap().unwrap();
     let WatchEvent::Bookmark { revision, .. } = event else { panic!("{event:?}") };

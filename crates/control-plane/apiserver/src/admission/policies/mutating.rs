@@ -64,7 +64,8 @@ impl Plugin for MutatingPolicies {
             for invocation in &invocations {
                 is_patched |= invocation.run(request, new, reinvocation, &mut failures)?;
             }
-            // As upstream, any applied mutation makes every policy with `IfNeeded` run again, even the one that made it.
+            // As in upstream, any applied mutation makes every policy with `IfNeeded` run again,
+            // including the policy that made the mutation.
             if is_patched {
                 reinvocation.changed();
             }

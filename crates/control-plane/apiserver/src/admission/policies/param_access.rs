@@ -72,8 +72,10 @@ fn check_binding(
         return None;
     }
     let snapshot = request.server.store().snapshot();
-    let policy = snapshot.find(policies, "", text(binding, "/spec/policyName"));
-    let policy = policy.map(|policy| policy.value()).unwrap_or_default();
+    let policy = snapshot
+        .find(policies, "", text(binding, "/spec/policyName"))
+        .map(|policy| policy.value())
+        .unwrap_or_default();
     let name = text(reference, "/name");
     let verb = if name.is_empty() { "list" } else { "get" };
     let kind = &policy["spec"]["paramKind"];
@@ -87,7 +89,8 @@ fn check_binding(
     Some(FieldError::forbidden("spec.paramRef", detail))
 }
 
-/// A kind that is not served yet could become any resource, so it needs the right to read all of them.
+/// Whether the user may read the parameters. A kind that is not served yet could become any
+/// resource, so it requires permission to read all resources.
 fn may_read(
     request: &Request<'_>,
     param_kind: &Value,

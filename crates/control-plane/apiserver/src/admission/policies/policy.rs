@@ -102,7 +102,8 @@ impl Policy {
             });
         }
         for mutation in items(&spec["mutations"]) {
-            // Validation rejects other types. For one of them, compiling the missing expression fails.
+            // Validation rejects unknown patch types. If one is stored anyway, its expression is
+            // missing and fails to compile.
             let patch_type =
                 PatchType::from_name(text(&mutation["patchType"])).unwrap_or(PatchType::JsonPatch);
             let expression = text(&mutation[patch_type.field()]["expression"]);

@@ -18,7 +18,9 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 use super::Delegation;
-use crate::extensions::outbound::{Body, Error, read_body};
+use crate::extensions::outbound::{
+    Body, Error, NO_ENDPOINTS, NO_SERVICE_PORT, SERVICE_NOT_FOUND_SUFFIX, read_body,
+};
 use crate::request::{Context, Target, User, WriteOptions};
 use crate::server::ApiServer;
 use crate::verbs::modify::Change;
@@ -97,7 +99,8 @@ impl ApiServer {
             }
             unavailable
         });
-        // The gauges that are not held belong to APIServices that are gone.
+        // Keep the gauges of existing APIServices alive, so that only those of deleted APIServices
+        // are removed.
         let _gauges = join_all(checks).await;
         FAMILIES.api_service_unavailable.remove_unused();
     }
@@ -120,13 +123,13 @@ impl ApiServer {
                 discovered.insert(delegation.name.clone(), Arc::new(list));
                 availability(true, "Passed", "all checks passed".to_owned())
             }
-            Err(Error::Unreachable(error)) if error.ends_with(" not found") => {
+            Err(Error::Unreachable(error)) if error.ends_with(SERVICE_NOT_FOUND_SUFFIX) => {
                 availability(false, "ServiceNotFound", error)
             }
-            Err(Error::Unreachable(error)) if error.starts_with("no endpoints") => {
+            Err(Error::Unreachable(error)) if error.starts_with(NO_ENDPOINTS) => {
                 availability(false, "MissingEndpoints", error)
             }
-            Err(Error::Unreachable(error)) if error.starts_with("no service port") => {
+            Err(Error::Unreachable(error)) if error.starts_with(NO_SERVICE_PORT) => {
                 availability(false, "ServicePortError", error)
             }
             Err(error) => {

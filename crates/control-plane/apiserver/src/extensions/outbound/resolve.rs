@@ -12,6 +12,12 @@ use super::{Client, Destination, Error, guard};
 
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 
+// Parts of upstream's messages about a Service that cannot be resolved. The availability check of
+// APIServices chooses the reason of its condition by them.
+pub(crate) const SERVICE_NOT_FOUND_SUFFIX: &str = " not found";
+pub(crate) const NO_SERVICE_PORT: &str = "no service port";
+pub(crate) const NO_ENDPOINTS: &str = "no endpoints";
+
 fn unreachable<T>(message: String) -> Result<T, Error> {
     Err(Error::Unreachable(message))
 }
@@ -56,7 +62,7 @@ impl Client {
         let snapshot = self.store.snapshot();
         let service = snapshot.find(resources::SERVICES, namespace, name);
         let Some(service) = service.and_then(|found| found.typed::<Value>().ok()) else {
-            return unreachable(format!("service \"{name}\" not found"));
+            return unreachable(format!("service \"{name}\"{SERVICE_NOT_FOUND_SUFFIX}"));
         };
         if service["spec"]["type"] == "ExternalName" {
             let host = service["spec"]["externalName"].as_str().unwrap_or_default();
@@ -68,12 +74,12 @@ impl Client {
             .flatten()
             .find(|service_port| service_port["port"].as_u64() == Some(u64::from(port)));
         let Some(service_port) = service_port else {
-            return unreachable(format!("no service port {port} found for service \"{name}\""));
+            return unreachable(format!("{NO_SERVICE_PORT} {port} found for service \"{name}\""));
         };
         let port_name = service_port["name"].as_str().unwrap_or_default();
         let ready = endpoints(&snapshot, namespace, name, port_name);
         if ready.is_empty() {
-            return unreachable(format!("no endpoints available for service \"{name}\""));
+            return unreachable(format!("{NO_ENDPOINTS} available for service \"{name}\""));
         }
         let i = self.random.below(ready.len() as u64) as usize;
         Ok(Resolved::Pod(ready[i].clone()))

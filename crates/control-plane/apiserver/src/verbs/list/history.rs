@@ -15,10 +15,10 @@ const VIEWS: usize = 64;
 
 /// The views of lists that are read in pages, least recently used first.
 #[derive(Debug, Default)]
-pub(crate) struct History(Mutex<VecDeque<Kept>>);
+pub(crate) struct History(Mutex<VecDeque<RetainedView>>);
 
 #[derive(Debug)]
-struct Kept {
+struct RetainedView {
     resource: ResourceId,
     view: View,
     used_unix_ms: u64,
@@ -26,17 +26,17 @@ struct Kept {
     hold: Option<Hold>,
 }
 
-impl Kept {
+impl RetainedView {
     fn is_of(&self, resource: &ResourceId, revision: Revision) -> bool {
         self.view.revision == revision && self.resource == *resource
     }
 }
 
 impl History {
-    /// Keeps a view, and the events since, for as long as its continue tokens live.
+    /// Keeps a view, and the events after its revision, until its continue tokens expire.
     pub(crate) fn keep(&self, store: &Store, resource: &ResourceId, view: View, now_unix_ms: u64) {
         let revision = view.revision;
-        let new = Kept {
+        let new = RetainedView {
             resource: resource.clone(),
             view,
             used_unix_ms: now_unix_ms,
@@ -45,7 +45,7 @@ impl History {
         let mut kept = self.0.lock();
         let mut replaced = kept.iter().position(|it| it.is_of(resource, revision));
         if replaced.is_none() && kept.len() >= VIEWS {
-            // Finished lists make room first.
+            // Finished lists are evicted first.
             replaced = Some(kept.iter().position(|it| it.hold.is_none()).unwrap_or(0));
         }
         let replaced = replaced.and_then(|idx| kept.remove(idx));
@@ -72,7 +72,7 @@ impl History {
     /// Drops the views whose continue tokens have expired.
     pub(crate) fn expire(&self, now_unix_ms: u64) {
         let ttl_ms = limits::CONTINUE_TTL.as_millis() as u64;
-        let is_live = |it: &Kept| now_unix_ms.saturating_sub(it.used_unix_ms) < ttl_ms;
+        let is_live = |it: &RetainedView| now_unix_ms.saturating_sub(it.used_unix_ms) < ttl_ms;
         let mut kept = self.0.lock();
         let (live, expired): (VecDeque<_>, VecDeque<_>) = kept.drain(..).partition(is_live);
         *kept = live;
@@ -109,9 +109,8 @@ impl View {
         }
         let (mut reverted, mut cursor) = (BTreeMap::new(), revision);
         while cursor < snapshot.revision() {
-            // In batches, because reading events delays applying.
-            let events = store.events_since(resource, cursor, limits::WATCH_BATCH);
-            let events = events.ok()?;
+            // Read in batches, because reading events delays the application of log entries.
+            let events = store.events_since(resource, cursor, limits::WATCH_BATCH).ok()?;
             cursor = events.last().map_or(Revision::MAX, |last| last.revision);
             // Only the first event of an object after `revision` has its state at that revision.
             for event in events.iter().filter(|event| event.revision <= snapshot.revision()) {
