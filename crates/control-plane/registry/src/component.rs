@@ -67,8 +67,8 @@ impl Component {
         }
     }
 
-    /// Rejects writes for which the store has no room. Statuses are exempt, because they must tell
-    /// the truth about objects that exist.
+    /// Rejects writes that exceed the store's quota. Status updates are exempt, because the status
+    /// of existing objects must stay accurate.
     pub fn with_quota(self, quota: &Quota) -> Self {
         Self { quota: Some(quota.clone()), ..self }
     }
@@ -130,7 +130,7 @@ impl Component {
         if kind.definition().is_none() && differs(&new, &old, &["metadata", "status"]) {
             kind.default(&mut new);
         }
-        // The stored object too, which an older version may have written.
+        // Complete the stored object too, because an older version may have written it.
         kind.complete(&mut old);
         kind.complete(&mut new);
         let now = self.registry.timestamp();
@@ -198,7 +198,8 @@ impl Component {
 
     /// Adds the type, defaults and managed fields to a new object.
     fn defaulted(&mut self, kind: &Kind, input: Value, ownership: Ownership) -> LazyObject {
-        // An object with a name, such as an Event, never repeats, so it is not worth the copies.
+        // An object with a name, such as an Event, is never created twice, so caching it is not
+        // worth the copies.
         if !Meta::new(&input).name().is_empty() {
             return self.new_object(kind, input, ownership);
         }

@@ -201,7 +201,8 @@ mod tests {
     const TIME: &str = "2026-01-01T00:00:00Z";
     const SAMPLES_PER_KIND: u64 = 20;
     const MAX_SAMPLE_DEPTH: usize = 8;
-    /// Few, so that the keys of list items repeat. Some sort differently once they are escaped.
+    /// Only a few strings, so that the keys of list items repeat. Some sort differently once they
+    /// are escaped.
     const TEXTS: [&str; 8] = ["", "a", "a\"", "a#", "a\n", "\\{", ".", "é\u{1}"];
 
     /// A random value of a schema, with zero values, nulls and empty containers.
@@ -239,7 +240,7 @@ mod tests {
         let mut lazy = LazyObject::created(writer, object);
         let is_text = lazy.managed_fields.is_some();
         assert_eq!(lazy.clone().into_whole().unwrap(), tree, "{kind:?}");
-        // Validation does this after the managed fields have been set.
+        // Validation also completes the object after the managed fields have been set.
         kind.complete(&mut tree);
         kind.complete(&mut lazy);
         assert_eq!(lazy.into_json(), canonical_json(tree), "{kind:?}");

@@ -4,17 +4,19 @@
 //! Bindings and status updates copy the header instead of building it again, also on replicas that do not know these fields. So
 //! the fields only describe what those writes cannot change: the owners, and the spec apart from `nodeName`.
 
-use kontiki_apimachinery::pod::constraint_fields::{CONTAINER_FIELDS, SPEC_FIELDS};
 use kontiki_apimachinery::json::lenient::items;
+use kontiki_apimachinery::pod::constraint_fields::{CONTAINER_FIELDS, SPEC_FIELDS};
 use kontiki_state::{Header, JsonMembers};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-/// If the digest has to cover more, it needs a new name, because stored pods keep theirs.
+/// If the digest ever covers more fields, it needs a new name, because stored pods keep their old
+/// digests.
 const CONSTRAINTS_DIGEST: &str = "~constraints";
 const SOLE_CONTROLLER: &str = "~controller";
 
-/// The length to which the SHA-256 is cut. Users choose its input, so collisions have to be out of reach.
+/// The length to which the SHA-256 is truncated. Users choose its input, so finding a collision
+/// must be infeasible.
 const DIGEST_BYTES: usize = 20;
 /// Enough for the input of most digests, so that the buffer seldom grows.
 const TYPICAL_INPUT_BYTES: usize = 1024;
@@ -69,7 +71,7 @@ pub(crate) fn private_fields(pod: &Value) -> impl Iterator<Item = (&'static str,
         .filter_map(|(name, value)| Some((name, value?)))
 }
 
-/// Whether a pod has a digest that it must lose when its status changes from `old` to `new`.
+/// Whether changing a pod's status from `old` to `new` invalidates its digest, if it has one.
 pub(crate) fn outdates_digest(
     header: &Header,
     pod: &JsonMembers<'_>,
@@ -80,8 +82,9 @@ pub(crate) fn outdates_digest(
         return false;
     }
     // A node reports the requests once, so the spec is seldom decoded.
-    let is_unchanged = !has_pending_resize(new) && reported(old).eq(reported(new));
-    let is_confirmed = || pod.value("spec").is_ok_and(|spec| confirms(new, &spec));
+    let is_unchanged =
+        !has_pending_resize(new) && reported_requests(old).eq(reported_requests(new));
+    let is_confirmed = || pod.value("spec").is_ok_and(|spec| requests_match_spec(new, &spec));
     !(is_unchanged || is_confirmed())
 }
 
@@ -110,7 +113,7 @@ fn digest(pod: &Value) -> Option<String> {
         || !items(&spec["schedulingGates"]).is_empty()
         || !items(&spec["resourceClaims"]).is_empty()
         || items(&spec["volumes"]).iter().any(is_tracked)
-        || !confirms(&pod["status"], spec)
+        || !requests_match_spec(&pod["status"], spec)
     {
         return None;
     }
@@ -132,8 +135,8 @@ fn digest(pod: &Value) -> Option<String> {
         .collect()
 }
 
-/// Whether a status reports no other requests than those of the spec.
-fn confirms(status: &Value, spec: &Value) -> bool {
+/// Whether all requests that a status reports match the spec.
+fn requests_match_spec(status: &Value, spec: &Value) -> bool {
     let is_requested = |(container, resource, amount): (&Value, &String, &Value)| {
         CONTAINER_LISTS
             .iter()
@@ -141,7 +144,7 @@ fn confirms(status: &Value, spec: &Value) -> bool {
             .find(|it| it["name"] == *container)
             .is_some_and(|it| it["resources"]["requests"][resource] == *amount)
     };
-    !has_pending_resize(status) && reported(status).all(is_requested)
+    !has_pending_resize(status) && reported_requests(status).all(is_requested)
 }
 
 fn has_pending_resize(status: &Value) -> bool {
@@ -149,7 +152,7 @@ fn has_pending_resize(status: &Value) -> bool {
 }
 
 /// The actual and the allocated requests in a status, as (container name, resource, amount).
-fn reported(status: &Value) -> impl Iterator<Item = (&Value, &String, &Value)> {
+fn reported_requests(status: &Value) -> impl Iterator<Item = (&Value, &String, &Value)> {
     let regular = items(&status["containerStatuses"]).iter();
     let containers = regular.chain(items(&status["initContainerStatuses"]));
     containers.flat_map(|it| {

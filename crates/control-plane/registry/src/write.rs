@@ -41,8 +41,8 @@ pub struct Write<'a, C> {
 }
 
 impl<C: WriteContext> Write<'_, C> {
-    /// Admits and validates an object that has its defaults and its managed fields. `warnings` gets
-    /// those of the kind, if a client writes.
+    /// Admits and validates an object that has its defaults and its managed fields. If a client
+    /// writes, the kind's warnings are appended to `warnings`.
     pub async fn admit(
         &mut self,
         mut new: LazyObject,

@@ -22,7 +22,8 @@ use crate::lazy_object::LazyObject;
 use crate::pod_header::outdates_digest;
 
 const STATUS: Option<Subresource> = Some(Subresource::Status);
-/// Marks an entry of the managed fields that stays as text, with its position in the stored list. It is never stored.
+/// The key that marks an undecoded entry of the managed fields. Its value is the entry's position
+/// in the stored list. The key is never stored.
 const STORED_INDEX: &str = "~index";
 
 impl Component {
@@ -115,7 +116,8 @@ impl Component {
     }
 }
 
-/// A pod with empty metadata and no spec. The rules for a status need no more, unless they reject it.
+/// A pod with empty metadata and no spec. The rules for a status only need the rest of the pod if
+/// they reject the status.
 fn with_only_status(status: Value) -> Value {
     let mut pod = Map::new();
     pod.insert("metadata".to_owned(), Map::new().into());
@@ -163,7 +165,8 @@ fn record_status(
     Ok(())
 }
 
-/// Whether a status update may change an entry of the managed fields. It can be wrong only by saying yes.
+/// Whether a status update may change an entry of the managed fields. False positives are possible,
+/// false negatives are not.
 fn concerns_status(entry: &JsonMembers<'_>) -> bool {
     let fields = entry.text("fieldsV1").and_then(|it| str::from_utf8(it).ok());
     // The writer also takes away the ownership of the managed fields themselves, which a client may have claimed.

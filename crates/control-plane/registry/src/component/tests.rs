@@ -232,7 +232,7 @@ fn container_restart_is_validated_against_the_restart_policy() {
     }
 }
 
-/// Stands for a webhook, which has to see the managed fields.
+/// Simulates a webhook, which has to see the managed fields.
 struct ExpectsManagedFields;
 
 impl Admission for ExpectsManagedFields {
@@ -290,7 +290,7 @@ fn events_have_the_same_bytes_with_managed_fields_as_text() {
         ("source", json!({"component": "kubelet", "host": "n\"1"})),
         ("reportingComponent", json!("kubelet")),
         ("related", json!({"kind": "Node", "name": "n1"})),
-        // This one makes the Event invalid.
+        // This field makes the Event invalid.
         ("involvedObject", json!({"namespace": "other"})),
     ];
     let n_events = 1_usize << optional.len();

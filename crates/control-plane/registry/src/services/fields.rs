@@ -85,12 +85,12 @@ fn needs_node_ports(service: &Value) -> bool {
     }
 }
 
-/// A LoadBalancer holds the node ports that it names, even if it gets no others.
+/// A LoadBalancer keeps the node ports that it specifies, even if it is allocated no others.
 fn may_have_node_ports(service: &Value) -> bool {
     matches!(text(service, "type"), "NodePort" | "LoadBalancer")
 }
 
-/// The number in a field for a node port, whether or not it can be one.
+/// The number in a node port field, even if it is not a valid port.
 fn requested_port(value: &Value) -> Option<i64> {
     value.as_i64().filter(|port| *port != 0)
 }
@@ -228,7 +228,7 @@ fn check_health_check_port(
     before: &Allocations,
     allocator: &Allocator<'_>,
 ) -> Result<(), Status> {
-    // Validation reports a number that is no port at all.
+    // Validation reports a number that is not a valid port.
     let port = node_port(&new["spec"]["healthCheckNodePort"]);
     let Some(port) = port.filter(|port| !before.ports.contains(port)) else {
         return Ok(());
