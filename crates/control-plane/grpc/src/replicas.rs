@@ -1,6 +1,7 @@
 //! `ReplicaService` in both versions: streams the list of replicas to clients, which also use it as a heartbeat.
 //!
-//! A message of an agent's session proves as much, so the list is not repeated to an agent that counts those.
+//! Any message of an agent's session also shows that the replica is alive. So the list is not
+//! repeated to an agent that counts such messages as heartbeats.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,10 +30,12 @@ use crate::guard::MAX_OPEN_MESSAGE_BYTES;
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Messages per second, over all streams, above which the interval is stretched.
 const MESSAGES_PER_SECOND: usize = 2500;
-/// How long a replica expects to be busy with new sessions after the list has changed or a client has connected. Meanwhile it
-/// announces a longer interval than it aims for: clients that left because it is late would overload the other replicas in turn.
+/// How long a replica expects to be busy with new sessions after the list has changed or a client
+/// has connected. Meanwhile it announces a longer interval than it aims for. Otherwise clients
+/// would leave after a late heartbeat, and overload the other replicas in turn.
 const SURGE_TIME: Duration = Duration::from_secs(30);
-/// The announced interval is a second longer for so many streams. A lost replica has had about as many clients as this one.
+/// The announced interval grows by one second per this many streams. The local stream count is an
+/// estimate of how many clients a lost replica had.
 const STREAMS_PER_SECOND_OF_SLACK: usize = 125;
 const MAX_SLACK: Duration = Duration::from_secs(12);
 /// Services whose clients should go to another replica if this one does not serve.
@@ -63,7 +66,8 @@ pub fn add_replica_services(
     routes.add_service(first).add_service(second)
 }
 
-/// In whole seconds, so that a few more clients do not change what all are told.
+/// The interval between messages. It is rounded to whole seconds, so that a few more clients do not
+/// change the interval announced to all of them.
 fn interval(n_streams: usize) -> Duration {
     INTERVAL.max(Duration::from_secs(n_streams.div_ceil(MESSAGES_PER_SECOND) as u64))
 }

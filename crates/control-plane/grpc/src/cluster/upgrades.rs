@@ -42,11 +42,11 @@ use crate::join::JoinAuthority;
 /// The peer calls that carry `ListProcesses` and `CallProcess`.
 const LIST: &str = "upgrade-list";
 const CALL: &str = "upgrade-call";
-/// A replica that takes longer to list its processes is reported as away.
+/// A replica that takes longer to list its processes is reported as `Away`.
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 /// A replica that takes longer to catch up with the leader is not ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The size limit of a request: a part of a binary, and a little more.
+/// The size limit of a request: one chunk of a binary, plus overhead.
 const MAX_MESSAGE_BYTES: usize = 2 << 20;
 const NODES: &str = "system:nodes";
 const NODE_PREFIX: &str = "system:node:";
@@ -220,12 +220,12 @@ impl Service {
     }
 }
 
-/// Keeps the youngest stream of each agent and gateway, and sorts by role and name.
+/// Keeps the newest stream of each agent and gateway, and sorts by role and name.
 fn without_duplicates(mut processes: Vec<Process>) -> Vec<Process> {
     processes.sort_by_key(|it| (it.reach() != ProcessReach::Connected, it.connected_ms));
     let mut unique = BTreeMap::new();
     for process in processes {
-        // Nothing forces the names of replicas to differ.
+        // Replicas may have equal names, so their ids tell them apart.
         let id = (process.role() == ProcessRole::Replica).then_some(process.replica_id);
         unique.entry((process.role, process.name.clone(), id)).or_insert(process);
     }
@@ -307,7 +307,8 @@ impl UpgradeService for Service {
         if *is_stopping.borrow() {
             return Err(tonic::Status::unavailable("this replica is stopping"));
         }
-        // Commands cannot reach a replica that is cut off, so its processes must go elsewhere.
+        // Commands cannot reach a replica that is cut off, so its agents and gateways must
+        // reconnect to another replica.
         let end = async move {
             tokio::select! {
                 _ = contact.wait_for(|it| *it == Contact::Lost) => {}

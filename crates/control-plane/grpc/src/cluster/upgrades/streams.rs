@@ -30,7 +30,8 @@ struct Entry {
 pub(super) struct Streams(Mutex<HashMap<Key, Entry>>);
 
 impl Streams {
-    /// Returns the requests for a process. They end with `end`, with its responses, or when it opens another stream.
+    /// Returns the stream of requests for a process. The stream ends when `end` completes, when
+    /// `responses` ends, or when the process opens another stream.
     pub fn open(
         self: &Arc<Self>,
         key: Key,
@@ -83,7 +84,7 @@ async fn relay(
     loop {
         let (request, respond) = tokio::select! {
             call = calls.recv() => call?,
-            // The stream has ended, or the process speaks without being asked.
+            // The stream has ended, or the process has sent a response without a request.
             _ = responses.next() => return None,
         };
         if respond.is_closed() {
