@@ -1,7 +1,8 @@
 //! The objects of one resource at one revision, and the difference between two revisions of them.
 //!
-//! Whoever derives something from many objects keeps the collection that it was derived from, and later only processes the
-//! difference. Unlike a reader of events, it can never fall too far behind.
+//! A consumer that derives state from many objects keeps the collection that it last processed, and
+//! later only processes the difference. Unlike a reader of events, it can never fall too far
+//! behind.
 
 use std::sync::Arc;
 
@@ -15,7 +16,8 @@ use crate::{Object, Snapshot};
 
 /// The objects of one resource at one revision. Unlike a snapshot, it keeps no objects of other resources in memory.
 ///
-/// An Event that is borrowed from it stays unpacked, and takes more memory. The methods that clone avoid that.
+/// Borrowing an Event from a collection keeps the Event unpacked, which takes more memory. The
+/// methods that clone avoid that.
 #[derive(Debug, Clone, Default)]
 pub struct Collection(OrdMap<Path, Entry>);
 

@@ -116,7 +116,7 @@ fn digits(length: usize) -> impl Iterator<Item = char> {
         .map(move |rest| char::from((rest % base) as u8 + if rest < base { 0 } else { BASE }))
 }
 
-/// The first of the packed values, and the others.
+/// Splits packed values into the first value and the rest.
 fn split_first(packed: &str) -> Option<(&str, &str)> {
     let (mut length, mut weight) = (0, 1);
     for (idx, digit) in packed.bytes().enumerate() {

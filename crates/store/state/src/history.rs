@@ -21,14 +21,15 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::ledger::Ledger;
 use crate::{DecodeError, Header, Key, Object, Op, Revision, Snapshot, strings, wire};
 
-/// The size of the objects that are recorded with the deletion of their container. It also limits how long that entry takes.
+/// The size limit of the objects that are recorded when their namespace or CustomResourceDefinition
+/// is deleted. It also limits the time to apply that log entry.
 pub const CONTENTS_BYTES: usize = 32 << 20;
-/// What a change costs besides its record: its keys and its entries in indexes.
+/// The size of a change in addition to its record: its keys and its index entries.
 const OVERHEAD_BYTES: usize = 1024;
-/// The namespace of a record is this, followed by the namespace of its object.
+/// The prefix that turns an object's namespace into the namespace of its records.
 const RECORD_PREFIX: &str = "history/";
 
-/// Says who makes a write of the same proposal, and when. Persisted.
+/// The user and the time of a write in the same proposal. Persisted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attribution {
     /// The object that is written.
@@ -36,7 +37,8 @@ pub struct Attribution {
     #[serde(deserialize_with = "strings::interned")]
     pub user: Arc<str>,
     pub unix_ms: u64,
-    /// The objects that will disappear if the write deletes this one. They are recorded in this order.
+    /// The objects that will be deleted along with this one, if the write is a deletion. They are
+    /// recorded in this order.
     pub contents: Vec<Scope>,
 }
 
@@ -60,7 +62,8 @@ pub enum ChangeKind {
         /// The number of objects that it contained, whether or not they could all be recorded.
         n_contents: u64,
     },
-    /// The object's container was deleted, by the change that has the same revision.
+    /// The object's namespace or CustomResourceDefinition was deleted, by the change that has the
+    /// same revision.
     DeletedWithContainer,
 }
 
@@ -146,8 +149,8 @@ impl Change {
             format!("{RECORD_PREFIX}{}", key.namespace),
             format!("{}/{revision}", key.name),
         );
-        let record = Object::record(record_key, revision, bytes, after.unwrap_or(before));
-        let record = record.with_creator(Some(Arc::clone(&by.user)));
+        let record = Object::record(record_key, revision, bytes, after.unwrap_or(before))
+            .with_creator(Some(Arc::clone(&by.user)));
         Self::from_parts(key, Arc::clone(&by.user), body, record)
     }
 

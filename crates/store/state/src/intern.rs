@@ -11,14 +11,16 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::Labels;
 
-/// Capacity of the pool. Whenever it has doubled, strings that are not used elsewhere are removed. If more than half of this
-/// remain, the pool is emptied, and later strings share a new copy.
+/// Capacity of the pool. Whenever the pool has doubled in size, strings that are not used elsewhere
+/// are removed. If it is then still more than half full, it is emptied, and later strings share a
+/// new copy.
 const MAX_STRINGS: usize = 1 << 17;
 /// The smallest pool that is swept for unused strings.
 const MIN_SWEPT_STRINGS: usize = 1 << 12;
 /// Longer strings (such as image digests) are seldom repeated, so they are not shared.
 const MAX_LENGTH: usize = 256;
-/// The number of lists of labels in the pool. Equal lists mostly arrive together, so all are forgotten when it is reached.
+/// The maximum number of label lists in the pool. Equal lists mostly arrive together, so all lists
+/// are dropped when the limit is reached.
 const MAX_LISTS: usize = 1 << 12;
 /// Lists that take more memory than this are not shared, because the pool may keep them after their objects are gone.
 const MAX_LIST_BYTES: usize = 4 << 10;

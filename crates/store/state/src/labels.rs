@@ -13,8 +13,8 @@ use kontiki_base::resources::ResourceId;
 
 use crate::{Object, Snapshot};
 
-/// Scanning an object is much cheaper than looking it up. So the namespace is scanned if more than one in this many objects of
-/// the resource match, and more than `MIN_SCAN_MATCHES`.
+/// Scanning an object is much cheaper than looking it up. So the namespace is scanned instead if
+/// the matches exceed both `1 / SCAN_RATIO` of the resource's objects and `MIN_SCAN_MATCHES`.
 const SCAN_RATIO: usize = 16;
 const MIN_SCAN_MATCHES: usize = 64;
 
@@ -124,7 +124,8 @@ impl LabelIndex {
             .map(|(_, group)| *group)
     }
 
-    /// The label with the fewest groups. No label is followed beyond that number. `None` if there are no labels.
+    /// The label with the fewest groups, or `None` if there are no labels. The search stops as soon
+    /// as one label's groups are exhausted.
     fn rarest(&self, labels: &[LabelHash]) -> Option<LabelHash> {
         if labels.len() <= 1 {
             return labels.first().copied();

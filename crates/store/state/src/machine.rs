@@ -87,8 +87,8 @@ impl State {
                 )));
             }
             if Change::is_record(&object) {
-                let change = Change::from_record(object);
-                let change = change.map_err(|error| LoadError(error.to_string()))?;
+                let change =
+                    Change::from_record(object).map_err(|error| LoadError(error.to_string()))?;
                 state.ledger.insert(&mut state.current, change);
                 continue;
             }

@@ -50,7 +50,7 @@ pub struct Object {
     checksum: u32,
     /// The position at which `resourceVersion` is inserted, plus one; 0 before it is first needed.
     splice: AtomicU32,
-    /// 0 before it is known.
+    /// The cached `served_size`, or 0 before it is known.
     served_size: AtomicU32,
     typed: OnceLock<Arc<TypedValues>>,
 }
@@ -339,7 +339,8 @@ impl Object {
 }
 
 fn checksum(key: &Key, header: &Header, bytes: &[u8]) -> u32 {
-    // Collected first, because the CRC of short pieces is not computed in hardware.
+    // The parts are concatenated first, because the CRC of short pieces is not computed in
+    // hardware.
     let mut head = Vec::with_capacity(header.size_bytes() + key.name.len() + 128);
     for part in [key.resource.as_str(), &key.namespace, &key.name, &header.uid] {
         head.extend_from_slice(part.as_bytes());
@@ -461,7 +462,8 @@ mod tests {
 
     #[test]
     fn typed_values_are_decoded_once_per_type() {
-        // A node, because other tests may evict the values of namespaced objects at any time.
+        // Use a Node, because other tests may evict the typed values of namespaced objects at any
+        // time.
         let mut object = object(r#"{"metadata":{"name":"web"}}"#);
         object.key = Key::new(NODES, "", "web");
         let first = object.typed::<serde_json::Value>().unwrap();

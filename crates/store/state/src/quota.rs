@@ -11,8 +11,8 @@
 //! | other writes of the system | 110% |
 //! | other writes of users | 100% |
 //!
-//! Events are counted apart, so that they neither displace objects nor fall silent when the store
-//! is full.
+//! Events are counted separately, so that they do not displace other objects, and are still
+//! recorded when the store is full.
 
 #[cfg(test)]
 mod tests;
@@ -32,7 +32,7 @@ const OBJECT_OVERHEAD_BYTES: usize = 384;
 const INDEX_ENTRY_BYTES: usize = 128;
 /// Enough to scale a workload down, take over a Lease, or add a condition or a finalizer.
 const SMALL_GROWTH_BYTES: usize = 1024;
-/// How far such updates may exceed the quota.
+/// How far updates with a small growth may exceed the quota.
 const SMALL_GROWTH_RESERVE_PERCENT: usize = 50;
 /// How far the system may exceed the quota. It has to replace lost pods, but users decide how many
 /// objects the controllers create.
@@ -77,12 +77,14 @@ struct Accounts {
     stored: Usage,
     /// The growth of writes that have been accepted, but not yet applied.
     reserved: Usage,
-    /// The smallest size of the objects since the limit was set. The reserves begin there if it
-    /// exceeds the limit, so that a cluster whose quota was lowered still replaces its pods.
+    /// The smallest total size of the objects since the limit was set. If it exceeds the limit, the
+    /// reserves are added to it instead, so that a cluster whose quota was lowered still replaces
+    /// its pods.
     lowest_bytes: usize,
 }
 
-/// Room for accepted writes. Keep it until they have been applied or have failed.
+/// The quota reserved for accepted writes. Keep the reservation until they have been applied or
+/// have failed.
 #[derive(Debug, Default)]
 #[must_use]
 pub struct Reservation {
@@ -182,7 +184,8 @@ impl Snapshot {
         self.usage
     }
 
-    /// What a transaction adds to the size. Marking an object as deleted counts as nothing.
+    /// How much a transaction grows the store. Marking an object as deleted does not count as
+    /// growth.
     fn growth(&self, ops: &[Op]) -> Usage {
         let (mut added, mut removed) = (Usage::default(), Usage::default());
         for op in ops {

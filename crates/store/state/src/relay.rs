@@ -26,8 +26,8 @@ pub trait History: Send + Sync + 'static {
     ) -> Result<Vec<Arc<Event>>, TooOld>;
     /// Keeps the events of a resource after a revision from expiring.
     fn hold(&self, resource: &ResourceId, after: Revision) -> Hold;
-    /// Whether a quarter of a large ring is newer than a revision. A client that knows no later one needs a bookmark, or it may
-    /// soon be unable to resume.
+    /// Whether the ring is large and at least a quarter of its events are newer than `revision`. A
+    /// client at that revision needs a bookmark, or it may soon be unable to resume.
     fn is_far_behind(&self, resource: &ResourceId, revision: Revision) -> bool;
     /// Calls `listener` after each change that touches `interest`, until the subscription is dropped.
     fn listen(&self, interest: &Interest, listener: Arc<dyn Listener>) -> Subscription;

@@ -29,15 +29,16 @@ pub const TRIM_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_EVENTS: usize = 1 << 18;
 /// Holds have no effect on older events, so that a client that has stopped reading does not keep a ring full.
 const MAX_HELD_AGE: Duration = Duration::from_secs(1800);
-/// The newest events stay at any age, up to this number and this size. That costs little, and lets the watches of a resource that
-/// seldom changes resume after hours.
+/// The newest events are kept regardless of age, up to this number and this size. That costs
+/// little, and lets the watches of a resource that seldom changes resume after hours.
 const RESERVE_EVENTS: usize = 4096;
 const RESERVE_BYTES: usize = 4 << 20;
 /// The most events that one trim takes from a ring, which limits how long it holds the lock.
 const TRIM_EVENTS: usize = 1 << 14;
 /// By this age, controllers have usually read an event, so its objects need not stay decoded.
 const DECODED_AGE: Duration = Duration::from_secs(5);
-/// A smaller ring is not expected to lose events to the budget, which takes from the largest.
+/// A smaller ring is not expected to lose events to the budget, which evicts from the largest ring
+/// first.
 const LARGE_RING_BYTES: usize = 1 << 20;
 /// The memory of an event without its objects: its entry, and its allocation with the reference counts.
 pub(crate) const EVENT_BYTES: usize = size_of::<Entry>() + size_of::<(usize, usize, Event)>();
@@ -82,7 +83,7 @@ pub struct TooOld {
 
 #[derive(Debug)]
 struct Entry {
-    /// A copy of the event's, so that searching and trimming follow no pointers.
+    /// A copy of the event's revision, so that searching and trimming follow no pointers.
     revision: Revision,
     /// The memory that is freed with this entry.
     size_bytes: usize,
@@ -139,8 +140,8 @@ impl Ring {
         Some(entry.event)
     }
 
-    /// Finds the ring's own copy of an object, for an event that will outlast the one that has it now. That one, whose size must
-    /// have included the object, no longer counts it.
+    /// Finds the ring's own copy of an object, so that a newer event can share it. The object's
+    /// size is subtracted from the older event, whose size must have included it.
     pub(crate) fn take_over(&mut self, object: &Object) -> Option<Arc<Object>> {
         let idx = self.index_after(object.revision).checked_sub(1)?;
         let entry = &mut self.entries[idx];

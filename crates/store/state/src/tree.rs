@@ -49,7 +49,7 @@ impl equivalent::Equivalent<Path> for PathRef<'_> {
 
 impl Comparable<Path> for PathRef<'_> {
     fn compare(&self, path: &Path) -> Ordering {
-        // Namespaces are interned, so most steps of a search need not read them.
+        // Namespaces are interned, so most steps of a search only need to compare pointers.
         if std::ptr::eq(self.0, &*path.namespace) {
             return self.1.cmp(&path.name);
         }

@@ -5,7 +5,8 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The version of everything but objects that have a creator and compressed commands.
+/// The version byte of all encodings, except for compressed commands and objects that have a
+/// creator.
 pub(crate) const VERSION: u8 = 1;
 
 /// A command, result or object cannot be decoded, or exceeds a limit.

@@ -34,9 +34,9 @@ impl Command {
     /// from [`format::COMPRESSION`](crate::format::COMPRESSION) on. `resources` must contain the
     /// [`Proposal::resources`](super::Proposal::resources) of every proposal in it, or a log may fail to encrypt it.
     ///
-    /// Returns `None` if it would not be smaller, and if the batch has a confidential resource or
-    /// one of the `encrypted` ones: the length of the result would tell how much their values have
-    /// in common with the rest of the batch.
+    /// Returns `None` if the result would not be smaller, or if the batch has a confidential or an
+    /// `encrypted` resource. In that case, the length of the result would reveal how much their
+    /// values have in common with the rest of the batch.
     pub fn compress(
         encoded: &[u8],
         resources: &BTreeSet<ResourceId>,
@@ -61,7 +61,8 @@ impl Command {
         let mut out = postcard::to_io(&head, out).ok()?;
         let mut buffer = vec![0; block::get_maximum_output_size(encoded.len())];
         let n_bytes = block::compress_into(encoded, &mut buffer).ok()?;
-        // Copied, because the log keeps the result in memory, and counts only its length.
+        // Copy into an exact allocation, because the log keeps the result in memory and counts only
+        // its length.
         out.extend_from_slice(&buffer[..n_bytes]);
         (out.len() - prefix_bytes < encoded.len()).then_some(out)
     }

@@ -1,10 +1,12 @@
-//! Adds changes to the history, and decides which ones leave it.
+//! Adds changes to the history, and decides which ones to evict.
 //!
-//! If the history exceeds its budget, the namespace that uses most of it gives way: within that namespace the user and resource
-//! that use most, and of their changes the oldest. So a flood of changes only displaces itself, and a namespace loses nothing as
-//! long as it uses less than an equal share.
+//! If the history exceeds its budget, changes are evicted from the namespace that uses the most:
+//! the oldest ones of the pair of user and resource that uses the most there. So a flood of changes
+//! only displaces its own changes, and a namespace loses nothing as long as it uses less than an
+//! equal share.
 //!
-//! The ledger follows from the changes alone, so a replica that has loaded them decides like one that has applied the log.
+//! The ledger is derived from the changes alone, so a replica that has loaded them evicts the same
+//! changes as one that has applied the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,7 +37,7 @@ struct Namespace {
     changes: BTreeSet<(Account, Revision, Arc<str>)>,
 }
 
-/// Sums of bytes, of which the largest is found quickly.
+/// Byte counts by key, with a fast lookup of the largest.
 #[derive(Debug)]
 struct Sizes<K> {
     by_key: BTreeMap<K, usize>,
@@ -84,7 +86,8 @@ impl Ledger {
         }
     }
 
-    /// Records the contents of a deleted container, as far as they fit. Returns the number of all of them.
+    /// Records the objects in a deleted namespace or CustomResourceDefinition, up to the size
+    /// limit. Returns their total number.
     fn record_contents(
         &mut self,
         snapshot: &mut Snapshot,
@@ -154,14 +157,14 @@ impl Ledger {
     }
 
     fn remove(&mut self, snapshot: &mut Snapshot, id: &(Key, Revision)) {
-        let change = snapshot.changes.remove(id);
-        let change = change.expect("the ledger only refers to recorded changes");
+        let change =
+            snapshot.changes.remove(id).expect("the ledger only refers to recorded changes");
         let (entry, size_bytes) = (entry(&change), change.size_bytes());
         let name = &change.key.namespace;
         self.size_bytes -= size_bytes;
         self.sizes.update(name, |sum| sum - size_bytes);
-        let namespace = self.namespaces.get_mut(name);
-        let namespace = namespace.expect("the ledger has each change's namespace");
+        let namespace =
+            self.namespaces.get_mut(name).expect("the ledger has each change's namespace");
         namespace.sizes.update(&entry.0, |sum| sum - size_bytes);
         namespace.changes.remove(&entry);
         if namespace.changes.is_empty() {

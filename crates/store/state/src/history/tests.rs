@@ -1,4 +1,5 @@
-//! Tests of what is recorded, what is evicted, and that a state loaded from storage continues alike.
+//! Tests of which changes are recorded and evicted, and that a state loaded from storage behaves
+//! like the original.
 
 use std::collections::BTreeMap;
 

@@ -52,7 +52,8 @@ impl State {
                 if header == current.header && current.has_bytes(&bytes) {
                     return Effect::Keep(done(&current));
                 }
-                // Copies of what has not changed would be freed with the history, and leave holes between stored objects.
+                // Reuse the unchanged parts. New copies would leave the old ones to be freed with
+                // the history, which fragments the memory between stored objects.
                 let key = current.key.clone();
                 header.uid = Arc::clone(&current.header.uid);
                 if header.labels == current.header.labels {

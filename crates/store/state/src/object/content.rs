@@ -34,8 +34,8 @@ static BASES: LazyLock<Mutex<Bases>> = LazyLock::new(Mutex::default);
 /// The latest base of each family.
 ///
 /// A family is remembered for as long as its base is in use. Each rollout brings new families of
-/// pods. If those displaced the others, every Deployment and ReplicaSet would be stored whole from
-/// its next change on.
+/// pods. If new families evicted old ones, every Deployment and ReplicaSet would be stored whole
+/// from its next change on.
 #[derive(Default)]
 struct Bases {
     by_family: HashMap<Family, Weak<Bytes>>,

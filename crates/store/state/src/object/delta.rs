@@ -40,7 +40,8 @@ struct Encoder<'a> {
 /// The delta that turns `base` into `input`; `None` if it would exceed `limit_bytes`.
 pub(super) fn encode(input: &[u8], base: &[u8], limit_bytes: usize) -> Option<Vec<u8>> {
     debug_assert!(input.len() <= MAX_BYTES && base.len() <= MAX_BYTES);
-    // A source of each word, by its hash. Overlapping words of the base are left out, since matches are extended backwards.
+    // A position at which each word occurs, by the word's hash. Overlapping words of the base are
+    // left out, since matches are extended backwards.
     let mut sources = [0_u16; 1 << SLOT_BITS];
     for (idx, word) in base.as_chunks().0.iter().enumerate() {
         sources[slot(word)] = (idx * WORD_BYTES) as u16;
@@ -207,7 +208,7 @@ mod tests {
         let random = SeededRandom::new(1);
         let up_to = |max: usize| random.below(max as u64 + 1) as usize;
         for round in 0..600 {
-            // Few letters give many matches by coincidence.
+            // A small alphabet produces many accidental matches.
             let n_letters = [1, 2, 256][round % 3];
             let base = text(&random, n_letters, up_to(2 * round));
             let mut input = base.clone();

@@ -29,8 +29,8 @@ impl<'a> JsonMembers<'a> {
         Self::parse_nested(text, &[])
     }
 
-    /// Like [`Self::parse`], but in the same pass also splits the objects, and the lists of objects, that are called one of
-    /// `names` and whose parent is split.
+    /// Like [`Self::parse`], but in the same pass also splits nested objects and lists of objects,
+    /// if their name is in `names` and their parent is split.
     pub fn parse_nested(text: &'a [u8], names: &[&str]) -> Result<Self> {
         let mut scanner = Scanner { rest: text };
         let members = scanner.object(names).filter(|_| scanner.rest.is_empty());
@@ -158,7 +158,7 @@ impl<'a> JsonMembers<'a> {
 impl Member<'_> {
     fn value(&self) -> Result<Value> {
         match self {
-            // One check of the whole text is faster than one for each string.
+            // Validating the whole text as UTF-8 once is faster than validating each string.
             Self::Text(text) => serde_json::from_str(str::from_utf8(text).map_err(Error::custom)?),
             Self::Object(members) => members.to_value(),
             Self::List(items) => items.iter().map(JsonMembers::to_value).collect(),

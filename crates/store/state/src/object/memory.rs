@@ -21,7 +21,7 @@ impl Object {
         }
     }
 
-    /// The memory that a copy by `with_revision` takes in addition.
+    /// The additional memory that a copy made by `with_revision` takes.
     pub(crate) fn unshared_bytes(&self) -> usize {
         let header = &self.header;
         let lists = size_of_val(&*header.labels)

@@ -54,7 +54,8 @@ impl Entry {
         }
     }
 
-    /// Like `object`, but a packed object then takes the memory of both forms while it is stored.
+    /// Like `object`, but caches the unpacked form, so a packed object then takes the memory of
+    /// both forms while it is stored.
     pub(crate) fn borrow_object(&self, path: &Path) -> &Arc<Object> {
         match self {
             Self::Plain(object) => object,

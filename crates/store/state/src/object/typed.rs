@@ -1,8 +1,9 @@
 //! Typed values that were decoded from an object's bytes, shared by all readers. The number of objects with such values is
 //! limited: decoded, a pod takes several times the memory of its bytes, and most pods are read once and then left alone.
 //!
-//! The limits do not apply to cluster-scoped objects. Controllers go through all nodes again and again, and every change of a
-//! pod leads to its node. With a limit, a large cluster would decode a node each time.
+//! The limits do not apply to cluster-scoped objects. Controllers iterate over all nodes
+//! frequently, and look up a pod's node at every change of the pod. With a limit, a large cluster
+//! would decode a node each time.
 
 use std::any::Any;
 use std::collections::VecDeque;

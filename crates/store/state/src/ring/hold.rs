@@ -34,7 +34,7 @@ pub(crate) struct Holds(Mutex<BTreeMap<ResourceId, Held>>);
 struct Held {
     /// The number of holds at each revision.
     active: BTreeMap<Revision, usize>,
-    /// The lowest revision of those that were dropped since the last trim.
+    /// The lowest revision of the holds that were dropped since the last trim.
     dropped: Option<Revision>,
     /// The values of `dropped` at recent trims, with their times.
     lingering: VecDeque<(Duration, Revision)>,

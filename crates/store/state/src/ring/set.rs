@@ -1,5 +1,5 @@
-//! The rings of a store, which share one budget. If they exceed it, the largest ring loses its oldest events, so a flood of
-//! changes to one resource never takes from a ring that is smaller than its own.
+//! The rings of a store, which share one budget. If they exceed it, the largest ring loses its
+//! oldest events, so a flood of changes to one resource never evicts events from a smaller ring.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -79,8 +79,11 @@ impl Rings {
     /// Removes the ring with the oldest last event, to make room for another resource. `floor` rises accordingly, so that no
     /// watch misses an event unnoticed.
     fn evict_least_recent(&mut self) {
-        let least_recent = self.rings.iter().min_by_key(|(_, ring)| ring.newest());
-        let least_recent = least_recent.map(|(resource, _)| resource.clone());
+        let least_recent = self
+            .rings
+            .iter()
+            .min_by_key(|(_, ring)| ring.newest())
+            .map(|(resource, _)| resource.clone());
         if let Some(evicted) = least_recent.and_then(|resource| self.rings.remove(&resource)) {
             self.floor = self.floor.max(evicted.newest());
             self.size_bytes -= evicted.size_bytes();
@@ -165,12 +168,12 @@ pub(super) fn max_age(n_objects: usize) -> Duration {
     WATCH_HISTORY + (LIST_TIME_PER_OBJECT * n_objects).min(MAX_LIST_TIME)
 }
 
-/// The memory that only this event keeps in use. A written object is not part of it: it is either still stored, or the previous
-/// state in a later event. But the store has another copy of a deleted or a packed object.
+/// The memory that only this event keeps in use. The written object does not count: it is either
+/// still stored, or is the previous state in a later event. A deleted or a packed object does
+/// count, because the event has its own copy.
 fn retained_bytes(event: &Event) -> usize {
     let is_copy = event.kind == EventKind::Deleted || event.object.is_packable();
     let copy = is_copy.then(|| event.object.unshared_bytes());
-    let previous = event.previous.as_ref();
-    let previous = previous.map(|it| it.memory_bytes() + it.decoded_bytes());
+    let previous = event.previous.as_ref().map(|it| it.memory_bytes() + it.decoded_bytes());
     EVENT_BYTES + previous.unwrap_or(0) + copy.unwrap_or(0)
 }
