@@ -99,6 +99,9 @@ pub enum EvalError {
 }
 
 impl EvalError {
+    /// The message for operands of the wrong types.
+    pub const NO_SUCH_OVERLOAD: &str = "no such overload";
+
     pub fn failed(message: impl Into<String>) -> Self {
         Self::Failed(message.into())
     }
@@ -108,6 +111,6 @@ impl EvalError {
     }
 
     pub(super) fn no_such_overload() -> Self {
-        Self::failed("no such overload")
+        Self::failed(Self::NO_SUCH_OVERLOAD)
     }
 }

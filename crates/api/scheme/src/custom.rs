@@ -144,7 +144,8 @@ impl CustomKind {
         self.validate_after(Vec::new(), new, old)
     }
 
-    /// Like `validate`, after the `errors` of the metadata, which can also keep the rules from being evaluated.
+    /// Like `validate`, but appends to the metadata's `errors`, which can also keep the rules from
+    /// being evaluated.
     pub(crate) fn validate_after(
         &self,
         mut errors: Vec<FieldError>,
@@ -153,7 +154,8 @@ impl CustomKind {
     ) -> Vec<FieldError> {
         errors.extend(validate_value(&self.structural, new, old, &mut { MAX_STEPS }));
         if let Some(scale) = &self.scale {
-            // An object that is stored with such an error can still be changed elsewhere.
+            // If the stored object already has the same error, its other fields can still be
+            // changed.
             let stored = old.map(|old| scale.validate(old)).unwrap_or_default();
             let found = scale.validate(new).into_iter();
             errors.extend(found.filter(|error| !stored.contains(error)));

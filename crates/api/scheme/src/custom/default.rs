@@ -115,7 +115,7 @@ fn item_default<'a>(schema: &'a Structural, item: &Value) -> Option<&'a Value> {
     schema.default.as_ref().filter(|_| is_replaced)
 }
 
-/// The same for a value of a map.
+/// Like `item_default`, for a value of a map.
 fn entry_default<'a>(map: &'a Structural, value: &Value) -> Option<&'a Value> {
     item_default(map.additional_schema()?, value)
 }

@@ -96,7 +96,7 @@ impl Rules {
     }
 }
 
-/// Evaluates the rules of a schema for its default: as a value that stays the same, and as a new one.
+/// Evaluates the rules of a schema for its default: first as an unchanged value, then as a new one.
 pub fn validate_default(
     schema: &Structural,
     default: &Value,
@@ -108,7 +108,7 @@ pub fn validate_default(
 }
 
 impl Node {
-    /// If the rules are only needed for one value, the properties that it lacks are left out.
+    /// With `only_for`, the rules of properties that this value lacks are not compiled.
     fn compile(schema: &Structural, is_resource: bool, only_for: Option<&Value>) -> Option<Self> {
         if !schema.any(&|schema| schema.rules.is_some()) {
             return None;
@@ -346,9 +346,11 @@ impl Evaluation<'_> {
                     )
                 }
             }
-            EvalError::Failed(message) if message.starts_with("no such overload") => format!(
-                "'{error}': call arguments did not match a supported operator, function or macro signature for rule: {description}"
-            ),
+            EvalError::Failed(message) if message.starts_with(EvalError::NO_SUCH_OVERLOAD) => {
+                format!(
+                    "'{error}': call arguments did not match a supported operator, function or macro signature for rule: {description}"
+                )
+            }
             EvalError::Failed(_) => format!("{error} evaluating rule: {description}"),
         };
         self.errors.push(node_error(node, path, detail));

@@ -393,7 +393,7 @@ fn fits_i64(number: &Number) -> bool {
     number.is_i64() || (number.as_f64()).is_some_and(|float| float.abs() < i64::MAX as f64)
 }
 
-/// Allows for rounding errors, by which 0.3 would be no multiple of 0.1.
+/// Tolerates rounding errors, so that 0.3 counts as a multiple of 0.1.
 fn is_multiple(number: &Value, divisor: f64) -> bool {
     const RELATIVE_ERROR: f64 = 1e-9;
     if let (Some(number), true) = (number.as_i64(), divisor.fract() == 0.0) {

@@ -120,7 +120,8 @@ impl FieldManager<'_> {
             if own.fields.is_empty() {
                 managers.remove(&key);
             } else if *live == new && (is_spelled_as_stored || last.is_some()) {
-                // Upstream takes an applied zero value for a change, which only shows in the time of a new manager.
+                // Upstream treats an applied zero value as a change, which only affects the time of
+                // a new manager.
                 own.time = last.and_then(|last| last.time);
             }
         }

@@ -42,8 +42,9 @@ impl Entries {
         self.0.retain(|entry| version_of(entry).is_none_or(|version| !versions.contains(version)));
     }
 
-    /// Records changes that leave their manager with the same set of fields, as most status updates do: its entry only gets a new
-    /// time, and is not decoded. Returns false, and does nothing, for any other changes.
+    /// Records changes that leave their manager with the same set of fields, as most status updates
+    /// do. The manager's entry only gets a new time, and is not decoded. Returns false, and does
+    /// nothing, for any other changes.
     pub(crate) fn renew(&mut self, key: &ManagerKey, changes: &Comparison, time: &str) -> bool {
         let Some(idx) = self.0.iter().position(|entry| belongs_to(entry, key)) else {
             return false;

@@ -16,7 +16,8 @@ use crate::kind::Kind;
 
 /// Enough for a typical pod, so that the buffer seldom grows.
 const TYPICAL_BYTES: usize = 2048;
-/// Validation rejects a longer name of a manager, so it has to find it in the tree.
+/// Validation rejects longer manager names, so their entries must be in the tree, where validation
+/// sees them.
 const MAX_MANAGER_BYTES: usize = 128;
 /// Deeper fields go into the tree, where they count towards the depth that the store allows.
 const MAX_DEPTH: usize = 64;

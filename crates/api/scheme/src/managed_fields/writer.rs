@@ -36,7 +36,8 @@ impl<'a> FieldManager<'a> {
         Self { converter: Some(converter), ..self }
     }
 
-    /// Set this if the new object's entries are known to be the stored ones. Those of the live object are then not read.
+    /// Set this if the new object's entries are known to equal the stored ones. The live object's
+    /// entries are then not read.
     pub fn trusting_entries(self, trusts_entries: bool) -> Self {
         Self { trusts_entries, ..self }
     }

@@ -28,8 +28,7 @@ pub struct ExpressionCost {
 
 /// The rules of a schema, with their field paths.
 fn rules<'s>(schema: &'s Structural, path: &str) -> impl Iterator<Item = (String, &'s Value)> {
-    let rules = schema.rules.as_deref().and_then(Value::as_array);
-    let rules = rules.into_iter().flatten().enumerate();
+    let rules = schema.rules.as_deref().and_then(Value::as_array).into_iter().flatten().enumerate();
     rules.map(move |(idx, rule)| (format!("{path}.x-kubernetes-validations[{idx}]"), rule))
 }
 

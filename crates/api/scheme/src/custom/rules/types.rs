@@ -5,8 +5,8 @@ use kontiki_cel::{ListSemantics, Type};
 
 use crate::custom::structural::{Additional, META_FIELDS, Structural};
 
-/// The CEL type of a value for stored rules, in which whatever has no type upstream is `dyn`. `is_resource` adds `apiVersion`,
-/// `kind` and `metadata`.
+/// The CEL type of a value for stored rules. Values that have no type in upstream are `dyn`.
+/// `is_resource` adds `apiVersion`, `kind` and `metadata`.
 pub(super) fn type_of(schema: &Structural, is_resource: bool) -> Type {
     convert(schema, is_resource, None).unwrap_or(Type::Dyn)
 }
