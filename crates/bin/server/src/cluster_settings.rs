@@ -26,14 +26,15 @@ use crate::setting;
 
 /// The name of the setting.
 const NAME: &str = "config";
-/// How often a replica checks whether the recorded schedule is still that of a member.
+/// How often a replica checks whether the recorded backup schedule still belongs to a member.
 const CHECK_PERIOD: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Record {
-    /// The full id. The schedule in a restored record is that of no replica of the new cluster.
+    /// The full cluster id. After a restore it differs, which shows that the recorded schedule
+    /// belongs to no replica of the new cluster.
     cluster_id: String,
     /// See [`ServerConfig::shared`].
     shared: BTreeMap<String, String>,
@@ -114,7 +115,8 @@ impl Recorder {
         let read_at = snapshot.find(CONFIGURATION, "", NAME).map(|it| it.revision);
         let proposal = setting::proposal(NAME, read_at, Header::default(), &next);
         let results = consensus.propose(proposal, Lane::System).await?;
-        // The store takes a second creation for a retry of the first, so only a read proves it.
+        // The store treats a second create as a retry of the first, so only reading the record
+        // again proves that it was stored.
         let is_stored = read_at.is_some() && results.iter().all(OpResult::is_done);
         ensure!(is_stored, "the record has to be read again");
         Ok(())
@@ -134,7 +136,7 @@ impl Recorder {
     }
 }
 
-/// The settings of the cluster whose state this is, and warnings about those that are unusable.
+/// The cluster settings in a snapshot, and warnings about those that are unusable.
 pub fn from_snapshot(snapshot: &Snapshot) -> Result<(InheritedSettings, Vec<String>)> {
     let Some(record) = Record::read(snapshot)? else {
         return Ok((assumed::from_objects(snapshot), Vec::new()));

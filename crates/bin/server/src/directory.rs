@@ -64,7 +64,8 @@ struct Entry {
     /// Where pods reach it; none if it only listens on loopback.
     address: Option<SocketAddrV4>,
     serving: bool,
-    /// The quota that its memory or config allows; none if its version has no quota.
+    /// The store quota that the replica's memory or config allows; `None` if its version has no
+    /// quota.
     quota_bytes: Option<usize>,
 }
 
@@ -116,7 +117,7 @@ impl Directory {
     }
 }
 
-/// The flags of `kontiki server` for the shared address of the cluster whose state this is.
+/// The flags of `kontiki server` that reproduce the shared address recorded in a snapshot.
 pub fn shared_address_flags(snapshot: &kontiki_state::Snapshot) -> Vec<String> {
     let stored = snapshot.find(CONFIGURATION, "", NAME);
     let decoded = stored.and_then(|it| serde_json::from_slice::<Directory>(&it.bytes()).ok());

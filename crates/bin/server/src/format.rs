@@ -1,4 +1,5 @@
-//! Moves the cluster to the newest data format as soon as all replicas can read it, and no upgrade may take one of them back.
+//! Moves the cluster to the newest data format as soon as all replicas can read it, and no
+//! unfinished upgrade can roll a replica back.
 
 use std::time::Duration;
 
@@ -7,7 +8,8 @@ use kontiki_state::format::NEWEST;
 use kontiki_upgrade::Upgrader;
 use tokio::time::{sleep, timeout};
 
-/// The pause between attempts doubles from the first to the last. The replicas of a new cluster only start moments apart.
+/// The pause between attempts doubles from `FIRST_PAUSE` up to `LAST_PAUSE`. It starts short,
+/// because the replicas of a new cluster start only moments apart.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LAST_PAUSE: Duration = Duration::from_secs(1);
 

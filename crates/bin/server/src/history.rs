@@ -1,4 +1,5 @@
-//! Removes old changes from the history. The state machine has no clock, so the leader tells it when.
+//! Removes old changes from the history. The state machine has no clock, so the leader proposes the
+//! cut-off time.
 
 use std::time::Duration;
 

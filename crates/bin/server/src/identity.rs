@@ -23,8 +23,9 @@ const HAD_STORE: &str = "had-store";
 /// A marker that holds the address of a replica that expected this machine to be a member of its cluster. Without it, a service
 /// manager's next restart would found a cluster as soon as the calls stop, for example after `member remove`.
 const OTHER_CLUSTER: &str = "other-cluster";
-/// How long a founder listens for calls first. A leader calls each member several times a second, and replicas without a leader
-/// do so once per election time-out.
+/// How long a replica listens for calls from an existing cluster before it founds a new one. A
+/// leader calls each member several times a second, and replicas without a leader do so once per
+/// election time-out.
 const FOUNDING_DELAY: Duration = Duration::from_secs(1);
 
 /// Reads the stored identity. At the first start, creates one by founding or joining a cluster.
@@ -114,7 +115,8 @@ pub async fn bootstrap(
         .context("failed to bootstrap the cluster")
 }
 
-/// Refuses to found a cluster on a machine that a running cluster still takes for one of its replicas.
+/// Refuses to found a cluster on a machine that a running cluster still considers one of its
+/// replicas.
 async fn check_no_cluster_calls(config: &ServerConfig) -> Result<()> {
     let is_exempt = match config.initial_members.len() {
         // No cluster can know a port that the kernel chooses.

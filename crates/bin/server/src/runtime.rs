@@ -1,8 +1,8 @@
 //! Separate threads for parts of a replica that must not wait for each other.
 //!
-//! Behind thousands of requests, or a reconcile that takes a second, Raft's heartbeats would be so late that the followers elect
-//! another leader. So Raft has its own tokio runtime, and the controllers and the scheduler share another. Requests and agent
-//! sessions use the main one.
+//! If Raft's heartbeats queued behind thousands of requests, or behind a reconcile that takes a
+//! second, the followers would elect another leader. So Raft has its own tokio runtime, and the
+//! controllers and the scheduler share another. Requests and agent sessions use the main runtime.
 
 use anyhow::{Context as _, Result};
 use tikv_jemalloc_ctl::{Access as _, AsName as _};
@@ -23,8 +23,9 @@ fn raft_threads() -> usize {
     if n_cores <= FEW_CORES { 1 } else { 2 }
 }
 
-/// Raft's threads allocate the stored objects, and their tasks move to a new thread when one waits for the disk. If that thread
-/// had another arena, it could not reuse the holes between the objects in the first, and memory would grow with each move.
+/// Raft's threads allocate the stored objects, and their tasks move to a new thread when one waits
+/// for the disk. If the new thread used another arena, it could not reuse the free space in the
+/// previous arena, and memory would grow with each move.
 fn use_store_arena() {
     if let Err(error) = THREAD_ARENA.name().write(STORE_ARENA) {
         tracing::warn!(%error, "failed to select the allocator's arena; the replica may use more memory");

@@ -15,7 +15,8 @@ use kontiki_join::successor::{SUPERSEDED, Successor, generation_at, recorded};
 /// The longest that a member whose machine is down delays the start of another one.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Fails if a later generation serves at the address of another member, or at that of `[join]`.
+/// Fails if a later generation of the cluster serves at the address of another member, or at the
+/// address in `[join]`.
 pub(crate) async fn check(config: &ServerConfig, consensus: &Consensus) -> Result<()> {
     let (dir, cluster_id) = (&config.data_dir, consensus.cluster_id());
     let marker = dir.join(SUPERSEDED);

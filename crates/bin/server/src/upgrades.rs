@@ -12,7 +12,8 @@ pub fn own_handler(consensus: Consensus) -> Option<OwnHandler> {
         let (upgrader, consensus) = (upgrader.clone(), consensus.clone());
         async move {
             let mut response = upgrader.handle(request, is_ready).await;
-            // Whether another binary can take over depends on the data, not on what this one could read.
+            // Report the format of the data on disk, not the newest that this binary can read,
+            // because the data decides whether another binary can take over.
             if let Some(status) = &mut response.status {
                 status.store_format = consensus.disk_format();
             }

@@ -5,8 +5,9 @@
 //!           ├─▶ holds the claim's record ─▶ job ─tunnel─▶ agent
 //! endpoint ─┘                                └─▶ folder or S3
 //! ```
-//! Each claim has a replicated record like that of the snapshots. So one replica backs it up at a
-//! time, and each replica can tell whether its backups succeed.
+//! Each claim has a replicated record, as scheduled snapshots do. The record ensures that only one
+//! replica backs up the claim at a time, and lets every replica report whether the claim's backups
+//! succeed.
 
 mod claims;
 mod endpoint;
@@ -84,7 +85,8 @@ impl VolumeBackups {
         }
     }
 
-    /// Records a warning about a claim. The same one is not repeated until its Event has expired.
+    /// Records a warning about a claim. An identical warning is not repeated until its Event has
+    /// expired.
     async fn warn(&self, local: &LocalClaim, reason: &str, message: &str) {
         let mut hasher = DefaultHasher::new();
         message.hash(&mut hasher);

@@ -1,5 +1,5 @@
-//! Derives the networks from the objects of a snapshot that has no settings, as those of versions
-//! up to 0.2.0 do.
+//! Derives the networks from the objects of a snapshot that has no cluster settings. Snapshots of
+//! versions up to 0.2.0 have none.
 
 use ipnet::{IpNet, Ipv4Net};
 use k8s_openapi::api::core::v1::{Node, Service};
@@ -51,8 +51,8 @@ fn service_network(snapshot: &Snapshot) -> Option<ClusterNetwork> {
 fn pod_network(of_nodes: &[IpNet], has_ipv6: bool) -> String {
     let (ipv4, ipv6): (Vec<IpNet>, Vec<IpNet>) =
         of_nodes.iter().partition(|it| it.addr().is_ipv4());
-    let ipv4 = enclosing(&ipv4, IPV4_PREFIX_BITS);
-    let ipv4 = ipv4.unwrap_or(ClusterNetwork::DEFAULT_PODS.ipv4.into());
+    let ipv4 =
+        enclosing(&ipv4, IPV4_PREFIX_BITS).unwrap_or(ClusterNetwork::DEFAULT_PODS.ipv4.into());
     match enclosing(&ipv6, IPV6_PREFIX_BITS) {
         _ if !has_ipv6 => ipv4.to_string(),
         Some(ipv6) => format!("{ipv4},{ipv6}"),

@@ -124,7 +124,8 @@ impl Directory {
                 PollResult::Missed => (previous.address, previous.serving),
                 PollResult::Unreachable => (previous.address, false),
             };
-            // A disconnected replica is still of use to its own machine's pods, if no other one is.
+            // If no serving replica is connected, a disconnected one stays listed, because the pods
+            // on its own machine can still reach it.
             let is_disconnected = result.report().is_some_and(|report| report.is_disconnected);
             let is_listed = !(is_disconnected && is_any_connected);
             Entry {
@@ -137,7 +138,8 @@ impl Directory {
                     .map_or(address, for_pods)
                     .filter(|_| is_listed),
                 serving,
-                // A replica that is away has to hold all objects when it returns.
+                // An unreachable replica keeps its last quota, because it has to hold all objects
+                // when it returns.
                 quota_bytes: match result {
                     PollResult::Reported(report) => report.quota_bytes,
                     PollResult::Missed | PollResult::Unreachable => previous.quota_bytes,
@@ -189,7 +191,8 @@ impl Directory {
         if addresses.any(|address| address.ip() == virtual_ip.ip()) {
             return None;
         }
-        // While a replica holds the address, the others cannot tell it from another user.
+        // While a replica holds the address, the other replicas cannot distinguish it from a
+        // foreign machine, so only the holder's report counts.
         let is_taken = results.iter().any(|(member, result)| {
             holder.is_none_or(|holder| holder == member.id)
                 && result.report().is_some_and(|it| it.candidacy.is_taken)
@@ -208,7 +211,8 @@ impl Directory {
                 PollResult::Missed if is_holder => None,
                 _ => return None,
             };
-            // A holder that hears nobody only gives way to a replica whose link is known to work.
+            // A holder that hears no other replica only yields to a replica whose link is known to
+            // work.
             let has_working_link = hears_others.unwrap_or(is_holder);
             Some((!has_working_link, !is_holder, member.id))
         });

@@ -24,7 +24,7 @@ const SILENCE: Duration = Duration::from_secs(5);
 pub enum Usage {
     /// The first probe has only just been sent.
     Unknown,
-    /// Nobody uses it, or only a replica.
+    /// The address is unused, or only a replica uses it.
     Available,
     Taken(HardwareAddress),
 }

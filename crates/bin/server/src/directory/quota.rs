@@ -1,4 +1,5 @@
-//! Sets the store's quota to the smallest that any member reports, because each holds all objects.
+//! Sets the store's quota to the smallest that any member reports, because every member holds all
+//! objects.
 
 use std::sync::Arc;
 use std::time::Duration;

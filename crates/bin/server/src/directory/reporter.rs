@@ -34,7 +34,7 @@ pub struct Report {
     pub candidacy: Candidacy,
     /// Whether the link that has `address` is down or has no carrier.
     pub is_disconnected: bool,
-    /// The quota of the store that its memory or config allows.
+    /// The store quota that the replica's memory or config allows.
     pub quota_bytes: Option<usize>,
 }
 
@@ -42,11 +42,11 @@ pub struct Report {
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Candidacy {
-    /// The virtual IP that it is able to hold.
+    /// The virtual IP that the replica is able to hold.
     pub can_hold: Option<SocketAddrV4>,
     /// Whether somebody other than a replica uses the address.
     pub is_taken: bool,
-    /// Whether it hears other replicas on the address's link; `None` if it cannot tell.
+    /// Whether the replica hears other replicas on the address's link; `None` if it cannot tell.
     pub hears_others: Option<bool>,
 }
 

@@ -43,7 +43,7 @@ pub struct Holder {
     problem: Option<String>,
 }
 
-/// The link on which this replica holds the address, or would.
+/// The link on which this replica holds the address, or would hold it.
 struct Link {
     virtual_ip: VirtualIp,
     arp: Arp,
@@ -129,7 +129,8 @@ impl Holder {
 
     /// Fills in the candidacy. The error says why this replica cannot hold the address.
     async fn inspect(&mut self, directory: &Directory, candidacy: &mut Candidacy) -> Result<()> {
-        // A link that has failed starts anew, because anything may have happened on it meanwhile.
+        // The state of a link is discarded on failure, because its neighbours may change while it
+        // is down.
         let previous = self.link.take();
         let Some(address) = directory.shared.virtual_ip else {
             return Ok(());

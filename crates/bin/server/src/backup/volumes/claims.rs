@@ -16,7 +16,7 @@ use kontiki_volume_backup::api::{ANNOTATION_PREFIX, ClaimStatus, MOVING_TO};
 
 use crate::backup::record::Record;
 
-/// The name of a claim's record is this and the claim's uid.
+/// The name of a claim's record is this prefix followed by the claim's uid.
 pub(super) const RECORD_PREFIX: &str = "volume-backup-";
 const SKIP: &str = "backup.kontiki.io/skip";
 /// A backup is overdue after two intervals, as a snapshot is, and this allowance for its duration.
@@ -45,8 +45,10 @@ impl LocalClaim {
 
     fn of(snapshot: &Snapshot, claim: &Object) -> Option<Self> {
         let claim = claim.typed::<PersistentVolumeClaim>().ok()?;
-        let volume = snapshot.find(PERSISTENT_VOLUMES, "", claim_volume_name(&claim))?;
-        let volume = volume.typed::<PersistentVolume>().ok()?;
+        let volume = snapshot
+            .find(PERSISTENT_VOLUMES, "", claim_volume_name(&claim))?
+            .typed::<PersistentVolume>()
+            .ok()?;
         let (node, handle) = local_source(&volume)?;
         let (node, handle) = (node.to_owned(), handle.to_owned());
         is_reserved_for(&volume, &claim).then_some(Self { claim, volume, node, handle })
@@ -68,7 +70,8 @@ impl LocalClaim {
         format!("{RECORD_PREFIX}{}", self.uid())
     }
 
-    /// Whether the schedule covers the claim. That of an ephemeral volume ends with its pod.
+    /// Whether the schedule covers the claim. The claim of an ephemeral volume is excluded, because
+    /// it is deleted with its pod.
     pub(super) fn is_scheduled(&self) -> bool {
         let metadata = &self.claim.metadata;
         let skip = metadata.annotations.as_ref().and_then(|it| it.get(SKIP));

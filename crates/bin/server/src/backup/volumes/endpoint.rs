@@ -133,7 +133,7 @@ impl VolumeBackups {
             if (record.holder.is_none() || is_abandoned)
                 && let Some(holder) = self.hold(record).await?
             {
-                // The backup goes on without its client, so that it releases the record.
+                // The backup continues if the client disconnects, so that the record is released.
                 let backup = async move { self.back_up(&local, holder, request.is_final).await };
                 return spawn(TaskKind::Request, backup).await?;
             }

@@ -1,4 +1,4 @@
-//! Has an agent back up or restore a volume, and records the outcome of a backup.
+//! Asks an agent to back up or restore a volume, and records the outcome of a backup.
 
 use std::time::Duration;
 
@@ -20,11 +20,12 @@ use crate::backup::holder::{Holder, count_failure};
 use crate::backup::record::{Completed, Record};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The time limit of a backup or a restore, however lively its node is.
+/// The time limit of a backup or a restore, even if its node keeps responding.
 const JOB_TIMEOUT_HOURS: u64 = 24;
 
 impl VolumeBackups {
-    /// Returns `None` if the record has changed since it was read.
+    /// Makes this replica the holder of the record. Returns `None` if the record has changed since
+    /// it was read.
     pub(super) async fn hold(&self, mut record: Record) -> Result<Option<Holder>> {
         let holder = Holder {
             consensus: self.consensus.clone(),

@@ -1,4 +1,4 @@
-//! The cluster's key for the backups of volumes, from which each repository's password follows.
+//! The cluster's key for the backups of volumes, from which each repository's password is derived.
 //!
 //! It is a Secret, so that it is encrypted at rest and part of snapshots. The newest snapshot can be
 //! older than the key, so the destination also gets a copy that is encrypted to the recipients.
@@ -63,7 +63,7 @@ impl VolumeBackups {
             let (id, secret) = (random_hex(6), random_hex(32));
             let creating = self.create(SECRETS, NAMESPACE, Key { id, secret }.manifest());
             creating.await.with_context(unusable)?;
-            // Another replica may have been faster.
+            // Another replica may have created the key first.
             self.consensus.read_barrier().await?;
         }
         let stored = find().with_context(unusable)?.typed::<Secret>()?;

@@ -20,8 +20,8 @@ use crate::backup::timer::Timer;
 use crate::setting;
 
 const POLL_PERIOD: Duration = Duration::from_secs(2);
-/// How many backups a replica runs at a time. Each namespace gets only one of these places, so that
-/// its slow hooks or large volumes do not hold up the others.
+/// How many backups a replica runs at a time. At most one runs per namespace, so that a namespace's
+/// slow hooks or large volumes do not hold up the others.
 const CONCURRENT_BACKUPS: usize = 4;
 /// A new claim's pod has this long to start before the first backup, unless the interval is shorter.
 const FIRST_BACKUP_DELAY: Duration = Duration::from_secs(60);
@@ -36,7 +36,8 @@ impl VolumeBackups {
         while self.consensus.read_barrier().await.is_err() {
             sleep(WRITE_RETRY_DELAY).await;
         }
-        // The earlier the key exists, the more snapshots contain it. A backup reports the error.
+        // Create the key early, so that more snapshots contain it. If this fails, the next backup
+        // reports the error.
         let _ = self.key().await;
         tokio::join!(self.take_backups(policy.interval), self.review(policy.interval));
     }
@@ -116,7 +117,7 @@ impl VolumeBackups {
         }
     }
 
-    /// Only the records go. The backups stay at the destination.
+    /// Only the records are deleted. The backups stay at the destination.
     async fn remove_records_of_deleted_claims(&self) {
         let snapshot = self.consensus.store().snapshot();
         let claims = snapshot.list(PERSISTENT_VOLUME_CLAIMS, None, None);
