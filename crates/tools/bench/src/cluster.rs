@@ -1,8 +1,9 @@
 //! A realistic cluster under steady rollouts, and its recovery from the loss of the leader. Needs a cluster of `kontiki up`
 //! without nodes.
 //!
-//! The pods are started before there are Services, under nodes that share connections and ask for no network. Only then do the
-//! nodes connect as real ones do, because otherwise each of them would receive every single start.
+//! The pods start before the Services exist, on nodes that share connections and do not subscribe
+//! to the network feed. Only then do the nodes connect as real ones do, because otherwise every
+//! node would receive every pod start.
 
 mod memory;
 mod recovery;
@@ -40,13 +41,15 @@ const INFORMERS: usize = 10;
 const STARTS_PER_SECOND: u32 = 100;
 const DURATION_S: usize = 600;
 const APPS_PER_NAMESPACE: usize = 100;
-/// The room in the store for a pod and its share of the other objects.
+/// The store quota needed per pod, including its share of the other objects.
 const QUOTA_BYTES_PER_POD: usize = 12 << 10;
-/// The quota whose room for Events holds those of one pod's start and stop.
+/// The store quota needed so that the Events of one pod's start and stop fit into the allowance for
+/// Events.
 const QUOTA_BYTES_PER_START: usize = 16 << 10;
 /// Samples of the replicas' memory and term during the steady rollouts.
 const SAMPLES: u32 = 120;
-/// After the last rollout, what is still missing counts as lost once nothing has arrived for this long.
+/// After the last rollout, outstanding Events and endpoints count as lost once none has arrived for
+/// this long.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 struct Cluster<'a> {
@@ -228,14 +231,16 @@ impl<'a> Cluster<'a> {
         Ok(before)
     }
 
-    /// Includes each pod's share of Deployments, and of Events unless they have expired.
+    /// The memory per pod, including its share of Deployments, and of Events unless they have
+    /// expired.
     async fn memory_per_pod(
         &self,
         progress: &Progress<'_>,
         before: &memory::Sample,
     ) -> Result<Row> {
         let (load, workloads) = (self.load, &self.workloads);
-        // If Events and history expired later, the memory that they free would hide that of the sessions.
+        // If Events and the watch history expired later, the freed memory would hide the sessions'
+        // memory.
         let expiring = async {
             load.processes.wait_until_quiet().await;
             let expiry = load.event_ttl.unwrap_or_default() + MIN_HISTORY;
@@ -269,11 +274,13 @@ impl<'a> Cluster<'a> {
     /// Returns the memory per session, compared with having no sessions at all.
     async fn connect_and_measure_sessions(&self, progress: &Progress<'_>) -> Result<Row> {
         let detaching = async {
-            // This pause, a heartbeat period before it and one in a replica's queue after it must stay well below the nodes'
-            // grace period of 40 s.
+            // The gap between heartbeats must stay well below the nodes' grace period of 40 s. It
+            // consists of this pause, one heartbeat period before it, and one period in a replica's
+            // queue after it.
             self.fleet.detach().await;
             let before = self.settled_memory().await;
-            // Real sessions may take longer to open than the nodes' grace period, so cheap ones bridge the time.
+            // Real sessions may take longer to open than the nodes' grace period, so sessions on
+            // shared connections send heartbeats meanwhile.
             self.fleet.attach(0..self.n_nodes, Link::Shared).await?;
             Ok(before)
         };
@@ -340,7 +347,8 @@ impl<'a> Cluster<'a> {
             .with("ready to endpoint on the last node", endpoints))
     }
 
-    /// The replicas' own count of dropped Events includes those of controllers, which the benchmark cannot predict.
+    /// The Raft term, and the number of Events that the replicas have dropped. That number includes
+    /// the controllers' Events, which the benchmark cannot predict.
     async fn term_and_shed_events(&self) -> Result<(u64, u64)> {
         let term = self.replicas.term().await?;
         Ok((term, self.replicas.sum("events_shed_total").await?))

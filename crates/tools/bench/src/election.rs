@@ -1,5 +1,6 @@
-//! The start of a new leader in a large cluster: the time from a transfer of leadership until its scheduler has bound a new
-//! pod. `failover` measures the election that the loss of a leader adds to this.
+//! Measures how fast a new leader starts in a large cluster: the time from a transfer of leadership
+//! until its scheduler has bound a new pod. `failover` measures the election, which the loss of a
+//! leader adds to this time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,9 +28,9 @@ pub const BENCH: Bench =
 
 const PODS_PER_NODE: usize = 100;
 const PODS_PER_NAMESPACE: usize = 10_000;
-/// So many pods have the same labels and spec.
+/// The number of pods that share labels and spec.
 const PODS_PER_APP: usize = 20;
-/// The room in the store for a pod and its share of a node.
+/// The store quota needed per pod, including its share of a node.
 const QUOTA_BYTES_PER_POD: usize = 4 << 10;
 const ROUNDS: usize = 3;
 const ROUND_TIMEOUT: Duration = Duration::from_secs(300);

@@ -90,7 +90,8 @@ async fn watch(client: &Client, revision: &mut String, n_stored: &AtomicU64) -> 
     while let Some(line) = lines.next_line().await? {
         let WatchEvent { kind, object } =
             serde_json::from_slice(&line).context("malformed watch event")?;
-        // An error has no revision, so the next watch skips what this one has missed.
+        // An error event has no revision, so the next watch starts afresh and skips the missed
+        // events.
         object.metadata.revision.clone_into(revision);
         let reason = object.reason.as_str();
         anyhow::ensure!(kind != "ERROR", "{reason}");

@@ -1,9 +1,11 @@
-//! Finds work that grows with the cluster: the cost of single operations at a tenth of a size and at that size, and the ratio.
+//! Finds work that grows with the cluster: measures the cost of single operations at a tenth of the
+//! full size and at the full size, and reports the ratio.
 //!
-//! All objects are in one namespace, which is the worst case. The CPU time is that of all servers, includes what an operation
-//! causes in the background, and excludes what they use when idle. That is measured before and after each kind of operation,
-//! because the set-up leaves work behind, such as compactions. The nodes ask for no network. The objects that the operations
-//! add stay, and are not included in the reported sizes.
+//! All objects are in one namespace, which is the worst case. The CPU time is the sum over all
+//! servers. It includes an operation's background work, and excludes the servers' idle usage. Idle
+//! usage is measured before and after each kind of operation, because the set-up leaves work
+//! behind, such as compactions. The nodes do not subscribe to the network feed. The objects that
+//! the operations add stay, and are not included in the reported sizes.
 
 use std::time::Duration;
 
@@ -33,8 +35,9 @@ const SAMPLES: usize = 200;
 const PAUSE: Duration = Duration::from_millis(60);
 /// The pod whose changes are measured.
 const PROBE: &str = "probe";
-/// As small as the first application, whose pods the other operations change. If the new Services selected that one, each such
-/// change would reach one Service at the smaller size, and hundreds at the larger.
+/// The application that new Services select. It is as small as the first application, whose pods
+/// the other operations change. If new Services selected the first application, each such change
+/// would affect one Service at the smaller size, and hundreds at the larger.
 const APP_OF_NEW_SERVICES: usize = 10;
 
 #[derive(Clone, Copy)]
@@ -49,7 +52,7 @@ enum Operation {
     RegisterNode,
 }
 
-/// Those that add objects come last, so that they do not affect the others.
+/// Operations that add objects come last, so that they do not affect the others.
 const OPERATIONS: [(&str, Operation); 6] = [
     ("pod's annotation", Operation::AnnotatePod),
     ("pod's labels", Operation::RelabelPod),
@@ -71,7 +74,7 @@ struct Size {
 #[derive(Debug)]
 struct Cost {
     cpu_ms: f64,
-    /// The servers' idle CPU time in the time of one operation, which is not part of `cpu_ms`.
+    /// The CPU time that idle servers use during one operation. It is not part of `cpu_ms`.
     idle_ms: f64,
     p50_ms: f64,
 }
@@ -132,7 +135,8 @@ impl Growth<'_> {
             ];
             results = results.with(label, row);
         }
-        // The kernel reports CPU time in steps of 10 ms, so less cannot be told from none.
+        // The kernel reports CPU time in steps of 10 ms, so a smaller cost is indistinguishable
+        // from zero.
         let resolution_ms = 10.0 / self.n_samples as f64;
         for ((label, _), (small, large)) in
             OPERATIONS.iter().zip(small_costs.iter().zip(&large_costs))
@@ -202,7 +206,8 @@ impl Growth<'_> {
         used.div_duration_f64(started.elapsed())
     }
 
-    /// Replaces `idle_share`, which was measured before the operations, with the one after them.
+    /// Measures one operation. `idle_share` holds the idle usage before the measurement, and is
+    /// updated to the usage after it.
     async fn measure(
         &self,
         operation: Operation,
@@ -251,7 +256,8 @@ impl Growth<'_> {
             }
             Operation::CreateEvent => ("POST", workloads.path(0, "events"), self.event(idx)),
             Operation::CreateService => {
-                // The index modulo the number of applications is the selected one, which has to exist at both sizes.
+                // A Service selects the application at its index modulo the number of applications.
+                // That application has to exist at both sizes.
                 let app = APP_OF_NEW_SERVICES.min(self.size(FACTOR).n_apps - 1);
                 let (path, service) =
                     workloads.service((workloads.n_services + idx) * workloads.n_apps + app);

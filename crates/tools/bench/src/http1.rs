@@ -106,8 +106,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     async fn read_head(&mut self) -> Result<u16> {
-        let code = self.read_line(status_code).await?;
-        let code = code.context("the response does not begin with a status line")?;
+        let code = self
+            .read_line(status_code)
+            .await?
+            .context("the response does not begin with a status line")?;
         let mut is_delimited = matches!(code, 204 | 304);
         loop {
             match self.read_line(Header::parse).await? {
@@ -150,7 +152,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Ok(())
     }
 
-    /// Passes the next line to `parse`, without its end.
+    /// Passes the next line to `parse`, without its line ending.
     async fn read_line<T>(&mut self, parse: impl FnOnce(&[u8]) -> T) -> Result<T> {
         loop {
             if let Some(end) = memchr(b'\n', &self.incoming) {

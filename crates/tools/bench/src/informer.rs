@@ -21,12 +21,12 @@ use crate::task::Task;
 
 /// client-go's back-off between attempts.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(800), Duration::from_secs(30));
-/// client-go asks the server to end a watch after between one and two times as many seconds.
+/// client-go asks the server to end a watch after between one and two times this timeout.
 const WATCH_TIMEOUT_S: u64 = 300;
 /// An attempt to list and watch is given up after this time, which is longer than any watch.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3 * WATCH_TIMEOUT_S);
 const PAGE_SIZE: usize = 500;
-/// The metadata of a list is within so many bytes from its start.
+/// The metadata of a list is within this many bytes of its start.
 const LIST_HEAD_BYTES: usize = 4096;
 const OK: u16 = 200;
 const TOO_MANY_REQUESTS: u16 = 429;
@@ -48,7 +48,8 @@ struct Informer {
     must_list: bool,
 }
 
-/// Starts informers, round-robin over the servers. One whose request fails moves on to the next server.
+/// Starts informers, round-robin over the servers. An informer whose request fails moves on to the
+/// next server.
 pub fn start(servers: &[Client], count: usize, counters: &Arc<InformerCounters>) -> Vec<Task> {
     let start_one = |idx| {
         let informer = Informer {

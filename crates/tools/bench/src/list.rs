@@ -39,7 +39,7 @@ async fn lists(load: &BenchParams, media_type: &'static str) -> Result<Results> 
     let n_pods = load.count as f64;
     let size = vec![("pods", n_pods), ("bytes", n_bytes as f64)];
     let us_per_pod = |time: Duration| time.as_secs_f64() * 1e6 / n_pods;
-    // The first list finds nothing cached.
+    // The first list runs with cold caches.
     let first = totals[0];
     totals.sort_unstable();
     let mut per_pod =

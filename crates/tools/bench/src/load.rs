@@ -91,7 +91,7 @@ pub async fn create_namespace(load: &BenchParams, name: &str) -> Result<()> {
     connection.create(&path, json_bytes(&account)).await
 }
 
-/// Creates the namespace, or reuses that of a previous run. Waits if it is still terminating.
+/// Creates the namespace, or reuses the one from a previous run. Waits if it is still terminating.
 async fn create_or_reuse(load: &BenchParams, name: &str) -> Result<()> {
     let body = json!({
         "apiVersion": "v1", "kind": "Namespace",
@@ -101,8 +101,7 @@ async fn create_or_reuse(load: &BenchParams, name: &str) -> Result<()> {
     let mut connection = load.client.connect().await?;
     let deadline = Instant::now() + NAMESPACE_TIMEOUT;
     loop {
-        let created = connection.send("POST", "/api/v1/namespaces", json_bytes(&body));
-        let created = created.await?;
+        let created = connection.send("POST", "/api/v1/namespaces", json_bytes(&body)).await?;
         if created.code != 409 {
             return created.check();
         }
@@ -125,7 +124,8 @@ async fn create_or_reuse(load: &BenchParams, name: &str) -> Result<()> {
     }
 }
 
-/// Starts the deletion of a namespace. Without controllers it would terminate forever, so it is only emptied then.
+/// Starts the deletion of a namespace. Without controllers it would never finish terminating, so in
+/// that case it is only emptied.
 pub async fn delete_namespace(load: &BenchParams, name: &str) -> Result<()> {
     let mut worker = Worker::open(load.client.clone()).await?;
     // Only a controller creates this account.

@@ -23,7 +23,8 @@ pub const BENCH: Bench = Bench::new("memory", 100_000, |load| Box::pin(run_bench
 const POD_BYTES: usize = 2500;
 /// Time for the allocator to release memory.
 pub const SETTLE_TIME: Duration = Duration::from_secs(8);
-/// How long replicas keep changes for watches. They add time for each object of the kind, up to as much again.
+/// How long replicas keep changes for watches at least. Each object of the kind extends this time,
+/// up to twice its length.
 pub const MIN_HISTORY: Duration = Duration::from_secs(75);
 const HISTORY_PER_OBJECT: Duration = Duration::from_micros(500);
 
@@ -69,13 +70,14 @@ async fn wait_for_history(load: &BenchParams, n_pods: usize) {
     settle(history(n_pods) + SETTLE_TIME, n_pods).await;
 }
 
-/// How long replicas keep the changes of a kind with so many objects.
+/// How long replicas keep the changes of a kind with `n_objects` objects.
 pub fn history(n_objects: usize) -> Duration {
     let n_objects = u32::try_from(n_objects).unwrap_or(u32::MAX);
     MIN_HISTORY + MIN_HISTORY.min(HISTORY_PER_OBJECT * n_objects)
 }
 
-/// Gives the servers time to release memory. A few pods leave little to release, and are not waited for as long.
+/// Gives the servers time to release memory. The wait is shorter for few pods, which leave little
+/// to release.
 pub async fn settle(limit: Duration, n_pods: usize) {
     sleep(limit.min(Duration::from_millis(10 * n_pods as u64))).await;
 }
@@ -90,7 +92,7 @@ async fn padding(load: &BenchParams, path: &str) -> Result<usize> {
     Ok(POD_BYTES.saturating_sub(dry_run.body.len()))
 }
 
-/// A small pod that no scheduler takes.
+/// A small pod that is never scheduled.
 fn pod(idx: usize, padding: usize) -> Value {
     json!({
         "apiVersion": "v1",

@@ -155,7 +155,7 @@ fn offset(idx: usize, rate: u32) -> Duration {
 }
 
 impl Worker {
-    /// Connects with its first request.
+    /// Creates a worker that connects on its first request.
     pub fn new(client: Client) -> Self {
         Self { client, connection: None }
     }

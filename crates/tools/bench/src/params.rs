@@ -24,9 +24,10 @@ pub struct Bench {
     pub default_count: usize,
     /// The default of `--connections`.
     pub default_connections: usize,
-    /// Whether it runs in a temporary namespace.
+    /// Whether the benchmark runs in a temporary namespace.
     has_namespace: bool,
-    /// How the nodes of `--nodes` behave; `None` if it takes none, or starts them itself.
+    /// How the nodes of `--nodes` behave; `None` if the benchmark uses no nodes, or starts them
+    /// itself.
     nodes: Option<Behaviour>,
     starts_nodes: bool,
     measure: fn(&BenchParams) -> BenchFuture<'_>,
@@ -157,7 +158,8 @@ pub struct BenchParams {
     pub scale: Scale,
     /// The `event-ttl` with which the cluster benchmark restarts the replicas.
     pub event_ttl: Option<Duration>,
-    /// Whether the cluster benchmark leaves out the memory per pod and per session, for which it has to wait.
+    /// Whether the cluster benchmark skips measuring the memory per pod and per session, which
+    /// involves long waits.
     pub skips_memory: bool,
     pub namespace: String,
     /// Whether the clean-up is skipped.

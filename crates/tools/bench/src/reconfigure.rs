@@ -17,8 +17,8 @@ pub async fn set_event_ttl(layout: &Layout, replicas: &Replicas, ttl: Duration) 
     restart_with(layout, replicas, |config| config.event_ttl = Some(ttl.clone())).await
 }
 
-/// Raises the store's quota to `size_bytes` if it is smaller. The default allows for objects that
-/// share no memory, but those of the benchmarks share most of it.
+/// Raises the store's quota to `size_bytes` if it is smaller. The default quota assumes that
+/// objects share no memory, but the benchmarks' objects share most of theirs.
 pub async fn ensure_quota(layout: &Layout, replicas: &Replicas, size_bytes: usize) -> Result<()> {
     let size_bytes = size_bytes as u64;
     // Older versions have neither the quota nor its metric.

@@ -16,7 +16,7 @@ pub struct Replica {
     pub client: Client,
 }
 
-/// All members of a cluster; never none.
+/// All members of a cluster. The list is never empty.
 pub struct Replicas(Vec<Replica>);
 
 /// The cluster's status according to one replica, which has to scan all pods for it.
@@ -30,7 +30,7 @@ pub async fn status(client: &Client) -> Result<GetStatusResponse> {
 }
 
 impl Replica {
-    /// The name of its process in a cluster of `kontiki up`.
+    /// The name of the replica's process in a cluster of `kontiki up`.
     pub fn process_name(&self) -> String {
         Settings::server_name(self.id as u32)
     }
@@ -54,8 +54,7 @@ impl Replica {
 
 impl Replicas {
     pub async fn discover(client: &Client) -> Result<Self> {
-        let status = status(client).await;
-        let status = status.context("this benchmark needs a Kontiki cluster")?;
+        let status = status(client).await.context("this benchmark needs a Kontiki cluster")?;
         let mut all = Vec::new();
         for member in status.members {
             all.push(Replica {

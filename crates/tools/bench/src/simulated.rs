@@ -42,7 +42,8 @@ use crate::task::Task;
 
 /// A server accepts 256 streams per connection.
 const SESSIONS_PER_CONNECTION: usize = 200;
-/// Real sessions that are opened at the same time. Each begins with all Services, endpoints and nodes.
+/// How many real sessions are opened concurrently. Each first receives all Services, endpoints and
+/// nodes.
 const CONCURRENT_OPENS: usize = 32;
 /// The longest wait for a session and its data.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(300);
@@ -56,24 +57,25 @@ const RESERVED_FILES: usize = 512;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const KEEPALIVE: Duration = Duration::from_secs(10);
 
-/// How a node is connected, and what it asks for.
+/// How a node is connected, and which data it subscribes to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Link {
-    /// Like a hollow node, it shares a connection and only receives its own pods and what they need.
+    /// Like a hollow node, the node shares a connection and only receives its own pods and the
+    /// objects that they need.
     Shared,
-    /// Like a real agent, it has its own connection, receives the whole network, follows the list of replicas, and requests a
-    /// token for each pod.
+    /// Like a real agent, the node has its own connection, receives the whole network, follows the
+    /// list of replicas, and requests a token for each pod.
     Real,
 }
 
 /// How nodes answer their assignments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Behaviour {
-    /// They only send heartbeats.
+    /// Nodes only send heartbeats.
     Idle,
-    /// They start and stop pods at once.
+    /// Nodes start and stop pods immediately.
     WithoutEvents,
-    /// They also send an agent's Events.
+    /// Nodes also send the Events that an agent would.
     Complete,
 }
 
@@ -93,7 +95,7 @@ pub struct NodeCounters {
 /// The simulated nodes of a benchmark.
 pub struct Fleet {
     shared: Arc<Shared>,
-    /// By the index of the node.
+    /// The task of each node, by its index.
     tasks: Mutex<BTreeMap<usize, Task>>,
     has_real_links: AtomicBool,
 }
@@ -117,7 +119,8 @@ struct Shared {
     clock: SharedClock,
 }
 
-/// Raises this process's limit of open files, and fails if it stays too low for so many connections.
+/// Raises this process's limit of open files. Fails if the hard limit is too low for
+/// `n_connections`.
 pub fn raise_file_limit(n_connections: usize) -> Result<()> {
     let (_, limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
     let needed = n_connections.saturating_add(RESERVED_FILES) as u64;
@@ -129,10 +132,11 @@ pub fn raise_file_limit(n_connections: usize) -> Result<()> {
         .context("failed to raise the limit of open files")
 }
 
-/// Waits until the cluster has so many running pods.
+/// Waits until the cluster has `n_pods` running pods.
 pub async fn wait_until_running(load: &BenchParams, fleet: &Fleet, n_pods: usize) -> Result<()> {
-    // The nodes' count is free, while a replica scans all pods for its own. That is only needed at the end, or if the nodes
-    // have missed acknowledgements.
+    // Reading the nodes' counter is cheap, whereas a replica has to scan all pods. So a replica is
+    // only asked at the end, or if the counter stalls because the nodes have missed
+    // acknowledgements.
     let (n_pods, last_started) = (n_pods as u64, AtomicU64::new(u64::MAX));
     let n_running = || async {
         let n_started = fleet.counters().n_started.load(Ordering::Relaxed);
@@ -145,11 +149,10 @@ pub async fn wait_until_running(load: &BenchParams, fleet: &Fleet, n_pods: usize
 }
 
 impl Fleet {
-    /// A fleet without nodes so far. Each will have room for at least twice `pods_per_node`.
+    /// Creates an empty fleet. Each node will have a capacity of at least twice `pods_per_node`.
     pub fn new(load: &BenchParams, replicas: &Replicas, pods_per_node: usize) -> Result<Self> {
         let config = load.client.config();
-        let pair = config.identity.as_ref();
-        let pair = pair.context(
+        let pair = config.identity.as_ref().context(
             "simulated nodes need a kubeconfig with an administrator's client certificate",
         )?;
         let tls = ClientTlsConfig::new()
@@ -252,7 +255,7 @@ impl Fleet {
         nodes
     }
 
-    /// Waits until all nodes have a session at another replica than this one, and all their data.
+    /// Waits until every node has a synced session with a replica other than `endpoint`.
     pub async fn wait_until_moved_from(&self, endpoint: &str) -> Result<()> {
         let n_nodes = self.tasks.lock().len();
         let mut synced = self.shared.synced.subscribe();
@@ -286,7 +289,7 @@ impl Fleet {
         Ok(results?.with_failure(cleaned.err().map(|error| format!("{error:#}"))))
     }
 
-    /// The nodes go last, because they have to finish the deletions of their pods.
+    /// The nodes are deleted last, because they have to finish the deletions of their pods.
     async fn clean_up(&self, load: &BenchParams, namespaces: &[String]) -> Result<()> {
         self.set_behaviour(Behaviour::WithoutEvents);
         if self.has_real_links.load(Ordering::Relaxed) {
@@ -315,7 +318,8 @@ impl Fleet {
 }
 
 impl Shared {
-    /// The settings of an agent's connection. Each has its own TLS state, so no handshake is shortened by another node's.
+    /// The settings of an agent's connection. Each connection has its own TLS state, so no node
+    /// resumes another node's TLS session.
     fn endpoint(&self, server: &str) -> Result<Endpoint> {
         Ok(Endpoint::from_shared(format!("https://{server}"))?
             .tls_config(self.tls.clone())?
@@ -334,12 +338,13 @@ impl Shared {
         Ok(endpoint.connect_with_connector(connector).await?)
     }
 
-    /// The replica at which a node begins. Nodes are spread evenly.
+    /// The replica to which a node connects first. Nodes are spread evenly.
     fn first_server(&self, node: usize) -> &str {
         &self.endpoints[node % self.endpoints.len()]
     }
 
-    /// The connection to a node's first replica that it shares with others. It reconnects by itself.
+    /// The connection to a node's first replica, shared with other nodes. It reconnects
+    /// automatically.
     fn shared_channel(&self, node: usize) -> Result<Channel> {
         let n_servers = self.endpoints.len();
         let key = (node % n_servers, node / n_servers / SESSIONS_PER_CONNECTION);

@@ -41,10 +41,10 @@ pub struct Meter<'a> {
     started: Instant,
 }
 
-/// Tells how busy each process has been since it was last asked.
+/// Measures each process's CPU usage since the previous reading.
 pub(crate) struct CpuGauge<'a> {
     processes: &'a Processes,
-    /// When it was last asked, and the CPU time until then by process id.
+    /// The time of the previous reading, and the CPU time until then by process id.
     last: Mutex<(Instant, BTreeMap<i32, Duration>)>,
 }
 

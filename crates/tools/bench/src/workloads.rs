@@ -148,7 +148,8 @@ impl Workloads {
         (self.path(app, "services"), service)
     }
 
-    /// Admits an application's team, and an application that is in another namespace for every other policy.
+    /// A NetworkPolicy that admits an application's team and one more application. For every second
+    /// policy, the latter is in another namespace.
     fn policy(&self, idx: usize) -> (String, Value) {
         // The offset varies the sizes of the chosen applications.
         let app = (idx * self.n_apps / self.n_policies + idx % WEIGHTS.len()) % self.n_apps;

@@ -43,7 +43,8 @@ impl Trend {
     }
 }
 
-/// The slope of the least-squares line. Two single samples would mostly show when RocksDB has flushed.
+/// The slope of the least-squares line. The difference of just two samples would mostly reflect
+/// when RocksDB has flushed.
 fn slope(points: &[(f64, f64)]) -> f64 {
     let mean_x = points.iter().map(|(x, _)| x).sum::<f64>() / points.len() as f64;
     let variance: f64 = points.iter().map(|(x, _)| (x - mean_x).powi(2)).sum();

@@ -13,7 +13,8 @@ use crate::operations::Worker;
 use crate::params::BenchParams;
 use crate::workloads::Workloads;
 
-/// Two primes. Stepping by one that does not divide the number of Deployments visits all of them, across the namespaces.
+/// Two primes. A stride that does not divide the number of Deployments visits all of them, across
+/// the namespaces.
 const STRIDES: [usize; 2] = [7919, 7927];
 
 pub struct Rollouts<'a> {

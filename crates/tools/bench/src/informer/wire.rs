@@ -49,8 +49,8 @@ fn string(message: &[u8], number: u64) -> Option<&str> {
     std::str::from_utf8(field(message, number)?).ok()
 }
 
-/// The value of the first field with this number. It is cut short if the message is. Kubernetes' messages only have
-/// varints and values with a length.
+/// The value of the first field with this number. If the message is truncated, the value may be
+/// too. Kubernetes' messages only have varints and length-delimited values.
 fn field(mut message: &[u8], number: u64) -> Option<&[u8]> {
     loop {
         let tag = varint(&mut message)?;

@@ -199,7 +199,8 @@ impl Reporter<'_> {
     }
 
     fn event(&self, pod: &Pod<'_>, container: &str, reason: &str, message: &str) -> Bytes {
-        // Most of what a node sends are Events, and a tree for each would cost more than sending them.
+        // Most messages of a node are Events, and building a JSON tree for each would cost more
+        // than sending it.
         Bytes::from(format!(
             concat!(
                 r#"{{"apiVersion":"v1","count":1,"firstTimestamp":"{now}","involvedObject":"#,

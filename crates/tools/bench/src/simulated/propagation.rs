@@ -37,9 +37,9 @@ struct State {
     next_id: u16,
     /// `None` while no samples are taken.
     next_sample: Option<Instant>,
-    /// By the last two bytes of the address.
+    /// The samples that have not reached all nodes, by the last two bytes of their address.
     pending: BTreeMap<u16, Sample>,
-    /// Includes the time for which missed samples were waited for.
+    /// For a missed sample, the latency is the time until it was given up.
     latencies: Vec<Duration>,
     n_missed: usize,
 }

@@ -43,7 +43,7 @@ pub struct Node {
     /// Lets the next session resume the feed.
     tracker: ProgressTracker,
     backoff: Backoff,
-    /// Of the current connection.
+    /// The activity on the current connection.
     activity: SessionActivity,
     /// Fires when the node has all its data for the first time.
     first_sync: Option<oneshot::Sender<()>>,
@@ -51,7 +51,7 @@ pub struct Node {
     synced: Option<SyncedSession>,
 }
 
-/// Counts in [`Shared::synced`] while it exists.
+/// Counts a session in [`Shared::synced`] until it is dropped.
 struct SyncedSession {
     shared: Arc<Shared>,
     server: String,
@@ -60,7 +60,8 @@ struct SyncedSession {
 struct Session {
     client: NodeServiceClient<Channel>,
     outgoing: Requests,
-    /// The uid of each pod that still asks for an action that was reported already, by namespace and name.
+    /// The uid and the action of each pod that has been answered but whose stored state still calls
+    /// for that action, by namespace and name.
     answered: HashMap<(String, String), (String, Action)>,
     /// The number of starts in each batch that is not acknowledged yet.
     unacknowledged: VecDeque<u64>,
@@ -130,7 +131,8 @@ impl Node {
             agent_version: env!("CARGO_PKG_VERSION").to_owned(),
             serves_ingress: is_real,
             without_network: !is_real,
-            // Even without a network, so that NetworkPolicies cost what they do for an agent.
+            // The feed is requested even without the network, so that NetworkPolicies cost as much
+            // as for an agent.
             feed: Some(self.tracker.request()),
         }
     }
@@ -195,7 +197,7 @@ impl Node {
         shared.synced.send_modify(|counts| *counts.entry(server.clone()).or_default() += 1);
         self.synced = Some(SyncedSession { shared, server });
         if let Some(first_sync) = self.first_sync.take() {
-            // The receiver is gone if it has given up.
+            // The receiver is gone if it has stopped waiting.
             let _ = first_sync.send(());
         }
     }
@@ -283,7 +285,8 @@ impl Session {
         sent.ok().context("the server stopped listening")
     }
 
-    /// Notes that so many batches are committed in total, and returns the number of starts in the new ones.
+    /// Records that `n_batches` are committed in total, and returns the number of pod starts in the
+    /// newly committed batches.
     fn acknowledge(&mut self, n_batches: u64) -> u64 {
         let n_new = n_batches.saturating_sub(self.n_acknowledged) as usize;
         self.n_acknowledged = n_batches;
