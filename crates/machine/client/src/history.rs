@@ -1,8 +1,8 @@
 //! The earlier versions of an object. They come from the cluster's persistent history of users'
-//! changes (`kept`) or, if that has no entry for the object, from the events that the server
+//! changes (`persistent`) or, if that has no entry for the object, from the events that the server
 //! retains for watches (`watched`).
 
-pub mod kept;
+pub mod persistent;
 mod watched;
 
 use anyhow::{Context, Result};
@@ -11,7 +11,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use self::kept::Lookup;
+use self::persistent::Lookup;
 use crate::diff::{Difference, between};
 use crate::error::with_reason;
 use crate::json::{items, text};
@@ -125,7 +125,7 @@ impl ObjectRef {
     }
 
     pub async fn history_within(&self, objects: &ObjectClient, limits: Limits) -> Result<History> {
-        let is_kept = match kept::read(objects, self, limits).await? {
+        let is_kept = match persistent::read(objects, self, limits).await? {
             Lookup::History(history) => return Ok(history),
             Lookup::Nothing => true,
             Lookup::NotKept => false,

@@ -3,7 +3,7 @@
 
 use anyhow::Result;
 use kontiki_actions::history;
-use kontiki_client::history::kept::{self, Change};
+use kontiki_client::history::persistent::{self, Change};
 use kontiki_client::history::{ChangeType, History, ObjectRef, Origin, Version};
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::objects::ObjectClient;
@@ -123,7 +123,7 @@ fn includes_later_changes(version: &Version) -> bool {
 /// Lists the latest changes of all objects, oldest first like the versions of one.
 async fn list_recent(args: &Args) -> Result<()> {
     let objects = ObjectClient::connect(&args.kubeconfig).await?;
-    let recent = kept::recent(&objects, args.namespace.as_deref(), args.limit).await?;
+    let recent = persistent::recent(&objects, args.namespace.as_deref(), args.limit).await?;
     let mut changes = Vec::new();
     for change in recent.changes.iter().rev() {
         changes.push((change, changed_fields(&objects, change).await));
@@ -166,9 +166,9 @@ async fn changed_fields(objects: &ObjectClient, change: &Change) -> Vec<String> 
     let Some(collection) = collection.filter(|_| change.change == ChangeType::Changed) else {
         return Vec::new();
     };
-    let items = kept::items_at(objects, &collection, change.revision).await;
+    let items = persistent::items_at(objects, &collection, change.revision).await;
     let items = items.into_iter().flatten();
-    items.flat_map(kept::Item::changed_fields).collect()
+    items.flat_map(persistent::Item::changed_fields).collect()
 }
 
 fn summarize(change: ChangeType, fields: &[String], n_contents: u64) -> String {

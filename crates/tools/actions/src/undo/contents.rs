@@ -8,7 +8,7 @@ use kontiki_apimachinery::pod::HasPhase as _;
 use kontiki_base::status::Reason;
 use kontiki_client::error::reason_of;
 use kontiki_client::history::Version;
-use kontiki_client::history::kept::{self, Change};
+use kontiki_client::history::persistent::{self, Change};
 use kontiki_client::json::{items, text, true_condition};
 use kontiki_client::objects::ObjectClient;
 use serde::Serialize;
@@ -97,7 +97,7 @@ pub(super) async fn restore(
     if !is_namespace && !is_dry_run {
         wait_until_established(objects, path).await?;
     }
-    let changes = kept::contents(objects, deletion.revision).await?;
+    let changes = persistent::contents(objects, deletion.revision).await?;
     let mut restorer = Restorer {
         objects,
         is_dry_run,
@@ -159,7 +159,7 @@ struct Restorer<'a> {
 impl Restorer<'_> {
     /// Restores the objects of one resource.
     async fn restore_all(&mut self, collection: &str, changes: &[&Change]) -> Result<()> {
-        let kept = kept::items_at(self.objects, collection, changes[0].revision).await?;
+        let kept = persistent::items_at(self.objects, collection, changes[0].revision).await?;
         let by_key = kept.iter().map(|it| ((&it.change.namespace, &it.change.name), it));
         let by_key: BTreeMap<_, _> = by_key.collect();
         for change in changes {
