@@ -1,7 +1,6 @@
 //! Applies manifests as `kubectl apply` does, optionally only if the cluster is still in the state that a plan was based on.
 //!
-//! A new object is created. An existing one gets a patch with what the file says, which also removes what the file said when it
-//! was last applied and no longer says. That record is kubectl's annotation, so both tools can take turns. A plan sends the same
+//! A new object is created. An existing one gets a patch that sets the manifest's fields, and removes those that only the last applied manifest had. That manifest is recorded in kubectl's annotation, so both tools can manage the same object. A plan sends the same
 //! requests as dry runs.
 
 pub(crate) mod last_applied;
@@ -24,7 +23,7 @@ use self::target::Target;
 
 /// Attempts per object, where concurrent writes cause conflicts.
 const MAX_ATTEMPTS: usize = 20;
-/// How often one apply waits for the kinds that it has defined to be served: ten seconds in all.
+/// How many times one apply polls until the kinds that it has defined are served: ten seconds in all.
 const MAX_POLLS: usize = 100;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -100,7 +99,7 @@ impl Applier<'_> {
                 Err(error) => return failed(error),
             };
             let mut request = Request::new(&target.manifest, current.as_ref());
-            // The plan has read an object in a new version of its kind through another version.
+            // If the manifest's API version is new, the plan read the object in another version, so the two cannot be compared.
             if let Some(planned_state) = planned_state.as_ref().filter(|_| endpoint.is_served) {
                 if current.as_ref().map(planned) != planned_state.as_ref().map(planned) {
                     return failed(anyhow!(
@@ -132,7 +131,7 @@ fn outcome(old: Option<&Value>, new: &Value) -> &'static str {
     }
 }
 
-/// What counts when two versions of an object are compared: not the status, the server's bookkeeping or the last applied record.
+/// The fields by which two versions of an object are compared: all but the status, server-managed metadata and the last-applied annotation.
 pub(crate) fn content(object: &Value) -> Value {
     let mut content = planned(object);
     last_applied::remove(&mut content);

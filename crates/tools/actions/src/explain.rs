@@ -32,7 +32,7 @@ pub use self::cause::Cause;
 use self::reader::Reader;
 use crate::placement;
 
-/// What can be said without listing the cluster's nodes and pods.
+/// The findings that need no list of the cluster's nodes and pods.
 #[derive(Default)]
 pub struct Explanation {
     /// The most likely cause comes first. Empty if nothing is wrong.
@@ -43,14 +43,13 @@ pub struct Explanation {
     pub pod: Option<Pod>,
     /// The symptoms of that pod on its node.
     pub problems: Vec<String>,
-    /// What could not be read, and may hide a cause.
+    /// The reads that failed, and may hide a cause.
     pub notes: Vec<String>,
 }
 
 impl Explanation {
     pub async fn new(objects: &ObjectClient, object_ref: &ObjectRef, now_ms: u64) -> Result<Self> {
-        let object = objects.get(&object_ref.path()).await?;
-        let object = object.ok_or_else(|| not_found(object_ref))?;
+        let object = objects.get(&object_ref.path()).await?.ok_or_else(|| not_found(object_ref))?;
         let reader = Reader::new(objects, now_ms);
         let resource = &object_ref.resource;
         let mut explanation = match (resource.api_version.as_str(), resource.kind.as_str()) {

@@ -32,7 +32,7 @@ pub async fn read_within(
     Ok(history)
 }
 
-/// What distinguishes a version from the one before it.
+/// The differences between a version and the one before it.
 pub fn differences_at(history: &History, idx: usize) -> Vec<Difference> {
     let before = idx.checked_sub(1).map(|before| &history.versions[before]);
     before.map_or_else(Vec::new, |before| history.versions[idx].differences(before))

@@ -1,4 +1,4 @@
-//! What the commands and the dashboard both do: [`plan`] and [`apply`] manifests, [`explain`] a pod, read an object's [`history`]
+//! The actions that the commands and the dashboard share: [`plan`] and [`apply`] manifests, [`explain`] a pod, read an object's [`history`]
 //! and [`undo`] a change.
 //!
 //! All of it uses the public API with the rights of the user, and returns data in which the values of Secrets are hidden, unless a

@@ -27,7 +27,7 @@ const MAX_ATTEMPTS: usize = 5;
 
 /// The changes to objects. [`Forecast`] adds their effect on pods.
 pub struct Plan {
-    /// The state that the plan is based on, which an apply can insist on.
+    /// Identifies the state that the plan is based on. An apply can require that this state is unchanged.
     pub index: String,
     pub changes: Vec<Change>,
 }
@@ -39,7 +39,7 @@ impl Plan {
         for target in target::resolve(objects, manifests, namespace) {
             let mut change = Change::plan(objects, &target, PrecedingChanges(&changes)).await?;
             for _ in 1..MAX_ATTEMPTS {
-                if !change.is_overtaken() {
+                if !change.has_concurrent_write() {
                     break;
                 }
                 change = Change::plan(objects, &target, PrecedingChanges(&changes)).await?;

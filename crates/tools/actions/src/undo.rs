@@ -23,7 +23,7 @@ pub struct Undone {
     pub from: u64,
     /// The object's new revision; `None` in a dry run.
     pub revision: Option<u64>,
-    /// What is not as it was.
+    /// How the restored object differs from the earlier one.
     pub notes: Vec<String>,
     /// The objects that had been deleted with it, and the revision of that deletion.
     pub contents: Contents,
@@ -54,8 +54,9 @@ pub async fn undo(
     let (outcome, written, deletion) = match (current.change, restored.change) {
         (ChangeType::Deleted, _) => {
             let collection = object_ref.resource.path(&object_ref.namespace, "");
-            let recreated = recreate::recreate(objects, &collection, &restored.object, is_dry_run);
-            let recreated = recreated.await.map_err(|it| with_hint(it, object_ref))?;
+            let recreated = recreate::recreate(objects, &collection, &restored.object, is_dry_run)
+                .await
+                .map_err(|it| with_hint(it, object_ref))?;
             notes = recreated.notes;
             // The name may have been deleted several times, and the contents belong to the restored object.
             let later = history.versions.iter().filter(|it| it.revision >= from);
@@ -124,8 +125,7 @@ fn with_hint(error: anyhow::Error, object_ref: &ObjectRef) -> anyhow::Error {
     with_reason(Reason::NotFound, message)
 }
 
-/// The version before the last change by a user, and the content that takes this change back. What controllers have changed
-/// since stays, such as a pod's node or an autoscaler's replicas. If no user has changed the object, it is the previous version.
+/// The version before the last change by a user, and the content that takes this change back. Later changes by controllers are kept, such as a pod's node or an autoscaler's replicas. If no user has changed the object, it is the previous version.
 fn before_last_change(versions: &[Version]) -> Result<(&Version, Value)> {
     let [.., previous, current] = versions else {
         bail!("the object has no earlier version");

@@ -1,4 +1,4 @@
-//! The record of what a file said when it was last applied. It decides which fields an apply removes.
+//! The record of the last applied manifest, in kubectl's annotation. It decides which fields an apply removes.
 
 use kontiki_apimachinery::schema::{ListKind, Schema};
 use kontiki_base::limits::ANNOTATION_BYTES;
@@ -29,8 +29,7 @@ pub(crate) fn stored(object: &Value) -> Option<&str> {
     object["metadata"]["annotations"][ANNOTATION].as_str()
 }
 
-/// A manifest with the record of itself. kubectl fails on a manifest that is too large for an annotation, as some CRDs are. Here
-/// its outline is recorded, and if even that is too large, an empty text.
+/// Returns the manifest with its last-applied annotation. kubectl fails on a manifest that is too large for an annotation, as some CRDs are. This function records its outline instead, or an empty string if even the outline is too large.
 pub(super) fn annotate(manifest: &Value, current: &Value, schema: Option<&Schema>) -> Value {
     let mut manifest = manifest.clone();
     let annotations = &mut manifest["metadata"]["annotations"];
@@ -44,8 +43,11 @@ pub(super) fn annotate(manifest: &Value, current: &Value, schema: Option<&Schema
     for value in annotations.values_mut().filter(|it| it.is_null()) {
         *value = "".into();
     }
-    let others = current["metadata"]["annotations"].as_object().into_iter().flatten();
-    let others = others.filter(|(name, _)| *name != ANNOTATION && !annotations.contains_key(*name));
+    let others = current["metadata"]["annotations"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(name, _)| *name != ANNOTATION && !annotations.contains_key(*name));
     let all = annotations.iter().chain(others);
     let n_bytes: usize = all.map(|(name, value)| name.len() + text(value).len()).sum();
     let fits = |record: &String| n_bytes + record.len() + RESERVED_BYTES <= ANNOTATION_BYTES;
@@ -69,7 +71,7 @@ fn encode(manifest: &Value) -> String {
     })
 }
 
-/// The keys of a value without its texts, which is all that a later apply needs.
+/// The keys of a value with its strings emptied, which is all that a later apply needs.
 fn outline(value: &Value, schema: Option<&Schema>) -> Value {
     match value {
         Value::Object(fields) => fields
@@ -95,7 +97,7 @@ fn outline(value: &Value, schema: Option<&Schema>) -> Value {
     }
 }
 
-/// What earlier files said about an object: the record, and the fields that Kontiki has set by server-side apply, as it did up to
+/// The previously applied fields of an object: those in the last-applied annotation, and the fields that Kontiki has set by server-side apply, as it did up to
 /// version 0.1. Null if there is neither.
 pub(super) fn original(current: &Value, schema: Option<&Schema>) -> Value {
     let record = stored(current).and_then(|it| serde_json::from_str(it).ok());
@@ -108,7 +110,7 @@ pub(super) fn original(current: &Value, schema: Option<&Schema>) -> Value {
             add_fields(&mut original, &entry["fieldsV1"], current, schema);
         }
     }
-    // An exported file has these, and removing them from the file must not remove them from the object.
+    // An exported manifest has these fields, and removing them from the file must not remove them from the object.
     if let Some(Value::Object(metadata)) = original.get_mut("metadata") {
         metadata.retain(|name, _| {
             !["resourceVersion", "uid", "managedFields"].contains(&name.as_str())
@@ -151,7 +153,7 @@ fn add_fields(outline: &mut Value, set: &Value, current: &Value, schema: Option<
                         schema.and_then(Schema::list).map(|it| &it.item),
                     );
                 }
-                // The same item may be there from the record. A patch looks at both.
+                // The annotation may have the same item. The three-way patch considers both.
                 match outline {
                     Value::Array(items) => items.push(item),
                     _ => *outline = Value::Array(vec![item]),

@@ -1,4 +1,4 @@
-//! Plain messages for a wrong kind, field or type. The server's own speak of Go's structs, and may quote the whole object.
+//! Plain messages for a wrong kind, field or type. The server's own messages mention Go structs, and may quote the whole object.
 
 use kontiki_apimachinery::messages::{CANNOT_BE_HANDLED_AS, STRICT_DECODING_ERROR};
 use kontiki_apimachinery::schema::Schema;

@@ -48,7 +48,7 @@ impl<'a> Request<'a> {
         }
         if let Some(current) = current {
             let original = last_applied::original(current, schema);
-            warnings.extend(surprises(&original, manifest, current));
+            warnings.extend(apply_warnings(&original, manifest, current));
             body = three_way::patch(&original, &body, current, schema).into();
         } else {
             remove_nulls(&mut body);
@@ -80,7 +80,7 @@ impl<'a> Request<'a> {
         self.body.as_object().is_some_and(Map::is_empty)
     }
 
-    /// The result where the server cannot tell it yet: a new object with its defaults, or a patched custom resource.
+    /// Estimates the result when a dry run is not possible yet: a new object with its defaults, or a patched custom resource.
     pub fn estimate(self) -> Value {
         let kind =
             kontiki_kinds::by_gvk(text(&self.manifest["apiVersion"]), text(&self.manifest["kind"]));
@@ -139,8 +139,8 @@ impl<'a> Request<'a> {
     }
 }
 
-/// Where an apply, like kubectl's, does less than the file suggests.
-fn surprises(original: &Value, manifest: &Value, current: &Value) -> Vec<String> {
+/// Warnings for the cases in which an apply, like kubectl's, does less than the manifest suggests.
+fn apply_warnings(original: &Value, manifest: &Value, current: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     if original.is_null() {
         warnings.push(

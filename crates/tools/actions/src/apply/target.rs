@@ -17,7 +17,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 
 /// One object to apply.
 pub(crate) struct Target {
-    /// With a namespace exactly if its kind has namespaces.
+    /// The manifest, which has a namespace if and only if its kind is namespaced.
     pub manifest: Value,
     pub endpoint: Result<Endpoint, Malformed>,
     pub warnings: Vec<String>,
@@ -33,11 +33,11 @@ pub(crate) struct Endpoint {
     pub resource: ResourceId,
     pub collection: String,
     pub object: String,
-    /// False if the kind, or this version of it, only comes with an earlier manifest.
+    /// False if the kind, or this version of it, is only defined by an earlier manifest of the same apply.
     pub is_served: bool,
 }
 
-/// What a URL needs to know about a kind.
+/// The properties of a kind that determine its URLs.
 struct Names {
     plural: String,
     is_namespaced: bool,
@@ -195,13 +195,13 @@ impl Target {
 
     /// The stored object, before anything is applied. It may be stored in another version than that of the manifest.
     pub async fn read(&self, objects: &ObjectClient) -> Result<Option<Value>> {
-        match self.path_today(objects) {
+        match self.served_path(objects) {
             Some(path) => objects.get(&path).await,
             None => Ok(None),
         }
     }
 
-    fn path_today(&self, objects: &ObjectClient) -> Option<String> {
+    fn served_path(&self, objects: &ObjectClient) -> Option<String> {
         let endpoint = self.endpoint.as_ref().ok()?;
         if endpoint.is_served {
             return Some(endpoint.object.clone());

@@ -1,5 +1,4 @@
-//! Computes the patch of an apply from three versions of an object: what the file said (`original`), what it says now
-//! (`modified`), and what is stored (`current`).
+//! Computes the patch of an apply from three versions of an object: the last applied manifest (`original`), the new manifest (`modified`), and the stored object (`current`).
 //!
 //! With the schema of a built-in kind, the result is a strategic merge patch. Without one it is a JSON merge patch, in which lists
 //! are single values.
@@ -24,7 +23,7 @@ pub(super) fn patch(
     versions.patch_object(schema, false)
 }
 
-/// One place in the three versions.
+/// The values at the same path in the three versions.
 struct Versions<'a> {
     /// An item of a list can have been recorded twice, by kubectl and by server-side apply.
     originals: Vec<&'a Value>,
@@ -42,7 +41,7 @@ impl<'a> Versions<'a> {
         }
     }
 
-    /// With `retains_keys`, the fields are alternatives, like the sources of a volume: those that the file does not name go.
+    /// With `retains_keys`, the fields are alternatives, like the sources of a volume: those that the manifest does not name are removed.
     fn patch_object(&self, schema: Option<&Schema>, retains_keys: bool) -> Fields {
         let mut patch = Fields::new();
         for (name, _) in self.originals.iter().copied().flat_map(fields) {
@@ -57,8 +56,10 @@ impl<'a> Versions<'a> {
         if retains_keys
             && (!patch.is_empty() || !fields(self.current).all(|(name, _)| is_named(name)))
         {
-            let retained = fields(self.modified).filter(|(_, value)| !value.is_null());
-            let retained: Vec<&String> = retained.map(|(name, _)| name).collect();
+            let retained: Vec<&String> = fields(self.modified)
+                .filter(|(_, value)| !value.is_null())
+                .map(|(name, _)| name)
+                .collect();
             if !retained.is_empty() {
                 patch.insert("$retainKeys".into(), json!(retained));
             }
@@ -66,7 +67,7 @@ impl<'a> Versions<'a> {
         patch
     }
 
-    /// Adds what this field needs to the patch of its object, whose schema is `parent`.
+    /// Adds this field's changes to the patch of its object, whose schema is `parent`.
     fn patch_field(&self, name: &str, parent: Option<&Schema>, patch: &mut Fields) {
         let schema = parent.and_then(|it| it.field(name));
         let retains_keys = match parent.map(Schema::resolved) {
@@ -159,8 +160,7 @@ impl<'a> Versions<'a> {
         add_list(patch, name.to_owned(), changes);
     }
 
-    /// A patch cannot tell items with the same key apart, such as port 53 for TCP and for UDP, and kubectl's changes the wrong
-    /// one. So the list is replaced: by the file's items, and those that others have added.
+    /// A patch cannot tell items with the same key apart, such as port 53 for TCP and for UDP, and kubectl's patch changes the wrong item. So the list is replaced: by the file's items, and those that others have added.
     fn replace_items(&self, list: &List) -> Vec<Value> {
         let (modified, current) = (items(self.modified), items(self.current));
         let mut originals: HashMap<_, Vec<&Value>> = HashMap::new();

@@ -26,7 +26,7 @@ pub async fn explain(reader: &Reader<'_>, claim: &PersistentVolumeClaim) -> Expl
     Explanation::of_state(state, Vec::from_iter(cause))
 }
 
-/// What keeps pods from using a claim. `None` if it is bound, or only waits for its first pod.
+/// Why pods cannot use a claim. `None` if it is bound, or only waits for its first pod.
 pub async fn cause(reader: &Reader<'_>, claim: &PersistentVolumeClaim) -> Option<Cause> {
     let (namespace, name) = (namespace_of(claim), name_of(claim));
     let volume = claim_volume_name(claim);

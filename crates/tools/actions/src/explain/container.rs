@@ -15,11 +15,11 @@ use serde_json::{Value, json};
 use super::Cause;
 use super::reader::{Reader, newest};
 
-/// The longest run that counts as part of a crash loop, and by how much the runs of one may differ.
+/// The longest run that counts as part of a crash loop, and by how much the runs of one crash loop may differ.
 const MAX_LOOP_RUN_MS: u64 = 120_000;
 const RUN_MARGIN_MS: u64 = 10_000;
 
-/// A container with all that is known about it.
+/// A container with its spec, status and events.
 struct Container<'a> {
     /// Such as `Init container migrate`.
     title: String,
@@ -267,7 +267,7 @@ fn memory_limit(resources: Option<&ResourceRequirements>) -> Option<&str> {
     Some(resources?.limits.as_ref()?.get("memory")?.0.as_str())
 }
 
-/// As JSON, which shows a name in quotes.
+/// The port of a probe as JSON, so that a port name is printed in quotes.
 fn probed_port(probe: &Probe) -> Option<Value> {
     let http = probe.http_get.as_ref().map(|it| json!(it.port));
     let tcp = probe.tcp_socket.as_ref().map(|it| json!(it.port));

@@ -1,4 +1,4 @@
-//! Why an Ingress does not answer: no controller serves its class, it asks for something that it cannot get, or one of its
+//! Why an Ingress does not answer: no controller serves its class, its spec has a problem, or one of its
 //! Services has no endpoints.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -49,7 +49,7 @@ pub fn is_healthy(pod: &Pod, now_ms: u64) -> bool {
     is_pod_ready(pod) && !container::is_restarting(pod, now_ms)
 }
 
-/// Users who may not read nodes are common, and need no note about it for every pod.
+/// Why a pod's node is down. A failed read leaves no note, because many users may not read nodes.
 async fn node_failure(reader: &Reader<'_>, name: &str) -> Option<Cause> {
     match reader.get_quietly::<Node>("/api/v1/nodes", name).await {
         Lookup::Found(node) => node::not_ready(&node, reader.now_ms),
@@ -110,7 +110,7 @@ async fn unscheduled(reader: &Reader<'_>, pod: &Pod) -> Vec<Cause> {
     }]
 }
 
-/// An eviction, a rejection or a deadline. The containers of such a pod were killed, and are not at fault.
+/// The cause if the node has evicted or rejected the pod, or enforced its deadline. The containers of such a pod were killed, and are not at fault.
 fn ended_by_node(pod: &Pod) -> Option<Cause> {
     let status = pod.status.as_ref()?;
     let reason = status.reason.or_empty();
@@ -129,7 +129,7 @@ fn closed_readiness_gates(pod: &Pod) -> impl Iterator<Item = Cause> {
         .map(|gate| Cause::new(format!("The pod waits for its readiness gate {gate}.")))
 }
 
-/// A pod whose containers have nothing to say is held up by a volume or its sandbox, or has only just arrived.
+/// The cause if no container shows a problem: the pod is held up by a volume or its sandbox, or has only just been scheduled.
 fn not_started(pod: &Pod, events: &[Event], now_ms: u64) -> Cause {
     let is_relevant = |it: &Event| is_warning(it) && it.reason.or_empty() != "FailedScheduling";
     let Some(warning) = newest(events, is_relevant) else {

@@ -1,4 +1,4 @@
-//! Reads the objects, events and logs around the object that is explained. What the user may not read becomes a note, so that
+//! Reads the objects, events and logs around the object that is explained. A read that is forbidden becomes a note, so that
 //! the rest of the explanation still appears.
 
 use std::collections::BTreeSet;
@@ -107,8 +107,7 @@ impl<'a> Reader<'a> {
             response.check()?;
             anyhow::Ok(response.body)
         };
-        let body = read.await.inspect_err(|error| self.note("the log", error));
-        let body = body.unwrap_or_default();
+        let body = read.await.inspect_err(|error| self.note("the log", error)).unwrap_or_default();
         let log = String::from_utf8_lossy(&body);
         log.lines().take(LOG_LINES).map(shorten).collect()
     }

@@ -70,8 +70,7 @@ async fn explain(responses: &[(&'static str, Value)]) -> Explanation {
     server.0.insert("/apis", json!(groups));
     let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
     server.0.entry("nodes/one").or_insert(ready);
-    let objects = ObjectClient::discover(Box::new(server), "shop".to_owned());
-    let objects = objects.await.unwrap();
+    let objects = ObjectClient::discover(Box::new(server), "shop".to_owned()).await.unwrap();
     let object_ref = ObjectRef::parse(&objects, responses[0].0, None).unwrap();
     Explanation::new(&objects, &object_ref, NOW_MS).await.unwrap()
 }

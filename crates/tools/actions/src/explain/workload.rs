@@ -36,8 +36,7 @@ pub async fn explain(
     let pods = active_pods(reader, Meta::new(workload).namespace(), &selector).await?;
     let n_ready = pods.iter().filter(|pod| is_pod_ready(pod)).count();
     let n_desired = [&workload["spec"]["replicas"], &workload["status"]["desiredNumberScheduled"]];
-    let n_desired = n_desired.into_iter().find_map(Value::as_u64);
-    let n_desired = n_desired.unwrap_or(pods.len() as u64);
+    let n_desired = n_desired.into_iter().find_map(Value::as_u64).unwrap_or(pods.len() as u64);
     let name = Meta::new(workload).name();
     let mut lines = vec![format!("{plural}/{name}: {n_ready} of {n_desired} pods ready")];
     lines.extend(failure_conditions(workload).map(|line| format!("  {line}")));
@@ -47,8 +46,8 @@ pub async fn explain(
         return Ok(Explanation::of_state(state, Vec::new()));
     }
 
-    let is_short = (pods.len() as u64) < n_desired || pods.is_empty();
-    let mut causes = Vec::from_iter(creation_failure(reader, workload, is_short).await);
+    let lacks_pods = (pods.len() as u64) < n_desired || pods.is_empty();
+    let mut causes = Vec::from_iter(creation_failure(reader, workload, lacks_pods).await);
     let pod = unhealthy_pod(pods, reader.now_ms);
     if let Some(pod) = &pod {
         causes.extend(pod::causes(reader, pod).await);
@@ -73,7 +72,7 @@ pub async fn active_pods(
     Ok(pods)
 }
 
-/// The unhealthy pod that says most: one that is still trying before one that has failed, and then the newest, which has the
+/// The most informative unhealthy pod: one that is still trying before one that has failed, and then the newest, which has the
 /// current template.
 pub fn unhealthy_pod(pods: Vec<Pod>, now_ms: u64) -> Option<Pod> {
     let unhealthy = pods.into_iter().filter(|pod| !pod::is_healthy(pod, now_ms));
@@ -83,13 +82,17 @@ pub fn unhealthy_pod(pods: Vec<Pod>, now_ms: u64) -> Option<Pod> {
     })
 }
 
-/// Only Deployments and ReplicaSets have a condition for this. Other kinds record an event, which may be old, so it only counts
+/// Why the workload cannot create pods. Only Deployments and ReplicaSets have a condition for that. Other kinds record an event, which may be old, so it only counts
 /// while pods are missing.
-async fn creation_failure(reader: &Reader<'_>, workload: &Value, is_short: bool) -> Option<Cause> {
+async fn creation_failure(
+    reader: &Reader<'_>,
+    workload: &Value,
+    lacks_pods: bool,
+) -> Option<Cause> {
     let (namespace, uid) = (Meta::new(workload).namespace(), Meta::new(workload).uid());
     let message = match true_condition(workload, "ReplicaFailure") {
         Some(condition) => text(&condition["message"]).to_owned(),
-        None if is_short => {
+        None if lacks_pods => {
             let events = reader.events_by_uid(namespace, uid).await;
             let failure = newest(&events, |it| it.reason.or_empty() == "FailedCreate")?;
             failure.message.or_empty().to_owned()

@@ -41,7 +41,7 @@ pub struct Change {
     pub differences: Vec<Difference>,
     pub old: Option<Value>,
     pub new: Value,
-    /// Whether the server has validated all of it in a dry run.
+    /// Whether the server has validated the whole object in a dry run.
     pub is_checked: bool,
     /// Whether it is rejected for a wrong kind, name, field or type.
     pub is_malformed: bool,
@@ -98,7 +98,7 @@ impl Change {
     }
 
     /// Whether the object was written between reading it and the dry run, so that the differences may include that write.
-    pub(super) fn is_overtaken(&self) -> bool {
+    pub(super) fn has_concurrent_write(&self) -> bool {
         let version = |object: &Value| object["metadata"]["resourceVersion"].clone();
         self.action == Action::Update && self.old.as_ref().map(version) != Some(version(&self.new))
     }
@@ -156,7 +156,7 @@ impl Change {
     }
 }
 
-/// What a file says about a new object, apart from what its title shows.
+/// The fields of a new object's manifest, without those that identify the object.
 fn without_identity(manifest: &Value) -> Value {
     let mut shown = content(manifest);
     remove_nulls(&mut shown);
@@ -173,7 +173,7 @@ fn without_identity(manifest: &Value) -> Value {
     shown
 }
 
-/// Replaces the addresses and node ports of a Service's spec that none of the `known` specs has. An apply would get others.
+/// Replaces the addresses and node ports of a Service's spec that none of the `known` specs has. An apply would allocate different ones.
 fn hide_allocations(spec: &mut Value, known: [&Value; 2]) {
     for field in ["clusterIP", "clusterIPs", "healthCheckNodePort"] {
         if let Some(value) = spec.get_mut(field)

@@ -27,7 +27,7 @@ use crate::placement;
 const BATCH: usize = 500;
 /// Simulated time between two rounds. It is longer than any back-off.
 const ROUND_MS: u64 = 60_000;
-/// A pod needs one round to preempt and one to be bound. The others leave room for pods that come in between.
+/// A pod needs one round to preempt and one to be bound. The other rounds allow for pods that take the freed space first.
 const MAX_ROUNDS: u64 = 5;
 /// A DaemonSet creates no pod for a node that one of these filters rejects.
 const DAEMON_SET_FILTERS: [&str; 3] = ["NodeUnschedulable", "TaintToleration", "NodeAffinity"];
@@ -71,7 +71,7 @@ pub struct Forecast {
 type Quotas = BTreeMap<String, Vec<ResourceQuota>>;
 
 impl Forecast {
-    /// Fails if the JSON of all new pods would be larger than `max_pod_bytes`. What the user may not read is added to `notes`.
+    /// Fails if the JSON of all new pods would be larger than `max_pod_bytes`. Reads that are forbidden are reported in `notes`.
     pub async fn predict(
         objects: &ObjectClient,
         changes: &[Change],
@@ -299,8 +299,8 @@ fn charge_quotas(
     let change = QuotaChange { new: new.subject(), old: old.as_ref().map(OwnedSubject::subject) };
     let charges = charge(&quotas.iter().collect::<Vec<_>>(), &change, 0)?;
     for charge in charges {
-        let used = charge.used.iter();
-        let used = used.map(|(name, amount)| (name.clone(), Quantity(amount.to_string())));
+        let used =
+            charge.used.iter().map(|(name, amount)| (name.clone(), Quantity(amount.to_string())));
         let status = quotas[charge.quota_idx].status.get_or_insert_default();
         status.used = Some(used.collect());
     }

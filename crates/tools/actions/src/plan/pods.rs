@@ -2,8 +2,8 @@
 
 use anyhow::Result;
 use k8s_openapi::api::core::v1::{PodSpec, PodTemplateSpec};
-use kontiki_apimachinery::scheduling::add_daemon_set_tolerations;
 use kontiki_apimachinery::messages::not_authorized;
+use kontiki_apimachinery::scheduling::add_daemon_set_tolerations;
 use kontiki_client::json::items;
 use kontiki_client::objects::ObjectClient;
 use serde::Deserialize as _;
@@ -61,7 +61,7 @@ fn new_pods(change: &Change) -> Option<(Option<u64>, bool)> {
 }
 
 impl Batch {
-    /// `None` if the change creates no pods. A controller tries again until it succeeds, so the whole `plan` comes before its pods.
+    /// `None` if the change creates no pods. A controller retries until it succeeds, so its pods can rely on every object of `plan`, even on later ones.
     pub(super) async fn from_change(
         objects: &ObjectClient,
         change: &Change,
@@ -145,14 +145,14 @@ fn add_claims(pod: &mut Value, claims: &[Value]) {
     }
 }
 
-/// A controller creates the real pods, with other names and with rights of its own.
+/// Whether a rejection would also apply to the real pods, which a controller creates with other names and with its own permissions.
 fn is_about_the_pod(rejection: &Rejection) -> bool {
     rejection.code < 500
         && rejection.code != 409
         && !rejection.message.contains(&not_authorized("create"))
 }
 
-/// Does for a PriorityClass that the plan creates what admission does for an existing one.
+/// Sets a pod's priority from a PriorityClass that the plan creates, as admission does from an existing class.
 fn set_new_priority(pod: &mut Value, plan: PrecedingChanges<'_>) {
     if let Some(class) = plan.created("PriorityClass", &pod["spec"]["priorityClassName"], pod) {
         pod["spec"]["priority"] = class["value"].clone();

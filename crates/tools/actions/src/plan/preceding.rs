@@ -1,5 +1,4 @@
-//! Dry runs of objects that need an earlier object of the same plan: a namespace, a kind, an account, a class or a role. The
-//! server does not have that one yet, so it rejects what it will accept during the apply.
+//! Dry runs of objects that need an earlier object of the same plan: a namespace, a kind, an account, a class or a role. The earlier object does not exist yet, so the server rejects a dry run that it would accept during the apply.
 
 use anyhow::Result;
 use kontiki_apimachinery::messages::{
@@ -31,7 +30,7 @@ pub(super) struct PrecedingChanges<'a>(pub &'a [Change]);
 pub(super) enum Verdict {
     /// The object as it would be stored.
     Accepted(Value),
-    /// The server cannot check all of it yet, and has found no fault in the rest.
+    /// The server cannot check the whole object yet, and has found no fault in the rest.
     Unchecked,
     Rejected(Rejection),
 }
@@ -78,13 +77,13 @@ impl PrecedingChanges<'_> {
         Ok((verdict, warnings))
     }
 
-    /// Unless a user may bind any role, the server compares the role's rules with the user's rights.
+    /// Whether a binding was only rejected because the plan has yet to create its role. Unless a user may bind any role, the server reads the role to compare its rules with the user's permissions.
     fn creates_role(&self, binding: &Value, rejection: &Rejection) -> bool {
         let (kind, name) = (text(&binding["roleRef"]["kind"]), &binding["roleRef"]["name"]);
         rejection.is_not_found(text(name)) && self.created(kind, name, binding).is_some()
     }
 
-    /// Repeats the dry run of a new object without each reference that fails only because it is too early.
+    /// Repeats the dry run of a new object without each reference that fails only because the plan has yet to create its target.
     async fn check_the_rest(
         &self,
         objects: &ObjectClient,
@@ -117,10 +116,14 @@ impl PrecedingChanges<'_> {
             }
         }
         // The quotas, policies, rights and objects of another namespace say nothing about the new one.
-        let is_anywhere = rejection.is_malformed
+        let applies_in_any_namespace = rejection.is_malformed
             || rejection.is_invalid()
             || POD_REFERENCES.iter().any(|(.., words)| rejection.message.contains(words));
-        Ok(if is_anywhere || !is_moved { Verdict::Rejected(rejection) } else { Verdict::Unchecked })
+        Ok(if applies_in_any_namespace || !is_moved {
+            Verdict::Rejected(rejection)
+        } else {
+            Verdict::Unchecked
+        })
     }
 
     /// A new namespace has only the account `default`, and those that the plan creates.

@@ -35,14 +35,14 @@ const LAST: [&str; 2] = ["pods", "resourcequotas"];
 const ESTABLISH_CHECKS: usize = 300;
 const ESTABLISH_PERIOD: Duration = Duration::from_millis(100);
 
-/// What has become of one object.
+/// The result of restoring one object.
 #[derive(Debug, Serialize)]
 pub struct Content {
     /// `RESOURCE/NAME`.
     pub object: String,
     pub namespace: String,
     pub outcome: RestoreOutcome,
-    /// What is not as it was, or why the object was not restored.
+    /// How the restored object differs from the deleted one, or why the object was not restored.
     pub notes: Vec<String>,
 }
 
@@ -65,7 +65,7 @@ pub struct Contents {
 }
 
 impl Contents {
-    /// What could not be brought back although it should have been, as a sentence.
+    /// An error message if some objects should have been restored, but were not.
     pub fn failure(&self) -> Option<String> {
         let failed = self.objects.iter().filter(|it| it.outcome == RestoreOutcome::Failed);
         let mut reasons = Vec::new();
@@ -83,7 +83,7 @@ impl Contents {
 }
 
 /// Restores what was deleted with the object at `path`, which exists again. Objects that exist are left alone. A dry run only
-/// lists them, as the server cannot check objects whose container is missing.
+/// lists them, as the server cannot check objects whose namespace or definition is missing.
 pub(super) async fn restore(
     objects: &ObjectClient,
     path: &str,
@@ -160,8 +160,8 @@ impl Restorer<'_> {
     /// Restores the objects of one resource.
     async fn restore_all(&mut self, collection: &str, changes: &[&Change]) -> Result<()> {
         let kept = persistent::items_at(self.objects, collection, changes[0].revision).await?;
-        let by_key = kept.iter().map(|it| ((&it.change.namespace, &it.change.name), it));
-        let by_key: BTreeMap<_, _> = by_key.collect();
+        let by_key: BTreeMap<_, _> =
+            kept.iter().map(|it| ((&it.change.namespace, &it.change.name), it)).collect();
         for change in changes {
             let item = by_key.get(&(&change.namespace, &change.name));
             match item.zip(change.collection(&change.namespace)) {
@@ -205,7 +205,7 @@ impl Restorer<'_> {
         self.report(change, outcome, notes);
     }
 
-    /// Gives its old content, such as pull secrets, to the account that a controller adds to each new namespace. Returns false
+    /// Restores the content, such as pull secrets, of the `default` ServiceAccount, which a controller adds to each new namespace. Returns false
     /// for any other object, and if somebody has already changed the account.
     async fn replace_default_account(
         &self,

@@ -1,4 +1,4 @@
-//! Creates a deleted object again, without what belonged to the old one: its identity, its node, and what it was bound to.
+//! Creates a deleted object again, without the old object's identity, node and bindings.
 
 use anyhow::Result;
 use kontiki_base::status::Reason;
@@ -22,7 +22,7 @@ const BINDING_ANNOTATIONS: [&str; 3] = [
 /// An object that exists again.
 pub(super) struct Recreated {
     pub object: Value,
-    /// What is not as it was.
+    /// How the restored object differs from the earlier one.
     pub notes: Vec<String>,
 }
 
@@ -112,14 +112,14 @@ async fn retained_volume(
         }
     };
     let holder = &volume["spec"]["claimRef"]["uid"];
-    let was_mine = *holder == deleted["metadata"]["uid"];
+    let was_bound_to_claim = *holder == deleted["metadata"]["uid"];
     let is_gone = volume.is_null() || !volume["metadata"]["deletionTimestamp"].is_null();
     let is_retained = volume["spec"]["persistentVolumeReclaimPolicy"] == "Retain";
-    if !is_gone && (holder.is_null() || was_mine && is_retained) {
-        return was_mine.then_some(volume);
+    if !is_gone && (holder.is_null() || was_bound_to_claim && is_retained) {
+        return was_bound_to_claim.then_some(volume);
     }
     remove(claim, "/spec", &["volumeName"]);
-    notes.push(if is_gone || was_mine {
+    notes.push(if is_gone || was_bound_to_claim {
         format!("its data cannot be brought back: the volume {name} was deleted with it")
     } else {
         format!("it is without its data: the volume {name} now belongs to another claim")
