@@ -47,10 +47,10 @@ pub struct UpOptions {
 pub async fn up(cluster: &Cluster, project: &Project, options: &UpOptions) -> Result<()> {
     check_sources(cluster, project).await?;
     let has_nodes = nodes::check(cluster, project).await?;
-    // This goes first, because what is outdated may hold ports and volumes.
+    // Outdated objects are removed first, because they may hold ports and volumes.
     remove::outdated(cluster, project, options.keep_orphans).await?;
     let mut versions = BTreeMap::new();
-    // All names are known before any container asks for one.
+    // Services are created before workloads, so that every name resolves when a container starts.
     let services = project.services.iter().flat_map(|it| &it.services);
     for object in project.shared.iter().chain(services) {
         let applied = apply(cluster, object, options).await?;
@@ -162,7 +162,7 @@ async fn apply(cluster: &Cluster, object: &Value, options: &UpOptions) -> Result
     Ok(applied)
 }
 
-/// As Compose does, `up` starts a container again that has exited. A Job's template cannot be changed.
+/// Whether a Job has to be replaced: it has finished, and `up` restarts exited containers as Compose does, or its template, which is immutable, has changed.
 fn must_run_again(found: &Value, job: &Value) -> bool {
     let hash = |it: &Value| it["metadata"]["annotations"][SPEC_HASH].clone();
     hash(found) != hash(job)
@@ -193,8 +193,10 @@ async fn report_ports(cluster: &Cluster, service: &Service) -> Result<()> {
     for object in service.services.iter().filter(|it| it["spec"]["ports"].is_array()) {
         found.extend(published(cluster, &service.name, object).await?);
     }
-    let declared = items(&service.workload["spec"]["template"]["spec"]["containers"][0]["ports"]);
-    let declared = declared.iter().map(ContainerPort::decode).collect::<Result<Vec<_>>>()?;
+    let declared = items(&service.workload["spec"]["template"]["spec"]["containers"][0]["ports"])
+        .iter()
+        .map(ContainerPort::decode)
+        .collect::<Result<Vec<_>>>()?;
     let ports = ps::ports(&declared, &found);
     if !ports.is_empty() {
         println!("{} is published at {}", service.name, ps::summary(&ports));
@@ -202,11 +204,14 @@ async fn report_ports(cluster: &Cluster, service: &Service) -> Result<()> {
     Ok(())
 }
 
-/// A Service once its ports are open.
+/// Waits until the ports of a Service are open, and returns the Service.
 async fn published(cluster: &Cluster, name: &str, object: &Value) -> Result<Option<v1::Service>> {
     let (objects, path) = (&cluster.objects, cluster.path(object)?);
-    let ports = items(&object["spec"]["ports"]).iter();
-    let ports = ports.map(|it| it["port"].to_string()).collect::<Vec<_>>().join(", ");
+    let ports = items(&object["spec"]["ports"])
+        .iter()
+        .map(|it| it["port"].to_string())
+        .collect::<Vec<_>>()
+        .join(", ");
     let mut found = v1::Service::default();
     for _ in 0..ADDRESS_POLLS {
         let stored = objects.get(&path).await?;
@@ -232,8 +237,7 @@ async fn published(cluster: &Cluster, name: &str, object: &Value) -> Result<Opti
     Ok(None)
 }
 
-/// Gives services new containers, or all services if none is named. With `with_dependents`, those that ask for it with
-/// `depends_on` follow.
+/// Gives services new containers, or all services if none is named. With `with_dependents`, services whose `depends_on` has `restart: true` are restarted too.
 pub async fn restart(
     cluster: &Cluster,
     services: &[String],

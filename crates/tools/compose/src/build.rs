@@ -108,7 +108,7 @@ impl Build {
             format!("{path_in_file}: failed to run docker; install it, or build the image {image} yourself")
         })?;
         if let (Some(mut stdin), Some(dockerfile)) = (docker.stdin.take(), &self.dockerfile) {
-            // If this fails, Docker has exited, and has said why.
+            // If the write fails, Docker has exited and printed its own error.
             let _ = stdin.write_all(dockerfile.as_bytes());
         }
         if !docker.wait()?.success() {
@@ -150,8 +150,11 @@ pub async fn run(project: &mut Project, rebuild: bool, client: &ApiClient) -> Re
         let template = &mut service.workload["spec"]["template"];
         let id_of =
             |container: &Value| built.iter().rfind(|(name, _)| container["image"] == **name);
-        let ids = items(&template["spec"]["containers"]).iter().filter_map(id_of);
-        let ids: Vec<&str> = ids.map(|(_, id)| id.as_str()).collect();
+        let ids: Vec<&str> = items(&template["spec"]["containers"])
+            .iter()
+            .filter_map(id_of)
+            .map(|(_, id)| id.as_str())
+            .collect();
         if !ids.is_empty() {
             template["metadata"]["annotations"][IMAGE_ID_ANNOTATION] = ids.join(",").into();
         }

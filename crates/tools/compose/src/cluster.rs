@@ -14,13 +14,13 @@ use crate::names::{
 };
 use crate::workload::Record;
 
-/// The resources whose names a service needs. All their objects are listed.
+/// The resources whose objects are named after services. All their objects are listed, to find name conflicts.
 const NAMED_AFTER_SERVICES: [&str; 4] =
     ["deployments.apps", "daemonsets.apps", "jobs.batch", "services"];
 /// The other resources of projects.
 const SHARED: [&str; 3] = ["configmaps", "secrets", "persistentvolumeclaims"];
 
-/// What a namespace holds, as one project sees it.
+/// The objects of a namespace, divided into the project's own and others.
 #[derive(Debug, Default)]
 pub struct Existing {
     /// The project's value of the label `app.kubernetes.io/part-of`.
@@ -139,7 +139,7 @@ impl Cluster {
             let resource = objects.resource_named(word)?;
             let path = resource.path(&namespace, "");
             let mut add = |item: &Value| {
-                // The items of a list do not say what they are.
+                // The items of a list have no `apiVersion` and `kind`.
                 let mut item = item.clone();
                 item["apiVersion"] = resource.api_version.as_str().into();
                 item["kind"] = resource.kind.as_str().into();

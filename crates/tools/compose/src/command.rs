@@ -223,7 +223,7 @@ async fn run_action(args: Args) -> Result<()> {
             options.files.extend(files.file);
             let file = volumes.then(|| crate::load(&options, &Warnings::default()));
             let file = match file.transpose() {
-                // With a project name, no file is needed. One that cannot be read may mark volumes as external.
+                // With a project name, no file is needed. An unreadable file is an error, because it may mark volumes as external.
                 Err(error) if error.is::<NoFile>() => None,
                 file => file?,
             };
@@ -254,8 +254,7 @@ async fn run_action(args: Args) -> Result<()> {
 impl ProjectArgs {
     async fn open(&self, name: &str, former_name: &str) -> Result<Cluster> {
         let objects = ObjectClient::connect(&self.kubeconfig).await?;
-        let namespace = self.namespace.clone();
-        let namespace = namespace.unwrap_or_else(|| objects.namespace.clone());
+        let namespace = self.namespace.clone().unwrap_or_else(|| objects.namespace.clone());
         Cluster::open(objects, namespace, name, former_name).await
     }
 
@@ -310,9 +309,10 @@ async fn up(target: &ProjectArgs, mut options: Options, args: UpArgs) -> Result<
     options.services.clone_from(&args.services);
     let warnings = Warnings::default();
     let loaded = crate::load(&options, &warnings)?;
-    let ignores_orphans = loaded.variables.get("COMPOSE_IGNORE_ORPHANS");
-    let ignores_orphans =
-        ignores_orphans.is_some_and(|it| it == "1" || it.eq_ignore_ascii_case("true"));
+    let ignores_orphans = loaded
+        .variables
+        .get("COMPOSE_IGNORE_ORPHANS")
+        .is_some_and(|it| it == "1" || it.eq_ignore_ascii_case("true"));
     let cluster = target.open(&loaded.name, &loaded.former_name).await?;
     let mut project = crate::convert(loaded, &cluster.existing, &warnings)?;
     print_notes(warnings);

@@ -128,9 +128,12 @@ fn hook(service: &mut Mapping<'_>, key: &str) -> Result<Option<Vec<String>>> {
 
 /// Takes a number of CPUs, in thousandths.
 fn millicores(keys: &mut Mapping<'_>) -> Result<Option<i64>> {
-    let cpus = keys.text("cpus")?.map(|text| text.parse::<f64>()).transpose();
-    let cpus = cpus.with_context(|| format!("{}: expected a number", keys.path("cpus")))?;
-    let cpus = cpus.filter(|cpus| *cpus > 0.0);
+    let cpus = keys
+        .text("cpus")?
+        .map(|text| text.parse::<f64>())
+        .transpose()
+        .with_context(|| format!("{}: expected a number", keys.path("cpus")))?
+        .filter(|cpus| *cpus > 0.0);
     Ok(cpus.map(|cpus| ((cpus * 1000.0).round() as i64).max(1)))
 }
 

@@ -41,7 +41,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// The API takes only a command, so programs of the container set the rest.
+    /// The command to run. The API takes nothing else, so the container's `sh` and `env` set the working directory and the variables.
     fn words(&self) -> Vec<&str> {
         let mut words = Vec::new();
         if let Some(folder) = &self.workdir {
@@ -132,7 +132,7 @@ async fn receive(mut reader: impl AsyncRead + Unpin, sender: mpsc::Sender<Messag
         let data = match websocket::read(&mut reader).await.context(LOST)? {
             Message::Data(data) => data,
             Message::Ping(data) => {
-                // If the queue is full, its messages show that this side is alive.
+                // If the queue is full, the pong is dropped: the queued messages show that the client is alive.
                 let _ = sender.try_send(Message::Pong(data));
                 continue;
             }

@@ -98,8 +98,8 @@ pub fn load(options: &Options, warnings: &Warnings) -> Result<Loaded> {
     let mut variables = options.environment.clone().unwrap_or_else(process_environment);
     let reader = Reader::new(warnings, variables.get("HOME").map(PathBuf::from));
     let (paths, folder) = discover::files(options, &mut variables, &reader)?;
-    let files = paths.iter().map(|path| model::File::read(path, &reader));
-    let files = files.collect::<Result<Vec<_>>>()?;
+    let files =
+        paths.iter().map(|path| model::File::read(path, &reader)).collect::<Result<Vec<_>>>()?;
     let (name, former_name) = discover::names(options, &files, &folder, &variables, &reader)?;
     variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
 

@@ -140,8 +140,11 @@ where
     B: hyper::body::Body<Error: Into<Box<dyn std::error::Error + Send + Sync>>>,
 {
     let code = response.status().as_u16();
-    let body = Limited::new(response.into_body(), MAX_ERROR_BYTES).collect().await;
-    let body = body.map(|body| body.to_bytes()).unwrap_or_default();
+    let body = Limited::new(response.into_body(), MAX_ERROR_BYTES)
+        .collect()
+        .await
+        .map(|body| body.to_bytes())
+        .unwrap_or_default();
     let error = Response { code, body, warnings: Vec::new() }.check().err();
     error.unwrap_or_else(|| anyhow::anyhow!("unexpected response with status {code}"))
 }

@@ -95,16 +95,17 @@ impl<'a> Mapping<'a> {
 
     /// Takes a mapping of names to scalars. Names without a value are left out.
     pub fn pairs(&mut self, key: &str) -> Result<Vec<(String, String)>> {
-        let fields = self.nested(key)?.fields.into_iter();
-        let fields = fields.filter(|(_, value)| !value.is_null());
+        let fields = self.nested(key)?.fields.into_iter().filter(|(_, value)| !value.is_null());
         let pairs = fields.map(|(name, value)| Ok((name, scalar(&value)?)));
         pairs.collect::<Result<_>>().with_context(|| self.path(key))
     }
 
     /// Takes a list of mappings.
     pub fn mappings(&mut self, key: &str) -> Result<Vec<Mapping<'a>>> {
-        let items = self.list(key).into_iter();
-        let items = items.map(|item| Mapping::new(self.path(key), item, self.warnings));
+        let items = self
+            .list(key)
+            .into_iter()
+            .map(|item| Mapping::new(self.path(key), item, self.warnings));
         items.collect()
     }
 

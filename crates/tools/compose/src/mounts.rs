@@ -15,7 +15,7 @@ use crate::units::bytes;
 
 /// Annotation of the claims of anonymous volumes, which do not outlast `down`.
 pub const ANONYMOUS: &str = "kontiki.io/compose-anonymous";
-/// The key that tells whose anonymous volume a mount is, after `volumes_from` has been resolved.
+/// The key that names the service that owns a mount's anonymous volume, after `volumes_from` has been resolved.
 const OWNER: &str = "x-owner";
 
 pub struct Mounts<'a> {
@@ -26,7 +26,7 @@ pub struct Mounts<'a> {
     pub pod: &'a mut Pod,
 }
 
-/// Resolves `volumes_from` of a service. It has to be resolved in the services that it names.
+/// Resolves `volumes_from` of a service. The services that it names must have been resolved before.
 pub fn inherit(services: &mut Value, name: &str) {
     let mut all = Vec::new();
     for entry in items(&services[name]["volumes_from"]).iter().filter_map(Value::as_str) {
@@ -171,8 +171,7 @@ impl Mounts<'_> {
         Ok(host_path)
     }
 
-    /// The source of an anonymous volume. Compose passes one on to the next container, which takes a claim. Replicas cannot
-    /// each have a claim.
+    /// The source of an anonymous volume. Compose keeps such a volume when it replaces a container, which needs a claim. Replicas cannot each have a claim, so they get an `emptyDir`.
     fn anonymous(&mut self, owner: Option<String>, target: &str) -> Value {
         if !self.pod.is_single && owner.is_none() {
             return json!({"emptyDir": {}});

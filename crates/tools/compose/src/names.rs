@@ -95,8 +95,7 @@ impl Names<'_> {
         })
     }
 
-    /// The name of a service's workload and headless Service: the one that it has already, or else its own, unless that is
-    /// taken in the namespace.
+    /// The name of a service's workload and headless Service: the workload's existing name, or else the service's name, unless that is taken in the namespace.
     pub fn workload(&self, service: &str) -> String {
         let label = &self.services[service];
         let is_usable = |name: &str| {
@@ -111,8 +110,8 @@ impl Names<'_> {
             let mut others = self.services.values().filter(|other| *other != label);
             others.any(|other| other == name || Some(other.as_str()) == stem)
         };
-        let current = self.existing.own.iter();
-        let current = current.filter(|it| is_workload(it) && label_of(it, NAME) == label);
+        let current =
+            self.existing.own.iter().filter(|it| is_workload(it) && label_of(it, NAME) == label);
         let prefixed = name(&format!("{}-{label}", self.label));
         let mut candidates = current.map(name_of).chain([label.as_str(), &prefixed]);
         match candidates.find(|name| is_usable(name) && !is_of_other_service(name)) {

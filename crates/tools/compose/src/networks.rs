@@ -80,14 +80,18 @@ pub fn convert_service_networks(
     let own = [Some(service_name.to_owned()), container_name, hostname];
     let mut networks = Networks::default();
     for (key, mut keys) in attached {
-        let names = own.iter().flatten().cloned().chain(keys.strings("aliases")?);
-        let names: BTreeSet<String> =
-            names.map(|it| it.to_ascii_lowercase()).filter(|it| is_word(it)).collect();
+        let names: BTreeSet<String> = own
+            .iter()
+            .flatten()
+            .cloned()
+            .chain(keys.strings("aliases")?)
+            .map(|it| it.to_ascii_lowercase())
+            .filter(|it| is_word(it))
+            .collect();
         if pod.is_single {
             pod.options.own_names.extend(names.iter().cloned());
         }
-        let network = declared.get(&key).cloned();
-        let network = network.unwrap_or_else(|| format!("{project}_{key}"));
+        let network = declared.get(&key).cloned().unwrap_or_else(|| format!("{project}_{key}"));
         networks.names.entry(network).or_default().extend(names);
         keys.finish();
     }
@@ -96,7 +100,7 @@ pub fn convert_service_networks(
             networks.links.insert(alias.to_owned(), other.to_owned());
         }
     }
-    // As with Docker, these take precedence over the service's own names.
+    // As with Docker, extra hosts and links take precedence over the service's own names.
     let overridden = extra_hosts(service, pod)?;
     pod.options
         .own_names

@@ -134,8 +134,12 @@ fn parse(mut keys: Mapping<'_>) -> Result<Port> {
     }
     // Of a range, Docker takes the first free number.
     let published = keys.text("published")?;
-    let published = published.as_deref().and_then(|text| text.split('-').next());
-    let published = published.filter(|text| !text.is_empty()).map(number).transpose()?;
+    let published = published
+        .as_deref()
+        .and_then(|text| text.split('-').next())
+        .filter(|text| !text.is_empty())
+        .map(number)
+        .transpose()?;
     let address = keys.text("host_ip")?.filter(|text| !text.is_empty()).map(|text| {
         let ip = text.trim_matches(['[', ']']).parse::<IpAddr>();
         ip.with_context(|| format!("invalid address {text:?}"))

@@ -18,7 +18,7 @@ use crate::names::{NAME, PART_OF, label_of};
 use crate::service::Condition;
 
 pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Problems of pods are reported once in this many polls, so that those of a moment are not.
+/// Problems of pods are reported once in this many polls, so that transient ones are not reported.
 const POLLS_PER_REPORT: usize = 15;
 
 /// Waits until a workload has met a condition, and reports problems of its pods in the meantime.
@@ -40,8 +40,10 @@ pub async fn wait(
                 break;
             }
             if n_polls % POLLS_PER_REPORT == 0 {
-                let new = obstacles(cluster, &object, &pods).await.into_iter();
-                let new = new.filter(|it| reported.insert(it.clone()));
+                let new = obstacles(cluster, &object, &pods)
+                    .await
+                    .into_iter()
+                    .filter(|it| reported.insert(it.clone()));
                 new.for_each(|line| progress.note(&line));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -65,8 +67,7 @@ pub async fn wait(
     }
 }
 
-/// Waits until a workload's containers have started, as Compose does, but not for an obstacle to go away. Returns what users
-/// have to know: that obstacle, or why a container has failed at once, and where it differs from what Compose would run.
+/// Waits until a workload's containers have started, as Compose does, but not for an obstacle to go away. Returns warnings: the obstacle, or why a container has failed at once, and how the container differs from what Compose would run.
 pub async fn start(
     cluster: &Cluster,
     (name, workload): (&str, &Value),

@@ -88,8 +88,8 @@ pub fn convert(loaded: Loaded, existing: &Existing, warnings: &Warnings) -> Resu
     let mut hosts: BTreeMap<&String, &String> = BTreeMap::new();
     for name in &order {
         mounts::inherit(&mut services, name);
-        let host = networks::host_of(&services[name]);
-        let host = host.and_then(|host| hosts.get(&host.to_owned()).copied());
+        let host = networks::host_of(&services[name])
+            .and_then(|host| hosts.get(&host.to_owned()).copied());
         hosts.insert(name, host.unwrap_or(name));
     }
     note_shared_network(&services, warnings);
@@ -121,16 +121,16 @@ fn dependencies(service: &Value) -> impl Iterator<Item = (&String, &Value)> {
 }
 
 fn awaited(services: &Value) -> BTreeSet<String> {
-    let all = services.as_object().into_iter().flat_map(Map::values);
-    let all = all.flat_map(dependencies);
+    let all = services.as_object().into_iter().flat_map(Map::values).flat_map(dependencies);
     let awaited = all.filter(|(_, entry)| entry["condition"] == "service_completed_successfully");
     awaited.map(|(name, _)| name.clone()).collect()
 }
 
 /// The names of the services that have containers, each after those that it depends on.
 fn start_order(services: &mut Value, warnings: &Warnings) -> Result<Vec<String>> {
-    let services = services.as_object_mut().filter(|all| !all.is_empty());
     let services = services
+        .as_object_mut()
+        .filter(|all| !all.is_empty())
         .context("no service is enabled: the file defines none, or all need a --profile")?;
     services.retain(|name, service| {
         let is_provided = !service["provider"].is_null();
@@ -183,8 +183,12 @@ fn ordered(mut waiting: Vec<Service>, warnings: &Warnings) -> Vec<Service> {
 
 /// Reports networks that are meant to keep services apart.
 fn note_shared_network(services: &Value, warnings: &Warnings) {
-    let all = services.as_object().into_iter().flat_map(Map::values);
-    let all: Vec<_> = all.filter_map(|it| it["networks"].as_object()).collect();
+    let all: Vec<_> = services
+        .as_object()
+        .into_iter()
+        .flat_map(Map::values)
+        .filter_map(|it| it["networks"].as_object())
+        .collect();
     let are_apart =
         |a: &Map<String, Value>, b: &Map<String, Value>| a.keys().all(|it| !b.contains_key(it));
     if all.iter().any(|a| all.iter().any(|b| are_apart(a, b))) {
@@ -193,8 +197,8 @@ fn note_shared_network(services: &Value, warnings: &Warnings) {
 }
 
 fn note_restarts(services: &[Service], warnings: &Warnings) {
-    let restarted = services.iter().filter(|it| it.restarts_unasked);
-    let restarted: Vec<&str> = restarted.map(|it| it.name.as_str()).collect();
+    let restarted: Vec<&str> =
+        services.iter().filter(|it| it.restarts_implicitly).map(|it| it.name.as_str()).collect();
     if !restarted.is_empty() {
         let names = restarted.join(", ");
         warnings.push(format!("unlike under Compose, a container is restarted when it exits, unless it has `restart: \"no\"` or `on-failure`: {names}"));
@@ -205,10 +209,9 @@ fn note_restarts(services: &[Service], warnings: &Warnings) {
 /// it can run on neither, so the services that share such claims are kept on one node.
 fn keep_together(services: &mut [Service], shared: &[Value], label: &str) {
     const CLAIM: &str = "PersistentVolumeClaim";
-    let own = shared.iter().filter(|it| it["kind"] == CLAIM).map(name_of);
-    let own: BTreeSet<&str> = own.collect();
-    let claims = services.iter().map(|it| &mounted(&it.workload, CLAIM) & &own);
-    let claims: Vec<BTreeSet<&str>> = claims.collect();
+    let own: BTreeSet<&str> = shared.iter().filter(|it| it["kind"] == CLAIM).map(name_of).collect();
+    let claims: Vec<BTreeSet<&str>> =
+        services.iter().map(|it| &mounted(&it.workload, CLAIM) & &own).collect();
     let mut together = BTreeSet::new();
     for (idx, several) in claims.iter().enumerate().filter(|(_, it)| it.len() > 1) {
         for other in (0..claims.len()).filter(|it| *it != idx && !claims[*it].is_disjoint(several))

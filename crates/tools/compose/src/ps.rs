@@ -39,8 +39,13 @@ pub struct Row {
 /// The containers of these services, or of all if none is named. Those that have ended for good are only listed with `all`.
 pub async fn list(cluster: &Cluster, services: &[String], all: bool) -> Result<Vec<Row>> {
     let now_ms = SystemClock::shared().unix_ms();
-    let own = cluster.existing.own.iter().filter(|it| it["kind"] == "Service");
-    let own = own.map(Service::decode).collect::<Result<Vec<_>>>()?;
+    let own = cluster
+        .existing
+        .own
+        .iter()
+        .filter(|it| it["kind"] == "Service")
+        .map(Service::decode)
+        .collect::<Result<Vec<_>>>()?;
     let row = |replica: &Replica| {
         let container = replica.spec();
         let declared = container.map(|it| it.ports.or_empty()).unwrap_or_default();

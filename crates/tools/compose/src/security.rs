@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::mapping::{Mapping, append, set};
 use crate::pod::{Container, Pod};
 
-/// The starts of the sysctls that every node allows.
+/// The prefixes of the sysctls that every node allows.
 const SAFE_SYSCTLS: [&str; 9] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_",
@@ -78,8 +78,8 @@ fn numeric_id(text: &str) -> Option<i64> {
 /// Numbers go into security contexts. Names can only be looked up on the node, in the image.
 fn users(service: &mut Mapping<'_>, container: &mut Container, pod: &mut Pod) -> Result<()> {
     if let Some(user) = service.text("user")? {
-        let parts = user.splitn(2, ':').zip(["runAsUser", "runAsGroup"]);
-        let parts = parts.filter(|(id, _)| !id.is_empty());
+        let parts =
+            user.splitn(2, ':').zip(["runAsUser", "runAsGroup"]).filter(|(id, _)| !id.is_empty());
         let ids: Option<Vec<_>> = parts.map(|(id, field)| Some((field, numeric_id(id)?))).collect();
         for (field, id) in ids.iter().flatten() {
             container.spec["securityContext"][field] = (*id).into();
@@ -98,12 +98,11 @@ fn users(service: &mut Mapping<'_>, container: &mut Container, pod: &mut Pod) ->
 
 fn capabilities(service: &mut Mapping<'_>, context: &mut Value) -> Result<()> {
     let mut take = |key: &str| -> Result<Vec<String>> {
-        let names = service.strings(key)?.into_iter();
-        let names = names.map(|name| name.to_ascii_uppercase());
+        let names = service.strings(key)?.into_iter().map(|name| name.to_ascii_uppercase());
         Ok(names.map(|name| name.trim_start_matches("CAP_").to_owned()).collect())
     };
     let (added, mut dropped) = (take("cap_add")?, take("cap_drop")?);
-    // Docker lets an addition win, and Kubernetes a removal.
+    // If a capability is in both lists, Docker adds it, but Kubernetes would drop it.
     dropped.retain(|name| !added.contains(name));
     let mut capabilities = json!({});
     set(&mut capabilities, "add", added);

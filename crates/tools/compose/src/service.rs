@@ -44,7 +44,7 @@ pub struct Service {
     /// Whether another service waits for it to complete.
     pub is_awaited: bool,
     /// Whether it is restarted although the file does not ask for that.
-    pub restarts_unasked: bool,
+    pub restarts_implicitly: bool,
     pub builds: Vec<Build>,
     pub workload: Value,
     /// The headless Service, and those of published ports.
@@ -84,14 +84,14 @@ impl Converter<'_> {
             record: Record::default(),
             after: Vec::new(),
             is_awaited: self.awaited.contains(name),
-            restarts_unasked: false,
+            restarts_implicitly: false,
             builds: Vec::new(),
             workload: Value::Null,
             services: Vec::new(),
         };
         let mut deploy = keys.nested("deploy")?;
         let workload = Workload::take(&mut keys, &mut deploy, service.is_awaited)?;
-        service.restarts_unasked = workload.restarts_unasked;
+        service.restarts_implicitly = workload.restarts_implicitly;
         let object_name = names.workload(name);
         let mut pod = Pod::new(workload.is_single());
         pod.options.service = Some(object_name.clone());
@@ -144,7 +144,7 @@ impl Converter<'_> {
         {
             if !ports.is_empty() {
                 let spec = json!({"type": kind, "ports": Vec::from_iter(ports.into_values())});
-                // Only a service with other pods to take over keeps clients away from an unhealthy one.
+                // An unhealthy pod only stops getting traffic if the service has other pods to take over.
                 service.services.push(object(suffix, spec, !workload.rolls(&pod)));
             }
         }

@@ -29,7 +29,7 @@ pub enum File {
         name: String,
         mode: u32,
     },
-    /// A path of the node, for what does not fit into an object.
+    /// A path of the node, for content that does not fit into an object.
     HostPath(String),
 }
 
@@ -68,9 +68,9 @@ pub fn take(file: &mut Mapping<'_>, names: &Names<'_>) -> Result<Shared> {
             distinct(entries.iter().map(|(key, _)| key), |key| format!("{}-{key}", names.label));
         for (key, mut entry) in entries {
             let is_external = entry.flag("external")?;
-            let explicit = entry.text("name")?;
-            let explicit =
-                explicit.filter(|it| is_external || *it != format!("{}_{key}", names.project));
+            let explicit = entry
+                .text("name")?
+                .filter(|it| is_external || *it != format!("{}_{key}", names.project));
             let is_taken = |name: &str| names.existing.is_of_other_project(kind, name);
             let object_name = match explicit {
                 Some(explicit) => name(&explicit),

@@ -1,6 +1,6 @@
 //! The consequences of keys that a cluster cannot honour.
 
-/// The ends of paths, separated by spaces, and what follows from ignoring them.
+/// Suffixes of key paths, separated by spaces, and the consequence of ignoring these keys.
 const CONSEQUENCES: [(&str, &str); 30] = [
     ("blkio_config", "disk I/O is not limited"),
     ("cgroup cgroup_parent", "the container is in the cgroup of its pod"),

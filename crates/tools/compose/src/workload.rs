@@ -50,7 +50,7 @@ enum Restart {
 pub struct Workload {
     restart: Restart,
     /// Whether it is restarted although the file does not ask for that.
-    pub restarts_unasked: bool,
+    pub restarts_implicitly: bool,
     replicas: i64,
     is_global: bool,
     /// The fields of a Deployment for `update_config`.
@@ -79,7 +79,7 @@ impl Workload {
         deploy.skip(&["labels", "endpoint_mode"]);
         Ok(Self {
             restart: if is_global { Restart::Always } else { restart },
-            restarts_unasked: asked != Some(Restart::Always)
+            restarts_implicitly: asked != Some(Restart::Always)
                 && (is_global || restart == Restart::Always),
             replicas: deploy.number("replicas")?.or(service.number("scale")?).unwrap_or(1),
             is_global,

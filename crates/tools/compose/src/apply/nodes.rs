@@ -12,8 +12,7 @@ use crate::names::{NAME, label_of, name_of};
 use crate::project::Project;
 use crate::service::Service;
 
-/// Agents know the annotations since they announce this minor version of Kubernetes. Unlike a label, the version goes back
-/// with a rollback.
+/// Agents that report at least this minor version of Kubernetes support the annotations. Unlike a label, the version is reverted by a rollback.
 const FIRST_MINOR: u32 = 37;
 
 /// Fails if an older node would run a service wrongly, and otherwise warns about such nodes. Returns whether there are any nodes.
@@ -26,8 +25,12 @@ pub async fn check(cluster: &Cluster, project: &Project) -> Result<bool> {
         return Ok(true);
     }
     let nodes = Node::decode_items(&response.json()?)?;
-    let older = nodes.iter().filter(|it| !typed::is_cordoned(it) && !is_current(it));
-    let older = older.map(typed::name_of).collect::<Vec<_>>().join(", ");
+    let older = nodes
+        .iter()
+        .filter(|it| !typed::is_cordoned(it) && !is_current(it))
+        .map(typed::name_of)
+        .collect::<Vec<_>>()
+        .join(", ");
     if older.is_empty() {
         return Ok(!nodes.is_empty());
     }
@@ -53,7 +56,7 @@ fn is_current(node: &Node) -> bool {
     version.contains("-kontiki") && minor >= Some(FIRST_MINOR)
 }
 
-/// What would go wrong on an older node without any sign of it.
+/// How an older node would silently run the service wrongly, if it would.
 fn harm(service: &Service) -> Option<&'static str> {
     let workload = &service.workload;
     let options = text(&workload["spec"]["template"]["metadata"]["annotations"][POD_ANNOTATION]);

@@ -35,7 +35,7 @@ pub async fn down(cluster: &Cluster, with_volumes: bool, file: Option<&Loaded>) 
     Ok(objects.len())
 }
 
-/// The claims that the external ones of a file's `volumes` name, and those that they had as the project's own.
+/// The claim names of a file's external `volumes`, including the names that they had before they became external.
 fn external_claims(volumes: &Value, label: &str) -> BTreeSet<String> {
     let mut claims = BTreeSet::new();
     for (key, volume) in volumes.as_object().into_iter().flatten() {
@@ -52,7 +52,7 @@ fn is_anonymous(claim: &Value) -> bool {
     claim["metadata"]["annotations"][ANONYMOUS].is_string()
 }
 
-/// Deletes what the file no longer asks for, except for volumes.
+/// Deletes the objects that the file no longer defines, except for volumes.
 pub async fn outdated(cluster: &Cluster, project: &Project, keep_orphans: bool) -> Result<()> {
     let (claims, others): (Vec<_>, Vec<_>) =
         find_outdated(&cluster.existing.own, project, keep_orphans)
@@ -170,9 +170,10 @@ volumes: {data: {}}",
             "services: {site: {image: a}, once: {image: a, restart: 'no'}, tool: {image: a, profiles: [tools]}}",
         );
         let outdated = |keep_orphans| {
-            let found = find_outdated(&own, &after, keep_orphans).into_iter();
-            let mut found: Vec<_> =
-                found.map(|it| format!("{}/{}", text(&it["kind"]), name_of(it))).collect();
+            let mut found: Vec<_> = find_outdated(&own, &after, keep_orphans)
+                .into_iter()
+                .map(|it| format!("{}/{}", text(&it["kind"]), name_of(it)))
+                .collect();
             found.sort();
             found.join(" ")
         };

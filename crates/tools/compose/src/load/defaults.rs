@@ -1,4 +1,4 @@
-//! Writes out what a checked document leaves unsaid: defaults, the default network, implied dependencies and names.
+//! Makes the implicit values of a checked document explicit: defaults, the default network, implied dependencies and names.
 
 use serde_json::{Value, json};
 
@@ -83,8 +83,7 @@ fn complete_service(service: &mut Value) {
 fn implied_dependencies(service: &Value) -> Vec<(String, bool)> {
     let name = |entry: &str| entry.split(':').next().unwrap_or_default().to_owned();
     let links = tree::texts(&service["links"]).map(|link| (name(link), true));
-    let namespaces = ["network_mode", "ipc", "pid", "uts"].into_iter();
-    let namespaces = namespaces.filter_map(|key| {
+    let namespaces = ["network_mode", "ipc", "pid", "uts"].into_iter().filter_map(|key| {
         Some((tree::text(&service[key]).strip_prefix("service:")?.to_owned(), true))
     });
     let volumes =

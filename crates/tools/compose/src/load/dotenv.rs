@@ -15,7 +15,7 @@ pub enum Format {
     Raw,
 }
 
-/// Adds the variables of a file to `into`. Those that it refers to come from `outer` first, and then from `into`.
+/// Adds the variables of a file to `into`. Variables in its values are looked up in `outer` first, and then in `into`.
 pub fn read(
     path: &Path,
     format: Format,

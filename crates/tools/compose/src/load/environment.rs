@@ -9,7 +9,7 @@ use super::dotenv::{self, Format};
 use super::reader::Reader;
 use super::{Variables, tree};
 
-/// Where the content of a secret or config from a variable waits until the end, since the schema allows extensions.
+/// The key that holds the content of a secret or config from a variable until the last step. It is an extension, so that the schema accepts it.
 const PENDING_CONTENT: &str = "x-#content";
 
 /// Resolves what an included project takes from its own variables: `environment: [NAME]`, secrets and configs.
@@ -86,7 +86,7 @@ fn take_resolved(
     Ok(own)
 }
 
-/// Sets a key to what files gave, overridden by what the Compose file says, unless both are empty.
+/// Sets a key to the entries `from_files`, overridden by the Compose file's `own`, unless both are empty.
 fn put(parent: &mut Value, key: &str, from_files: Variables, own: Map<String, Value>) {
     let all: Map<String, Value> =
         from_files.into_iter().map(|(name, value)| (name, value.into())).chain(own).collect();

@@ -22,8 +22,11 @@ pub fn resolve(document: &mut Value, resets: &Resets, scope: Scope<'_>) -> Resul
     let Some(Value::Object(services)) = document.get_mut("services") else {
         return Ok(());
     };
-    let extending = services.iter().filter(|(_, service)| service.get("extends").is_some());
-    let extending: Vec<String> = extending.map(|(name, _)| name.clone()).collect();
+    let extending: Vec<String> = services
+        .iter()
+        .filter(|(_, service)| service.get("extends").is_some())
+        .map(|(name, _)| name.clone())
+        .collect();
     let own = Source { services: std::mem::take(services), resets: resets.clone() };
     let mut resolver = Resolver { scope, sources: HashMap::from([(None, own)]), chain: Vec::new() };
     for name in extending {
@@ -63,9 +66,9 @@ impl Resolver<'_> {
         if let Some(extends) = tree::take(service, "extends") {
             let service = service.take();
             self.chain.push(link);
-            let base = self.base(origin, extends);
-            let mut base =
-                base.with_context(|| format!("{}.extends", tree::join("services", name)))?;
+            let mut base = self
+                .base(origin, extends)
+                .with_context(|| format!("{}.extends", tree::join("services", name)))?;
             self.chain.pop();
             let source = self.source(origin)?;
             source.resets.apply(&["services", name], &mut base);

@@ -35,7 +35,7 @@ impl File {
     }
 }
 
-/// What the files of a project, or of an included one, are read with.
+/// The context in which the files of a project, or of an included one, are read.
 #[derive(Clone, Copy)]
 pub struct Scope<'a> {
     /// The folder that paths are relative to.
@@ -108,8 +108,11 @@ fn include(entry: Value, scope: Scope<'_>, including: &[&Path]) -> Result<Value>
     };
     let (files, folders, mut env_files) =
         (locate("path")?, locate("project_directory")?, locate("env_file")?);
-    let folder = folders.first().map(PathBuf::as_path).or_else(|| files.first()?.parent());
-    let folder = folder.context("path names no file")?;
+    let folder = folders
+        .first()
+        .map(PathBuf::as_path)
+        .or_else(|| files.first()?.parent())
+        .context("path names no file")?;
     if env_files.is_empty() {
         env_files.extend(discover::default_env_file(folder));
     }
@@ -119,15 +122,16 @@ fn include(entry: Value, scope: Scope<'_>, including: &[&Path]) -> Result<Value>
     build(files, Scope { folder, variables: &variables, reader }, including)
 }
 
-/// Adds what an included project defines to a document. What the document says about the same name overrides it.
+/// Adds the definitions of an included project to a document. The document's own definition of the same name overrides the included one.
 fn import(mut included: Value, document: &mut Value, resets: &Resets) -> Result<()> {
     for section in SECTIONS {
         let Some(entries) = tree::take(&mut included, section) else {
             continue;
         };
         tree::set_default(document, section, json!({}));
-        let own = document[section].as_object_mut();
-        let own = own.with_context(|| format!("{section}: expected a mapping"))?;
+        let own = document[section]
+            .as_object_mut()
+            .with_context(|| format!("{section}: expected a mapping"))?;
         for (name, mut entry) in tree::into_fields(entries) {
             if let Some(overriding) = own.remove(&name) {
                 resets.apply(&[section, &name], &mut entry);

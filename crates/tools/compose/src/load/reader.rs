@@ -1,4 +1,4 @@
-//! Reads a project's files however they were saved, and keeps the project within limits that only a bomb reaches.
+//! Reads a project's files in UTF-8 or UTF-16, and enforces limits that only malicious input, such as a YAML bomb, reaches.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -23,7 +23,7 @@ const MAX_TEXT_BYTES: usize = 256 << 20;
 /// The file name that stands for standard input.
 pub const STDIN: &str = "-";
 
-/// What all steps of one load share.
+/// The state that all steps of one load share.
 pub struct Reader<'a> {
     /// What `~` stands for.
     pub home: Option<PathBuf>,
@@ -46,7 +46,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Warns, unless the same was said before.
+    /// Adds a warning, unless it is a duplicate.
     pub fn warn(&self, note: String) {
         if self.warned.borrow_mut().insert(note.clone()) {
             self.warnings.push(note);

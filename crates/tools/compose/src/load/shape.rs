@@ -253,7 +253,7 @@ impl Shape {
         })
     }
 
-    /// Whether a converted value says no more than its absence would.
+    /// Whether a converted value is equivalent to an absent one.
     fn is_zero(&self, value: &Value) -> bool {
         use Shape::*;
         match (self, value) {

@@ -79,7 +79,7 @@ fn compare_cases(topic: &str) {
                 live.as_ref(),
             ));
         }
-        // A case that is refused must say why, or it could be refused for a slip in the case.
+        // A case that is refused must say why, or a typo in the case could be the reason.
         let is_explained = found != REFUSED || !case.messages.is_empty();
         if !is_explained
             || !case.messages.iter().all(|it| messages.contains(it))
@@ -181,7 +181,7 @@ fn env_files_in_utf16_are_read() {
     assert_eq!(loaded.document["services"]["a"]["environment"]["CITY"], "Zürich");
 }
 
-/// Without a line break after it, Compose makes it the value of a variable that has no name.
+/// Without a line break after the last name, Compose makes that name the value of a variable that has no name.
 #[test]
 fn a_name_alone_at_the_end_of_an_env_file_is_passed_on() {
     let loaded = load_case(

@@ -25,7 +25,7 @@ pub struct Document {
     pub resets: Resets,
 }
 
-/// The keys that are tagged `!reset` or `!override`: what was said about them before is forgotten.
+/// The keys that are tagged `!reset` or `!override`: their earlier values are discarded.
 #[derive(Default, Clone)]
 pub struct Resets(Vec<Vec<String>>);
 

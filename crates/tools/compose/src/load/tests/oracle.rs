@@ -48,7 +48,7 @@ impl Oracle {
     }
 }
 
-/// Removes what only one side has in its JSON.
+/// Removes the fields that only the loader or only Compose has in its JSON.
 pub fn comparable(mut document: Value) -> Value {
     tree::take(&mut document, "models");
     for pattern in ["secrets.*", "configs.*"] {
