@@ -1,7 +1,7 @@
 //! Protects a long-running process from the kernel's OOM killer, as a kubelet protects itself.
 //!
 //! The process does this itself instead of its unit, because an upgrade does not replace units.
-//! Containers do not inherit the adjustment: the engine starts them, with one of their own.
+//! Containers do not inherit the adjustment: the engine starts them with their own adjustment.
 
 use std::path::Path;
 use std::{fs, io};

@@ -36,14 +36,14 @@ const RESERVED: [(&str, &str); 7] = [
 /// The result of checking a config.
 #[derive(Debug, Default)]
 pub struct Findings {
-    /// Each begins with the key and its value.
+    /// The errors. Each names the key and its value.
     problems: Vec<String>,
     /// Problems that never prevent a start.
     tolerated: Vec<String>,
     /// Valid settings that will probably not do what the user wants.
     warnings: Vec<String>,
     log_filter: String,
-    /// `None` if the process keeps nothing there.
+    /// `None` if the process stores nothing in its data directory.
     data_dir: Option<PathBuf>,
     /// The data directory has been used, and never with a config that passed.
     is_legacy: bool,
