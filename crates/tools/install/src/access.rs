@@ -24,13 +24,13 @@ use crate::machine::RoleConfig;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Limits the time of a request.
-pub async fn bounded<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
+pub async fn with_timeout<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
     let response = tokio::time::timeout(REQUEST_TIMEOUT, request).await.ok();
     response.with_context(|| format!("no response within {} s", REQUEST_TIMEOUT.as_secs()))?
 }
 
 pub async fn get<T: Decode>(client: &ApiClient, path: &str) -> Result<T> {
-    bounded(client.get(path)).await?.decode()
+    with_timeout(client.get(path)).await?.decode()
 }
 
 pub async fn status(admin: &ClientConfig) -> Result<GetStatusResponse> {
@@ -38,14 +38,14 @@ pub async fn status(admin: &ClientConfig) -> Result<GetStatusResponse> {
         let mut cluster = grpc::cluster(admin).await?;
         grpc::call(cluster.get_status(GetStatusRequest {})).await
     };
-    bounded(request).await
+    with_timeout(request).await
 }
 
 /// Sends a request with a JSON body, which for `PATCH` is a merge patch.
 pub async fn send(client: &ApiClient, method: &str, path: &str, body: &Value) -> Result<Response> {
     let merge_patch = [(CONTENT_TYPE, "application/merge-patch+json")];
     let headers = if method == "PATCH" { &merge_patch[..] } else { &[] };
-    bounded(client.send_with(method, path, headers, body.to_string().into())).await
+    with_timeout(client.send_with(method, path, headers, body.to_string().into())).await
 }
 
 /// The `host:port` at which this machine reaches one of its own listeners. It stays valid when the machine's address changes.
@@ -63,8 +63,8 @@ pub fn kubeconfig(replica: &ServerConfig) -> PathBuf {
 
 /// The administrator's access to the replica of this machine, even if its kubeconfig names a shared address.
 pub fn admin(replica: &ServerConfig) -> Result<ClientConfig> {
-    let pair = CertKeyPair::load(&replica.data_dir.join(PKI), "admin")?;
-    let pair = pair.context("the replica has not written its keys yet")?;
+    let pair = CertKeyPair::load(&replica.data_dir.join(PKI), "admin")?
+        .context("the replica has not written its keys yet")?;
     let endpoint = local_endpoint(replica.listen);
     Ok(client(&endpoint, replica.ca_pem()?, Some(pair)))
 }

@@ -209,7 +209,7 @@ impl Installer<'_> {
         self.progress.begin("unit");
         let program = std::env::current_exe().context("cannot find this program's file")?;
         let installed = units::install(self.machine, &program)?;
-        // Also if nothing was written now, because an earlier run may have been interrupted here.
+        // Reload even if nothing was written now, because an earlier run may have been interrupted here.
         self.machine.systemd().run(&["daemon-reload"]).await?;
         if installed.starts_other_build {
             self.progress.note(&format!(
@@ -236,12 +236,12 @@ impl Installer<'_> {
         });
         let mut own_token = None;
         if let Some(admin) = admin {
-            match access::bounded(create_node_token(admin)).await {
+            match access::with_timeout(create_node_token(admin)).await {
                 Ok(token) => {
                     self.machine.save_token(Role::Agent, &token.to_string())?;
                     own_token = Some((admin, token.id));
                 }
-                // Such a node only needs a token if its certificate no longer works.
+                // A node that has joined only needs a token if its certificate no longer works.
                 Err(_) if node.has_joined => {}
                 Err(error) => bail!("this machine's replica did not issue a join token: {error:#}"),
             }
@@ -257,7 +257,7 @@ impl Installer<'_> {
                 grpc::call(cluster.delete_token(DeleteTokenRequest { id })).await
             };
             // A token that cannot be deleted now expires by itself, and nobody has a copy.
-            let _ = access::bounded(delete).await;
+            let _ = access::with_timeout(delete).await;
         }
         Ok(())
     }

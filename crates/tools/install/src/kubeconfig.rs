@@ -72,14 +72,17 @@ fn as_caller<T: Send>(work: impl FnOnce(&Path) -> Result<T> + Send) -> Result<T>
 /// Changes a kubeconfig, and deletes it if no entry is left. Returns `None` if it is a link to `own`, which is not to be changed.
 fn edit<T>(file: &Path, own: &Path, change: impl FnOnce(&mut Value) -> T) -> Result<Option<T>> {
     // The file is replaced by a rename, so a symbolic link has to be resolved first.
-    let real = file.canonicalize().or_else(|_| fs::read_link(file));
-    let real: PathBuf = real.unwrap_or_else(|_| file.to_owned());
+    let real: PathBuf =
+        file.canonicalize().or_else(|_| fs::read_link(file)).unwrap_or_else(|_| file.to_owned());
     if real == own {
         return Ok(None);
     }
-    let before = real.exists().then(|| read(&real)).transpose()?;
-    let before = before.filter(|it| !it.is_null());
-    let before = before.unwrap_or_else(|| json!({"apiVersion": "v1", "kind": "Config"}));
+    let before = real
+        .exists()
+        .then(|| read(&real))
+        .transpose()?
+        .filter(|it| !it.is_null())
+        .unwrap_or_else(|| json!({"apiVersion": "v1", "kind": "Config"}));
     ensure!(before.is_object(), "{} is not a kubeconfig", file.display());
     let mut all = before.clone();
     let result = change(&mut all);
@@ -111,8 +114,7 @@ fn entry<'a>(config: &'a Value, list: &str, name: &str) -> &'a Value {
     found.unwrap_or(&Value::Null)
 }
 
-/// Whether the cluster `name` of a user's kubeconfig is the replica's. After a rotation of the authorities, only the address
-/// still says so. Local clusters reuse loopback addresses.
+/// Whether the cluster `name` of a user's kubeconfig is the replica's. After a rotation of the authorities, only the address still matches. A loopback address does not count, because local clusters reuse those.
 fn is_own(all: &Value, name: &str, own: &Value) -> bool {
     let theirs = &entry(all, "clusters", name)["cluster"];
     let ours = &entry(own, "clusters", NAME)["cluster"];
@@ -125,7 +127,7 @@ fn is_own(all: &Value, name: &str, own: &Value) -> bool {
         || (theirs["server"] == server && !server.starts_with("https://127."))
 }
 
-/// Adds or refreshes the entries of `own` under the first name that is not another cluster's, and selects and returns that.
+/// Adds or refreshes the entries of `own` under the first name that is not another cluster's, makes that the current context, and returns the name.
 fn add(all: &mut Value, own: &Value) -> String {
     let user_of = |name: &str| format!("{name}{USER_SUFFIX}");
     let is_usable = |name: &str| {

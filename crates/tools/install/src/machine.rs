@@ -204,7 +204,7 @@ impl Machine {
         Systemd::new((!is_real).then(|| self.path("/usr/bin")))
     }
 
-    /// Fails without systemd. Keeps other installations out until the returned file is dropped, and creates no file for that.
+    /// Fails without systemd. Excludes other installations until the returned handle is dropped, by locking an existing directory.
     pub fn lock(&self) -> Result<File> {
         let Ok(dir) = File::open(self.path(SYSTEMD_MARKER)) else {
             bail!(

@@ -60,7 +60,7 @@ impl Systemd {
     }
 
     /// Stops a unit, and keeps it from starting at the next boot.
-    pub async fn retire(&self, unit: &str) -> Result<()> {
+    pub async fn disable_and_stop(&self, unit: &str) -> Result<()> {
         let state = self.state(unit).await?;
         if state.is_enabled {
             self.run(&["disable", unit]).await?;
@@ -89,8 +89,10 @@ impl Systemd {
         let mut command = Command::new(path);
         command.args(args).stdin(Stdio::null()).kill_on_drop(true);
         let failed = || format!("`{program} {}` failed", args.join(" "));
-        let output = tokio::time::timeout(CALL_TIMEOUT, command.output()).await;
-        let output = output.with_context(failed)?.with_context(failed)?;
+        let output = tokio::time::timeout(CALL_TIMEOUT, command.output())
+            .await
+            .with_context(failed)?
+            .with_context(failed)?;
         if !output.status.success() {
             let complaint = String::from_utf8_lossy(&output.stderr);
             bail!("{}: {}", failed(), complaint.trim());

@@ -1,6 +1,6 @@
 //! `kontiki uninstall`: takes this machine out of its cluster, and removes what `install` or the manual has put on it.
 //!
-//! It first finds out what that would do to the cluster, and asks. The data of a role is deleted after all other steps for that
+//! The command first determines the effect on the cluster, and asks for confirmation. The data of a role is deleted after all other steps for that
 //! role, so the command can be repeated after a failure.
 
 mod files;
@@ -53,7 +53,7 @@ struct Plan {
     node: Option<Node>,
     gateway: Option<GatewayConfig>,
     replica: Option<(ServerConfig, Departure)>,
-    /// No service remains, so the units and the program go too.
+    /// No service remains, so the units and the program are removed too.
     is_complete: bool,
 }
 
@@ -88,7 +88,7 @@ async fn uninstall(args: Args) -> Result<()> {
         let what = args.role.map(|role| format!("The {}", role.name()));
         println!("\n{} is uninstalled.", what.as_deref().unwrap_or("Kontiki"));
     }
-    // Also after a failure, because the next run no longer knows of the services that are gone.
+    // The remaining tasks are printed after a failure too, because the next run no longer knows of the services that are gone.
     if !left.is_empty() {
         println!("\nLeft to do:");
     }
@@ -98,7 +98,7 @@ async fn uninstall(args: Args) -> Result<()> {
     result
 }
 
-/// The config of a role of which there is any trace. Without a file, the service has used the defaults.
+/// The config of a role, if this machine has its config, data or service. Without a file, the service has used the defaults.
 async fn find<T: RoleConfig>(machine: &Machine) -> Result<Option<T>> {
     let config = machine.load_resolved::<T>();
     if let Some(config) = config.context("cannot find the data without a valid config")? {
@@ -106,7 +106,7 @@ async fn find<T: RoleConfig>(machine: &Machine) -> Result<Option<T>> {
     }
     let config = machine.resolve(T::default());
     let state = machine.systemd().state(&T::ROLE.unit()).await?;
-    // Its unit names another config. A replica would pass for one that has never joined, and be stopped whatever the quorum.
+    // The running unit must use another config. A replica would be mistaken for one that has never joined, and be stopped regardless of the quorum.
     if state.pid.is_some() && !config.data_dir().exists() {
         let (unit, path) = (T::ROLE.unit(), machine.config(T::ROLE));
         bail!(
@@ -134,8 +134,10 @@ impl Plan {
         }
         let mut node = None;
         if let Some(agent) = agent {
-            let own = departure.as_ref().and_then(Departure::admin);
-            let own = own.filter(|admin| access::is_same_cluster(admin, &agent));
+            let own = departure
+                .as_ref()
+                .and_then(Departure::admin)
+                .filter(|admin| access::is_same_cluster(admin, &agent));
             let ends_here = departure.as_ref().is_some_and(Departure::ends_cluster);
             let replica_admin = server.as_ref().and_then(|it| access::admin(it).ok());
             let is_own = replica_admin.is_some_and(|it| access::is_same_cluster(&it, &agent));
@@ -151,7 +153,7 @@ impl Plan {
         })
     }
 
-    /// The id as the replica has it, or else the node, which only knows the part that restores keep.
+    /// The cluster id from the replica, or else from the node, which only knows the part that a restore does not change.
     fn cluster_id(&self) -> Option<String> {
         let of_replica = self.replica.as_ref().and_then(|(_, it)| it.cluster_id());
         of_replica.map(str::to_owned).or_else(|| {
@@ -207,7 +209,7 @@ impl Plan {
         }
         if let Some(gateway) = &self.gateway {
             progress.begin("gateway");
-            systemd.retire(&Role::Gateway.unit()).await?;
+            systemd.disable_and_stop(&Role::Gateway.unit()).await?;
             files::remove_role(machine, gateway, left)?;
             progress.end("removed");
         }
@@ -215,7 +217,7 @@ impl Plan {
             progress.begin("replica");
             let outcome = departure.leave(args.force, left).await?;
             files::remove_snapshot_timer(machine).await?;
-            systemd.retire(&Role::Server.unit()).await?;
+            systemd.disable_and_stop(&Role::Server.unit()).await?;
             if let Err(error) = kubeconfig::withdraw(&access::kubeconfig(config)) {
                 left.push(format!("remove the cluster from ~/.kube/config ({error:#})"));
             }

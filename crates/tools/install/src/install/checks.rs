@@ -48,8 +48,7 @@ pub async fn server(
     Ok(())
 }
 
-/// Refuses to start an existing replica in place of joining a cluster that was restored from its
-/// own. The token does not show that, because both have the same certificate authority.
+/// Fails if this machine's existing replica is told to join a cluster that a restore or recovery has separated from its own. The token does not show that, because both clusters have the same certificate authority.
 async fn check_same_generation(draft: &Draft<ServerConfig>) -> Result<()> {
     let dir = &draft.config.data_dir;
     let Some(endpoint) = draft.join_endpoint.as_ref().filter(|_| draft.has_joined) else {
@@ -57,7 +56,7 @@ async fn check_same_generation(draft: &Draft<ServerConfig>) -> Result<()> {
     };
     let Identity { cluster_id, .. } = kontiki_config::load(&dir.join(IDENTITY))?;
     let asking = async { Ok(successor::generation_at(endpoint, dir, &cluster_id).await) };
-    let found = access::bounded(asking).await.ok().flatten();
+    let found = access::with_timeout(asking).await.ok().flatten();
     if found.is_some_and(|it| it != generation(&cluster_id)) {
         let dir = dir.display();
         bail!(
@@ -124,7 +123,7 @@ pub async fn can_join<T: RoleConfig>(draft: &Draft<T>) -> Result<()> {
         bail!("--join and --token-file are missing; {}", advice());
     };
     let connect = async { Ok(TcpStream::connect(&join.endpoint).await?) };
-    access::bounded(connect).await.with_context(|| {
+    access::with_timeout(connect).await.with_context(|| {
         format!(
             "cannot reach {}; check the address, that the replica runs, and that firewalls allow this port",
             join.endpoint
@@ -180,8 +179,11 @@ fn check_space(data_dir: &Path) -> Result<()> {
 
 /// Prints how to open a service's ports if the machine has a firewall. Whom to let in is the administrator's decision.
 pub async fn advise_on_firewall(machine: &Machine, addresses: &[SocketAddr]) {
-    let ports = addresses.iter().filter(|it| !it.ip().is_loopback());
-    let ports: Vec<String> = ports.map(|it| it.port().to_string()).collect();
+    let ports: Vec<String> = addresses
+        .iter()
+        .filter(|it| !it.ip().is_loopback())
+        .map(|it| it.port().to_string())
+        .collect();
     if ports.is_empty() {
         return;
     }

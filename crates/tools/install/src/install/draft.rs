@@ -50,7 +50,7 @@ impl<T: RoleConfig> Draft<T> {
         }
         let mut config = machine.resolve(config);
         if config.configured_name().is_empty() {
-            // The name is written down, so that a new host name does not make this another machine.
+            // The name is written down, so that a new host name does not change the machine's identity in the cluster.
             let name = installed.as_ref().map(|it| it.configured_name().to_owned());
             config.set_name(name.unwrap_or_else(kontiki_config::host_name));
         }

@@ -18,8 +18,12 @@ pub async fn replica(config: &ServerConfig) -> Result<String> {
     let admin = access::admin(config)?;
     check_readyz(&admin).await?;
     let status = access::status(&admin).await?;
-    let own = status.members.iter().find(|it| it.id == status.replica_id);
-    let own = own.filter(|it| it.voter).context("it has no vote yet")?;
+    let own = status
+        .members
+        .iter()
+        .find(|it| it.id == status.replica_id)
+        .filter(|it| it.voter)
+        .context("it has no vote yet")?;
     let (name, endpoint) = (&own.name, &own.api_endpoint);
     Ok(format!("{name} serves at {endpoint}; {}", Quorum::of(&status.members)))
 }
@@ -32,7 +36,7 @@ pub async fn gateway(config: &GatewayConfig) -> Result<String> {
 }
 
 async fn check_readyz(config: &ClientConfig) -> Result<()> {
-    let response = access::bounded(ApiClient::new(config)?.get("/readyz")).await;
+    let response = access::with_timeout(ApiClient::new(config)?.get("/readyz")).await;
     // The client's own advice for a loopback address is about `kontiki up`.
     let response =
         response.map_err(|error| anyhow!("it does not answer: {}", error.root_cause()))?;
@@ -47,7 +51,7 @@ pub struct Node<'a> {
     config: &'a AgentConfig,
     /// A Node stays `Ready` for a while after its agent has stopped, so a restarted one has to send a new heartbeat.
     needs_heartbeat: bool,
-    /// The latest heartbeat at the first answer. It is not compared with this machine's clock, which may differ.
+    /// The node's latest heartbeat when the cluster first answered. It is not compared with this machine's clock, which may differ.
     first_heartbeat: Option<u64>,
 }
 
@@ -61,7 +65,7 @@ impl<'a> Node<'a> {
         let read = async |config: &ClientConfig| {
             access::get::<v1::Node>(&ApiClient::new(config)?, &path).await
         };
-        // All are asked, because only the leader and the replica with the node's session know its last heartbeat.
+        // All replicas are asked, because only the leader and the replica with the node's session know its last heartbeat.
         let replicas = access::node(self.config)?;
         let answers = join_all(replicas.iter().map(read)).await;
         let nodes = answers.iter().flatten();

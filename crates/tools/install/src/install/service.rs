@@ -13,7 +13,7 @@ use crate::machine::{Machine, Role, RoleConfig};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often the user is told what the command is waiting for.
 const NOTE_INTERVAL: Duration = Duration::from_secs(15);
-/// How often the journal is read until it has the last words of a process. It stores them a moment after the exit.
+/// How often the journal is read until it has the error message of a process that has exited. The journal stores that a moment after the exit.
 const JOURNAL_READS: usize = 8;
 
 /// A service that has been started, or was running already.
@@ -30,9 +30,9 @@ pub struct Service<'a> {
 
 /// What to do if the process exits. systemd alone would restart it for ever.
 enum AfterExit {
-    /// It has never worked.
-    Retire,
-    /// It has worked with the config that this command has replaced.
+    /// Disable and stop the service, which has never worked.
+    DisableAndStop,
+    /// Restore the config that this command has replaced, with which the service worked.
     RestoreConfig,
     Nothing,
 }
@@ -53,7 +53,7 @@ impl<'a> Service<'a> {
             state = systemd.state(&unit).await?;
         }
         let after_exit = match (draft.is_established(), has_changed) {
-            (false, _) => AfterExit::Retire,
+            (false, _) => AfterExit::DisableAndStop,
             (true, true) => AfterExit::RestoreConfig,
             (true, false) => AfterExit::Nothing,
         };
@@ -73,7 +73,7 @@ impl<'a> Service<'a> {
         let mut noted = String::new();
         loop {
             let outcome = probe().await;
-            // Checked after the probe, because another process may have answered that.
+            // Checked after the probe, because another process may have answered the probe.
             if self.pid.is_none() || systemd.state(&unit).await?.pid != self.pid {
                 progress.fail();
                 return Err(self.explain_exit().await);
@@ -139,8 +139,8 @@ impl<'a> Service<'a> {
         let (systemd, unit) = (self.machine.systemd(), self.role.unit());
         let config = self.machine.config(self.role);
         Ok(match self.after_exit {
-            AfterExit::Retire => {
-                systemd.retire(&unit).await?;
+            AfterExit::DisableAndStop => {
+                systemd.disable_and_stop(&unit).await?;
                 format!(
                     "The service is stopped. Run this command again with other flags, or after you have edited {}. \
                      `kontiki uninstall` removes what was installed.",

@@ -9,7 +9,7 @@ use kontiki_config::{AgentConfig, GatewayConfig, PKI, ServerConfig};
 use crate::machine::{CONFIG_DIR, Machine, Role, RoleConfig, STATE_DIR, remove_file};
 use crate::units::{LOCAL_PROGRAM, LOCAL_UNITS, PACKAGED_PROGRAM, TEMPLATE};
 
-/// What a replica creates in its data directory, up to the first dot of the name. Only a role's own files are deleted from a
+/// The files that a replica creates in its data directory, up to the first dot of the name. Only a role's own files are deleted from a
 /// directory that an administrator has chosen, because it may be shared, like `/srv`. The identity and the keys come last: as long
 /// as they exist, a repeated `uninstall` knows what the directory is.
 const SERVER_FILES: &[&str] = &[
@@ -38,16 +38,16 @@ const AGENT_FILES: &[&str] = &[
     "static-pods",
     "volume-claims",
 ];
-/// What all roles create. If several have the same directory, these go with the last one.
+/// The files that all roles create. If several roles share a directory, these files are removed with the last role.
 const COMMON_FILES: &[&str] = &["config-checked", "upgrade", "replicas", "pki"];
-/// What may follow these names.
+/// The suffixes that may follow the names above.
 const DATA_SUFFIXES: [&str; 5] = ["", ".json", ".toml", ".before-recovery", ".recovered"];
 /// The units of `cluster-configs/` that save snapshots.
 const SNAPSHOT_UNITS: [&str; 2] = ["kontiki-snapshot.timer", "kontiki-snapshot.service"];
 const SNAPSHOT_DIR: &str = "/var/backups/kontiki";
 /// systemd's record of when the timer last fired.
 const SNAPSHOT_STAMP: &str = "/var/lib/systemd/timers/stamp-kontiki-snapshot.timer";
-/// What `install.sh` installs beside the program.
+/// The shell completions that `install.sh` installs beside the program.
 const COMPLETIONS: [&str; 3] = [
     "/usr/local/share/bash-completion/completions/kontiki",
     "/usr/local/share/fish/vendor_completions.d/kontiki.fish",
@@ -162,7 +162,7 @@ fn check_no_mounts(paths: &[PathBuf], table: &str) -> Result<()> {
 
 pub async fn remove_snapshot_timer(machine: &Machine) -> Result<()> {
     for unit in SNAPSHOT_UNITS {
-        machine.systemd().retire(unit).await?;
+        machine.systemd().disable_and_stop(unit).await?;
         remove_file(&machine.path(LOCAL_UNITS).join(unit))?;
         remove_all(&machine.path(LOCAL_UNITS).join(format!("{unit}.d")))?;
     }
@@ -171,9 +171,12 @@ pub async fn remove_snapshot_timer(machine: &Machine) -> Result<()> {
 
 /// The files that all roles share, except for the program.
 fn shared(machine: &Machine) -> Vec<PathBuf> {
-    let units = Role::ALL.map(Role::unit).into_iter().chain([TEMPLATE.to_owned()]);
-    let units = units.flat_map(|unit| [format!("{unit}.d"), unit]);
-    let units = units.map(|name| machine.path(LOCAL_UNITS).join(name));
+    let units = Role::ALL
+        .map(Role::unit)
+        .into_iter()
+        .chain([TEMPLATE.to_owned()])
+        .flat_map(|unit| [format!("{unit}.d"), unit])
+        .map(|name| machine.path(LOCAL_UNITS).join(name));
     units.chain([machine.path(CONFIG_DIR)]).collect()
 }
 
@@ -186,13 +189,13 @@ pub fn local_program(machine: &Machine) -> Option<PathBuf> {
     Some(machine.path(LOCAL_PROGRAM)).filter(|path| path.exists())
 }
 
-/// Deletes what the services have shared. The files of a package are left to the package manager.
+/// Deletes the files that the services have shared. The files of a package are left to the package manager.
 pub async fn remove_shared(
     machine: &Machine,
     keep_program: bool,
     left: &mut Vec<String>,
 ) -> Result<()> {
-    machine.systemd().retire(SLICE).await?;
+    machine.systemd().disable_and_stop(SLICE).await?;
     shared(machine).iter().try_for_each(|path| remove_all(path))?;
     let state = machine.path(STATE_DIR);
     if state.exists() && fs::remove_dir(&state).is_err() {

@@ -89,7 +89,7 @@ impl Node {
         }
 
         progress.begin("containers");
-        systemd.retire(&unit).await?;
+        systemd.disable_and_stop(&unit).await?;
         if self.config.has_joined()
             && let Err(error) = self.clean_up(machine, left).await
         {
@@ -166,8 +166,9 @@ impl Node {
         }
         command.env(KILL_PODS, kills.to_string());
         command.stdin(Stdio::null()).kill_on_drop(true);
-        let output = tokio::time::timeout(CLEANUP_TIMEOUT, command.output()).await;
-        let output = output.context("`kontiki agent --cleanup` did not finish")??;
+        let output = tokio::time::timeout(CLEANUP_TIMEOUT, command.output())
+            .await
+            .context("`kontiki agent --cleanup` did not finish")??;
         if !output.status.success() {
             let log = String::from_utf8_lossy(&output.stderr);
             // The error is the last line, after the log.
@@ -207,7 +208,7 @@ async fn drain(client: &ApiClient, node: &str, timeout: Duration) -> Result<()> 
 /// Requests the evictions that are still due. Fails, with a refusal if there was one, as long as a pod remains.
 async fn evict_all(client: &ApiClient, node: &str) -> Result<()> {
     let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}");
-    let pods = Pod::decode_items(&access::bounded(client.get(&path)).await?.json()?)?;
+    let pods = Pod::decode_items(&access::with_timeout(client.get(&path)).await?.json()?)?;
     let (mut refused, mut ending) = (None, None);
     for pod in pods.iter().filter(|pod| must_move(pod)) {
         let (namespace, name) = (namespace_of(pod), name_of(pod));

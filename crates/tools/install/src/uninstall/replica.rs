@@ -25,11 +25,11 @@ use crate::machine::RoleConfig as _;
 
 /// How often the removal is tried. It fails while a leader is being elected, or another change of members is under way.
 const ATTEMPTS: u32 = 10;
-/// How often the cluster is asked before a risk counts. An election or one late answer is none.
-const LOOKS: u32 = 3;
+/// How many times the cluster is checked before a risk is reported, so that an election or one late answer does not count as a risk.
+const MAX_RISK_CHECKS: u32 = 3;
 const RETRY: Duration = Duration::from_secs(1);
 
-/// What it means for the cluster that this replica goes.
+/// The removal of this replica, and its effect on the cluster.
 pub struct Departure {
     id: u64,
     cluster_id: Option<String>,
@@ -40,17 +40,17 @@ pub struct Departure {
 
 #[derive(Debug, PartialEq)]
 enum Effect {
-    /// It has never joined, or it has been removed.
+    /// The replica has never joined, or has been removed.
     NoMember,
     /// A restore or a recovery has replaced its cluster, in which its id may be another replica's.
     Superseded,
-    /// It is the only voter. The number of nodes is known if it runs.
+    /// The replica is the only voter. The number of nodes is known if it runs.
     EndsCluster { n_nodes: Option<u64> },
     /// The members that remain, which have a quorum.
     Leaves(Vec<Member>),
     /// The members that remain, too few of which are up.
     CostsQuorum(Vec<Member>),
-    /// It may have peers, and no replica with a leader answers.
+    /// The replica may have peers, and no replica with a leader answers.
     Unknown,
 }
 
@@ -76,7 +76,7 @@ impl Effect {
 impl Departure {
     pub async fn plan(config: &ServerConfig) -> Self {
         let mut departure = Self::find(config).await;
-        for _ in 1..LOOKS {
+        for _ in 1..MAX_RISK_CHECKS {
             if departure.risk().is_none() {
                 break;
             }
@@ -149,8 +149,7 @@ impl Departure {
     pub fn risk(&self) -> Option<String> {
         match &self.effect {
             Effect::CostsQuorum(others) => {
-                let away = others.iter().filter(|it| it.voter && it.away);
-                let away: Vec<String> = away.map(|it| format!("{} (id {})", it.name, it.id)).collect();
+                let away: Vec<String> = others.iter().filter(|it| it.voter && it.away).map(|it| format!("{} (id {})", it.name, it.id)).collect();
                 Some(format!(
                     "the cluster would lose its quorum without this replica; first start the replicas that are down, or remove \
                      them with `kontiki member remove ID`: {}",
@@ -249,18 +248,17 @@ async fn try_remove(other: &ClientConfig, id: u64) -> Result<()> {
     if status.members.iter().all(|member| member.id != id) {
         return Ok(());
     }
-    let mut cluster = access::bounded(grpc::cluster(other)).await?;
+    let mut cluster = access::with_timeout(grpc::cluster(other)).await?;
     if status.leader_id == id {
         // A hand-over spares the cluster an election. The removal also works without it.
         let transfer = cluster.transfer_leadership(TransferLeadershipRequest { id: 0 });
-        let _ = access::bounded(grpc::call(transfer)).await;
+        let _ = access::with_timeout(grpc::call(transfer)).await;
     }
     let remove = cluster.remove_member(RemoveMemberRequest { id });
-    access::bounded(grpc::call(remove)).await.map(drop)
+    access::with_timeout(grpc::call(remove)).await.map(drop)
 }
 
-/// Whether the replica's kubeconfig can be trusted to list its peers. The first release did not list them, and did not write the
-/// marker either.
+/// Whether the replica's kubeconfig can be trusted to list its peers. The first release did not list them, and did not write the marker `config-checked` either.
 fn lists_members(config: &ServerConfig) -> bool {
     let is_readable = kontiki_client::kubeconfig::read(&access::kubeconfig(config)).is_ok();
     is_readable && config.data_dir.join("config-checked").exists()
