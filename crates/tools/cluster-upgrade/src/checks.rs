@@ -10,7 +10,7 @@ use kontiki_upgrade::{Binary, RESERVED_BYTES};
 
 use super::survey::{Absence, Found};
 
-/// What the flags allow.
+/// The processes that the flags select, and the exceptions that they allow.
 #[derive(Default)]
 pub struct Permissions<'a> {
     pub only: &'a [String],
@@ -21,7 +21,7 @@ pub struct Permissions<'a> {
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// To the binary with this index.
+    /// Upgrade to the binary with this index.
     Upgrade(usize),
     Current,
     LeftOut(String),
@@ -66,7 +66,7 @@ fn judge_one(found: &Found, binaries: &[&Binary], permissions: &Permissions) -> 
     };
     let status = match &found.status {
         Ok(status) => status,
-        // Nothing tells an old gateway from one that has just been shut down.
+        // An old gateway cannot be distinguished from one that has just been shut down.
         Err(Absence::Outdated) if found.target.role() == ProcessRole::Gateway => {
             return Verdict::LeftOut("it has stopped, or is too old for this command".into());
         }

@@ -1,4 +1,4 @@
-//! The command's calls to a cluster whose replicas restart under it: each failure leads to a new connection.
+//! The command's calls to a cluster whose replicas are being restarted. After a call finds the cluster unavailable, the next one reconnects.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -22,13 +22,13 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 
-/// The number of processes that are asked a short question at the same time.
+/// The number of processes that get a short call at the same time.
 pub const CONCURRENT_CALLS: usize = 16;
 /// The pause before a call or a check is repeated.
 pub const POLL: Duration = Duration::from_millis(100);
 /// How long the cluster may be unavailable for a call.
-pub const PATIENCE: Duration = Duration::from_secs(60);
-/// The time limits of one attempt: for a question, and for a call that moves or reads a binary.
+pub const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time limits of one attempt: for a short call, and for a call that moves or reads a binary.
 const SHORT_CALL: Duration = Duration::from_secs(15);
 const LONG_CALL: Duration = Duration::from_secs(65);
 
@@ -61,7 +61,7 @@ impl From<anyhow::Error> for Error {
     }
 }
 
-/// A replica, gateway or node, and the way to it.
+/// A replica, gateway or node, and the route by which calls reach it.
 #[derive(Debug)]
 pub struct Target(RefCell<Process>);
 
@@ -182,7 +182,7 @@ impl Cluster {
             let mut cluster = clients.cluster.clone();
             let transferred =
                 cluster.transfer_leadership(TransferLeadershipRequest { id: 0 }).await;
-            // A refusal only describes the moment.
+            // A refused transfer may succeed later, so the error is retryable.
             transferred.map(drop).map_err(|status| Error::Unavailable(status.message().to_owned()))
         })
         .await
@@ -248,13 +248,13 @@ impl Cluster {
         result
     }
 
-    pub async fn call_patiently(
+    pub async fn call_with_retry(
         &self,
         target: &Target,
         action: Action,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<ProcessResponse, Error> {
-        retry(patience, async || self.call(target, action.clone()).await).await
+        retry(time_limit, async || self.call(target, action.clone()).await).await
     }
 
     pub async fn status(&self, target: &Target) -> Result<ProcessStatus, Error> {
@@ -263,12 +263,12 @@ impl Cluster {
     }
 }
 
-/// Repeats a call for as long as it is unavailable and the patience lasts.
+/// Repeats a call while it fails with `Unavailable`, for at most `time_limit`.
 pub async fn retry<T>(
-    patience: Duration,
+    time_limit: Duration,
     mut call: impl AsyncFnMut() -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + time_limit;
     loop {
         match call().await {
             Err(Error::Unavailable(_)) if Instant::now() < deadline => sleep(POLL).await,

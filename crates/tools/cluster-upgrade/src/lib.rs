@@ -26,19 +26,19 @@ use kontiki_proto::cluster::FinishUpgrade;
 use kontiki_proto::cluster::process_request::Action;
 
 use self::checks::{Permissions, Verdict};
-use self::cluster::{CONCURRENT_CALLS, Cluster, PATIENCE, Target, retry};
+use self::cluster::{CONCURRENT_CALLS, Cluster, RETRY_TIMEOUT, Target, retry};
 use self::lock::Lock;
 use self::rollout::{Rollout, Step};
 use self::survey::Found;
 use self::transfer::Source;
 
 /// How long the cluster is waited for at the start. A killed upgrade may have left its only replica restarting.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a process is waited for at the end, when only cleaning up is left.
-const FINISH_PATIENCE: Duration = Duration::from_secs(15);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Saves a snapshot as `kontiki snapshot save` does. The caller provides it, because verifying a
-/// snapshot takes the storage engine.
+/// snapshot needs the storage engine.
 pub type SaveSnapshot = for<'a> fn(&'a KubeconfigArgs, &'a Path) -> LocalBoxFuture<'a, Result<()>>;
 
 #[derive(Debug, clap::Args)]
@@ -88,7 +88,7 @@ async fn connect_and_upgrade(args: Args, save: SaveSnapshot) -> Result<()> {
     let sources = Source::open_all(&args.files)?;
     let cluster = Cluster::new(args.kubeconfig.clone());
     // The first call tells whether this user may upgrade this cluster at all.
-    retry(CONNECT_PATIENCE, async || cluster.list("").await).await?;
+    retry(CONNECT_TIMEOUT, async || cluster.list("").await).await?;
     if args.dry_run {
         return upgrade(&args, save, &sources, &cluster, None).await;
     }
@@ -101,7 +101,7 @@ async fn connect_and_upgrade(args: Args, save: SaveSnapshot) -> Result<()> {
     result
 }
 
-/// Without the lock, this only checks.
+/// Checks and upgrades the processes. Without `lock`, this is a dry run.
 async fn upgrade(
     args: &Args,
     save: SaveSnapshot,
@@ -162,7 +162,7 @@ async fn upgrade(
     // An installed binary may also start a process that was left out.
     let is_complete =
         verdicts.iter().all(|it| matches!(it, Verdict::Upgrade(_) | Verdict::Current));
-    retry(PATIENCE, async || lock.renew().await).await?;
+    retry(RETRY_TIMEOUT, async || lock.renew().await).await?;
     finish(cluster, &found, &verdicts, is_complete).await;
     let version = &sources[0].binary.build.version;
     let n_left = verdicts.iter().filter(|it| matches!(it, Verdict::LeftOut(_))).count();
@@ -239,8 +239,7 @@ fn print_plan(found: &[Found], verdicts: &[Verdict]) {
     println!();
 }
 
-/// Lets the processes remove the binaries that they no longer need, and perhaps replace their installed one. It also lets a
-/// replica agree to a new data format, so one that was left out is not told: its own upgrade may have failed.
+/// Lets the processes remove the binaries that they no longer need, and perhaps replace their installed one. The call also lets a replica agree to a new data format, so a replica that was left out does not get it: its own upgrade may have failed.
 async fn finish(cluster: &Cluster, found: &[Found], verdicts: &[Verdict], install: bool) {
     let reachable: Vec<&Found> = (found.iter().zip(verdicts))
         .filter(|(_, verdict)| !matches!(verdict, Verdict::LeftOut(_)))
@@ -249,7 +248,7 @@ async fn finish(cluster: &Cluster, found: &[Found], verdicts: &[Verdict], instal
         .collect();
     let finish = async |target: &Target| {
         let action = Action::Finish(FinishUpgrade { install });
-        match cluster.call_patiently(target, action, FINISH_PATIENCE).await {
+        match cluster.call_with_retry(target, action, FINISH_TIMEOUT).await {
             Ok(response) => response.note,
             Err(error) if install => {
                 format!("{target}: {error}; the new binary runs from its data directory")

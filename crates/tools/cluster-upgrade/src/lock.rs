@@ -13,7 +13,7 @@ use kontiki_base::random::{Random as _, SystemRandom};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::cluster::{Cluster, Error, PATIENCE, retry};
+use super::cluster::{Cluster, Error, RETRY_TIMEOUT, retry};
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
 const NAME: &str = "kontiki-upgrade";
@@ -37,7 +37,7 @@ impl<'a> Lock<'a> {
             SystemRandom.bits() >> 32
         );
         let lock = Self { cluster, holder };
-        retry(PATIENCE, async || lock.take().await).await?;
+        retry(RETRY_TIMEOUT, async || lock.take().await).await?;
         Ok(lock)
     }
 
@@ -64,7 +64,7 @@ impl<'a> Lock<'a> {
         self.cluster.get(&format!("{LEASES}/{NAME}")).await
     }
 
-    /// Fails unless the Lease still is as it was read.
+    /// Writes the Lease. Fails if it has changed since it was `read`.
     async fn write(&self, read: Option<&Lease>) -> Result<(), Error> {
         let mut lease = json!({
             "apiVersion": "coordination.k8s.io/v1",
@@ -107,7 +107,7 @@ impl<'a> Lock<'a> {
         }
     }
 
-    /// If this fails, the Lease expires.
+    /// Deletes the Lease. If that fails, the Lease expires.
     pub async fn release(&self) {
         if let Ok(Some(lease)) = self.read().await
             && holder(&lease) == self.holder
@@ -138,7 +138,7 @@ fn name(holder: &str) -> String {
     kontiki_io::output::single_line(&name)
 }
 
-/// Whether the holder was a process of this machine that is gone. A mistake only ends that upgrade at its next step.
+/// Whether the holder was a process of this machine that is gone. If this guess is wrong, the holder's upgrade merely stops at its next step.
 fn has_exited(holder: &str) -> bool {
     host_and_pid(holder).is_some_and(|(host, pid)| {
         host == kontiki_config::host_name() && !Path::new(&format!("/proc/{pid}")).exists()

@@ -1,4 +1,4 @@
-//! Restarts the processes one at a time, each behind a health gate, and takes them back if one fails.
+//! Restarts the processes one at a time, each after a health check, and rolls them back if one fails.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use kontiki_proto::cluster::{BeginTrial, ConfirmTrial, ProcessReach, ProcessRole
 use tokio::time::{Instant, sleep};
 
 use super::checks;
-use super::cluster::{Cluster, Error, PATIENCE, POLL, Target, retry};
+use super::cluster::{Cluster, Error, POLL, RETRY_TIMEOUT, Target, retry};
 use super::lock::Lock;
 use super::transfer::Source;
 
@@ -36,7 +36,7 @@ impl Step<'_> {
         widths.fold(16, usize::max)
     }
 
-    /// Whether the process can be taken back to what it ran when this command started. Replicas keep their data format until
+    /// Whether the process can be rolled back to the binary that it ran when this command started. Replicas keep their data format until
     /// the upgrade is finished.
     fn is_reversible(&self) -> bool {
         self.before.trial_id.is_empty()
@@ -46,7 +46,7 @@ impl Step<'_> {
 /// Why a process does not run the wanted binary.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
-    /// The binary is not to blame.
+    /// The cluster is unhealthy, which is not the new binary's fault.
     #[error("stopped before {0}, because {1}")]
     Unhealthy(String, Error),
     #[error("{0} refused: {1}")]
@@ -87,7 +87,7 @@ impl Rollout<'_> {
             );
         }
         // A lost connection looks like a process that does not return.
-        if let Err(error) = retry(PATIENCE, async || self.cluster.health().await).await {
+        if let Err(error) = retry(RETRY_TIMEOUT, async || self.cluster.health().await).await {
             bail!(
                 "{failure}; the cluster does not answer ({error}), so {} stay on the new binary",
                 super::processes(n_upgraded)
@@ -126,7 +126,7 @@ impl Rollout<'_> {
         let mut n_nodes_ready = None;
         while let Some(first) = left.first() {
             let unhealthy = |error| Failure::Unhealthy(first.target.to_string(), error);
-            let health = retry(PATIENCE, async || {
+            let health = retry(RETRY_TIMEOUT, async || {
                 let health = self.cluster.health().await?;
                 // Nodes that were down from the start have been left out.
                 if health.n_nodes_ready < n_nodes_ready.unwrap_or(0).min(health.n_nodes) {
@@ -138,7 +138,7 @@ impl Rollout<'_> {
             self.check_last(last.as_ref()).await?;
             let health = health.map_err(unhealthy)?;
             n_nodes_ready.get_or_insert(health.n_nodes_ready);
-            // The trial that a killed command has left, then followers, the leader, gateways and nodes.
+            // The order: a process that a killed command has left on trial, then followers, the leader, gateways and nodes.
             let rank = |step: &Step| {
                 let is_leader = step.target.is_replica_with_id(health.leader_id);
                 (step.before.trial_id.is_empty(), step.target.role(), is_leader)
@@ -160,13 +160,13 @@ impl Rollout<'_> {
         let Some((target, start_id)) = last else {
             return Ok(());
         };
-        match retry(PATIENCE, async || self.cluster.status(target).await).await {
+        match retry(RETRY_TIMEOUT, async || self.cluster.status(target).await).await {
             Ok(status) if status.start_id == *start_id => Ok(()),
             _ => Err(Failure::Crashed(target.to_string())),
         }
     }
 
-    /// Takes a process to a binary that it has. Any response may get lost, so each action follows from the process's status.
+    /// Switches a process to a binary that it has already received. Any response may get lost, so each action follows from the process's status.
     async fn switch(
         &self,
         target: &Target,
@@ -176,8 +176,8 @@ impl Rollout<'_> {
         let default_s = if target.is_replica() { REPLICA_TIMEOUT_S } else { OTHER_TIMEOUT_S };
         let start_s = self.timeout_s.unwrap_or(default_s);
         let timeout_s = start_s + settle_s;
-        let patience = Duration::from_secs((timeout_s + start_s).into()) + STOP_TIMEOUT;
-        let mut deadline = Instant::now() + patience;
+        let time_limit = Duration::from_secs((timeout_s + start_s).into()) + STOP_TIMEOUT;
+        let mut deadline = Instant::now() + time_limit;
         let (trial_id, mut has_begun) = (SystemRandom.uuid(), false);
         let mut ready_since = None;
         let mut last_problem = "it is not ready".to_owned();
@@ -193,7 +193,7 @@ impl Rollout<'_> {
             };
             let is_on_trial = !status.trial_id.is_empty();
             let action = if status.sha256 == sha256 && is_on_trial {
-                // This may be the trial of a killed command. If that one runs out, this command begins its own.
+                // This may be the trial of a killed command. If that trial times out, this command begins its own.
                 let since = *ready_since.get_or_insert_with(Instant::now);
                 let has_settled = since.elapsed().as_secs() >= u64::from(settle_s);
                 has_settled.then(|| Action::Confirm(ConfirmTrial { trial_id: status.trial_id }))
@@ -210,9 +210,9 @@ impl Rollout<'_> {
             };
             if let Some(action) = action {
                 let is_begin = matches!(action, Action::Begin(_));
-                retry(PATIENCE, async || self.gate(target).await).await.map_err(unhealthy)?;
+                retry(RETRY_TIMEOUT, async || self.gate(target).await).await.map_err(unhealthy)?;
                 if is_begin && !std::mem::replace(&mut has_begun, true) {
-                    deadline = Instant::now() + patience;
+                    deadline = Instant::now() + time_limit;
                 }
                 // A confirmation is refused if it comes too late, and then the status says why.
                 if let Err(error @ Error::Refused(_)) = self.cluster.call(target, action).await

@@ -9,7 +9,7 @@ use kontiki_client::typed::{is_node_ready, name_of};
 use kontiki_proto::cluster::{Process, ProcessReach, ProcessRole, ProcessStatus};
 use tokio::time::{Instant, sleep};
 
-use super::cluster::{CONCURRENT_CALLS, Cluster, Error, PATIENCE, Target, retry};
+use super::cluster::{CONCURRENT_CALLS, Cluster, Error, RETRY_TIMEOUT, Target, retry};
 
 /// How long processes are waited for that may be restarting or reconnecting. Their longest back-off is 10 s.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(12);
@@ -20,7 +20,7 @@ pub struct Found {
     pub status: Result<ProcessStatus, Absence>,
 }
 
-/// Why a process takes no part.
+/// Why a process cannot take part in the upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Absence {
     #[error("it is too old for this command and needs an upgrade by hand")]
@@ -35,7 +35,7 @@ pub enum Absence {
 pub async fn find(cluster: &Cluster, only: &[String]) -> Result<Vec<Found>, Error> {
     let deadline = Instant::now() + RECONNECT_TIMEOUT;
     loop {
-        let found = retry(PATIENCE, async || look(cluster).await).await?;
+        let found = retry(RETRY_TIMEOUT, async || look(cluster).await).await?;
         let is_settled = |it: &Found| it.status.is_ok() || !it.target.is_selected(only);
         if found.iter().all(is_settled) || Instant::now() >= deadline {
             return Ok(found);
@@ -55,7 +55,7 @@ async fn look(cluster: &Cluster) -> Result<Vec<Found>, Error> {
         listed.partition(|it| it.role() == ProcessRole::Node);
     let mut connected: BTreeMap<String, Process> =
         nodes.into_iter().map(|it| (it.name.clone(), it)).collect();
-    // A node that is ready without being connected for upgrades does not know them.
+    // A node that is ready without being connected for upgrades is too old to support them.
     processes.extend(is_ready.keys().map(|name| {
         connected.remove(name).unwrap_or_else(|| Process {
             role: ProcessRole::Node.into(),

@@ -13,7 +13,7 @@ use kontiki_proto::cluster::{CheckBinary, ReceiveBinary};
 use kontiki_upgrade::{Binary, PART_BYTES, archive};
 use tokio::time::Instant;
 
-use super::cluster::{Cluster, PATIENCE};
+use super::cluster::{Cluster, RETRY_TIMEOUT};
 use super::rollout::Step;
 
 /// The number of machines that receive the binary at the same time.
@@ -99,7 +99,7 @@ async fn copy(cluster: &Cluster, step: &Step<'_>, link_from: &str) -> Result<()>
             link_from: link_from.to_owned(),
         };
         let received = cluster
-            .call_patiently(step.target, Action::Receive(part), PATIENCE)
+            .call_with_retry(step.target, Action::Receive(part), RETRY_TIMEOUT)
             .await?
             .received_bytes;
         if received >= binary.size_bytes {
@@ -116,6 +116,6 @@ async fn copy(cluster: &Cluster, step: &Step<'_>, link_from: &str) -> Result<()>
             .with_context(|| format!("cannot read {}", name.display()))?;
     }
     let check = Action::Check(CheckBinary { sha256: binary.digest.to_string() });
-    cluster.call_patiently(step.target, check, PATIENCE).await?;
+    cluster.call_with_retry(step.target, check, RETRY_TIMEOUT).await?;
     Ok(())
 }
