@@ -132,7 +132,7 @@ pub async fn listing(client: &ApiClient, claim: &ClaimName) -> Result<Listing> {
     read_reply(client.get(&format!("{PATH}/{claim}")).await?)
 }
 
-/// Orders an action, and waits for its end.
+/// Requests an action on a claim's backups, and waits for its result.
 pub async fn order<T: DeserializeOwned>(
     client: &ApiClient,
     claim: &ClaimName,

@@ -157,8 +157,9 @@ impl Claim {
                 "volumeName": volume,
             },
         });
-        let created = post(client, &(self.collection() + query), &claim).await;
-        let created = created.with_context(|| format!("cannot create the claim {}", self.name))?;
+        let created = post(client, &(self.collection() + query), &claim)
+            .await
+            .with_context(|| format!("cannot create the claim {}", self.name))?;
         PersistentVolumeClaim::decode(&created)
     }
 

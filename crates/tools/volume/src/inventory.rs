@@ -78,7 +78,7 @@ impl Inventory {
                 Err(error) => unreachable.push((node, error)),
             }
         }
-        // A volume is created before its directory. Reading them in the opposite order keeps a new one from looking orphaned.
+        // A volume is created before its directory. Reading directories first keeps a new directory from looking orphaned.
         let mut volumes = Vec::new();
         client
             .list_as("/api/v1/persistentvolumes", |it: PersistentVolume| volumes.push(it))
@@ -95,8 +95,9 @@ async fn list_on(client: &ApiClient, node: &str, is_ready: bool) -> Result<Optio
         bail!("the node is not ready");
     }
     let path = format!("/api/v1/nodes/{node}/proxy/volumes");
-    let response = tokio::time::timeout(NODE_TIMEOUT, client.get(&path)).await;
-    let response = response.context("the node did not answer in time")??;
+    let response = tokio::time::timeout(NODE_TIMEOUT, client.get(&path))
+        .await
+        .context("the node did not answer in time")??;
     if response.code == 404 {
         bail!("its agent is too old; upgrade it with `kontiki upgrade`");
     }

@@ -82,10 +82,10 @@ impl Orphan {
         if let Some((_, error)) = inventory.unreachable.pop() {
             return Err(error.context(format!("cannot list the directories of node {node}")));
         }
-        let found = inventory.directories.into_iter().find(|it| it.name == *name);
-        let found = found.with_context(|| {
-            format!("node {node} has no directory {name}; `kontiki volume list` shows them all")
-        })?;
+        let found =
+            inventory.directories.into_iter().find(|it| it.name == *name).with_context(|| {
+                format!("node {node} has no directory {name}; `kontiki volume list` shows them all")
+            })?;
         if let Some(volume) = &found.volume {
             bail!(
                 "{name} belongs to the PersistentVolume {volume}; `kubectl describe pv {volume}` shows its claim and reclaim policy"

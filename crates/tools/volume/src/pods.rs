@@ -53,7 +53,7 @@ impl Consumers {
         for pod in &self.0 {
             let same = json!({"preconditions": {"uid": pod.metadata.uid}}).to_string();
             let response = client.send_with("DELETE", &path(pod), &[], same.into()).await?;
-            // Either code means that the pod is gone already.
+            // Either status code means that the pod is gone already.
             if !matches!(response.code, 404 | 409) {
                 let failed = || format!("cannot delete the pod {}", name_of(pod));
                 response.check().with_context(failed)?;

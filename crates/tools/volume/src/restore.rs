@@ -93,8 +93,7 @@ async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<
              --replace, which keeps the old directory"
         );
     }
-    let node_name = args.node.as_deref().or(old.map(|(node, _)| node));
-    let node_name = node_name.unwrap_or(&backup.node);
+    let node_name = args.node.as_deref().or(old.map(|(node, _)| node)).unwrap_or(&backup.node);
     let node = ready_node(client, node_name).await?;
     // Pods that wait for a missing directory start as soon as it is back.
     let in_place = old.filter(|(node, _)| is_missing && *node == node_name);
