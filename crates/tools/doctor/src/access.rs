@@ -1,4 +1,4 @@
-//! The checks of the way to the cluster: the kubeconfig, its certificate, and the API.
+//! The checks of access to the cluster: the kubeconfig, its certificate, and the API.
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -13,7 +13,7 @@ use kontiki_io::files;
 use kontiki_proto::cluster::WatchReplicasResponse;
 
 use super::cluster::RENEWAL_DUE_S;
-use super::report::{Report, in_time};
+use super::report::{Report, with_timeout};
 use crate::status::virtual_ip;
 
 const NEW_KUBECONFIG: &str = "get a new kubeconfig: `kontiki up` rewrites that of a local cluster, and each replica has one in \
@@ -50,7 +50,7 @@ pub async fn check(
             return None;
         }
     }
-    match in_time(connect(args)).await {
+    match with_timeout(connect(args)).await {
         Ok((config, replicas, version)) => {
             let is_usable = check_version(report, config.endpoint(), &version);
             if let Some((address, None)) = replicas.as_ref().and_then(virtual_ip) {

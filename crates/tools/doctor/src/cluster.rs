@@ -3,28 +3,28 @@
 use anyhow::Result;
 use kontiki_apimachinery::time::human_since;
 use kontiki_base::clock::SystemClock;
-use kontiki_client::health::{self, Quorum};
 use kontiki_client::config::ClientConfig;
 use kontiki_client::grpc::{self, FreeBytes, StoreUsage};
+use kontiki_client::health::{self, Quorum};
 use kontiki_io::style::Style;
 use kontiki_proto::cluster::{
     GetBackupStatusResponse, GetCertificatesRequest, GetCertificatesResponse, GetStatusResponse,
 };
 
-use super::report::{Report, in_time};
+use super::report::{Report, with_timeout};
 use super::{machine, workloads};
 use crate::status::backup::{BackupStatus, UNENCRYPTED, UNENCRYPTED_REMEDY, is_encrypted};
 use crate::status::members::quorum_style;
 use crate::status::store;
 
-/// Renewal begins 30 days before the expiry, so a certificate with less than this has missed it.
+/// Renewal begins 30 days before the expiry, so a certificate that expires within this time has missed its renewal.
 pub const RENEWAL_DUE_S: i64 = 21 * 24 * 60 * 60;
 /// A backup is overdue after this many intervals, as for the alert.
 const OVERDUE_INTERVALS: u64 = 2;
 
 /// A cluster of `kontiki up` is not expected to have backups.
 pub async fn check(report: &mut Report, config: &ClientConfig, is_local: bool) {
-    match in_time(grpc::status(config)).await {
+    match with_timeout(grpc::status(config)).await {
         Ok((status, free, usage)) => {
             if !check_replicas(report, &status, &free) {
                 return;
@@ -36,11 +36,11 @@ pub async fn check(report: &mut Report, config: &ClientConfig, is_local: bool) {
         Err(error) => report.skip("replicas", &error),
     }
     let now_s = (SystemClock::shared().unix_ms() / 1000).cast_signed();
-    match in_time(certificates(config)).await {
+    match with_timeout(certificates(config)).await {
         Ok(certificates) => check_certificates(report, &certificates, now_s),
         Err(error) => report.skip("certificates", &error),
     }
-    match in_time(BackupStatus::get(config)).await {
+    match with_timeout(BackupStatus::get(config)).await {
         Ok(BackupStatus(Some(backups))) => check_backups(report, &backups),
         Ok(BackupStatus(None)) if is_local => {}
         Ok(BackupStatus(None)) => report.warn(

@@ -53,7 +53,7 @@ async fn check_all(args: Args) -> Result<()> {
     if kubeconfig.selection().is_err_and(|it| it.is::<NoCluster>()) {
         kubeconfig = kubeconfig.or_file(machine::replica_kubeconfig(&args.config_dir));
     }
-    let is_newcomer = kubeconfig.selection().is_err_and(|it| it.is::<NoCluster>());
+    let has_no_cluster = kubeconfig.selection().is_err_and(|it| it.is::<NoCluster>());
     let local = given.or_else(|| local::selected(&kubeconfig));
     let settings = local.as_ref().and_then(local::settings);
 
@@ -61,13 +61,13 @@ async fn check_all(args: Args) -> Result<()> {
     report.begin("machine");
     machine::kubectl(&mut report).await;
     let has_agent = machine::configs(&mut report, &args.config_dir);
-    if is_newcomer || has_agent || settings.as_ref().is_some_and(|it| it.nodes > 0) {
+    if has_no_cluster || has_agent || settings.as_ref().is_some_and(|it| it.nodes > 0) {
         machine::node_requirements(&mut report, &args.config_dir).await;
     }
-    if is_newcomer || has_agent || local.is_some() {
+    if has_no_cluster || has_agent || local.is_some() {
         machine::resources(&mut report, local.as_ref(), &args.config_dir);
     }
-    if is_newcomer {
+    if has_no_cluster {
         machine::default_port(&mut report, &args.config_dir);
     }
 

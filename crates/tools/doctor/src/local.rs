@@ -48,8 +48,7 @@ pub fn check(report: &mut Report, layout: &Layout) -> bool {
         report.error(CHECK, format!("the cluster in {dir} is stopped"), up);
         return false;
     }
-    let failures = processes.iter().filter_map(|it| it.check_running().err());
-    let failures: Vec<_> = failures.collect();
+    let failures: Vec<_> = processes.iter().filter_map(|it| it.check_running().err()).collect();
     for failure in &failures {
         let remedy = format!("`{up}` starts it again");
         report.error(CHECK, format!("{failure:#}"), remedy);

@@ -15,7 +15,7 @@ use kontiki_local::settings::{check_free, loopback};
 use kontiki_local_engine::docker;
 use serde_json::Value;
 
-use super::report::{Report, in_time};
+use super::report::{Report, with_timeout};
 use crate::status::members::LOW_DISK_BYTES;
 
 /// The minor version of the Kubernetes API that Kontiki serves.
@@ -35,7 +35,7 @@ pub async fn kubectl(report: &mut Report) {
         return report.warn("kubectl", "kubectl is not on the PATH", install);
     };
     let path = program.display();
-    match in_time(kubectl_version(&program)).await {
+    match with_timeout(kubectl_version(&program)).await {
         Ok(version) if minor(&version).is_some_and(|it| it < OLDEST_KUBECTL_MINOR) => {
             let message = format!("{path} is {version}, too old for the API of 1.{API_MINOR}");
             report.warn("kubectl", message, install);
@@ -49,7 +49,7 @@ async fn kubectl_version(program: &Path) -> Result<String> {
     let mut command = tokio::process::Command::new(program);
     command
         .args(["version", "--client", "--output=json"])
-        // Some builds ask the current cluster which version they should be.
+        // Some kubectl builds contact the current cluster to choose their version.
         .env("KUBECONFIG", "/dev/null")
         .stdin(Stdio::null())
         .kill_on_drop(true);
@@ -86,7 +86,7 @@ pub async fn node_requirements(report: &mut Report, config_dir: &Path) {
         Err(error) => report.error("docker", format!("{error:#}"), docker_remedy(&error)),
     }
     let mut needed = vec![("nft", "nftables")];
-    // Nodes in containers, which other users get, do not touch this machine's firewall.
+    // Nodes in containers, which users other than root get, do not touch this machine's firewall.
     if nix::unistd::geteuid().is_root() {
         needed.push(("iptables", "iptables"));
     }

@@ -173,7 +173,7 @@ pub fn counted(n: usize, noun: &str) -> String {
 }
 
 /// Gives up on a server or a program that does not answer.
-pub async fn in_time<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+pub async fn with_timeout<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     let outcome = tokio::time::timeout(TIMEOUT, work).await;
     outcome.map_err(|_| anyhow!("no answer within {} s", TIMEOUT.as_secs()))?
 }

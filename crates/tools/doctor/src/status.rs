@@ -91,7 +91,7 @@ async fn print_status(args: Args) -> Result<()> {
 
 /// The virtual IP, if the cluster has one, and the name of its holder.
 pub(crate) fn virtual_ip(list: &WatchReplicasResponse) -> Option<(&str, Option<&str>)> {
-    let holder = list.replicas.iter().find(|it| it.holds_virtual_ip);
-    let holder = holder.map(|replica| replica.name.as_str());
+    let holder =
+        list.replicas.iter().find(|it| it.holds_virtual_ip).map(|replica| replica.name.as_str());
     (!list.virtual_ip.is_empty()).then_some((&list.virtual_ip, holder))
 }

@@ -6,12 +6,12 @@ use kontiki_client::api::ApiClient;
 use kontiki_volume::backups;
 use kontiki_volume::inventory::{Directory, Inventory, Status};
 
-use super::report::{Report, counted, in_time};
+use super::report::{Report, counted, with_timeout};
 
 const CHECK: &str = "volumes";
 
 pub async fn check(report: &mut Report, client: &ApiClient) {
-    let inventory = match in_time(Inventory::read(client, None)).await {
+    let inventory = match with_timeout(Inventory::read(client, None)).await {
         Ok(inventory) => inventory,
         Err(error) => return report.skip(CHECK, &error),
     };
@@ -33,7 +33,7 @@ pub async fn check(report: &mut Report, client: &ApiClient) {
 /// Reports nothing for a cluster that backs up no volumes.
 pub async fn check_backups(report: &mut Report, client: &ApiClient) {
     const CHECK: &str = "volume-backup";
-    let statuses = match in_time(backups::statuses(client)).await {
+    let statuses = match with_timeout(backups::statuses(client)).await {
         Ok(statuses) => statuses,
         Err(error) => return report.skip(CHECK, &error),
     };

@@ -13,7 +13,7 @@ use kontiki_client::typed::{
 };
 use kontiki_routes::reachability::broken_pod_network;
 
-use super::report::{Report, counted, in_time};
+use super::report::{Report, counted, with_timeout};
 
 /// A pod that is younger may simply be starting.
 const START_MS: u64 = 60_000;
@@ -57,7 +57,7 @@ async fn visit<T: Decode>(
         n_objects += 1;
         check(report, &object);
     });
-    if let Err(error) = in_time(list).await {
+    if let Err(error) = with_timeout(list).await {
         report.skip(resource, &error);
     }
     (report.findings.len() == n_before).then_some(n_objects)

@@ -13,7 +13,7 @@ use kontiki_routes::reachability::broken_pod_network;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// The rest of the status is most needed when the cluster is in trouble, so it does not wait longer for the nodes.
+/// The time limit for listing nodes. It is short, because the rest of the status is most needed when the cluster is in trouble.
 const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of nodes that get a line. One blocked port affects all nodes.
 const PRINTED_NODES: usize = 5;
@@ -71,7 +71,7 @@ impl PodNetworkStatus {
         json!({"problems": self.problems, "error": self.error})
     }
 
-    /// There are none while all is well.
+    /// The lines to print; none if the pod network is healthy.
     pub fn lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for Problem { node, message, .. } in self.problems.iter().take(PRINTED_NODES) {

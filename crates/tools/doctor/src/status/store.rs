@@ -4,7 +4,7 @@ use kontiki_client::grpc::StoreUsage;
 use kontiki_io::output::size;
 use kontiki_io::style::Style;
 
-/// As for the alerts.
+/// The same thresholds as in the alerts.
 const WARNING_PERCENT: u64 = 80;
 const CRITICAL_PERCENT: u64 = 95;
 const OBJECTS_REMEDY: &str =
