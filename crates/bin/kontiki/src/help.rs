@@ -48,7 +48,7 @@ const FIRST_STEPS: [(&str, &str); 5] = [
     ("kontiki down", "stop it; --purge also deletes its data"),
 ];
 
-/// The arguments of each example, and what it does. It appears in the help of the command that is its first word.
+/// The arguments and the description of each example. An example appears in the help of the command that its first word names.
 const EXAMPLES: &[(&str, &str)] = &[
     ("up --detach", "three replicas and one node, in the background"),
     ("up --servers 1 --nodes 3", "one replica and three nodes, until Ctrl-C"),
@@ -152,8 +152,7 @@ fn grouped(root: &Command) -> String {
         text += &(section(title, &commands.map(row).collect::<Vec<_>>()) + "\n");
     }
     let is_listed = |name| GROUPS.iter().any(|(_, names)| names.contains(&name));
-    let others = root.get_subcommands();
-    let others = others.filter(|it| !it.is_hide_set() && !is_listed(it.get_name()));
+    let others = root.get_subcommands().filter(|it| !it.is_hide_set() && !is_listed(it.get_name()));
     text + &section(OTHER, &others.map(row).collect::<Vec<_>>()) + "\n"
 }
 
@@ -190,8 +189,7 @@ fn move_leading_flags(mut words: Vec<OsString>) -> Vec<OsString> {
         end += n_words;
     }
     if end < words.len() {
-        let last = words.iter().position(|word| word == "--");
-        let last = last.unwrap_or(words.len()).max(end);
+        let last = words.iter().position(|word| word == "--").unwrap_or(words.len()).max(end);
         words[1..last].rotate_left(end - 1);
     }
     words

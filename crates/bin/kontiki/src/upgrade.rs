@@ -1,4 +1,4 @@
-//! What `server`, `agent` and `gateway` do so that they can be upgraded.
+//! Support for `kontiki upgrade` in `server`, `agent` and `gateway`.
 
 use std::path::{Path, PathBuf};
 
@@ -6,11 +6,11 @@ use anyhow::Result;
 use kontiki_upgrade::{Build, Upgrader};
 use serde::Deserialize;
 
-/// Describes this binary to whoever searches its file. `storeFormat` must be the newest format that it reads.
+/// Build information that an upgrade finds by searching the binary's file. `storeFormat` must be the newest format that this binary reads.
 const MARKER: &str =
     concat!(r#"kontiki-build:{"storeFormat":3,"version":""#, env!("KONTIKI_VERSION"), "\"}\0");
 
-/// The one key of a config that every version understands, whatever else is there.
+/// The one config key that every version understands. All other keys are ignored.
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
 struct Location {

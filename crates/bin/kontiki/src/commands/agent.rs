@@ -279,7 +279,7 @@ fn plugins(config: &AgentConfig) -> Option<Cni> {
     })
 }
 
-/// `system-reserved`. Unless it names memory, that of the machine's replicas is reserved.
+/// `system-reserved`. Unless that key sets memory, the memory of this machine's replicas is reserved.
 fn reserved_with_replicas(config: &AgentConfig) -> Result<Capacity> {
     let mut reserved = reserved(&config.system_reserved)?;
     if !config.system_reserved.contains_key("memory") {

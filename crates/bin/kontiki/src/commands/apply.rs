@@ -55,7 +55,7 @@ pub async fn run(args: Args) -> Result<()> {
     only_error.map_or(Ok(()), Err)
 }
 
-/// Reads the manifests of `plan` or `apply`, and warns of what has no effect.
+/// Reads the manifests of `plan` or `apply`, and warns about input and flags that have no effect.
 pub(super) fn read(args: &ManifestArgs, namespace: Option<&str>) -> Result<Vec<Value>> {
     let manifests = args.read()?;
     for warning in &manifests.warnings {

@@ -136,8 +136,7 @@ async fn status(kubeconfig: &KubeconfigArgs) -> Result<GetCertificatesResponse> 
     grpc::call(cluster.get_certificates(GetCertificatesRequest {})).await
 }
 
-/// Waits until all machines have adopted the step `after`, takes the step `name`, and waits until they have adopted that. If
-/// both are the same, an earlier command took the step and timed out.
+/// Waits until all machines have adopted the step `after`, takes the step `name`, and waits until they have adopted it too. If `name` equals `after`, an earlier command took the step and timed out.
 async fn step(
     kubeconfig: &KubeconfigArgs,
     name: &str,
@@ -257,8 +256,8 @@ fn print(status: &GetCertificatesResponse) {
             continue;
         }
         for certificate in &replica.certificates {
-            let expiry = chrono::DateTime::from_timestamp(certificate.expires_unix_s, 0);
-            let expiry = expiry.map(|it| it.format("%Y-%m-%d").to_string());
+            let expiry = chrono::DateTime::from_timestamp(certificate.expires_unix_s, 0)
+                .map(|it| it.format("%Y-%m-%d").to_string());
             let name = certificate.name.clone();
             rows.push(vec![id.clone(), name, expiry.unwrap_or_default()]);
         }

@@ -45,11 +45,12 @@ pub async fn run(args: Args) -> Result<()> {
     Ok(())
 }
 
-/// The users whose browsers may log in: this one, the one who called `sudo`, and root, who could read the kubeconfig anyway.
+/// The users whose browsers may log in: the current user, the caller of `sudo`, and root, who could read the kubeconfig anyway.
 fn allowed_uids() -> Vec<u32> {
     let uid = getuid();
-    let caller = variable("SUDO_UID").filter(|_| uid.is_root());
-    let caller = caller.and_then(|caller| caller.to_str()?.parse().ok());
+    let caller = variable("SUDO_UID")
+        .filter(|_| uid.is_root())
+        .and_then(|caller| caller.to_str()?.parse().ok());
     [0, uid.as_raw()].into_iter().chain(caller).collect()
 }
 

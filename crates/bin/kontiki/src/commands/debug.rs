@@ -178,8 +178,7 @@ async fn status(client_config: &ClientConfig) -> Result<(Vec<(u64, String)>, Str
     let mut cluster = grpc::cluster(client_config).await?;
     let status = grpc::call(cluster.get_status(GetStatusRequest {})).await?;
     let encryption = cluster.get_encryption(GetEncryptionRequest {}).await;
-    let members = status.members.iter();
-    let members = members.map(|member| (member.id, member.api_endpoint.clone()));
+    let members = status.members.iter().map(|member| (member.id, member.api_endpoint.clone()));
     // Both messages hold ids, counts and addresses only.
     let text = match encryption {
         Ok(encryption) => format!("{status:#?}\n{:#?}\n", encryption.into_inner()),

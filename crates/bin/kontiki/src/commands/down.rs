@@ -80,7 +80,7 @@ pub async fn run(args: Args) -> Result<()> {
 }
 
 /// Without a flag, the command acts on the default cluster, while `kontiki status` and kubectl
-/// follow the current context. If these differ, a purge is refused. A stop can be undone.
+/// follow the current context. If the two differ, a purge is refused. A stop only warns, because it can be undone.
 fn check_choice(args: &Args, layout: &Layout) -> Result<()> {
     if args.cluster.name.is_some() || args.cluster.data_dir.is_some() {
         return Ok(());
@@ -110,7 +110,7 @@ fn check_choice(args: &Args, layout: &Layout) -> Result<()> {
 }
 
 /// Removes the cluster's directory. Configuration files are removed first: if a purge is interrupted, the next one has no nodes
-/// to clean up. Keys are removed last, because the directory is recognized as that of a cluster by them.
+/// to clean up. Keys are removed last, because they identify the directory as a cluster's.
 fn remove(layout: &Layout) -> Result<()> {
     let first = [layout.configs(), layout.run(), layout.data(""), layout.logs()];
     let mut all = Vec::from(first);

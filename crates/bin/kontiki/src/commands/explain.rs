@@ -36,7 +36,7 @@ pub async fn run(args: Args) -> Result<()> {
         print_explanation(&explanation);
     }
     let mut notes = explanation.notes.clone();
-    // The verdicts take a list of all nodes and pods, which is slow in a large cluster and forbidden to many users.
+    // The scheduler's report needs a list of all nodes and pods, which is slow in a large cluster and forbidden to many users.
     let report = if is_document || args.scores {
         explanation.report(&objects, &mut notes).await
     } else if explanation.is_unscheduled() {
@@ -90,7 +90,7 @@ fn print_cause(cause: &Cause) {
     }
 }
 
-/// Lists the nodes that reject the pod, the closest first.
+/// Lists the nodes that reject the pod, those with the fewest failed filters first.
 fn print_rejections(report: &Report) {
     let nodes = report.nodes.iter();
     let mut nodes = Vec::from_iter(nodes.filter(|node| !node.filter_failures.is_empty()));

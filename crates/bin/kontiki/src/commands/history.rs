@@ -61,7 +61,7 @@ impl ObjectArgs {
         Ok((objects, object_ref))
     }
 
-    /// Also reads the object's history.
+    /// Like `find`, and also reads the object's history.
     pub(super) async fn read(&self) -> Result<(ObjectClient, ObjectRef, History)> {
         let (objects, object_ref) = self.find().await?;
         let history = history::read(&objects, &object_ref, &self.object.join("/")).await?;
@@ -113,7 +113,7 @@ pub async fn run(args: Args) -> Result<()> {
     Ok(())
 }
 
-/// Whether a creation's content is no longer the original one. The history only has it as it was at the next change by a user.
+/// Whether a creation's content is no longer the original one. The history only has the object as it was at the next change by a user.
 fn includes_later_changes(version: &Version) -> bool {
     version.change == ChangeType::Created
         && version.origin != Origin::ManagedFields
@@ -160,14 +160,14 @@ async fn list_recent(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Empty if the fields cannot be found out, as when the kind is gone or its conversion webhook is down.
+/// The fields that a change touched. Empty if they cannot be determined, as when the kind is gone or its conversion webhook is down.
 async fn changed_fields(objects: &ObjectClient, change: &Change) -> Vec<String> {
     let collection = change.collection(&change.namespace);
     let Some(collection) = collection.filter(|_| change.change == ChangeType::Changed) else {
         return Vec::new();
     };
-    let items = persistent::items_at(objects, &collection, change.revision).await;
-    let items = items.into_iter().flatten();
+    let items =
+        persistent::items_at(objects, &collection, change.revision).await.into_iter().flatten();
     items.flat_map(persistent::Item::changed_fields).collect()
 }
 

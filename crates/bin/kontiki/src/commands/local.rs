@@ -1,4 +1,4 @@
-//! What the commands for local clusters share, and `kontiki local`, the hidden helper processes of nodes in containers.
+//! Code shared by the commands for local clusters, and `kontiki local`, the hidden helper processes of nodes in containers.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
@@ -53,14 +53,16 @@ pub fn identity(layout: &Layout, name: &str) -> Option<Identity> {
     kontiki_config::load(&layout.data(name).join(IDENTITY)).ok()
 }
 
-/// The running process of a replica, if it belongs to a local cluster of this user or to the one that the kubeconfig is in.
+/// The running process of a replica, if it belongs to a local cluster of this user or to the cluster whose directory contains the kubeconfig.
 pub fn find_replica(kubeconfig: &KubeconfigArgs, cluster_id: &str, id: u64) -> Option<Process> {
     let files = kubeconfig.files();
     let beside_files = files.iter().filter_map(|it| it.parent().map(Layout::new));
     beside_files.chain(clusters::all()).find_map(|layout| {
         Process::all(&layout).into_iter().find(|process| {
-            let is_it = |it: Identity| it.cluster_id == cluster_id && it.replica_id == id;
-            identity(&layout, &process.name).is_some_and(is_it) && process.pid().is_some()
+            let is_wanted_replica =
+                |it: Identity| it.cluster_id == cluster_id && it.replica_id == id;
+            identity(&layout, &process.name).is_some_and(is_wanted_replica)
+                && process.pid().is_some()
         })
     })
 }
@@ -105,7 +107,7 @@ pub fn run(helper: Helper) -> Result<()> {
         Helper::Relay { config } => until_stopped(relay(&config)),
         Helper::Agent { placement } => {
             let placement = serde_json::from_str(&placement).context("invalid placement")?;
-            // This comes before the executor, whose threads inherit the namespace.
+            // The namespace is entered before the runtime starts, so that its threads inherit it.
             let _files = inside::enter_engine_file_system()?;
             block_on(run_agent(placement))
         }

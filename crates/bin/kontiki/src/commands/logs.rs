@@ -45,7 +45,7 @@ pub async fn run(args: Args) -> Result<()> {
                 1 => line,
                 _ => format!("{name:width$} | {line}"),
             };
-            // The reader has had enough, as in `kontiki logs -f | head`.
+            // The reader has closed the pipe, as in `kontiki logs -f | head`.
             if writeln!(std::io::stdout(), "{}", output::printable(&line)).is_err() {
                 return Ok(());
             }
@@ -57,7 +57,7 @@ pub async fn run(args: Args) -> Result<()> {
     }
 }
 
-/// Those of the names that the user's words select.
+/// The process names that the command's arguments (`words`) select.
 fn select(names: &[String], words: &[String]) -> Result<Vec<String>> {
     let selects = |word: &str, name: &str| match word {
         "server" | "servers" | "replica" | "replicas" => name.starts_with("server-"),

@@ -96,7 +96,7 @@ pub async fn run(args: Args) -> Result<()> {
         }
         Action::Remove { id } => {
             let status = grpc::call(cluster.get_status(GetStatusRequest {})).await;
-            // The removal has the better message if the cluster does not answer.
+            // If the cluster does not answer, the removal below fails with a better message.
             let status = status.unwrap_or_default();
             let cluster_id = status.cluster_id;
             if let Some(member) = status.members.iter().find(|it| it.id == id) {
@@ -105,7 +105,7 @@ pub async fn run(args: Args) -> Result<()> {
             }
             grpc::call(cluster.remove_member(RemoveMemberRequest { id })).await?;
             match super::local::find_replica(&args.kubeconfig, &cluster_id, id) {
-                // It would go on taking connections to the port that it shares with the others.
+                // A removed replica would keep accepting connections on the port that all local replicas share.
                 Some(process) if process.stop().await.is_ok() => {
                     println!("replica {id} was removed, and {} was stopped", process.name);
                 }

@@ -49,8 +49,7 @@ pub async fn run(args: Args) -> Result<()> {
 async fn plan(args: &Args) -> Result<bool> {
     let manifests = super::apply::read(&args.manifests, args.namespace.as_deref())?;
     let objects = ObjectClient::connect(&args.kubeconfig).await?;
-    let namespace = args.namespace.clone();
-    let namespace = namespace.unwrap_or_else(|| objects.namespace.clone());
+    let namespace = args.namespace.clone().unwrap_or_else(|| objects.namespace.clone());
     let plan = Plan::new(&objects, &manifests, &namespace).await?;
     let mut notes = Vec::new();
     let forecast = Forecast::predict(&objects, &plan.changes, usize::MAX, &mut notes).await;

@@ -1,4 +1,4 @@
-//! `kontiki sample [NAME]`: prints a manifest of the tutorial, so that it needs no checkout.
+//! `kontiki sample [NAME]`: prints a manifest of the tutorial, so that readers need no checkout.
 
 #[derive(Debug, clap::Args)]
 pub struct Args {

@@ -67,7 +67,7 @@ impl Args {
 
 /// The number of /24 networks in the cluster's /16.
 const MAX_NODES: i64 = 256;
-/// Wrappers such as `timeout` deliver one Ctrl-C twice, which must not count as a second one.
+/// Wrappers such as `timeout` deliver one Ctrl-C twice, which must not count as a second Ctrl-C.
 const REPEATED_SIGNAL_DELAY: Duration = Duration::from_millis(100);
 const DEFAULT_PORT: u16 = 6443;
 /// The highest port that leaves room for the ports of seven replicas.
@@ -95,7 +95,7 @@ pub async fn run(args: Args) -> Result<()> {
         host::check(&settings.host).map(|()| settings)
     });
     let settings = settings.inspect_err(|_| {
-        // These only go if they are empty, as they are after a new cluster has been refused.
+        // The directories are only removed if they are empty, as they are after a new cluster has been refused.
         if args.cluster.data_dir.is_none() && std::fs::remove_dir(layout.dir()).is_ok() {
             clusters::remove_empty_parent(&layout);
         }
@@ -215,8 +215,7 @@ fn new_settings(args: &Args, layout: &Layout) -> Result<Settings> {
     Ok(settings)
 }
 
-/// Another cluster has no routes while it is stopped, but must be able to start again. Networks that the user names are the
-/// user's choice.
+/// Marks the networks of other local clusters as used: a stopped cluster has no routes, but must be able to start again. Networks given by a flag may overlap them.
 fn reserve_networks_of_other_clusters(args: &Args, used: &mut UsedNetworks) {
     let others = clusters::all().into_iter();
     for other in others.filter_map(|it| kontiki_config::load::<Settings>(&it.settings()).ok()) {
@@ -229,7 +228,7 @@ fn reserve_networks_of_other_clusters(args: &Args, used: &mut UsedNetworks) {
     }
 }
 
-/// The settings of an existing cluster. The number of nodes can be increased, and what is stated about the host can change.
+/// The settings of an existing cluster. The number of nodes can be increased, and the host settings can change.
 fn existing_settings(args: &Args, layout: &Layout) -> Result<Settings> {
     Process::adopt_orphans(layout)?;
     let mut settings: Settings = kontiki_config::load(&layout.settings())?;

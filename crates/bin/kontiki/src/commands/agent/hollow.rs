@@ -36,8 +36,10 @@ pub async fn run(
     let client_config = kubeconfig.load_with_failover().await?;
     let mut cluster = grpc::cluster(&client_config).await?;
     let status = grpc::call(cluster.get_status(GetStatusRequest {})).await?;
-    let identity = client_config.identity.as_ref();
-    let identity = identity.context("hollow nodes need an administrator's client certificate")?;
+    let identity = client_config
+        .identity
+        .as_ref()
+        .context("hollow nodes need an administrator's client certificate")?;
     let tls = TlsConfig {
         ca_pem: client_config.ca_pem.clone().into(),
         cert_pem: identity.cert_pem.clone().into(),

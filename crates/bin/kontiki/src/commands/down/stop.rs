@@ -1,7 +1,7 @@
 //! Stops a local cluster: its pods, its agents, their containers and networks, and its replicas.
 //!
 //! ```text
-//!  agents stop their pods and exit ─▶ cleanup, with grace for what still runs ─▶ replicas
+//!  agents stop their pods and exit ─▶ cleanup, with grace for remaining pods ─▶ replicas
 //!        └─ Ctrl-C, --now or --timeout ─▶ agents are stopped ─▶ cleanup that kills ─┘
 //! ```
 
@@ -13,8 +13,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use futures::future::try_join_all;
 use kontiki_io::output::Progress;
-use kontiki_local::clusters;
 use kontiki_io::signal::shutdown_signal;
+use kontiki_local::clusters;
 use kontiki_local::containers::Containers;
 use kontiki_local::layout::Layout;
 use kontiki_local::process::{KILL_PODS, Process, RELAY};
@@ -25,7 +25,7 @@ use tokio::time::sleep;
 
 /// The default of `--timeout`. It only cuts short a very long grace period, or an agent that hangs.
 pub const DEFAULT_TIMEOUT_S: u64 = 3600;
-/// How long pods may take before the user is told how to hurry.
+/// How long pods may take to stop before the user is told that Ctrl-C kills them.
 const HINT_DELAY: Duration = Duration::from_secs(3);
 
 /// What a cleanup of the nodes does besides removing their containers and networks.
@@ -49,7 +49,7 @@ pub async fn stop(layout: &Layout, purges: bool, timeout: Duration) -> Result<()
             halt_nodes(layout).await?;
             remove_containers(layout, cleanup(false)).await
         };
-        cleaned = unless_hurried(graceful, timeout, &mut progress).await?;
+        cleaned = unless_interrupted(graceful, timeout, &mut progress).await?;
     }
     let (cleaned, outcome) = match cleaned {
         Some(cleaned) => (cleaned, "stopped"),
@@ -67,7 +67,7 @@ pub async fn stop(layout: &Layout, purges: bool, timeout: Duration) -> Result<()
 }
 
 /// The result of `work`, or `None` if a signal or the time-out has cancelled it.
-async fn unless_hurried<T>(
+async fn unless_interrupted<T>(
     work: impl Future<Output = T>,
     timeout: Duration,
     progress: &mut Progress,
@@ -93,7 +93,7 @@ async fn halt_nodes(layout: &Layout) -> Result<()> {
     try_join_all(nodes.map(Process::halt)).await.map(drop)
 }
 
-/// A further signal gives up, in case the container engine hangs.
+/// Stops the agents and kills their pods. Another signal cancels the cleanup, in case the container engine hangs.
 async fn kill_pods(layout: &Layout, cleanup: Cleanup) -> Result<()> {
     stop_all(layout, Process::is_node).await?;
     let interrupt = shutdown_signal()?;
@@ -166,8 +166,12 @@ async fn clean_node(config: &Path, subcommand: &[&str], cleanup: Cleanup) -> Res
     if !output.status.success() {
         let text = String::from_utf8_lossy(&output.stderr);
         // The error is the last line, after the log.
-        let reason = text.trim_end().lines().last().unwrap_or("no error message");
-        let reason = reason.trim_start_matches("kontiki: ");
+        let reason = text
+            .trim_end()
+            .lines()
+            .last()
+            .unwrap_or("no error message")
+            .trim_start_matches("kontiki: ");
         bail!("{}: {reason}", config.display());
     }
     Ok(())

@@ -23,7 +23,7 @@ use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// The new store while it is being built. It never holds a finished one, so the next attempt may delete it.
+/// The directory in which the new store is built. It never holds a store that is in use, so the next attempt may delete it.
 const NEW_STORE: &str = "store.recovered";
 /// Where the old store is kept.
 const OLD_STORE: &str = "store.before-recovery";
@@ -161,8 +161,7 @@ fn write_identity(dir: &Path, cluster_id: &str, replica_id: u64) -> Result<Strin
 
 /// Prevents a split brain, in which two clusters run the same workloads.
 async fn ensure_others_are_down(dir: &Path, summary: &DiskSummary) -> Result<()> {
-    let others = summary.members.iter();
-    let others = others.filter(|member| member.id != summary.replica_id);
+    let others = summary.members.iter().filter(|member| member.id != summary.replica_id);
     for other in others {
         if is_alive(dir, other).await? {
             bail!(
@@ -287,7 +286,7 @@ mod tests {
             }
             write_identity(dir, "a", 1).unwrap();
             EXCHANGE[..n_done].iter().for_each(|step| step(dir).unwrap());
-            // The next attempt starts with this.
+            // The next attempt starts by removing the unfinished store.
             remove_unfinished(dir).unwrap();
             let is_done = n_done == EXCHANGE.len();
             let kept = dir.join(if is_done { OLD_STORE } else { STORE });

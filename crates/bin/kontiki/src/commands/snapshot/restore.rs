@@ -33,7 +33,7 @@ pub struct Args {
     no_backups: bool,
 }
 
-/// What a restore has found in the snapshot.
+/// The keys and settings that a restore has found in the snapshot.
 struct Restored {
     has_keys: bool,
     settings: InheritedSettings,
@@ -176,7 +176,7 @@ fn create_data_dir(
     })
 }
 
-/// What the user has to check or provide before the replica starts.
+/// A warning if the user has to check or fix the restored settings before the replica starts.
 fn check_settings(settings: &InheritedSettings, to: &Path) -> Option<String> {
     if settings.assumed {
         return Some(

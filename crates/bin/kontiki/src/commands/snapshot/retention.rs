@@ -21,8 +21,7 @@ fn name(unix_ms: u64) -> String {
 
 /// Whether a file has a name of this form. Other files in the directory belong to the user.
 fn is_snapshot_name(name: &str) -> bool {
-    let time = name.strip_prefix(PREFIX);
-    let time = time.and_then(|rest| rest.strip_suffix(SUFFIX));
+    let time = name.strip_prefix(PREFIX).and_then(|rest| rest.strip_suffix(SUFFIX));
     time.is_some_and(|time| chrono::NaiveDateTime::parse_from_str(time, TIME).is_ok())
 }
 

@@ -34,8 +34,8 @@ impl ContainerArgs {
             found => found.and_then(|_| kontiki_config::load(&layout.settings()).map(Some))?,
         };
         let is_root = nix::unistd::geteuid().is_root();
-        let chosen = self.settings(old.as_ref(), has_nodes, is_root);
-        let chosen = chosen
+        let chosen = self
+            .settings(old.as_ref(), has_nodes, is_root)
             .with_context(|| format!("cannot start the cluster in {}", layout.dir().display()))?;
         if !has_nodes {
             return Ok(chosen);
@@ -120,8 +120,8 @@ fn parse_folder(text: &str) -> Result<Folder> {
         Some((source, target)) if !Path::new(text).exists() => (source, Some(Path::new(target))),
         _ => (text, None),
     };
-    let real = Path::new(source).canonicalize();
-    let real = real.with_context(|| format!("cannot find {source:?}"))?;
+    let real =
+        Path::new(source).canonicalize().with_context(|| format!("cannot find {source:?}"))?;
     let absolute = std::path::absolute(source)?;
     let is_plain = |path: &Path| path.components().all(|it| it != Component::ParentDir);
     let target = target.unwrap_or(if is_plain(&absolute) { &absolute } else { &real });

@@ -1,4 +1,4 @@
-//! The flags of `kontiki up` that replace what it would detect about this machine.
+//! The flags of `kontiki up` that override the detected settings of this machine.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
@@ -68,7 +68,7 @@ impl HostArgs {
         fn merge<T: Clone>(flag: &Option<OrAuto<T>>, old: &Option<T>) -> Option<T> {
             flag.as_ref().map_or(old, |flag| &flag.0).clone()
         }
-        // An address and an interface are two answers to the same question, so the new one replaces the other.
+        // An address and an interface exclude each other, so a flag for one clears the other.
         let mut old = old.clone();
         if matches!(self.node_address, Some(OrAuto(Some(_)))) {
             old.node_interface = None;

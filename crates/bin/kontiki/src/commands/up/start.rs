@@ -1,7 +1,7 @@
 //! Starts the processes of a local cluster that do not run, and waits until it is ready.
 //!
 //! The cluster may have changed since it was created: replicas may have been removed or left behind by a recovery, and nodes
-//! deleted or revoked. So the settings say what could run, and the cluster decides what does.
+//! deleted or revoked. So the settings list the processes that could run, and the cluster's state decides which are started.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -35,7 +35,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Timeout of one readiness check. A replica that waits for its peers accepts connections but does not respond.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the others get to form a cluster after a replica has exited, which is harmless if it is no longer a member.
+/// How long the other replicas get to form a cluster after one has exited. The exit is harmless if that replica is no longer a member.
 const EXIT_GRACE: Duration = Duration::from_secs(10);
 /// The last object that controllers create in a new cluster, because its CRD has to be established first.
 const GATEWAY_CLASS: &str = "/apis/gateway.networking.k8s.io/v1/gatewayclasses/kontiki";
@@ -57,7 +57,7 @@ struct Replica {
 }
 
 impl Replica {
-    /// A replica that has joined again or was restored no longer has the id of its name, and its config must not claim that one.
+    /// Adopts the id in the replica's data directory. After a new join or a restore, it differs from the number in the replica's name, and the config must not claim the old id.
     fn follow_stored_id(&mut self, layout: &Layout) -> Result<()> {
         let name = &self.process.name;
         let Some(stored) = identity(layout, name).filter(|it| it.replica_id != self.id) else {
@@ -108,7 +108,7 @@ impl Start<'_> {
         let address = match containers.address().await? {
             Some(address) => address,
             None => {
-                // After a restart of the engine or the machine, what is left of the nodes belongs to a network that has gone.
+                // After a restart of the engine or the machine, the nodes' remaining containers belong to a network that no longer exists.
                 if containers.has_containers().await? {
                     down::stop_all(layout, Process::is_node).await?;
                     down::remove_containers(layout, down::Cleanup::default()).await?;
@@ -191,9 +191,9 @@ impl Start<'_> {
             process::reap();
             let mut exits: Vec<_> =
                 replicas.iter().filter_map(|it| it.process.check_running().err()).collect();
-            let is_hopeless =
+            let should_give_up =
                 self.is_new || exits.len() == replicas.len() || begun.elapsed() > EXIT_GRACE;
-            if is_hopeless && !exits.is_empty() {
+            if should_give_up && !exits.is_empty() {
                 return Err(exits.remove(0));
             }
             if begun.elapsed() > READY_TIMEOUT {
