@@ -3,7 +3,7 @@
 
 use anyhow::Result;
 use kontiki_actions::history;
-use kontiki_client::history::kept::{self, Change};
+use kontiki_client::history::persistent::{self, Change};
 use kontiki_client::history::{ChangeType, History, ObjectRef, Origin, Version};
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::objects::ObjectClient;
@@ -61,7 +61,7 @@ impl ObjectArgs {
         Ok((objects, object_ref))
     }
 
-    /// Also reads the object's history.
+    /// Like `find`, and also reads the object's history.
     pub(super) async fn read(&self) -> Result<(ObjectClient, ObjectRef, History)> {
         let (objects, object_ref) = self.find().await?;
         let history = history::read(&objects, &object_ref, &self.object.join("/")).await?;
@@ -113,7 +113,7 @@ pub async fn run(args: Args) -> Result<()> {
     Ok(())
 }
 
-/// Whether a creation's content is no longer the original one. The history only has it as it was at the next change by a user.
+/// Whether a creation's content is no longer the original one. The history only has the object as it was at the next change by a user.
 fn includes_later_changes(version: &Version) -> bool {
     version.change == ChangeType::Created
         && version.origin != Origin::ManagedFields
@@ -123,7 +123,7 @@ fn includes_later_changes(version: &Version) -> bool {
 /// Lists the latest changes of all objects, oldest first like the versions of one.
 async fn list_recent(args: &Args) -> Result<()> {
     let objects = ObjectClient::connect(&args.kubeconfig).await?;
-    let recent = kept::recent(&objects, args.namespace.as_deref(), args.limit).await?;
+    let recent = persistent::recent(&objects, args.namespace.as_deref(), args.limit).await?;
     let mut changes = Vec::new();
     for change in recent.changes.iter().rev() {
         changes.push((change, changed_fields(&objects, change).await));
@@ -160,15 +160,15 @@ async fn list_recent(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Empty if the fields cannot be found out, as when the kind is gone or its conversion webhook is down.
+/// The fields that a change touched. Empty if they cannot be determined, as when the kind is gone or its conversion webhook is down.
 async fn changed_fields(objects: &ObjectClient, change: &Change) -> Vec<String> {
     let collection = change.collection(&change.namespace);
     let Some(collection) = collection.filter(|_| change.change == ChangeType::Changed) else {
         return Vec::new();
     };
-    let items = kept::items_at(objects, &collection, change.revision).await;
-    let items = items.into_iter().flatten();
-    items.flat_map(kept::Item::changed_fields).collect()
+    let items =
+        persistent::items_at(objects, &collection, change.revision).await.into_iter().flatten();
+    items.flat_map(persistent::Item::changed_fields).collect()
 }
 
 fn summarize(change: ChangeType, fields: &[String], n_contents: u64) -> String {
