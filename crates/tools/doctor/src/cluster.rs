@@ -5,7 +5,7 @@ use kontiki_apimachinery::time::human_since;
 use kontiki_base::clock::SystemClock;
 use kontiki_client::config::ClientConfig;
 use kontiki_client::grpc::{self, FreeBytes, StoreUsage};
-use kontiki_client::health::{self, Quorum};
+use kontiki_client::health::Quorum;
 use kontiki_io::style::Style;
 use kontiki_proto::cluster::{
     GetBackupStatusResponse, GetCertificatesRequest, GetCertificatesResponse, GetStatusResponse,

@@ -8,7 +8,7 @@ pub(crate) mod store;
 use anyhow::Result;
 use futures::future::LocalBoxFuture;
 use kontiki_client::grpc;
-use kontiki_client::health::{self, Quorum};
+use kontiki_client::health::Quorum;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_io::format::FormatArgs;
 use kontiki_io::style::Style;

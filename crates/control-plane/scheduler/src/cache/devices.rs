@@ -19,7 +19,7 @@ use k8s_openapi::api::resource::v1::{
 };
 use kontiki_apimachinery::devices::taints::{NO_EXECUTE, selects, tolerated_seconds};
 use kontiki_apimachinery::devices::{
-    MAX_CONSUMERS, ResolvedClaim, is_reserved_for, pod_claims, resolve_claim,
+    MAX_CONSUMERS, ResolvedClaim, is_reserved_for, resolve_claim,
 };
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::volumes::NodeRef;
@@ -264,7 +264,7 @@ impl Devices {
     pub fn pod_claims(&self, pod: &DecodedPod) -> Result<PodResourceClaims, String> {
         let mut pod_claims = PodResourceClaims::default();
         let namespace = pod.namespace();
-        for entry in pod_claims(&pod.pod) {
+        for entry in kontiki_apimachinery::devices::pod_claims(&pod.pod) {
             let name = match resolve_claim(&pod.pod, entry) {
                 ResolvedClaim::Claim(name) => name,
                 ResolvedClaim::NotNeeded => continue,
