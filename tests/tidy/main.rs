@@ -108,6 +108,23 @@ fn only_the_registry_builds_operations_for_objects() {
     assert_eq!(writers, INTERNAL_WRITERS);
 }
 
+/// Leaves out the commands, which are optimized for size and so share more generic code.
+#[test]
+fn built_in_types_use_the_shared_decoders() {
+    const UNSHARED: &[&str] =
+        &["serde_json::from_slice", "serde_json::from_value", "::deserialize("];
+    let crates = root().join("crates");
+    for path in ["api", "node", "control-plane"].iter().flat_map(|it| sources(&crates.join(it))) {
+        let text = fs::read_to_string(&path).unwrap();
+        let code = text.split("mod tests {").next().unwrap();
+        let path = path.strip_prefix(&crates).unwrap().to_str().unwrap();
+        if code.contains("k8s_openapi") && !path.contains("test") && !path.contains("/fake") {
+            let call = UNSHARED.iter().find(|call| code.contains(*call));
+            assert_eq!(call, None, "{path} must decode with kontiki_base::json");
+        }
+    }
+}
+
 #[test]
 fn pure_crates_use_no_runtime_or_clock() {
     const IMPURE: &[&str] = &["tokio::", "tonic::", "axum::", "SystemTime::now", "Instant::now"];

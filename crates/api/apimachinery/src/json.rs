@@ -99,7 +99,7 @@ pub fn decode<T: DeserializeOwned + Default>(
 ) -> Result<T, serde_json::Error> {
     match value {
         None | Some(Value::Null) => Ok(T::default()),
-        Some(value) => T::deserialize(value),
+        Some(value) => kontiki_base::json::from_value(value),
     }
 }
 

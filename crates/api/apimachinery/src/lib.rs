@@ -12,6 +12,7 @@
 pub mod certificates;
 pub mod cluster_network;
 pub mod conditions;
+pub mod decoders;
 pub mod devices;
 pub mod field_error;
 pub mod field_path;

@@ -7,6 +7,7 @@ pub mod backoff;
 pub mod clock;
 pub mod concurrency;
 pub mod guarded_io;
+pub mod json;
 pub mod limits;
 pub mod metrics;
 pub mod random;

@@ -143,7 +143,7 @@ impl Queue {
 /// An Event's key in the queue; `None` if its times cannot be decoded. This bypasses the cache of decoded objects, from which
 /// Events would evict entries that are still needed.
 fn position(event: &Object) -> Option<(u64, Revision)> {
-    let times: Times = serde_json::from_slice(&event.bytes())
+    let times: Times = kontiki_base::json::from_slice(&event.bytes())
         .inspect_err(|error| tracing::debug!(event = %event.key, %error, "event cannot expire"))
         .ok()?;
     let series = times.series.and_then(|series| series.last_observed_time);

@@ -1,10 +1,10 @@
 //! Finds the problems of Ingresses, Gateways and HTTPRoutes, for admission and for events.
 
 use k8s_openapi::api::networking::v1::Ingress;
+use kontiki_base::json::from_value;
 use kontiki_routes::gateway::{self, Gateway};
 use kontiki_routes::{Problem, ProblemKind, ingress};
 use kontiki_state::Snapshot;
-use serde::Deserialize as _;
 use serde_json::Value;
 
 use crate::SnapshotResolver;
@@ -30,16 +30,16 @@ pub fn route_excess(snapshot: &Snapshot, object: &Value) -> Option<String> {
 pub fn route_problems(snapshot: &Snapshot, object: &Value) -> Vec<Problem> {
     let resolver = SnapshotResolver(snapshot);
     let found = match object["kind"].as_str() {
-        Some("Gateway") => Gateway::deserialize(object).map(|gateway| {
+        Some("Gateway") => from_value::<Gateway>(object).map(|gateway| {
             if resolver.is_built_in_class(&gateway.spec.gateway_class_name) {
                 gateway::gateway_problems(&gateway, &resolver)
             } else {
                 Vec::new()
             }
         }),
-        Some("HTTPRoute") => gateway::HttpRoute::deserialize(object)
+        Some("HTTPRoute") => from_value::<gateway::HttpRoute>(object)
             .map(|route| gateway::route_problems(&route, &resolver)),
-        _ => Ingress::deserialize(object).map(|ingress| ingress::problems(&ingress, &resolver)),
+        _ => from_value::<Ingress>(object).map(|ingress| ingress::problems(&ingress, &resolver)),
     };
     let mut problems = found.unwrap_or_default();
     if problems.len() > MAX_PROBLEMS {

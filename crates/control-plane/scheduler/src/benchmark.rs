@@ -112,12 +112,12 @@ impl PodTemplate {
             "resources": {"requests": requests, "limits": requests}}]);
         let metadata = json!({"name": name, "namespace": namespace, "uid": name,
             "labels": {"color": color}});
-        serde_json::from_value(json!({"metadata": metadata, "spec": spec})).map(Arc::new)
+        kontiki_base::json::from_value(&json!({"metadata": metadata, "spec": spec})).map(Arc::new)
     }
 }
 
 fn node(name: &str, zone: &str) -> Result<Arc<Node>, serde_json::Error> {
-    serde_json::from_value(json!({
+    kontiki_base::json::from_value(&json!({
         "metadata": {"name": name, "labels": {HOSTNAME: name, ZONE: zone}}, "spec": {},
         "status": {"allocatable": {"cpu": "4", "memory": "32Gi", "pods": "110"}},
     }))

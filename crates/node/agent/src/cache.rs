@@ -248,7 +248,7 @@ fn in_resource<'a>(
 }
 
 pub(crate) fn parse<T: DeserializeOwned>(json: &Bytes) -> Option<T> {
-    serde_json::from_slice(json)
+    kontiki_base::json::from_slice(json)
         .inspect_err(|error| tracing::error!(%error, "failed to decode an assigned object"))
         .ok()
 }

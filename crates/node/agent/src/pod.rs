@@ -57,7 +57,7 @@ impl PodExt for Pod {
         let all = self.spec().ephemeral_containers.iter().flatten();
         // The two types differ only in `targetContainerName`.
         all.filter_map(|it| serde_json::to_value(it).ok())
-            .filter_map(|it| serde_json::from_value(it).ok())
+            .filter_map(|it| kontiki_base::json::from_value(&it).ok())
             .collect()
     }
 

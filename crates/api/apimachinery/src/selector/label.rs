@@ -165,7 +165,7 @@ impl LabelSelector {
     /// From the JSON of a `LabelSelector` object.
     pub fn from_value(selector: &Value) -> Result<Self, Error> {
         let typed: types::LabelSelector =
-            serde::Deserialize::deserialize(selector).map_err(|error| Error(error.to_string()))?;
+            kontiki_base::json::from_value(selector).map_err(|error| Error(error.to_string()))?;
         Self::from_object(&typed)
     }
 

@@ -126,7 +126,7 @@ fn json_errors(base64: Option<&str>, key: &str) -> Vec<FieldError> {
         return vec![FieldError::required(path, "")];
     };
     let parsed = STANDARD.decode(base64).map_err(|error| error.to_string()).and_then(|bytes| {
-        serde_json::from_slice::<Option<Map<String, Value>>>(&bytes)
+        kontiki_base::json::from_slice::<Option<Map<String, Value>>>(&bytes)
             .map_err(|error| error.to_string())
     });
     match parsed {

@@ -32,7 +32,7 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     }
     for (idx, selector) in selectors.into_iter().flatten().enumerate() {
         let path = format!("{path}[{idx}]");
-        let typed = serde_json::from_value::<Selector>(selector.clone());
+        let typed = kontiki_base::json::from_value::<Selector>(selector);
         let found = typed.map(|typed| selector::validate(&typed, &path));
         if !found.as_ref().is_ok_and(Vec::is_empty) {
             errors.extend(found.unwrap_or_default());

@@ -185,7 +185,7 @@ impl BuiltIn {
             deprecation: None,
             hooks: Hooks::NONE,
             definition: |generator| generator.subschema_for::<T>(),
-            try_decode: |object| T::deserialize(object).map(drop),
+            try_decode: |object| kontiki_base::json::from_value::<T>(object).map(drop),
         }
     }
 }

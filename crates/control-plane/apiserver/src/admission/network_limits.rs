@@ -3,11 +3,11 @@
 //! A stored object that is beyond the limits can still be changed, so that it can be shrunk or its finalizers removed.
 
 use k8s_openapi::api::networking::v1::NetworkPolicySpec;
+use kontiki_base::json::from_value;
 use kontiki_base::resources::{HTTP_ROUTES, INGRESSES, NETWORK_POLICIES, SERVICES};
 use kontiki_base::status::Status;
 use kontiki_policy::network_policy::policy_excess;
 use kontiki_queries::route_excess;
-use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::{OperationMatcher, Plugin, Request};
@@ -42,7 +42,7 @@ impl Plugin for NetworkLimits {
 fn excess(request: &Request<'_>, object: &Value) -> Option<String> {
     let spec = &object["spec"];
     match object["kind"].as_str() {
-        Some("NetworkPolicy") => policy_excess(&NetworkPolicySpec::deserialize(spec).ok()?),
+        Some("NetworkPolicy") => policy_excess(&from_value::<NetworkPolicySpec>(spec).ok()?),
         Some("Service") => {
             let count = |field: &str| spec[field].as_array().map_or(0, Vec::len);
             (count("ports") * (1 + count("externalIPs")) > MAX_SERVICE_FRONTENDS).then(|| {

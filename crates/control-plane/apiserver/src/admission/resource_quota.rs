@@ -111,7 +111,7 @@ fn pending_quota(object: Arc<Object>, effects: &Effects) -> Result<PendingQuota,
     let bytes = charged.cloned().unwrap_or_else(|| object.bytes());
     let decode_error =
         |error| Status::internal(format!("failed to decode {}: {error}", object.key));
-    let value: Value = serde_json::from_slice(&bytes).map_err(decode_error)?;
-    let typed = serde_json::from_value(value.clone()).map_err(decode_error)?;
+    let value: Value = kontiki_base::json::from_slice(&bytes).map_err(decode_error)?;
+    let typed = kontiki_base::json::from_value(&value).map_err(decode_error)?;
     Ok(PendingQuota { object, value, typed })
 }

@@ -131,7 +131,7 @@ fn schemas(snapshot: &Snapshot) -> Vec<Schema> {
     for (name, _) in flow_schemas() {
         let is_known = schemas.iter().any(|schema| schema.name == name);
         if let Some(spec) = mandatory_flow_schema(name).filter(|_| !is_known)
-            && let Some(spec) = ok_or_warn(serde_json::from_value::<FlowSchemaSpec>(spec))
+            && let Some(spec) = ok_or_warn(kontiki_base::json::from_value::<FlowSchemaSpec>(&spec))
         {
             schemas.push(Schema::new(name, "", spec));
         }
@@ -154,7 +154,7 @@ fn stored_levels(snapshot: &Snapshot) -> Vec<StoredLevel> {
     for (name, _) in priority_levels() {
         let is_known = levels.iter().any(|level| level.name == name);
         if let Some(spec) = mandatory_priority_level(name).filter(|_| !is_known)
-            && let Some(spec) = ok_or_warn(serde_json::from_value(spec))
+            && let Some(spec) = ok_or_warn(kontiki_base::json::from_value(&spec))
         {
             levels.push(StoredLevel { name: name.to_owned(), uid: String::new(), spec });
         }

@@ -70,7 +70,7 @@ impl PodSource for StoredPod {
 
     /// Does not use `Object::typed`, which would keep the result in memory.
     fn decode(&self) -> Option<Arc<Pod>> {
-        match serde_json::from_slice::<PartialPod>(&self.0.json_without_managed_fields()) {
+        match kontiki_base::json::from_slice::<PartialPod>(&self.0.json_without_managed_fields()) {
             Ok(pod) => Some(pod.shared()),
             Err(error) => {
                 tracing::warn!(%error, key = ?self.0.key, "a pod cannot be decoded; the scheduler skips this revision");

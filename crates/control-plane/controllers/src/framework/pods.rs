@@ -106,7 +106,7 @@ impl Readiness {
             conditions: Option<Vec<PodCondition>>,
         }
         let decode = |pod: &Object| -> Result<Self, Error> {
-            let parts: Parts = serde_json::from_slice(&pod.bytes())
+            let parts: Parts = kontiki_base::json::from_slice(&pod.bytes())
                 .map_err(|error| Error::Undecodable(format!("{pod:?}: {error}")))?;
             let mut conditions = parts.status.iter().flat_map(|it| &it.conditions).flatten();
             Ok(Self::from_condition(conditions.find(|it| it.type_ == "Ready")))

@@ -103,7 +103,7 @@ impl From<Parts> for Summary {
 impl EndpointPod {
     pub fn decode(object: Arc<Object>) -> Result<Self, Error> {
         let summary = object.project(|pod| {
-            serde_json::from_slice::<Parts>(&pod.bytes())
+            kontiki_base::json::from_slice::<Parts>(&pod.bytes())
                 .map(Summary::from)
                 .map_err(|error| Error::Undecodable(format!("{pod:?}: {error}")))
         })?;

@@ -64,7 +64,7 @@ pub fn template_of(revision: &ControllerRevision) -> Result<PodTemplateSpec, Err
     if let Some(fields) = template.as_object_mut() {
         fields.remove("$patch");
     }
-    serde_json::from_value(template).map_err(|error| {
+    kontiki_base::json::from_value(&template).map_err(|error| {
         let name = revision.metadata.name.as_deref().unwrap_or_default();
         Error::Undecodable(format!("template of revision {name}: {error}"))
     })

@@ -28,7 +28,7 @@ impl Replicated for ReplicationController {
     }
 
     fn stored_status(&self) -> Result<Option<ReplicaSetStatus>, Error> {
-        Ok(serde_json::from_value(to_value(&self.status))?)
+        Ok(kontiki_base::json::from_value(&to_value(&self.status))?)
     }
 }
 

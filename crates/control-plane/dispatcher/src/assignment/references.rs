@@ -75,7 +75,7 @@ impl References {
     /// because the node creates those itself.
     pub(crate) fn of_pod(key: &Key, json: &[u8]) -> Self {
         let PartialPod { metadata, spec, status } =
-            serde_json::from_slice(json).unwrap_or_default();
+            kontiki_base::json::from_slice(json).unwrap_or_default();
         if metadata.and_then(|it| it.annotations?.mirror).is_some() {
             return Self(Box::default());
         }

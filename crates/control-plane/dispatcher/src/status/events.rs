@@ -125,7 +125,7 @@ async fn ops(replica: Arc<ReplicaState>, report: NodeEvents) -> Vec<Op> {
     for json in report.events {
         // Without webhooks nothing here waits, and a whole batch would keep other tasks off this thread.
         tokio::task::coop::consume_budget().await;
-        let event: Event = match serde_json::from_slice(&json) {
+        let event: Event = match kontiki_base::json::from_slice(&json) {
             Ok(event) => event,
             Err(error) => {
                 tracing::warn!(node, %error, "dropping a malformed event");

@@ -32,7 +32,7 @@ pub(crate) async fn register(
     machine: Option<&str>,
 ) -> Result<(), Status> {
     let (replica, node) = (&writer.replica, &*writer.node);
-    let sent: Node = serde_json::from_slice(&hello.node_json).map_err(|error| {
+    let sent: Node = kontiki_base::json::from_slice(&hello.node_json).map_err(|error| {
         Status::invalid_argument(format!("node_json is not a valid v1.Node: {error}"))
     })?;
     let announcement = Announcement::of(&sent);
@@ -77,7 +77,7 @@ pub(crate) async fn status_ops(
     let Some(stored) = agent.snapshot().find(resources::NODES, "", node) else {
         return Ok(Vec::new());
     };
-    let status: NodeStatus = serde_json::from_slice(status_json)
+    let status: NodeStatus = kontiki_base::json::from_slice(status_json)
         .map_err(|error| ApiStatus::bad_request(format!("malformed node status: {error}")))?;
     update_node(agent, &stored, &Map::new(), None, None, &json!(status)).await
 }
@@ -222,7 +222,7 @@ pub(crate) struct ReportedStatus {
 
 impl ReportedStatus {
     pub(crate) fn new(json: Bytes) -> Self {
-        let ready = ready(&serde_json::from_slice(&json).unwrap_or_default());
+        let ready = ready(&kontiki_base::json::from_slice(&json).unwrap_or_default());
         Self { json, ready }
     }
 

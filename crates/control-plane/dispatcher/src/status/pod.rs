@@ -60,7 +60,7 @@ fn merged_status(old: &Value, sent: &[u8], pod: &Object) -> Option<Value> {
     if sent.is_empty() {
         return None;
     }
-    let status: PodStatus = serde_json::from_slice(sent)
+    let status: PodStatus = kontiki_base::json::from_slice(sent)
         .inspect_err(|error| tracing::warn!(pod = %pod.key, %error, "malformed pod status"))
         .ok()?;
     let mut new = serde_json::to_value(status).ok()?;

@@ -22,7 +22,7 @@ pub(super) fn decode(
     previous: Option<Arc<Pod>>,
     warnings: &mut Vec<PodWarning>,
 ) -> Option<Arc<Pod>> {
-    let mut pod: Pod = match serde_json::from_slice(&change.object_json) {
+    let mut pod: Pod = match kontiki_base::json::from_slice(&change.object_json) {
         Ok(pod) => pod,
         Err(error) => {
             let mut pod = Pod::default();

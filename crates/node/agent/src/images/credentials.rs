@@ -102,9 +102,9 @@ pub fn from_pull_secrets(
 fn entries(secret: &Secret) -> BTreeMap<String, Entry> {
     let data = |key: &str| secret.data.as_ref()?.get(key);
     let parsed = if let Some(json) = data(".dockerconfigjson") {
-        serde_json::from_slice::<Config>(without_bom(&json.0)).map(|config| config.auths)
+        kontiki_base::json::from_slice::<Config>(without_bom(&json.0)).map(|config| config.auths)
     } else if let Some(json) = data(".dockercfg") {
-        serde_json::from_slice(without_bom(&json.0))
+        kontiki_base::json::from_slice(without_bom(&json.0))
     } else {
         Ok(BTreeMap::new())
     };

@@ -58,7 +58,7 @@ impl ApiClient {
         match self.client()?.get(request).await {
             Ok(answer) => {
                 let object = answer.into_inner().object.unwrap_or_default();
-                Ok(Some(serde_json::from_slice(&object.json)?))
+                Ok(Some(kontiki_base::json::from_slice(&object.json)?))
             }
             Err(status) if status.code() == Code::NotFound => Ok(None),
             Err(status) => Err(status.into()),
@@ -118,7 +118,7 @@ impl Objects for ApiClient {
             GetRequest { r#ref: Some(typed_reference::<T>(namespace, name)), allow_stale: false };
         match in_time(self.client()?.get(request)).await {
             Ok(answer) => {
-                Ok(Some(serde_json::from_slice(&answer.object.unwrap_or_default().json)?))
+                Ok(Some(kontiki_base::json::from_slice(&answer.object.unwrap_or_default().json)?))
             }
             // A node is not told whether an object that it may not read exists.
             Err(Error::Status(status))
@@ -145,7 +145,7 @@ impl Objects for ApiClient {
             };
             let page = in_time(self.client()?.list(request)).await?;
             for object in page.objects {
-                found.push(serde_json::from_slice(&object.json)?);
+                found.push(kontiki_base::json::from_slice(&object.json)?);
             }
             page_token = page.next_page_token;
             if page_token.is_empty() {
@@ -168,7 +168,7 @@ impl Objects for ApiClient {
             }),
         };
         let answer = in_time(self.client()?.create(request)).await?;
-        Ok(serde_json::from_slice(&answer.object.unwrap_or_default().json)?)
+        Ok(kontiki_base::json::from_slice(&answer.object.unwrap_or_default().json)?)
     }
 }
 

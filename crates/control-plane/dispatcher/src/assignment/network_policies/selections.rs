@@ -243,7 +243,7 @@ struct NamedPorts(Vec<(String, String, u16)>);
 
 fn named_port(pod: &Object, protocol: &str, name: &str) -> Option<u16> {
     let Ok(ports) = pod.project(|object| {
-        let pod: Pod = serde_json::from_slice(&object.json_without_managed_fields())
+        let pod: Pod = kontiki_base::json::from_slice(&object.json_without_managed_fields())
             .unwrap_or_else(|error| {
                 tracing::warn!(pod = %object.key, %error, "network policies skip the ports of a malformed pod");
                 Pod::default()

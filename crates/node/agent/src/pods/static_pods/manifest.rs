@@ -117,7 +117,7 @@ fn pod(kind: &Kind, node_name: &str, path: &str, text: impl AsRef<[u8]>) -> Resu
     if let Some(error) = kind.validate(&value, None).first() {
         return Err(Error::Invalid(format!("{}: {}", error.field, error.body())));
     }
-    Ok(serde_json::from_value(value)?)
+    Ok(kontiki_base::json::from_value(&value)?)
 }
 
 #[cfg(test)]

@@ -252,7 +252,8 @@ impl<'a> VolumeRequest<'a> {
         if !terms.is_empty() {
             spec["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": terms}});
         }
-        serde_json::from_value(volume).map_err(|message| Error::Invalid(message.to_string()))
+        kontiki_base::json::from_value(&volume)
+            .map_err(|message| Error::Invalid(message.to_string()))
     }
 }
 

@@ -156,7 +156,7 @@ impl PodEndpoint {
 
 fn address(pod: &Object) -> Arc<PodEndpoint> {
     let Ok(address) = pod.project(|object| {
-        let pod: Pod = serde_json::from_slice(&object.json_without_managed_fields())
+        let pod: Pod = kontiki_base::json::from_slice(&object.json_without_managed_fields())
             .unwrap_or_else(|error| {
                 tracing::warn!(pod = %object.key, %error, "network policies skip a malformed pod");
                 Pod::default()
