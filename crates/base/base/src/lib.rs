@@ -9,6 +9,7 @@ pub mod cluster_id;
 pub mod concurrency;
 pub mod endpoint;
 pub mod guarded_io;
+pub mod json;
 pub mod limits;
 pub mod metrics;
 pub mod procfs;
