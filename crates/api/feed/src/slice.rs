@@ -30,7 +30,7 @@ pub struct CompactSlice {
 impl CompactSlice {
     /// Converts an EndpointSlice. A malformed one is logged, and has no endpoints.
     pub fn from_json(namespace: &str, name: &str, json: &[u8]) -> Self {
-        let slice: EndpointSlice = serde_json::from_slice(json).unwrap_or_else(|error| {
+        let slice: EndpointSlice = kontiki_base::json::from_slice(json).unwrap_or_else(|error| {
             tracing::warn!(namespace, name, %error, "nodes get no endpoints of a malformed slice");
             EndpointSlice::default()
         });

@@ -16,7 +16,6 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Status, Time};
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::time::human_since;
-use serde::Deserialize as _;
 use serde_json::Value;
 
 use crate::json::items;
@@ -36,7 +35,7 @@ macro_rules! impl_decode {
     ($($name:ident),*) => {$(
         impl Decode for $name {
             fn decode(object: &Value) -> Result<Self> {
-                Self::deserialize(object)
+                kontiki_base::json::from_value::<Self>(object)
                     .context(concat!("the server returned an invalid ", stringify!($name)))
             }
         }

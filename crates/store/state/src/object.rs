@@ -255,7 +255,7 @@ impl Object {
             DecodedCache::ShortLived => Class::ShortLived,
         };
         self.cached(class, |object| {
-            serde_json::from_slice(&object.json_without_managed_fields())
+            kontiki_base::json::from_slice(&object.json_without_managed_fields())
                 .map_err(|error| object.decode_error(&error))
         })
     }

@@ -35,7 +35,7 @@ impl Object for ListedObject<'_> {
     }
 
     fn typed<T: DeserializeOwned + Send + Sync + 'static>(&self) -> Option<Arc<T>> {
-        T::deserialize(self.object).ok().map(Arc::new)
+        kontiki_base::json::from_value(self.object).ok().map(Arc::new)
     }
 }
 

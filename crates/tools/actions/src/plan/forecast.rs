@@ -10,12 +10,12 @@ use k8s_openapi::api::core::v1::{Pod, ResourceQuota};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kontiki_apimachinery::label_selector;
+use kontiki_base::json::from_value;
 use kontiki_base::resources::{PODS, REPLICA_SETS, RESOURCE_QUOTAS, ResourceId};
 use kontiki_client::json::text;
 use kontiki_client::objects::ObjectClient;
 use kontiki_policy::quota::{Change as QuotaChange, OwnedSubject, charge};
 use kontiki_scheduler::{Decision, NodeReport, Scheduler};
-use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::changes::Change;
@@ -242,7 +242,7 @@ impl Forecast {
 /// The quotas of the cluster; empty if the user may not list them.
 async fn quotas(objects: &ObjectClient, notes: &mut Vec<String>) -> Quotas {
     let mut quotas = Quotas::new();
-    let visit = |quota: &Value| match ResourceQuota::deserialize(quota) {
+    let visit = |quota: &Value| match from_value::<ResourceQuota>(quota) {
         Ok(quota) => {
             let namespace = quota.metadata.namespace.clone().unwrap_or_default();
             quotas.entry(namespace).or_default().push(quota);
@@ -274,7 +274,7 @@ fn observe(scheduler: &mut Scheduler, change: &Change) {
 
 /// The nodes for which a DaemonSet would create this pod.
 fn nodes_for(scheduler: &mut Scheduler, pod: &Value) -> Result<Vec<String>> {
-    let pod = Pod::deserialize(pod)?;
+    let pod = from_value::<Pod>(pod)?;
     let nodes = scheduler.report(Arc::new(pod)).nodes.into_iter();
     let is_eligible = |node: &NodeReport| {
         let mut refusals = node.filter_failures.iter();
@@ -314,12 +314,12 @@ async fn remove_replaced_pods(
     pod: &Value,
     selector: &Value,
 ) -> Result<()> {
-    let selector: LabelSelector = serde_json::from_value(selector.clone())?;
+    let selector: LabelSelector = from_value(selector)?;
     let namespace = text(&pod["metadata"]["namespace"]);
     let path = objects.resource_named(PODS)?.path(namespace, "");
     objects
         .list(&path, |other| {
-            let labels = serde_json::from_value(other["metadata"]["labels"].clone()).ok();
+            let labels = from_value(&other["metadata"]["labels"]).ok();
             if label_selector::matches(&selector, labels.as_ref()) {
                 let uid = other["metadata"]["uid"].as_str().unwrap_or_default();
                 scheduler.pod_removed(uid, 0);

@@ -4,9 +4,9 @@ use anyhow::Result;
 use k8s_openapi::api::core::v1::{PodSpec, PodTemplateSpec};
 use kontiki_apimachinery::messages::not_authorized;
 use kontiki_apimachinery::scheduling::add_daemon_set_tolerations;
+use kontiki_base::json::from_value;
 use kontiki_client::json::items;
 use kontiki_client::objects::ObjectClient;
-use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::changes::Change;
@@ -86,7 +86,7 @@ impl Batch {
         }
         let mut pod = new["spec"]["template"].clone();
         // A custom kind can have the name of a built-in one, and any content.
-        if PodTemplateSpec::deserialize(&pod).is_err() {
+        if from_value::<PodTemplateSpec>(&pod).is_err() {
             return Ok(None);
         }
         pod["apiVersion"] = json!("v1");
@@ -100,7 +100,7 @@ impl Batch {
         let owner = json!({"apiVersion": new["apiVersion"], "kind": owner, "controller": true,
             "name": new["metadata"]["name"], "uid": "planned"});
         if count.is_none()
-            && let Ok(mut spec) = PodSpec::deserialize(&pod["spec"])
+            && let Ok(mut spec) = from_value::<PodSpec>(&pod["spec"])
         {
             add_daemon_set_tolerations(&mut spec);
             pod["spec"] = json!(spec);
