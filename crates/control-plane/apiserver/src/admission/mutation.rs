@@ -1,6 +1,7 @@
 //! The steps after a webhook or a policy has mutated an object. They treat it like the body of a
 //! request, so that later mutations see its defaults.
 
+use kontiki_apimachinery::messages::STRICT_DECODING_ERROR;
 use kontiki_apimachinery::size::Size;
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;
@@ -42,7 +43,7 @@ pub(super) fn decode_mutated(
     let unknown = strict_errors(kind, object).map_err(internal)?;
     // Unknown fields are pruned from a webhook's result, and from any custom resource.
     if mutator == Mutator::Policy && !unknown.is_empty() && kind.definition().is_none() {
-        return Err(internal(format!("strict decoding error: {}", unknown.join(", "))));
+        return Err(internal(format!("{STRICT_DECODING_ERROR}{}", unknown.join(", "))));
     }
     match_namespace(target, object).map_err(|error| match mutator {
         Mutator::Webhook => internal(error.message),

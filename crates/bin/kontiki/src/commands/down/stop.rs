@@ -171,7 +171,7 @@ async fn clean_node(config: &Path, subcommand: &[&str], cleanup: Cleanup) -> Res
             .lines()
             .last()
             .unwrap_or("no error message")
-            .trim_start_matches("kontiki: ");
+            .trim_start_matches(kontiki_io::output::ERROR_PREFIX);
         bail!("{}: {reason}", config.display());
     }
     Ok(())
