@@ -7,8 +7,16 @@ use std::net::{IpAddr, SocketAddr};
 /// Both tables are searched, because an IPv6 socket can connect to an IPv4 address.
 const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
 
+/// The kernel may skip a row while other sockets come and go, and a socket without an owner is
+/// taken for a browser outside this kernel.
+const SEARCHES: usize = 10;
+
 /// The user id of the socket that is connected from `peer` to `listener`.
 pub fn owner(peer: SocketAddr, listener: SocketAddr) -> Option<u32> {
+    (0..SEARCHES).find_map(|_| search(peer, listener))
+}
+
+fn search(peer: SocketAddr, listener: SocketAddr) -> Option<u32> {
     let tables = TABLES.iter().filter_map(|path| File::open(path).ok());
     let mut rows = tables.flat_map(|file| BufReader::new(file).lines().map_while(Result::ok));
     rows.find_map(|row| {
@@ -50,9 +58,7 @@ mod tests {
         let listening = listener.local_addr().unwrap();
         let client = TcpStream::connect(listening).unwrap();
         let own_uid = std::fs::metadata("/proc/self").unwrap().uid();
-        // The kernel may skip a row while other sockets come and go.
-        let found = (0..10).find_map(|_| owner(client.local_addr().unwrap(), listening));
-        assert_eq!(found, Some(own_uid));
+        assert_eq!(owner(client.local_addr().unwrap(), listening), Some(own_uid));
         assert_eq!(owner(listening, listening), None);
     }
 
