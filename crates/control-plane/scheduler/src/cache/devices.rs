@@ -18,9 +18,7 @@ use k8s_openapi::api::resource::v1::{
     DeviceToleration, ResourceClaim, ResourceSlice,
 };
 use kontiki_apimachinery::devices::taints::{NO_EXECUTE, selects, tolerated_seconds};
-use kontiki_apimachinery::devices::{
-    MAX_CONSUMERS, ResolvedClaim, is_reserved_for, resolve_claim,
-};
+use kontiki_apimachinery::devices::{MAX_CONSUMERS, ResolvedClaim, is_reserved_for, resolve_claim};
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::volumes::NodeRef;
 use selector::Selector;
