@@ -1,4 +1,5 @@
-//! A low-level client that can send any identity, header or bytes, over HTTP/1.1, HTTP/2 or bare TLS.
+//! A low-level client that can send any identity, header or bytes, over HTTP/1.1, HTTP/2 or bare
+//! TLS.
 
 use std::sync::Arc;
 
@@ -205,7 +206,8 @@ impl Reply {
         Ok(serde_json::from_slice(&self.body)?)
     }
 
-    /// Checks for an error with this code, whose `Status` has this reason and a message that contains `fragment`.
+    /// Checks for an error with this code, whose `Status` has this reason and a message that
+    /// contains `fragment`.
     pub fn expect_error(&self, code: u16, reason: &str, fragment: &str) -> Result<()> {
         let excerpt: String = self.text().chars().take(600).collect();
         ensure!(self.code == code, "expected {code}, got {}: {excerpt}", self.code);

@@ -1,5 +1,6 @@
-//! Malicious and malformed input, one table case each. A case checks the response, that the server stays healthy, and that
-//! its memory stays bounded. `KONTIKI_HOSTILE_ROW=N` runs only the cases numbered N.
+//! Malicious and malformed input, one table case each. A case checks the response, that the server
+//! stays healthy, and that its memory stays bounded. `KONTIKI_HOSTILE_ROW=N` runs only the cases
+//! numbered N.
 //!
 //! All cases share one server, so that damage from one case shows in the next.
 
@@ -97,8 +98,8 @@ async fn run(case: &Case, server: &TestServer) -> Result<()> {
 
 #[test]
 fn server_survives_hostile_input() {
-    // Some cases name metadata and link-local addresses. Even if the server's guard fails, nothing may reach them, so this
-    // thread and all that it starts get a network with only loopback.
+    // Some cases name metadata and link-local addresses. Even if the server's guard fails, nothing
+    // may reach them, so this thread and all that it starts get a network with only loopback.
     unshare(CloneFlags::CLONE_NEWNET).expect("creating a network namespace needs root");
     let loopback = Command::new("ip").args(["link", "set", "lo", "up"]).status();
     assert!(loopback.unwrap().success());
@@ -108,7 +109,8 @@ fn server_survives_hostile_input() {
 async fn run_all_cases() {
     let server = TestServer::start(|config| {
         config.allow_loopback_extensions = true;
-        // Cases can overflow a small history, and it does not hide other growth of the server's memory.
+        // Cases can overflow a small history, and it does not hide other growth of the server's
+        // memory.
         config.watch_history_size = Some(lists::HISTORY_MIB);
     })
     .await;

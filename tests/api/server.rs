@@ -1,4 +1,5 @@
-//! The server under test: a real process on loopback. The test holds its CA, so it can connect as any user.
+//! The server under test: a real process on loopback. The test holds its CA, so it can connect as
+//! any user.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -44,7 +45,8 @@ pub struct TestServer {
 }
 
 impl TestServer {
-    /// Starts a server, with its configuration adjusted by `configure`, and waits until it is ready.
+    /// Starts a server, with its configuration adjusted by `configure`, and waits until it is
+    /// ready.
     pub async fn start(configure: impl FnOnce(&mut ServerConfig)) -> Self {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let dir = tempfile::Builder::new().prefix("kontiki-api-").tempdir().unwrap();
@@ -66,7 +68,8 @@ impl TestServer {
         let path = dir.path().join("server.toml");
         kontiki_config::save(&path, &config).unwrap();
         let log = File::create(dir.path().join("server.log")).unwrap();
-        // With this limit a memory blow-up kills the server and fails the case, instead of exhausting the machine.
+        // With this limit a memory blow-up kills the server and fails the case, instead of
+        // exhausting the machine.
         let process = Command::new("prlimit")
             .arg(format!("--data={MEMORY_BYTES}"))
             .arg(kontiki_binary())

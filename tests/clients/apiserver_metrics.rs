@@ -1,4 +1,5 @@
-//! Evaluates queries of the kind that kube-prometheus' alerts and dashboards for the API server make, over two real scrapes.
+//! Evaluates queries of the kind that kube-prometheus' alerts and dashboards for the API server
+//! make, over two real scrapes.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The CertificateSigningRequest flow: a user requests a certificate, kubectl approves it, the leader signs it, and it works.
+//! The CertificateSigningRequest flow: a user requests a certificate, kubectl approves it, the
+//! leader signs it, and it works.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -7,7 +8,8 @@ use kontiki_pki::CertKeyPair;
 use kontiki_tests::{Kubectl, LocalCluster, eventually};
 use serde_json::{Value, json};
 
-/// A CSR for user `ann` in the groups `dev` and `ops`. Both groups are in one multi-valued RDN, as Go encodes them.
+/// A CSR for user `ann` in the groups `dev` and `ops`. Both groups are in one multi-valued RDN, as
+/// Go encodes them.
 const REQUEST: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlIak1JR0tBZ0VBTUNneEdEQUtCZ05WQkFvTUEyUmxkakFLQmdOVkJBb01BMjl3Y3pFTU1Bb0dBMVVFQXd3RApZVzV1TUZrd0V3WUhLb1pJemowQ0FRWUlLb1pJemowREFRY0RRZ0FFOGx0MGdXcENoZEhIdG5sbGs4ZyszS05oClZjSCtVVFQrQi8rbUZTNjJqdEJCamo3UnN3T2JKeWpIMFpxUjJFcGFDSE41NTh2VTltNEUwT1BpVVNMMEdLQUEKTUFvR0NDcUdTTTQ5QkFNQ0EwZ0FNRVVDSUFtMHZ2OWxVNENhOEFNakNxYURrbTAzQzdrdjllTlFTdFRjZnpoNgo2TG5SQWlFQWw3TUlaNzlQckpIbHplL3RtWTVRRXlOQktsNDFVMzVmUTdNd0kvVlZlU0U9Ci0tLS0tRU5EIENFUlRJRklDQVRFIFJFUVVFU1QtLS0tLQo=";
 
 /// The private key of `REQUEST`.

@@ -1,4 +1,5 @@
-//! `kubectl cp`. It runs `tar` in the container, and our sample images have none, so the test builds one from Debian's busybox.
+//! `kubectl cp`. It runs `tar` in the container, and our sample images have none, so the test
+//! builds one from Debian's busybox.
 
 use std::path::Path;
 use std::process::Command;
@@ -49,8 +50,8 @@ fn unchecked_header(name: &str, kind: tar::EntryType, link: &str) -> tar::Header
     header
 }
 
-/// Replaces the container's `tar` with one whose entries escape the target directory. Kontiki only relays the archive, and
-/// kubectl extracts only the entries that stay inside.
+/// Replaces the container's `tar` with one whose entries escape the target directory. Kontiki only
+/// relays the archive, and kubectl extracts only the entries that stay inside.
 async fn check_malicious_tar(kubectl: &Kubectl, dir: &Path) {
     use tar::EntryType::{Link, Regular, Symlink};
     let outside = dir.join("outside");

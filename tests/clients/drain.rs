@@ -1,5 +1,5 @@
-//! Evictions, as `kubectl drain` sends them, respect a PodDisruptionBudget. The test posts them itself, because an older
-//! kubectl uses an API version that is no longer served.
+//! Evictions, as `kubectl drain` sends them, respect a PodDisruptionBudget. The test posts them
+//! itself, because an older kubectl uses an API version that is no longer served.
 
 use kontiki_tests::{LocalCluster, eventually};
 use serde_json::json;

@@ -1,5 +1,5 @@
-//! A standalone gateway process in front of a live cluster: its watchers share one upstream watch and survive a leader
-//! failover, and replicas accept forwarded identities only from real gateways.
+//! A standalone gateway process in front of a live cluster: its watchers share one upstream watch
+//! and survive a leader failover, and replicas accept forwarded identities only from real gateways.
 
 use std::time::Duration;
 
@@ -119,7 +119,8 @@ async fn connect(
     GatewayServiceClient::new(channel.unwrap())
 }
 
-/// Forwards a request on behalf of the holder of `certificate`. Returns the gRPC code if the replica rejects it.
+/// Forwards a request on behalf of the holder of `certificate`. Returns the gRPC code if the
+/// replica rejects it.
 async fn forward(
     client: &mut GatewayServiceClient<Channel>,
     certificate: Vec<u8>,

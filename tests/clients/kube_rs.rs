@@ -1,4 +1,5 @@
-//! kube-rs against a live cluster: its client, its watcher (list and streaming list), and a controller with a finalizer.
+//! kube-rs against a live cluster: its client, its watcher (list and streaming list), and a
+//! controller with a finalizer.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -150,7 +151,8 @@ fn failed(error: impl Debug) -> Failed {
     Failed(format!("{error:?}"))
 }
 
-/// Copies each ConfigMap labelled `copy` to a Secret that it owns. On cleanup it creates the Secret `goodbye`.
+/// Copies each ConfigMap labelled `copy` to a Secret that it owns. On cleanup it creates the Secret
+/// `goodbye`.
 async fn reconcile(map: Arc<ConfigMap>, client: Arc<Client>) -> Result<Action, Failed> {
     let maps: Api<ConfigMap> = Api::namespaced((*client).clone(), NAMESPACE);
     let secrets: Api<Secret> = Api::namespaced((*client).clone(), NAMESPACE);

@@ -1,4 +1,5 @@
-//! kubectl's commands, one table per topic. Each line is run as a user types it, in order, on one cluster.
+//! kubectl's commands, one table per topic. Each line is run as a user types it, in order, on one
+//! cluster.
 
 use kontiki_tests::{Gateway, Kubectl, LocalCluster, eventually};
 

@@ -1,7 +1,8 @@
-//! Schemathesis generates valid and invalid requests from our OpenAPI documents. None may cause a 5xx response.
+//! Schemathesis generates valid and invalid requests from our OpenAPI documents. None may cause a
+//! 5xx response.
 //!
-//! `scripts/test` installs it and sets `KONTIKI_SCHEMATHESIS`. The seed is fixed and the examples are few; run it by hand with
-//! more for a deeper search.
+//! `scripts/test` installs it and sets `KONTIKI_SCHEMATHESIS`. The seed is fixed and the examples
+//! are few; run it by hand with more for a deeper search.
 
 use std::process::Command;
 
@@ -9,7 +10,8 @@ use kontiki_client::kubeconfig;
 use kontiki_tests::LocalCluster;
 use serde_json::Value;
 
-/// OpenAPI documents, one per group version, chosen for their variety of kinds and validation rules.
+/// OpenAPI documents, one per group version, chosen for their variety of kinds and validation
+/// rules.
 const DOCUMENTS: [&str; 5] = [
     "api/v1",
     "apis/apps/v1",

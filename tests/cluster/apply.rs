@@ -1,4 +1,5 @@
-//! `kontiki plan` and `kontiki apply` with files as people write them. [`property`] compares both with `kubectl apply`.
+//! `kontiki plan` and `kontiki apply` with files as people write them. [`property`] compares both
+//! with `kubectl apply`.
 
 mod generate;
 mod property;

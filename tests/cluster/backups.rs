@@ -1,4 +1,5 @@
-//! Scheduled backups to a directory and to S3. `scripts/test` installs `age`, and sets `KONTIKI_MOTO_SERVER` to an S3 mock.
+//! Scheduled backups to a directory and to S3. `scripts/test` installs `age`, and sets
+//! `KONTIKI_MOTO_SERVER` to an S3 mock.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -14,7 +15,8 @@ use serde_json::{Value, json};
 
 use crate::reconfigure::{log, metric, restart_with};
 
-/// Waits until the value at `pointer` in the cluster's backup status satisfies `test`, and returns that status.
+/// Waits until the value at `pointer` in the cluster's backup status satisfies `test`, and returns
+/// that status.
 async fn status(cluster: &LocalCluster, pointer: &str, test: impl Fn(&Value) -> bool) -> Value {
     eventually(pointer, || async {
         let backup = cluster.status()?["backup"].take();

@@ -1,6 +1,6 @@
-//! Runs each `kontiki bench` benchmark on 200 hollow nodes and checks that its report is complete, but not how good the
-//! results are. `pod-start` (needs Docker) and `services` (needs root) are left out. The benchmarks that simulate their own nodes
-//! run on a cluster without others.
+//! Runs each `kontiki bench` benchmark on 200 hollow nodes and checks that its report is complete,
+//! but not how good the results are. `pod-start` (needs Docker) and `services` (needs root) are
+//! left out. The benchmarks that simulate their own nodes run on a cluster without others.
 
 use std::process::{Command, Stdio};
 

@@ -1,10 +1,12 @@
-//! Chaos tests. Replicas, a gateway and a node with its Docker Engine run on separate machines (namespaces), and join as an
-//! operator would join them. Faults are injected in turn while clients read, write and watch, and pods are replaced. The tests
-//! check that the clients' history is linearizable (`check.rs`), that the right pods run after each fault (`testbed.rs`), and
-//! that the cluster stays available while one machine is down (`faults/outages.rs`).
+//! Chaos tests. Replicas, a gateway and a node with its Docker Engine run on separate machines
+//! (namespaces), and join as an operator would join them. Faults are injected in turn while clients
+//! read, write and watch, and pods are replaced. The tests check that the clients' history is
+//! linearizable (`check.rs`), that the right pods run after each fault (`testbed.rs`), and that the
+//! cluster stays available while one machine is down (`faults/outages.rs`).
 //!
-//! A run fails as invalid if a fault had no effect or the clients got too little done. `scripts/chaos` injects each fault once,
-//! then continues for a given time, with three or five replicas.
+//! A run fails as invalid if a fault had no effect or the clients got too little done.
+//! `scripts/chaos` injects each fault once, then continues for a given time, with three or five
+//! replicas.
 
 mod check;
 mod clients;
@@ -98,8 +100,8 @@ impl Run {
         self.started.elapsed() >= self.duration
     }
 
-    /// Injects each fault once, then checks the clients' history. The first round runs all faults in order; later rounds
-    /// shuffle them and stop when the time is up.
+    /// Injects each fault once, then checks the clients' history. The first round runs all faults
+    /// in order; later rounds shuffle them and stop when the time is up.
     async fn round(
         &mut self,
         round_number: usize,

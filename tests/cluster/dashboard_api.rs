@@ -1,4 +1,5 @@
-//! `kontiki dashboard` and the dashboard's endpoints, with real replicas and a gateway, but without a browser.
+//! `kontiki dashboard` and the dashboard's endpoints, with real replicas and a gateway, but without
+//! a browser.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;

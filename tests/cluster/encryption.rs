@@ -1,5 +1,5 @@
-//! Encryption at rest: no file holds a Secret in plaintext, during a key rotation with writes and kills, on a replica that
-//! joins, or in a restored snapshot.
+//! Encryption at rest: no file holds a Secret in plaintext, during a key rotation with writes and
+//! kills, on a replica that joins, or in a restored snapshot.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

@@ -1,4 +1,5 @@
-//! Failover: the control plane survives the loss of its leader, and clients find a replica that serves.
+//! Failover: the control plane survives the loss of its leader, and clients find a replica that
+//! serves.
 
 use bytes::Bytes;
 use kontiki_base::task::{TaskKind, spawn};

@@ -1,5 +1,5 @@
-//! A full disk: writes are rejected before space runs out, reads continue, no acknowledged write is lost, and writes resume
-//! once space is freed.
+//! A full disk: writes are rejected before space runs out, reads continue, no acknowledged write is
+//! lost, and writes resume once space is freed.
 
 use std::path::Path;
 
@@ -127,7 +127,8 @@ async fn leader_with_a_full_disk_transfers_leadership() {
     let free_bytes = lines.find_map(|line| line.strip_prefix("kontiki_disk_free_bytes "));
     assert!((1..2 * LEFT_BYTES).contains(&free_bytes.unwrap().parse().unwrap()));
 
-    // The log file is preallocated, so it takes several writes until one fails and the replica exits.
+    // The log file is preallocated, so it takes several writes until one fails and the replica
+    // exits.
     let mut rest = std::fs::File::create(disk.path().join("rest")).unwrap();
     std::io::copy(&mut std::io::repeat(0), &mut rest).unwrap_err();
     let mut written = 0;

@@ -1,4 +1,5 @@
-//! `kontiki install` and `kontiki uninstall` of replicas and gateways, on directories that stand in for machines.
+//! `kontiki install` and `kontiki uninstall` of replicas and gateways, on directories that stand in
+//! for machines.
 
 use std::fs;
 use std::io::BufRead as _;

@@ -53,7 +53,8 @@ impl Fixture {
         self.write(".kube/config", &format!("{config:#}"))
     }
 
-    /// Configures a credential plugin that logs each run to `~/runs`, prints `output` and exits with `code`.
+    /// Configures a credential plugin that logs each run to `~/runs`, prints `output` and exits
+    /// with `code`.
     fn use_plugin(&self, output: &str, code: u8) {
         self.write("output", output);
         let script =
@@ -112,7 +113,8 @@ fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// An HTTP proxy that tunnels every request to `endpoint`. Returns its URL and the request lines that it receives.
+/// An HTTP proxy that tunnels every request to `endpoint`. Returns its URL and the request lines
+/// that it receives.
 fn start_proxy(endpoint: String) -> (String, mpsc::Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());

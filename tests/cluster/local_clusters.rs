@@ -1,4 +1,5 @@
-//! Named local clusters, `list` and `logs`, and `up` after the commands that change a cluster's members.
+//! Named local clusters, `list` and `logs`, and `up` after the commands that change a cluster's
+//! members.
 
 use std::path::PathBuf;
 use std::process::{Command, Output};

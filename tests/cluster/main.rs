@@ -1,4 +1,5 @@
-//! Control planes of real processes that are killed, paused, restarted and restored. Only `chaos` runs containers.
+//! Control planes of real processes that are killed, paused, restarted and restored. Only `chaos`
+//! runs containers.
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 

@@ -1,4 +1,5 @@
-//! Authentication with a real OpenID Connect provider. `scripts/test` installs it and sets `KONTIKI_OIDC_PROVIDER`.
+//! Authentication with a real OpenID Connect provider. `scripts/test` installs it and sets
+//! `KONTIKI_OIDC_PROVIDER`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

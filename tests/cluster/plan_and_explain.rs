@@ -1,5 +1,5 @@
-//! `explain`, `plan` and `apply --check` on a real control plane. The nodes have no agents, and the pods name a scheduler that
-//! does not exist, so nothing changes by itself.
+//! `explain`, `plan` and `apply --check` on a real control plane. The nodes have no agents, and the
+//! pods name a scheduler that does not exist, so nothing changes by itself.
 
 use std::path::PathBuf;
 

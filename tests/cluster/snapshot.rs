@@ -1,4 +1,5 @@
-//! `kontiki snapshot`: saving with the cluster's keys, inspecting, restoring, detecting corruption, and retention.
+//! `kontiki snapshot`: saving with the cluster's keys, inspecting, restoring, detecting corruption,
+//! and retention.
 
 use std::os::unix::fs::PermissionsExt as _;
 

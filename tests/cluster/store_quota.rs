@@ -1,4 +1,5 @@
-//! The store's quota: the smallest replica sets it for all, and a store that exceeds it still opens.
+//! The store's quota: the smallest replica sets it for all, and a store that exceeds it still
+//! opens.
 
 use kontiki_client::https::{Client, Response};
 use kontiki_tests::{CONFIG_MAPS, LocalCluster, eventually};

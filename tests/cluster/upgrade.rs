@@ -1,4 +1,5 @@
-//! `kontiki upgrade` of replicas and gateways: who may run it, and the ways back. `tests/node` has the one with pods.
+//! `kontiki upgrade` of replicas and gateways: who may run it, and the ways back. `tests/node` has
+//! the one with pods.
 
 use std::process::Stdio;
 

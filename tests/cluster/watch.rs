@@ -33,7 +33,8 @@ async fn write_all(client: Client, written: Arc<std::sync::atomic::AtomicUsize>)
     }
 }
 
-/// Records the name and revision of each event until `enough`. Fails with an error event's code, or 0 on a disconnect.
+/// Records the name and revision of each event until `enough`. Fails with an error event's code, or
+/// 0 on a disconnect.
 async fn follow(
     client: &Client,
     from: &str,

@@ -1,5 +1,5 @@
-//! Fuzzes REST requests end to end, against a router with an in-memory API server. No input may cause a 5xx response, or a
-//! response that is out of proportion to the request.
+//! Fuzzes REST requests end to end, against a router with an in-memory API server. No input may
+//! cause a 5xx response, or a response that is out of proportion to the request.
 
 use axum::Router;
 use axum::body::Body;
@@ -123,7 +123,8 @@ fn queries() {
     });
 }
 
-/// Percent-encodes a byte, but keeps the query syntax (`=`, `&`, `%`, `+`) so that the fuzzer can reach it.
+/// Percent-encodes a byte, but keeps the query syntax (`=`, `&`, `%`, `+`) so that the fuzzer can
+/// reach it.
 fn percent_encode(byte: u8) -> String {
     let is_literal = byte.is_ascii_alphanumeric() || b"=&%-._~+".contains(&byte);
     if is_literal { char::from(byte).to_string() } else { format!("%{byte:02x}") }

@@ -1,4 +1,5 @@
-//! A small mutation fuzzer. It mutates inputs from a corpus, runs a target on them, and saves a failing input to a file.
+//! A small mutation fuzzer. It mutates inputs from a corpus, runs a target on them, and saves a
+//! failing input to a file.
 
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -139,14 +140,16 @@ pub fn fuzz(name: &str, rounds: u64, target: impl Fn(&[u8]) -> Verdict) {
     let _ = fs::remove_file(input_file(name));
 }
 
-/// Reads an input as a program for a target that needs long sequences. Each three bytes are one step: its kind, an argument, and
-/// a power of two (the low four bits) that says how often it is repeated.
+/// Reads an input as a program for a target that needs long sequences. Each three bytes are one
+/// step: its kind, an argument, and a power of two (the low four bits) that says how often it is
+/// repeated.
 pub fn steps(input: &[u8]) -> impl Iterator<Item = (u8, u8)> {
     (input.chunks_exact(3))
         .flat_map(|step| std::iter::repeat_n((step[0], step[1]), 1 << (step[2] % 16)))
 }
 
-/// Runs a test on a thread with a small stack, where a recursion over the input overflows early. The runtime's clock is paused.
+/// Runs a test on a thread with a small stack, where a recursion over the input overflows early.
+/// The runtime's clock is paused.
 pub fn on_small_stack(test: impl FnOnce(&Runtime) + Send + 'static) {
     let run = || {
         let runtime = Builder::new_current_thread().enable_all().start_paused(true).build();
@@ -181,7 +184,8 @@ fn run_target(target: &impl Fn(&[u8]) -> Verdict, input: &[u8]) -> Verdict {
     result.unwrap_or_else(|_| Err("it panicked".to_owned()))
 }
 
-/// Reads the lines of `corpus/NAME.txt`, or the files in `corpus/NAME`, sorted so that seeds are reproducible.
+/// Reads the lines of `corpus/NAME.txt`, or the files in `corpus/NAME`, sorted so that seeds are
+/// reproducible.
 fn corpus(name: &str) -> Vec<Vec<u8>> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus");
     let lines = dir.join(format!("{name}.txt"));

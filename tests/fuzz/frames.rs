@@ -1,5 +1,6 @@
-//! Sequences of WebSocket and SPDY frames, on a small stack, for each endpoint that switches protocols. Whatever a client
-//! sends, the server neither panics nor recurses, and it closes the connection after the client has.
+//! Sequences of WebSocket and SPDY frames, on a small stack, for each endpoint that switches
+//! protocols. Whatever a client sends, the server neither panics nor recurses, and it closes the
+//! connection after the client has.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +25,8 @@ use crate::driver::{Verdict, fuzz, on_small_stack, steps};
 const ROUNDS: u64 = 100;
 /// Bytes of frames for one connection: twice what the server reads at once.
 const SENT_BYTES: usize = 128 * 1024;
-/// How long the server may keep a closed connection. The clock is paused, so this passes as soon as all tasks wait.
+/// How long the server may keep a closed connection. The clock is paused, so this passes as soon as
+/// all tasks wait.
 const DEADLINE: Duration = Duration::from_secs(600);
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const EXEC: &str = "/a/exec?command=sh&stdin=true&stdout=true&tty=true";

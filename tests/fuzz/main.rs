@@ -1,7 +1,8 @@
 //! Fuzz tests for every parser: a fixed number of mutations of a small corpus, from fixed seeds.
 //!
-//! A failure prints the file that holds its input. `KONTIKI_FUZZ_INPUT=FILE` runs a target on only that input, and
-//! `KONTIKI_FUZZ_ROUNDS=N` runs longer. Mutations are not coverage-guided, because that needs a nightly compiler.
+//! A failure prints the file that holds its input. `KONTIKI_FUZZ_INPUT=FILE` runs a target on only
+//! that input, and `KONTIKI_FUZZ_ROUNDS=N` runs longer. Mutations are not coverage-guided, because
+//! that needs a nightly compiler.
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 

@@ -1,4 +1,5 @@
-//! Fuzzes the parsers of quantities, schedules, timestamps, selectors, CEL, join tokens, JSON and protobuf.
+//! Fuzzes the parsers of quantities, schedules, timestamps, selectors, CEL, join tokens, JSON and
+//! protobuf.
 
 use std::collections::BTreeMap;
 

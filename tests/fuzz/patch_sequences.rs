@@ -1,5 +1,6 @@
-//! JSON patches whose operations build on each other, on a small stack. Mutating the text of a patch does not find these: each
-//! operation is harmless, and only hundreds of them together nest or multiply a value.
+//! JSON patches whose operations build on each other, on a small stack. Mutating the text of a
+//! patch does not find these: each operation is harmless, and only hundreds of them together nest
+//! or multiply a value.
 
 use std::cell::Cell;
 
@@ -48,7 +49,8 @@ fn operations(kind: u8, argument: u8) -> Vec<Value> {
     }
 }
 
-/// A custom object whose spec may hold anything, so that the result of a patch goes through all steps of a write.
+/// A custom object whose spec may hold anything, so that the result of a patch goes through all
+/// steps of a write.
 async fn object(server: &ApiServer) -> Target {
     let spec = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     let definition = json!({

@@ -1,7 +1,8 @@
-//! The agent is killed repeatedly at random moments while pods are created and deleted. No container may be orphaned or run
-//! twice, and no exit status may be lost.
+//! The agent is killed repeatedly at random moments while pods are created and deleted. No
+//! container may be orphaned or run twice, and no exit status may be lost.
 //!
-//! `KONTIKI_CYCLES` sets the number of kills (12 by default), and `KONTIKI_CYCLES_SEED` reproduces a run.
+//! `KONTIKI_CYCLES` sets the number of kills (12 by default), and `KONTIKI_CYCLES_SEED` reproduces
+//! a run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
@@ -87,7 +88,8 @@ fn has_expected_status(pod: &Value, code: Option<u64>) -> bool {
     status["phase"] == phase && container["state"]["terminated"]["exitCode"] == code
 }
 
-/// Waits until the API shows exactly the expected pods, and the engine has exactly their containers.
+/// Waits until the API shows exactly the expected pods, and the engine has exactly their
+/// containers.
 async fn settle(cluster: &LocalCluster, api: &Client, expected: &Expected) {
     eventually_within(TIMEOUT, "the pods have settled", || async {
         let pods = list(api).await?;

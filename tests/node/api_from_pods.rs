@@ -1,5 +1,5 @@
-//! A pod reaches the API through the `kubernetes` Service, even if the replicas otherwise listen on loopback, and authenticates
-//! with its ServiceAccount token.
+//! A pod reaches the API through the `kubernetes` Service, even if the replicas otherwise listen on
+//! loopback, and authenticates with its ServiceAccount token.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -69,7 +69,8 @@ spec:
     securityContext: {runAsUser: 1234}
 ";
 
-/// Sends a SelfSubjectReview from the pod's network namespace, with the token and CA certificate mounted in the pod.
+/// Sends a SelfSubjectReview from the pod's network namespace, with the token and CA certificate
+/// mounted in the pod.
 fn who_am_i(pid: &str, ip: &str) -> Option<Value> {
     let dir = format!("/proc/{pid}/root/var/run/secrets/kubernetes.io/serviceaccount");
     let token = std::fs::read_to_string(format!("{dir}/token")).ok()?;

@@ -24,7 +24,8 @@ pub async fn run_in(kubectl: &Kubectl, pod: &str, applet: &[&str]) -> Option<Str
     kubectl.run(&args).await.ok()
 }
 
-/// Fetches a page from within a pod. The result is empty if nothing responds, and `None` if the exec fails.
+/// Fetches a page from within a pod. The result is empty if nothing responds, and `None` if the
+/// exec fails.
 pub async fn page_at(kubectl: &Kubectl, pod: &str, address: &str, port: u16) -> Option<String> {
     let get = "/bin/busybox printf 'GET / HTTP/1.0\\r\\n\\r\\n'";
     let script = format!("{get} | /bin/busybox nc -w 2 {address} {port}; echo; echo done");

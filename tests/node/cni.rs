@@ -101,7 +101,8 @@ async fn use_plugins(cluster: &LocalCluster) {
     cluster.start_node("node-1");
 }
 
-/// The IP leases, links and iptables rules that the plugins created for pods, and the agent's CNI state files.
+/// The IP leases, links and iptables rules that the plugins created for pods, and the agent's CNI
+/// state files.
 fn leftovers(cluster: &LocalCluster) -> Vec<String> {
     let names = |dir: PathBuf| {
         let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();

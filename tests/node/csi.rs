@@ -1,4 +1,5 @@
-//! The lifecycle of a CSI volume without sidecars: provision, attach, mount, expand, and the reverse.
+//! The lifecycle of a CSI volume without sidecars: provision, attach, mount, expand, and the
+//! reverse.
 
 mod driver;
 

@@ -1,5 +1,5 @@
-//! A device plugin provides a device to real containers. The messages are declared here again, from the specification, so that a
-//! wrong field number on either side fails the test.
+//! A device plugin provides a device to real containers. The messages are declared here again, from
+//! the specification, so that a wrong field number on either side fails the test.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -153,8 +153,9 @@ async fn handle(
     Ok(response.body(StreamBody::new(frames.map(Ok))).unwrap())
 }
 
-/// Gives this thread, and the processes that it starts, an empty kubelet directory. Only one agent of a machine can serve the real
-/// one. The engine does not see the agent's mounts then, so pods must have no volumes.
+/// Gives this thread, and the processes that it starts, an empty kubelet directory. Only one agent
+/// of a machine can serve the real one. The engine does not see the agent's mounts then, so pods
+/// must have no volumes.
 fn use_private_kubelet_dir() {
     let (dir, none) = (Path::new(DIR).parent().unwrap(), None::<&str>);
     std::fs::create_dir_all(dir).unwrap();
@@ -199,7 +200,8 @@ async fn start_plugin(cluster: &LocalCluster) {
     assert_eq!(body.trailers().unwrap()["grpc-status"], "0");
 }
 
-/// Creates a pod that needs one device. Without a `node`, the scheduler has to find one that has it.
+/// Creates a pod that needs one device. Without a `node`, the scheduler has to find one that has
+/// it.
 async fn create(kubectl: &Kubectl, name: &str, node: Option<&str>) {
     let container = json!({
         "name": "main", "image": IMAGE, "command": ["/bin/busybox", "sleep", "900"],

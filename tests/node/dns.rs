@@ -41,7 +41,8 @@ spec:
     .concat()
 }
 
-/// Like `page_at`, for a Service name. It resolves the name with `nslookup`, because a static busybox lacks the NSS libraries.
+/// Like `page_at`, for a Service name. It resolves the name with `nslookup`, because a static
+/// busybox lacks the NSS libraries.
 async fn page(kubectl: &Kubectl, pod: &str, name: &str, port: u16) -> Option<String> {
     let full = format!("{name}.default.svc.cluster.local");
     let found = run_in(kubectl, pod, &["nslookup", "-type=a", &full]).await?;

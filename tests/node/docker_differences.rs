@@ -106,7 +106,8 @@ async fn ready(kubectl: &Kubectl, name: &str) -> String {
 }
 
 async fn check_normalized_settings(kubectl: &Kubectl) {
-    // The probe succeeds only if its variable is expanded, and the writable volume is the one that shows.
+    // The probe succeeds only if its variable is expanded, and the writable volume is the one that
+    // shows.
     ready(kubectl, "odd").await;
     let script = "ulimit -n; /bin/busybox grep CapBnd /proc/1/status; \
         /bin/busybox cat /proc/sys/net/ipv4/conf/eth0/arp_ignore; /bin/busybox ls /data";

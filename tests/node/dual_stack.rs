@@ -45,7 +45,8 @@ spec:
   - to: [{podSelector: {matchLabels: {app: client}}}]
 ";
 
-/// Flushes the IPv6 neighbour cache, whose entries would hide a policy that blocks neighbour discovery.
+/// Flushes the IPv6 neighbour cache, whose entries would hide a policy that blocks neighbour
+/// discovery.
 fn flush_neighbours() {
     let mut flush = Command::new("ip");
     let flushed = flush.args(["-6", "neigh", "flush", "all"]).status();

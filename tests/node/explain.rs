@@ -1,4 +1,5 @@
-//! `kontiki explain` names the cause of common mistakes in its first line, from what a real agent reports.
+//! `kontiki explain` names the cause of common mistakes in its first line, from what a real agent
+//! reports.
 
 use kontiki_tests::{LocalCluster, eventually};
 use serde_json::{Value, json};

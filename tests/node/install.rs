@@ -1,4 +1,5 @@
-//! `kontiki install server` makes a machine a replica and a node, and `kontiki uninstall` leaves it as it was.
+//! `kontiki install server` makes a machine a replica and a node, and `kontiki uninstall` leaves it
+//! as it was.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, chown};

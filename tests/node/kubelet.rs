@@ -1,5 +1,5 @@
-//! Kubelet behaviour beyond plain containers: admission, volumes, probes, resizing, static pods, hooks and eviction.
-//! All checks share one cluster, and each uses its own pods.
+//! Kubelet behaviour beyond plain containers: admission, volumes, probes, resizing, static pods,
+//! hooks and eviction. All checks share one cluster, and each uses its own pods.
 
 mod lifecycle;
 mod namespaces;
@@ -230,7 +230,8 @@ fn check_sub_paths(main: &Value) {
     assert!(line.contains("/volumes/scratch/of/main"), "{line}");
 }
 
-/// A host port is reachable from the host at 127.0.0.1, but a pod that routes packets there cannot reach the host's loopback.
+/// A host port is reachable from the host at 127.0.0.1, but a pod that routes packets there cannot
+/// reach the host's loopback.
 async fn check_loopback(main: &Value) {
     eventually("the host port responds", || get("127.0.0.1:31970")).await;
     let trap = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -1,4 +1,5 @@
-//! One team's largest valid objects, on the whole way from admission to a node, beside another team.
+//! One team's largest valid objects, on the whole way from admission to a node, beside another
+//! team.
 
 use kontiki_tests::{Kubectl, LocalCluster, eventually};
 use serde_json::{Value, json};

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use kontiki_tests::eventually;
 use tokio::time::Interval;
 
-/// A test waits for this many requests before and after its update, so that the load spans all of it.
+/// A test waits for this many requests before and after its update, so that the load spans all of
+/// it.
 const MIN_REQUESTS: usize = 50;
 
 /// The stop flag and request counters that all clients share.

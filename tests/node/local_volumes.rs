@@ -1,4 +1,5 @@
-//! The files of local volumes are deleted by their reclaim policy or by `kontiki volume delete`, and by nothing else.
+//! The files of local volumes are deleted by their reclaim policy or by `kontiki volume delete`,
+//! and by nothing else.
 
 use kontiki_tests::{Kubectl, LocalCluster, eventually};
 use serde_json::{Value, json};

@@ -58,7 +58,8 @@ impl Drop for User {
     }
 }
 
-/// A pod that serves a host path at a host port, after it has counted its starts in a volume and reached the API.
+/// A pod that serves a host path at a host port, after it has counted its starts in a volume and
+/// reached the API.
 fn files_pod() -> String {
     format!(
         "apiVersion: v1

@@ -24,7 +24,8 @@ async fn wait_for_all_pods(cluster: &LocalCluster, address: &str) {
     }
 }
 
-/// The agents are those of `KONTIKI_PREVIOUS`. If that is unset, the build under test plays both parts.
+/// The agents are those of `KONTIKI_PREVIOUS`. If that is unset, the build under test plays both
+/// parts.
 #[tokio::test(flavor = "multi_thread")]
 async fn previous_agents_follow_upgraded_replicas() {
     let old = previous_binary().unwrap_or_else(kontiki_binary);

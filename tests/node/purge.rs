@@ -8,7 +8,8 @@ use crate::workload::{containers, get, manifest, wait_ready};
 
 const NODE_PORT: u16 = 31082;
 
-/// The host's network links, routes, firewall rules, namespaces, mounts and container log symlinks, as sorted lines.
+/// The host's network links, routes, firewall rules, namespaces, mounts and container log symlinks,
+/// as sorted lines.
 pub fn host_state() -> Vec<String> {
     let run = |program: &str, args: &[&str]| {
         let output = Command::new(program).args(args).output().unwrap();

@@ -21,7 +21,8 @@ fn docker(args: &[&str]) {
     run_checked(Command::new("docker").args(args));
 }
 
-/// Debian's `docker-registry` with one image. It listens on loopback, where Docker Engine does not require TLS.
+/// Debian's `docker-registry` with one image. It listens on loopback, where Docker Engine does not
+/// require TLS.
 struct Registry {
     process: Child,
     address: String,
@@ -58,7 +59,8 @@ impl Registry {
         registry
     }
 
-    /// Pushes the image and removes the local copy. It logs in with a separate config, because all pods may use the host's.
+    /// Pushes the image and removes the local copy. It logs in with a separate config, because all
+    /// pods may use the host's.
     fn push_image(&self, dir: &Path) {
         let config = dir.join("docker").to_string_lossy().into_owned();
         let (address, image) = (self.address.as_str(), self.image.as_str());

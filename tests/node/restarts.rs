@@ -60,8 +60,9 @@ async fn down_ends_pods_gracefully_unless_it_is_hurried() {
     restart().await;
 }
 
-/// The shared port leads to a random replica, which need not know the node's heartbeats. Only several restarts are likely to
-/// meet such a replica. `up` fails if it does not see a new heartbeat.
+/// The shared port leads to a random replica, which need not know the node's heartbeats. Only
+/// several restarts are likely to meet such a replica. `up` fails if it does not see a new
+/// heartbeat.
 #[tokio::test(flavor = "multi_thread")]
 async fn up_sees_a_restarted_node_whichever_replica_answers() {
     let cluster = LocalCluster::up(3, 1);

@@ -63,7 +63,8 @@ async fn check_streams(kubectl: &Kubectl) {
     let failed = kubectl.run(&run(&["--exit", "3"])).await.unwrap_err();
     assert!(failed.to_string().contains("exit code 3"), "{failed}");
 
-    // More data than all buffers on the path hold, in both directions. Closing stdin ends the command.
+    // More data than all buffers on the path hold, in both directions. Closing stdin ends the
+    // command.
     let text = "0123456789abcdef\n".repeat(128 * 1024);
     let echo = ["exec", "-i", "web", "-c", "main", "--", SAMPLE, "--echo"];
     let echoed = kubectl.run_with(&echo, &text).await.unwrap();
@@ -95,7 +96,8 @@ async fn check_streams(kubectl: &Kubectl) {
     check_port_forward(kubectl).await;
 }
 
-/// Fetches a page twice through a forwarded port, because closing one connection must not end the forwarding.
+/// Fetches a page twice through a forwarded port, because closing one connection must not end the
+/// forwarding.
 async fn check_port_forward(kubectl: &Kubectl) {
     let mut forwarding = kubectl.command(&["port-forward", "pod/web", ":8080"]);
     let mut forwarding = forwarding.stdout(Stdio::piped()).spawn().unwrap();

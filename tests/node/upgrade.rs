@@ -1,4 +1,5 @@
-//! `kontiki upgrade` of three replicas and three nodes, first with a binary that does not start, while pods are in use.
+//! `kontiki upgrade` of three replicas and three nodes, first with a binary that does not start,
+//! while pods are in use.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,8 @@ const PACE: Duration = Duration::from_millis(25);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const PROCESSES: [&str; 6] = ["server-1", "server-2", "server-3", "node-1", "node-2", "node-3"];
 
-/// An Ingress, a pod with a host port, and on each node a client that resolves the Service's name and calls its address.
+/// An Ingress, a pod with a host port, and on each node a client that resolves the Service's name
+/// and calls its address.
 fn others(service_ip: &str) -> String {
     let client = format!(
         "b=/bin/busybox; while true; do \

@@ -1,4 +1,5 @@
-//! Helpers for the sample workload, whose images `scripts/images` builds, and for inspecting its containers.
+//! Helpers for the sample workload, whose images `scripts/images` builds, and for inspecting its
+//! containers.
 
 use std::collections::BTreeMap;
 use std::process::Command;

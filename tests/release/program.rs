@@ -1,4 +1,5 @@
-//! Stands in for Kontiki in `scripts/test-release`: it is small, and needs the same of libstdc++ and libgcc.
+//! Stands in for Kontiki in `scripts/test-release`: it is small, and needs the same of libstdc++
+//! and libgcc.
 
 unsafe extern "C" {
     safe fn catches_exception() -> bool;

@@ -1,7 +1,8 @@
-//! Known bugs of systems like this one. They are injected on purpose, to show that the simulation detects them.
+//! Known bugs of systems like this one. They are injected on purpose, to show that the simulation
+//! detects them.
 //!
-//! Each is injected at the boundary of the product (disk, network, applied entries, clients), so that the product's own code
-//! contains none of them.
+//! Each is injected at the boundary of the product (disk, network, applied entries, clients), so
+//! that the product's own code contains none of them.
 
 pub struct KnownBug {
     pub bug: Bug,

@@ -1,5 +1,5 @@
-//! Simulated clients: writes, transactions and linearizable reads of a few contended keys, a watch that moves between
-//! replicas, paged lists, and a leader's writes that are fenced by its term.
+//! Simulated clients: writes, transactions and linearizable reads of a few contended keys, a watch
+//! that moves between replicas, paged lists, and a leader's writes that are fenced by its term.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -278,7 +278,8 @@ pub async fn commit(
     Some(response.unwrap_or(Err(ProposeError::Unknown)))
 }
 
-/// Acts like a controller: computes for a while as the leader, then sends a fenced write to whichever replica leads by then.
+/// Acts like a controller: computes for a while as the leader, then sends a fenced write to
+/// whichever replica leads by then.
 pub async fn write_as_leader(world: Arc<World>, replica: Id, until: Instant) {
     let mut n = 0;
     while Instant::now() < until {

@@ -1,8 +1,8 @@
-//! The control plane scenario: controllers and the scheduler on the leader, agents on three nodes, and a user who scales
-//! workloads and deletes pods.
+//! The control plane scenario: controllers and the scheduler on the leader, agents on three nodes,
+//! and a user who scales workloads and deletes pods.
 //!
-//! Controllers, scheduler, dispatcher and agents are the product's own code, with their loops and workers. Only the
-//! connections between them are simulated.
+//! Controllers, scheduler, dispatcher and agents are the product's own code, with their loops and
+//! workers. Only the connections between them are simulated.
 
 mod local;
 mod manager;
@@ -204,7 +204,8 @@ fn any_snapshot(world: &World) -> Option<Snapshot> {
     Some(replicas.find_map(|id| world.store(id))?.snapshot())
 }
 
-/// A pod that its node has rejected is terminal too. It stays in the store, and is replaced by a new one.
+/// A pod that its node has rejected is terminal too. It stays in the store, and is replaced by a
+/// new one.
 fn is_terminal(pod: &Object) -> bool {
     PodPhase::parse(pod.header.field("status.phase")).is_terminal()
 }

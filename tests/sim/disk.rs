@@ -1,5 +1,5 @@
-//! A simulated disk that loses unsynced writes and may crash around every sync. It replaces `kontiki-storage`, and gives the
-//! same guarantees and no more.
+//! A simulated disk that loses unsynced writes and may crash around every sync. It replaces
+//! `kontiki-storage`, and gives the same guarantees and no more.
 
 mod log;
 mod snapshot;
@@ -31,7 +31,8 @@ pub struct Durable {
     n_snapshots: u64,
 }
 
-/// Opens a disk at the first start or after a crash. Also returns the state storage, for inspection.
+/// Opens a disk at the first start or after a crash. Also returns the state storage, for
+/// inspection.
 pub fn open(process: &Process, durable: Arc<Mutex<Durable>>) -> (Disk, Arc<dyn StateStorage>) {
     let world = &process.world;
     if process.generation > 1 {

@@ -1,7 +1,7 @@
 //! The invariants that every history must satisfy, one per file.
 //!
-//! Every committed write has a revision, and revisions are a witness of one linear order. So checking linearizability takes a
-//! few comparisons instead of a search.
+//! Every committed write has a revision, and revisions are a witness of one linear order. So
+//! checking linearizability takes a few comparisons instead of a search.
 
 pub mod acknowledged;
 pub mod adoption;
@@ -26,8 +26,9 @@ use crate::history::History;
 /// Panics if the history violates the invariant.
 type Check = fn(&History);
 
-/// Checked at the end of a run. `agreement`, `disk_errors` and `votes` are checked during the run, and `convergence` once the
-/// faults have ended. A violation is reported under the name of its file.
+/// Checked at the end of a run. `agreement`, `disk_errors` and `votes` are checked during the run,
+/// and `convergence` once the faults have ended. A violation is reported under the name of its
+/// file.
 pub const INVARIANTS: &[Check] = &[
     acknowledged::check,
     reads::check,

@@ -17,7 +17,8 @@ pub const RESOURCE: &str = "things";
 /// One in this many batches is followed by a validation of the whole state.
 const VALIDATE_ONE_IN: u64 = 8;
 
-/// Records a batch of entries that took a store from the revision `before` to the log index `index`.
+/// Records a batch of entries that took a store from the revision `before` to the log index
+/// `index`.
 pub fn record_applied(
     process: &Process,
     store: &Store,

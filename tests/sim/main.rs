@@ -1,18 +1,22 @@
-//! Deterministic simulation of the control plane: the product's `kontiki-consensus` and `kontiki-state` on a disk, a network
-//! and a schedule of faults that all follow from one seed.
+//! Deterministic simulation of the control plane: the product's `kontiki-consensus` and
+//! `kontiki-state` on a disk, a network and a schedule of faults that all follow from one seed.
 //!
-//! Time is tokio's paused clock on one thread, so a simulated minute takes well under a second. Replicas crash before and
-//! after durable writes, stall, stop, transfer leadership and are replaced. Disks are slow, fill up, fail and tear records.
-//! Messages are dropped, delayed, reordered and duplicated, partitions cut one or both directions, and wall clocks jump.
+//! Time is tokio's paused clock on one thread, so a simulated minute takes well under a second.
+//! Replicas crash before and after durable writes, stall, stop, transfer leadership and are
+//! replaced. Disks are slow, fill up, fail and tear records. Messages are dropped, delayed,
+//! reordered and duplicated, partitions cut one or both directions, and wall clocks jump.
 //!
-//! Even seeds run clients that read and write. Odd seeds run the product's controllers, scheduler, dispatcher and agents, with
-//! failing nodes and a user (`control_plane`). The recorded history is checked against `invariants`. `bug.rs` lists known
-//! bugs, which a test injects to show that these faults and invariants detect them.
+//! Even seeds run clients that read and write. Odd seeds run the product's controllers, scheduler,
+//! dispatcher and agents, with failing nodes and a user (`control_plane`). The recorded history is
+//! checked against `invariants`. `bug.rs` lists known bugs, which a test injects to show that these
+//! faults and invariants detect them.
 //!
-//! A failing seed is printed with the command that replays it. `KONTIKI_SIM_BUG=NAME` injects a known bug into the replay or,
-//! without a seed, prints which invariants detect it (`all` for every bug). `KONTIKI_SIM_SEEDS=100000` runs more seeds.
+//! A failing seed is printed with the command that replays it. `KONTIKI_SIM_BUG=NAME` injects a
+//! known bug into the replay or, without a seed, prints which invariants detect it (`all` for every
+//! bug). `KONTIKI_SIM_SEEDS=100000` runs more seeds.
 //!
-//! Deliberately absent: RocksDB, encryption at rest and gRPC. `tests/cluster` covers those with real processes.
+//! Deliberately absent: RocksDB, encryption at rest and gRPC. `tests/cluster` covers those with
+//! real processes.
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
@@ -69,7 +73,8 @@ fn block_on<T>(seed: u64, future: impl Future<Output = T>) -> T {
     kontiki_consensus::seed_this_thread(!seed);
     let future = AssertUnwindSafe(|| runtime.block_on(future));
     let result = std::panic::catch_unwind(future);
-    // Drop it before unwinding resumes. The product's tasks would take the panic for their own and abort.
+    // Drop it before unwinding resumes. The product's tasks would take the panic for their own and
+    // abort.
     drop(runtime);
     result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
@@ -83,12 +88,14 @@ fn run(seed: u64, bug: Option<Bug>) -> Stats {
     block_on(seed, World::run(seed, scenario(seed), bug))
 }
 
-/// The leader's heartbeats still arrive, so no follower would start an election unless the leader stops sending them.
+/// The leader's heartbeats still arrive, so no follower would start an election unless the leader
+/// stops sending them.
 #[test]
 fn leader_that_receives_nothing_is_replaced() {
     for seed in 0..ISOLATED_LEADER_SEEDS {
         let elapsed = block_on(seed, World::isolate_leader(seed));
-        // Its own lease, the lease that followers grant it, their election timeout, and one split vote.
+        // Its own lease, the lease that followers grant it, their election timeout, and one split
+        // vote.
         assert!(elapsed < 4 * LEASE, "seed {seed}: {elapsed:?}");
     }
 }
@@ -186,7 +193,8 @@ fn find_known_bugs(half: usize) {
     assert!(problems.is_empty());
 }
 
-/// Prints which checkers find a bug, how often, and the first seed. Use it to update `BUGS` after changing the simulation.
+/// Prints which checkers find a bug, how often, and the first seed. Use it to update `BUGS` after
+/// changing the simulation.
 fn print_detectors(known: &KnownBug) {
     let mut found = BTreeMap::<String, (usize, u64)>::new();
     for seed in (known.first_seed % 2..).step_by(2).take(SEEDS_PER_BUG) {

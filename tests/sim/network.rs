@@ -1,4 +1,5 @@
-//! The replicas' `Transport`: a network that drops, delays, reorders and duplicates messages, and that has partitions.
+//! The replicas' `Transport`: a network that drops, delays, reorders and duplicates messages, and
+//! that has partitions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,8 +47,8 @@ impl Network {
         Err(TransportError::NotSent("connection refused".to_owned()))
     }
 
-    /// Sends one message and waits for the response. Both are subject to faults, and the message may still arrive after the
-    /// sender has timed out.
+    /// Sends one message and waits for the response. Both are subject to faults, and the message
+    /// may still arrive after the sender has timed out.
     async fn exchange<A: Send + 'static>(
         self,
         to: Id,
@@ -114,7 +115,8 @@ impl Network {
         }
     }
 
-    /// Carries the messages of a stream in both directions, until either side closes it or the connection breaks.
+    /// Carries the messages of a stream in both directions, until either side closes it or the
+    /// connection breaks.
     async fn pump(
         self,
         receiver: RunningReplica,
@@ -156,7 +158,8 @@ impl Network {
     }
 }
 
-/// Carries one message of a connection. As in TCP, a partition delays it until the connection times out.
+/// Carries one message of a connection. As in TCP, a partition delays it until the connection times
+/// out.
 async fn carry(from: &Process, to: &Process) -> Result<(), TransportError> {
     let carrying = async {
         loop {
@@ -194,7 +197,8 @@ impl Transport for Network {
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let (world, from) = (&self.0.world, self.0.id);
         let is_vote = matches!(request.kind, RequestKind::Vote | RequestKind::PreVote);
-        // A transport delivers at most once, which forwarded proposals rely on. Raft itself must tolerate more.
+        // A transport delivers at most once, which forwarded proposals rely on. Raft itself must
+        // tolerate more.
         let may_repeat = is_vote || request.kind == RequestKind::Append;
         if may_repeat && world.duplicates() {
             self.duplicate(to.id, request.clone(), limit);

@@ -1,6 +1,7 @@
 //! Captures the first panic of a run, which ends it. Later panics are only consequences.
 //!
-//! The panic hook itself prints the command that replays the seed, because a panic in one of the product's tasks aborts.
+//! The panic hook itself prints the command that replays the seed, because a panic in one of the
+//! product's tasks aborts.
 
 use std::cell::{Cell, RefCell};
 use std::panic::PanicHookInfo;
@@ -12,7 +13,8 @@ use tokio::sync::Notify;
 /// The first panic of a run.
 #[derive(Debug, Clone)]
 pub struct Failure {
-    /// The stem of the file that panicked, usually an invariant's. `openraft` for all of Raft's own assertions.
+    /// The stem of the file that panicked, usually an invariant's. `openraft` for all of Raft's own
+    /// assertions.
     pub checker: String,
     pub message: String,
 }
@@ -24,7 +26,8 @@ thread_local! {
     static REPLAY_SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// Begins a run on this thread. Its first panic is recorded, and printed if there is a `seed` to replay.
+/// Begins a run on this thread. Its first panic is recorded, and printed if there is a `seed` to
+/// replay.
 pub fn begin_run(seed: Option<u64>) {
     static INSTALLED: Once = Once::new();
     INSTALLED.call_once(|| {

@@ -1,4 +1,5 @@
-//! The process of a replica: the product's `Consensus` on a simulated disk and network, from a start to the next crash.
+//! The process of a replica: the product's `Consensus` on a simulated disk and network, from a
+//! start to the next crash.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,7 +68,8 @@ impl Process {
         }
     }
 
-    /// Starts the replica from what earlier processes left on the disk. Returns `None` if it crashes meanwhile.
+    /// Starts the replica from what earlier processes left on the disk. Returns `None` if it
+    /// crashes meanwhile.
     pub async fn start(self, durable: Arc<Mutex<Durable>>) -> Option<RunningReplica> {
         let (disk, state) = disk::open(&self, durable);
         let network = Arc::new(Network(self.clone()));

@@ -1,4 +1,5 @@
-//! The parts of the replicas' wire format that the simulation needs, to read log entries and to forge responses.
+//! The parts of the replicas' wire format that the simulation needs, to read log entries and to
+//! forge responses.
 //!
 //! The format never changes, because replicas of different versions work together.
 

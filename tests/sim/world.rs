@@ -144,7 +144,8 @@ impl Hasher for Fnv {
 }
 
 impl World {
-    /// Runs one seed and checks its history. The first panic of any replica, client or checker ends the run.
+    /// Runs one seed and checks its history. The first panic of any replica, client or checker ends
+    /// the run.
     pub async fn run(seed: u64, scenario: Scenario, bug: Option<Bug>) -> Stats {
         tokio::select! {
             biased;
@@ -238,7 +239,8 @@ impl World {
         self.await_agreement().await;
     }
 
-    /// Runs the control plane scenario, which continues after the faults until all desired pods run.
+    /// Runs the control plane scenario, which continues after the faults until all desired pods
+    /// run.
     async fn run_control_plane(self: Arc<Self>, stop: Instant) -> Stats {
         let actors: Vec<_> =
             control_plane::actors(&self, stop).into_iter().map(spawn_with_signal).collect();

@@ -1,4 +1,5 @@
-//! A local cluster of real processes, created by `kontiki up` and removed by `kontiki down --purge`.
+//! A local cluster of real processes, created by `kontiki up` and removed by
+//! `kontiki down --purge`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};

@@ -21,7 +21,8 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// Joins a gateway that knows all replicas of the cluster, and waits until it is ready on a free port.
+    /// Joins a gateway that knows all replicas of the cluster, and waits until it is ready on a
+    /// free port.
     pub async fn join(cluster: &LocalCluster) -> Self {
         let address = free_address();
         let (_, port) = address.rsplit_once(':').unwrap();

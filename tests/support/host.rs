@@ -1,4 +1,5 @@
-//! A directory that stands in for a machine with systemd, for `kontiki install` and `kontiki uninstall`.
+//! A directory that stands in for a machine with systemd, for `kontiki install` and
+//! `kontiki uninstall`.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -43,7 +44,8 @@ impl FakeHost {
         self.root.path().canonicalize().unwrap().join(path)
     }
 
-    /// Runs a command line in a shell, in which `kontiki` is the binary under test and `$ROOT` this machine's directory.
+    /// Runs a command line in a shell, in which `kontiki` is the binary under test and `$ROOT` this
+    /// machine's directory.
     pub fn shell(&self, line: &str) -> Output {
         let functions = r#"kontiki() { "$KONTIKI" "$@"; }; sudo() { "$@" --root "$ROOT"; }"#;
         let mut command = Command::new("bash");

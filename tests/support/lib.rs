@@ -1,4 +1,5 @@
-//! Shared support for tests of real processes: temporary clusters and gateways, kubectl, and waiting for conditions.
+//! Shared support for tests of real processes: temporary clusters and gateways, kubectl, and
+//! waiting for conditions.
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 

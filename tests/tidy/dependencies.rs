@@ -1,7 +1,8 @@
 //! Checks dependencies: their licences, their sources, and banned crates.
 //!
-//! The same checks as cargo-deny's `licenses`, `sources` and `bans`, over `cargo metadata`: building that tool would take
-//! longer than a warm run of the whole suite. Its check of advisories needs a network, and runs in a workflow.
+//! The same checks as cargo-deny's `licenses`, `sources` and `bans`, over `cargo metadata`:
+//! building that tool would take longer than a warm run of the whole suite. Its check of advisories
+//! needs a network, and runs in a workflow.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,7 +12,8 @@ use serde_json::Value;
 
 use super::{metadata, workspace_hack};
 
-/// Licences that are compatible with Apache-2.0. MPL-2.0 is a per-file copyleft, so such a crate must not be edited here.
+/// Licences that are compatible with Apache-2.0. MPL-2.0 is a per-file copyleft, so such a crate
+/// must not be edited here.
 const LICENSES: &[&str] = &[
     "0BSD",
     "Apache-2.0",
@@ -48,7 +50,8 @@ fn packages() -> Vec<Value> {
     packages
 }
 
-/// Whether an SPDX expression can be satisfied by licences of the list. `/` is an older spelling of `OR`.
+/// Whether an SPDX expression can be satisfied by licences of the list. `/` is an older spelling of
+/// `OR`.
 fn is_allowed(expression: &str) -> bool {
     let expression = expression.replace('/', " OR ");
     let inner = |text: &str| text.trim().trim_matches(['(', ')']).trim().to_owned();

@@ -13,8 +13,8 @@ use std::process::Command;
 
 use serde_json::Value;
 
-/// Files outside `store/` and `registry` that name create or update operations: they keep internal records, which are no API
-/// objects, or only read operations.
+/// Files outside `store/` and `registry` that name create or update operations: they keep internal
+/// records, which are no API objects, or only read operations.
 const INTERNAL_WRITERS: &[&str] = &[
     "control-plane/apiserver/src/admission/resource_quota.rs",
     "control-plane/apiserver/src/authn/revocation.rs",
@@ -26,6 +26,7 @@ const INTERNAL_WRITERS: &[&str] = &[
 ];
 
 const MAX_FILE_LINES: usize = 600;
+const MAX_COMMENT_COLUMNS: usize = 100;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
@@ -198,4 +199,23 @@ fn invariants_name_tests_that_exist() {
         );
     }
     assert!(n_named >= 5, "only {n_named} invariants name their test");
+}
+
+#[test]
+fn comments_are_wrapped() {
+    for (path, text) in project_sources() {
+        for (index, line) in text.lines().enumerate() {
+            let Some(comment) = line.trim_start().strip_prefix("//") else { continue };
+            // Tables, drawings and long addresses cannot be wrapped.
+            let is_drawing = comment.contains(['─', '▸']) || comment.contains("  ");
+            let is_prose =
+                !is_drawing && !comment.contains(" | ") && comment.split(' ').count() > 3;
+            assert!(
+                !is_prose || line.chars().count() <= MAX_COMMENT_COLUMNS,
+                "{}:{} is longer than {MAX_COMMENT_COLUMNS} columns",
+                path.display(),
+                index + 1
+            );
+        }
+    }
 }

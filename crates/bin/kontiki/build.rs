@@ -1,4 +1,5 @@
-//! Embeds the commit in the binary, for `/version` and `kontiki version`, and links the allocator's settings into it.
+//! Embeds the commit in the binary, for `/version` and `kontiki version`, and links the allocator's
+//! settings into it.
 
 const MALLOC_CONF: &str = "src/malloc_conf.c";
 
@@ -8,7 +9,8 @@ fn main() {
     link_malloc_conf();
 }
 
-/// Links an object file, not a library: jemalloc has a weak definition of the variable, so the linker would not search for ours.
+/// Links an object file, not a library: jemalloc has a weak definition of the variable, so the
+/// linker would not search for ours.
 fn link_malloc_conf() {
     println!("cargo:rerun-if-changed={MALLOC_CONF}");
     for object in cc::Build::new().file(MALLOC_CONF).compile_intermediates() {
@@ -16,7 +18,8 @@ fn link_malloc_conf() {
     }
 }
 
-/// Exports the commit, its date and whether the work tree is dirty. All are empty outside a repository.
+/// Exports the commit, its date and whether the work tree is dirty. All are empty outside a
+/// repository.
 fn embed_commit() {
     let log = git(&["rev-parse", "--git-path", "logs/HEAD"]);
     if !log.is_empty() {

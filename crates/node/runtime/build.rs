@@ -1,5 +1,5 @@
-//! Compiles the helper programs (pause, and the sample server of crates/node/sample) into static binaries that the crate
-//! embeds: images are made from them without any registry.
+//! Compiles the helper programs (pause, and the sample server of crates/node/sample) into static
+//! binaries that the crate embeds: images are made from them without any registry.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,13 +1,15 @@
 //! Maps `u64` values to buckets: one per value below 8, and four per power of two above that.
 //!
-//! A value's highest set bit and the two bits after it select the bucket, so a bucket's width is at most 25% of its lower bound.
+//! A value's highest set bit and the two bits after it select the bucket, so a bucket's width is at
+//! most 25% of its lower bound.
 
 use std::ops::RangeInclusive;
 
 /// The number of bits that select the bucket within a power of two.
 const DETAIL_BITS: u32 = 2;
 const PER_POWER: usize = 1 << DETAIL_BITS;
-/// The total number of buckets: one per value below `PER_POWER`, and `PER_POWER` for every higher power of two.
+/// The total number of buckets: one per value below `PER_POWER`, and `PER_POWER` for every higher
+/// power of two.
 pub(crate) const BUCKETS: usize = PER_POWER * (u64::BITS - DETAIL_BITS + 1) as usize;
 
 pub(crate) fn index(value: u64) -> usize {

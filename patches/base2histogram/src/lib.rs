@@ -1,11 +1,12 @@
-//! A replacement for the part of the `base2histogram` crate that openraft uses, without 22 MiB of tables in every process.
+//! A replacement for the part of the `base2histogram` crate that openraft uses, without 22 MiB of
+//! tables in every process.
 //!
-//! openraft only uses histograms to report its batch sizes, never to make decisions. On first use, the published crate
-//! fills lookup tables for sixteen resolutions, of which one is needed (see `docs/design/dependencies.md`). This crate
-//! computes a bucket from the value's bits instead.
+//! openraft only uses histograms to report its batch sizes, never to make decisions. On first use,
+//! the published crate fills lookup tables for sixteen resolutions, of which one is needed (see
+//! `docs/design/dependencies.md`). This crate computes a bucket from the value's bits instead.
 //!
-//! Sample counts per bucket are exact. A percentile is estimated within its bucket, and never falls outside of it. Sliding
-//! windows and other resolutions are not supported.
+//! Sample counts per bucket are exact. A percentile is estimated within its bucket, and never falls
+//! outside of it. Sliding windows and other resolutions are not supported.
 
 mod bucket;
 mod chart;
@@ -17,7 +18,8 @@ use bucket::BUCKETS;
 pub use chart::AsciiChart;
 pub use percentile::PercentileStats;
 
-/// Counts samples in logarithmic buckets. `T` is the published crate's per-window metadata, and is unused here.
+/// Counts samples in logarithmic buckets. `T` is the published crate's per-window metadata, and is
+/// unused here.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
     counts: Box<[u64]>,

@@ -36,7 +36,8 @@ impl fmt::Display for PercentileStats {
 }
 
 impl<T> Histogram<T> {
-    /// The value that `fraction` (0 to 1) of the samples do not exceed, or 0 if there are no samples.
+    /// The value that `fraction` (0 to 1) of the samples do not exceed, or 0 if there are no
+    /// samples.
     pub fn percentile(&self, fraction: f64) -> u64 {
         let rank = (self.total as f64 * fraction).ceil().max(1.0) as u64;
         let mut before = 0u64;
@@ -64,7 +65,8 @@ impl<T> Histogram<T> {
     }
 }
 
-/// Estimates the sample with a given rank in a bucket, assuming that the bucket's samples are evenly spread.
+/// Estimates the sample with a given rank in a bucket, assuming that the bucket's samples are
+/// evenly spread.
 fn interpolate(bucket: usize, rank: u64, count: u64) -> u64 {
     let (first, last) = bucket::values(bucket).into_inner();
     let width = u128::from(last - first);

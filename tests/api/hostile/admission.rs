@@ -161,7 +161,8 @@ async fn foreign_owners(server: &TestServer) -> Result<()> {
         events.iter().any(|event| event["reason"] == "OwnerRefInvalidNamespace").then_some(())
     })
     .await;
-    // The owner in the other namespace is untouched, and these dependents do not block its foreground deletion.
+    // The owner in the other namespace is untouched, and these dependents do not block its
+    // foreground deletion.
     let owner_path = format!("{}/owner", path("theirs"));
     let current = admin.get(&owner_path).await?.json()?;
     ensure!(current["metadata"].get("deletionTimestamp").is_none(), "{current}");

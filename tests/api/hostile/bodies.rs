@@ -136,7 +136,8 @@ async fn strict_fields(server: &TestServer) -> Result<()> {
     Ok(())
 }
 
-/// A 3 MiB body can cause half a million strict decoding errors, each with a field path of over a megabyte.
+/// A 3 MiB body can cause half a million strict decoding errors, each with a field path of over a
+/// megabyte.
 async fn many_strict_errors(server: &TestServer) -> Result<()> {
     let parent = "p".repeat(1 << 20);
     let duplicates = format!("{{\"{parent}\":{{{}\"a\":1}}}}", "\"a\":1,".repeat(300_000));

@@ -168,7 +168,8 @@ async fn frame_floods(server: &TestServer) -> Result<()> {
     let outcome = flood(server, post, 100_000, empty).await?;
     ensure!(outcome == Outcome::Closed, "empty DATA frames were tolerated");
 
-    // Each frame gets a reply of at most its own size, and only while the client reads: no amplification, no queue.
+    // Each frame gets a reply of at most its own size, and only while the client reads: no
+    // amplification, no queue.
     for settings in [vec![], [0, 4, 0, 1, 0, 0].repeat(100)] {
         flood(server, Vec::new(), 20_000, |_| frame(SETTINGS, 0, 0, &settings)).await?;
     }

@@ -121,7 +121,8 @@ fn configuration(name: &str, hook: &Value) -> Value {
         "admissionReviewVersions": ["v1"]}]})
 }
 
-/// Registers a webhook, creates a matching object in a dry run, removes the webhook, and returns the create's response.
+/// Registers a webhook, creates a matching object in a dry run, removes the webhook, and returns
+/// the create's response.
 async fn create_with_webhook(
     server: &TestServer,
     name: &str,

@@ -27,7 +27,8 @@ pub fn framed(message: &[u8], length: usize) -> Bytes {
     framed.freeze()
 }
 
-/// Makes a unary call, and returns the gRPC status code (from the headers or the trailers) and the body.
+/// Makes a unary call, and returns the gRPC status code (from the headers or the trailers) and the
+/// body.
 pub async fn call(client: &RawClient, path: &str, body: Bytes) -> Result<(String, Bytes)> {
     call_on(client.http2().await?, client.clone(), path, body).await
 }

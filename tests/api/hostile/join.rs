@@ -34,7 +34,8 @@ const RESOURCE_EXHAUSTED: &str = "8";
 const GUESSES: usize = 10_000;
 /// Concurrent guesses.
 const CONCURRENCY: usize = 100;
-/// Most guesses from one address that are verified before rate limiting starts; enough for a person who mistypes.
+/// Most guesses from one address that are verified before rate limiting starts; enough for a person
+/// who mistypes.
 const MAX_VERIFIED: usize = 200;
 
 fn node_request(token: &str) -> Vec<u8> {

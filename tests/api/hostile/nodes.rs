@@ -1,4 +1,5 @@
-//! Node authorization and restriction: the compromised `bad-node` tries to reach what belongs to `good-node`.
+//! Node authorization and restriction: the compromised `bad-node` tries to reach what belongs to
+//! `good-node`.
 
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
@@ -126,7 +127,8 @@ async fn own_node(server: &TestServer) -> Result<()> {
     Ok(())
 }
 
-/// The server never dials an address that a node reports: it reaches agents through the streams that they opened.
+/// The server never dials an address that a node reports: it reaches agents through the streams
+/// that they opened.
 async fn addresses(server: &TestServer) -> Result<()> {
     populate(server).await?;
     let trap = TcpListener::bind("127.0.0.1:0").await?;

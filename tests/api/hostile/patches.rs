@@ -76,7 +76,8 @@ async fn managed_metadata(server: &TestServer) -> Result<()> {
     remove(server, &path).await
 }
 
-/// Checks REST, and gRPC over HTTP/1.1, where a panicking handler would also kill the connection's task.
+/// Checks REST, and gRPC over HTTP/1.1, where a panicking handler would also kill the connection's
+/// task.
 async fn non_object_result(server: &TestServer) -> Result<()> {
     let (path, _) = create(server, "object").await?;
     let patch = json!([{"op": "replace", "path": "", "value": []}]);

@@ -1,4 +1,5 @@
-//! Connection upgrades: exec with read-only permissions, and request smuggling after a rejected upgrade.
+//! Connection upgrades: exec with read-only permissions, and request smuggling after a rejected
+//! upgrade.
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
@@ -44,7 +45,8 @@ async fn read_only_exec(server: &TestServer) -> Result<()> {
 async fn smuggled(server: &TestServer) -> Result<()> {
     let mut first = format!("POST {EXEC} HTTP/1.1\r\nhost: x\r\ncontent-length: 0\r\n");
     first += "connection: Upgrade\r\nupgrade: SPDY/3.1\r\n";
-    // Without a stream protocol header, the upgrade is rejected after the request has been admitted.
+    // Without a stream protocol header, the upgrade is rejected after the request has been
+    // admitted.
     first += "\r\n";
     let second = "GET /version HTTP/1.1\r\nhost: x\r\n\r\n";
     let sent = [first.as_bytes(), second.as_bytes()];

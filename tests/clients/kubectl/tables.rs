@@ -335,8 +335,8 @@ pub(super) const CUSTOM_CLEANUP: &[Line] = &[
     line("delete crd crontabs.stable.example.com --timeout=60s", &["deleted"]),
 ];
 
-/// The oldest minor version of kubectl 1.x that has a command or flag, or that uses an API version which is still served.
-/// Debian 12 ships 1.20.
+/// The oldest minor version of kubectl 1.x that has a command or flag, or that uses an API version
+/// which is still served. Debian 12 ships 1.20.
 pub(super) const MIN_VERSIONS: &[(&str, u64)] = &[
     ("create cronjob", 21),
     ("create job by-hand", 21),

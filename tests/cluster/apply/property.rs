@@ -1,5 +1,6 @@
-//! Applies the same random files to two namespaces, with `kontiki apply` to one and with `kubectl apply` to the other. Both must
-//! end up with the same objects, and `kontiki plan` must have shown exactly the changes.
+//! Applies the same random files to two namespaces, with `kontiki apply` to one and with
+//! `kubectl apply` to the other. Both must end up with the same objects, and `kontiki plan` must
+//! have shown exactly the changes.
 //!
 //! `KONTIKI_APPLY_SEED` and `KONTIKI_APPLY_ROUNDS` select other and longer runs.
 

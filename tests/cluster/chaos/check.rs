@@ -1,8 +1,8 @@
 //! Checks that a client history is linearizable for each key, and that its watches missed nothing.
 //!
-//! Every response carries a revision, and revisions are the order that the cluster claims, so no search is needed. That order
-//! must agree with real time, and each value must appear in it once. A write with an unknown outcome may take effect at any
-//! time after it was sent, or never.
+//! Every response carries a revision, and revisions are the order that the cluster claims, so no
+//! search is needed. That order must agree with real time, and each value must appear in it once. A
+//! write with an unknown outcome may take effect at any time after it was sent, or never.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -50,7 +50,8 @@ pub struct History {
 /// The value and revision of each key.
 pub type KeyValues = BTreeMap<String, (String, u64)>;
 
-/// The state in which a history starts. A long run is checked one round at a time, to bound its memory.
+/// The state in which a history starts. A long run is checked one round at a time, to bound its
+/// memory.
 #[derive(Debug, Default)]
 pub struct Checkpoint {
     pub state: KeyValues,
@@ -72,7 +73,8 @@ pub struct Stats {
 /// The claimed order: revision to key and value.
 type Order = BTreeMap<u64, (String, String)>;
 
-/// Checks a history that ends in the state `last`, and panics on the first violation. Returns the next history's checkpoint.
+/// Checks a history that ends in the state `last`, and panics on the first violation. Returns the
+/// next history's checkpoint.
 pub fn check(
     checkpoint: Checkpoint,
     mut history: History,
@@ -171,8 +173,8 @@ fn revisions<'a>(
     revision_of
 }
 
-/// Checks revisions against real time: no operation is ordered before one that had completed when it started. Returns the
-/// highest revision that a client saw.
+/// Checks revisions against real time: no operation is ordered before one that had completed when
+/// it started. Returns the highest revision that a client saw.
 fn check_key(
     operations: &[&Operation],
     before: u64,
@@ -244,7 +246,8 @@ mod tests {
         next_checkpoint(Checkpoint::default(), operations, watched, last).is_some()
     }
 
-    /// Returns the next checkpoint if the history is valid. The key starts as "first" at revision 2.
+    /// Returns the next checkpoint if the history is valid. The key starts as "first" at
+    /// revision 2.
     fn next_checkpoint(
         mut checkpoint: Checkpoint,
         operations: Vec<Operation>,

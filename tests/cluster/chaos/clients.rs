@@ -1,4 +1,5 @@
-//! The client workload during faults: it writes unique values, reads and watches, and records a history.
+//! The client workload during faults: it writes unique values, reads and watches, and records a
+//! history.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -24,7 +25,8 @@ const KEYS: u64 = 4;
 const LABEL: &str = "chaos";
 /// After this timeout, an operation's outcome is unknown.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// Backoff after an error response. A replica that cannot serve fails fast, which would flood the history.
+/// Backoff after an error response. A replica that cannot serve fails fast, which would flood the
+/// history.
 const BACKOFF: Duration = Duration::from_millis(50);
 
 /// State shared by all clients.
@@ -182,7 +184,8 @@ async fn perform(
     usable
 }
 
-/// Watches until stopped. After each disconnect it resumes from its last revision at a random replica.
+/// Watches until stopped. After each disconnect it resumes from its last revision at a random
+/// replica.
 async fn watch(replicas: ReplicaClients, recorder: Arc<Recorder>) {
     let mut segment: Option<WatchSegment> = None;
     while !recorder.stopped() {
@@ -210,7 +213,8 @@ async fn list_revision(client: &Client) -> Option<u64> {
     list["metadata"]["resourceVersion"].as_str()?.parse().ok()
 }
 
-/// Watches until the connection ends. Returns false if the revision was compacted and a new list is needed.
+/// Watches until the connection ends. Returns false if the revision was compacted and a new list is
+/// needed.
 async fn follow(client: &Client, segment: &mut WatchSegment, recorder: &Recorder) -> bool {
     let from = segment.to;
     let path = format!(

@@ -1,4 +1,5 @@
-//! The table of faults. Each heals itself, and returns an error if it had no effect, which invalidates the run.
+//! The table of faults. Each heals itself, and returns an error if it had no effect, which
+//! invalidates the run.
 
 mod clocks;
 mod disks;

@@ -1,4 +1,5 @@
-//! Agents with hollow nodes. Sessions and pod workers are real; containers are simulated, and are lost with the process.
+//! Agents with hollow nodes. Sessions and pod workers are real; containers are simulated, and are
+//! lost with the process.
 
 use std::path::Path;
 use std::process::{Child, Stdio};

@@ -36,7 +36,8 @@ impl Logs {
         entries.map(|entry| entry.path())
     }
 
-    /// Empties all logs. Called after a successful round, so that a long run does not fill the disk.
+    /// Empties all logs. Called after a successful round, so that a long run does not fill the
+    /// disk.
     pub fn truncate(&self) {
         // The processes append, so they continue at the start of the emptied file.
         for log in self.all() {

@@ -1,5 +1,6 @@
-//! Simulated machines, built from a network namespace and optionally PID and mount namespaces. Dropping a machine removes all
-//! of it, and every machine dies with the test process, even if that is killed.
+//! Simulated machines, built from a network namespace and optionally PID and mount namespaces.
+//! Dropping a machine removes all of it, and every machine dies with the test process, even if that
+//! is killed.
 
 use std::ffi::OsStr;
 use std::io::Read as _;

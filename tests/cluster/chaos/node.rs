@@ -162,7 +162,8 @@ impl Node {
         self.run(command, "engine")
     }
 
-    /// Waits until the engine responds. It may exit on state left by a crash, so it is restarted, as systemd would do.
+    /// Waits until the engine responds. It may exit on state left by a crash, so it is restarted,
+    /// as systemd would do.
     async fn wait_for_engine(&mut self) {
         let host = self.host();
         eventually_within(TIMEOUT, "the engine responds", || {

@@ -1,4 +1,5 @@
-//! Pod churn during faults. Each pod must run exactly once, on the node that the API reports, and vanish only when deleted.
+//! Pod churn during faults. Each pod must run exactly once, on the node that the API reports, and
+//! vanish only when deleted.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -101,7 +102,8 @@ pub async fn churn(clients: &ReplicaClients, pods: &mut Pods) {
     }
 }
 
-/// Deletes a node's pods. Containers that are killed repeatedly restart with growing backoff; their replacements do not.
+/// Deletes a node's pods. Containers that are killed repeatedly restart with growing backoff; their
+/// replacements do not.
 pub async fn recreate(clients: &ReplicaClients, pods: &mut Pods, node: &str) {
     for pod in pods.values().filter(|pod| pod.node == node) {
         delete(clients, pod).await;

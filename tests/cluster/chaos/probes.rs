@@ -1,5 +1,5 @@
-//! Availability probes: clients that write and watch continuously through the kubeconfig, through the gateway and from a pod,
-//! and measure the longest gap in service.
+//! Availability probes: clients that write and watch continuously through the kubeconfig, through
+//! the gateway and from a pod, and measure the longest gap in service.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -35,7 +35,8 @@ const CLIENTS: usize = 4;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const WARM_UP_ROUNDS: usize = 4;
 const PAUSE: Duration = Duration::from_millis(200);
-/// Shorter than the 45 s after which client-go drops a dead connection: the cluster must recover sooner.
+/// Shorter than the 45 s after which client-go drops a dead connection: the cluster must recover
+/// sooner.
 const TIMEOUT: Duration = Duration::from_secs(40);
 /// A longer gap is printed with the failures that led to it.
 const EXPLAINED_GAP: Duration = Duration::from_secs(8);
@@ -105,8 +106,9 @@ impl Probes {
         probes.add("gateway", by_kubeconfig.at(&testbed.gateway.endpoint()), None);
         probes.add("kubeconfig", by_kubeconfig, None);
         probes.add("pod", in_pod, Some(network));
-        // Several rounds, because a connection that the holder of the virtual IP has only just accepted is not yet known to its
-        // successor. Such a watch only ends by its client's keep-alive, and these clients have none.
+        // Several rounds, because a connection that the holder of the virtual IP has only just
+        // accepted is not yet known to its successor. Such a watch only ends by its client's
+        // keep-alive, and these clients have none.
         for _ in 0..WARM_UP_ROUNDS {
             probes.wait_for_success().await;
         }
@@ -144,7 +146,8 @@ impl Probes {
         }));
     }
 
-    /// Waits until every writer has had a write acknowledged, and every watcher an event, since now.
+    /// Waits until every writer has had a write acknowledged, and every watcher an event, since
+    /// now.
     pub async fn wait_for_success(&self) {
         // Twice, because the first success may be a response that was already in flight.
         for _ in 0..2 {

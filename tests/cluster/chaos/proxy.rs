@@ -1,7 +1,9 @@
-//! TCP proxies between the machines, which can block one direction, add latency or drop connections.
+//! TCP proxies between the machines, which can block one direction, add latency or drop
+//! connections.
 //!
-//! TCP delivers in order and once, so applications see loss, reordering and duplicates only when a connection breaks: its last
-//! bytes arrive after those of its replacement, or are sent again there.
+//! TCP delivers in order and once, so applications see loss, reordering and duplicates only when a
+//! connection breaks: its last bytes arrive after those of its replacement, or are sent again
+//! there.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -15,7 +17,8 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 
-/// Delay of the last chunk of a dropped connection: long enough for a new connection to overtake it.
+/// Delay of the last chunk of a dropped connection: long enough for a new connection to overtake
+/// it.
 const LATE_DELIVERY: Duration = Duration::from_millis(500);
 /// How often a blocked chunk checks whether its link is still cut.
 const HOLD_POLL: Duration = Duration::from_millis(20);

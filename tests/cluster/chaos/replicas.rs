@@ -146,7 +146,8 @@ impl Replicas {
         replicas
     }
 
-    /// Adds a replica with the command that `kontiki token create` prints, and waits until it votes.
+    /// Adds a replica with the command that `kontiki token create` prints, and waits until it
+    /// votes.
     pub async fn join(&mut self) {
         let mut replica = self.install();
         let command = self.join_command("server", &replica.dir).await;
@@ -156,7 +157,8 @@ impl Replicas {
         self.wait_for_voters().await;
     }
 
-    /// Waits until the members are exactly these replicas, at their current addresses, and all are voters. Records their ids.
+    /// Waits until the members are exactly these replicas, at their current addresses, and all are
+    /// voters. Records their ids.
     pub async fn wait_for_voters(&mut self) {
         let ids = eventually("all replicas vote", || async {
             let members = self.kontiki(&["member", "list", "--json"]).await?;
@@ -187,7 +189,8 @@ impl Replicas {
         *self.shared_clients.lock().unwrap() = self.clients();
     }
 
-    /// Picks an unused slot, round robin, so that a removed replica's address is reused as late as possible.
+    /// Picks an unused slot, round robin, so that a removed replica's address is reused as late as
+    /// possible.
     pub fn free_slot(&mut self) -> u8 {
         loop {
             let slot = (self.slots_used % u64::from(REPLICA_SLOTS - 1)) as u8 + 1;
@@ -264,7 +267,8 @@ impl Replicas {
         output.status.success().then_some(text)
     }
 
-    /// The arguments that `kontiki token create` prints for a role, with the token saved in a folder.
+    /// The arguments that `kontiki token create` prints for a role, with the token saved in a
+    /// folder.
     pub async fn join_command(&self, role: &str, dir: &Path) -> Vec<String> {
         let args = ["token", "create", "--role", role];
         let printed = eventually("a token is created", || self.kontiki(&args)).await;

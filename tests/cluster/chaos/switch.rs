@@ -1,4 +1,5 @@
-//! The network between the machines: a bridge in its own network namespace, where the host's firewall does not apply.
+//! The network between the machines: a bridge in its own network namespace, where the host's
+//! firewall does not apply.
 
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -82,7 +83,8 @@ impl Switch {
         self.ip(&format!("link set port{port} master br0 up"));
     }
 
-    /// Deletes a machine's veth pair now. The kernel would only do so some time after the machine is gone.
+    /// Deletes a machine's veth pair now. The kernel would only do so some time after the machine
+    /// is gone.
     pub fn unplug(&self, port: u8) {
         let port = format!("port{port}");
         let _ = self.ip_command().args(["link", "delete", &port]).output();
@@ -95,7 +97,8 @@ impl Switch {
         slots.map(|it| (self.address(it), proxy(it))).collect()
     }
 
-    /// The nftables rules that redirect a machine's connections to the replicas' `port` through the proxies.
+    /// The nftables rules that redirect a machine's connections to the replicas' `port` through the
+    /// proxies.
     pub fn diversion(&self, port: u16) -> String {
         let mut rules = "add table ip chaos; \
             add chain ip chaos output { type nat hook output priority -90; }"

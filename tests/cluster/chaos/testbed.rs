@@ -28,8 +28,8 @@ pub struct Testbed {
 }
 
 impl Testbed {
-    /// Builds the cluster one machine at a time. The nodes and the gateway join while there is only one replica, so they have
-    /// to discover the others.
+    /// Builds the cluster one machine at a time. The nodes and the gateway join while there is only
+    /// one replica, so they have to discover the others.
     pub async fn start(replica_count: usize, program: PathBuf) -> Self {
         let mut replicas = Replicas::bootstrap(program.clone()).await;
         let hollow = (0..HOLLOW).map(|idx| {
@@ -67,7 +67,8 @@ impl Testbed {
         pods::churn(&self.replicas.shared_clients, &mut self.pods).await;
     }
 
-    /// Waits until the pods have settled, and checks that those that were not deleted kept their node and container.
+    /// Waits until the pods have settled, and checks that those that were not deleted kept their
+    /// node and container.
     pub async fn settle(&mut self) {
         let now = pods::settle(&self.replicas.shared_clients, &self.nodes()).await;
         for (uid, before) in &self.pods {

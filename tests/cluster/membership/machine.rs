@@ -1,4 +1,5 @@
-//! A replica as an operator runs it on a machine of its own: one config file, and a cluster that grows by joins.
+//! A replica as an operator runs it on a machine of its own: one config file, and a cluster that
+//! grows by joins.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -136,7 +137,8 @@ impl Machine {
         self.write_sized(name, 0).await;
     }
 
-    /// Like `write`, with a value of about this size. It is random, so that compression does not shrink it in the log.
+    /// Like `write`, with a value of about this size. It is random, so that compression does not
+    /// shrink it in the log.
     pub async fn write_sized(&self, name: &str, size_bytes: usize) {
         // Base64 makes four characters of three bytes.
         let words = (0..size_bytes * 3 / 4 / 8).map(|_| SystemRandom.bits());

@@ -71,7 +71,8 @@ impl Load {
         .await;
     }
 
-    /// Stops the writer, checks that no acknowledged write is lost and few were rejected, and returns the stored names.
+    /// Stops the writer, checks that no acknowledged write is lost and few were rejected, and
+    /// returns the stored names.
     pub async fn end(mut self, cluster: &LocalCluster) -> BTreeSet<String> {
         self.state.stop.store(true, Ordering::Relaxed);
         (&mut self.task).await.unwrap();

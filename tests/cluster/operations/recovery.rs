@@ -1,4 +1,5 @@
-//! Disaster recovery: losing one replica of three for good, then two, and a single replica with a damaged log.
+//! Disaster recovery: losing one replica of three for good, then two, and a single replica with a
+//! damaged log.
 
 use kontiki_config::{JoinConfig, ServerConfig};
 use kontiki_local::settings::loopback;

@@ -26,8 +26,9 @@ async fn roll(cluster: &mut LocalCluster, binary: &Path, load: &Load) {
     }
 }
 
-/// Upgrades from `KONTIKI_PREVIOUS` to the build under test, rolls back, and upgrades again. If that is unset, the build under
-/// test plays both parts, and only the golden files cover older formats.
+/// Upgrades from `KONTIKI_PREVIOUS` to the build under test, rolls back, and upgrades again. If
+/// that is unset, the build under test plays both parts, and only the golden files cover older
+/// formats.
 #[tokio::test(flavor = "multi_thread")]
 async fn rolling_upgrade_and_rollback_keep_serving() {
     let new = kontiki_binary();

@@ -1,5 +1,6 @@
-//! A small CSI driver whose volumes are directories, and which records its calls. The messages are declared here again, from
-//! the specification, so that a wrong field number on either side fails the test.
+//! A small CSI driver whose volumes are directories, and which records its calls. The messages are
+//! declared here again, from the specification, so that a wrong field number on either side fails
+//! the test.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -130,7 +131,8 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Starts a driver that keeps its volumes under `dir`, and registers it where agents look for plugins.
+    /// Starts a driver that keeps its volumes under `dir`, and registers it where agents look for
+    /// plugins.
     pub async fn start(dir: &Path) -> Self {
         let name = format!("test-{}.kontiki.io", std::process::id());
         let disks = dir.join("disks");

@@ -1,6 +1,8 @@
-//! After a Docker Engine crash, pods are restarted according to their restart policy, and no container is left over.
+//! After a Docker Engine crash, pods are restarted according to their restart policy, and no
+//! container is left over.
 //!
-//! The tests start their own engine. `KONTIKI_ENGINE_KILLS` sets how often it is killed (once by default).
+//! The tests start their own engine. `KONTIKI_ENGINE_KILLS` sets how often it is killed (once by
+//! default).
 
 mod faults;
 
@@ -48,13 +50,14 @@ spec:
   containers: [{name: main, image: 'kontiki-sample:v1', args: ['--exit', '3']}]
 ";
 
-/// Wraps `crun`, a second OCI runtime. It refuses to run with hybrid cgroups, which some machines have, so the wrapper hides
-/// the unified hierarchy.
+/// Wraps `crun`, a second OCI runtime. It refuses to run with hybrid cgroups, which some machines
+/// have, so the wrapper hides the unified hierarchy.
 const CRUN: &str = r#"#!/bin/sh
 exec unshare --mount sh -c 'umount /sys/fs/cgroup/unified 2>/dev/null; exec crun "$@"' crun "$@"
 "#;
 
-/// A second Docker Engine on this machine, with the sample images and the additional runtime `crun`.
+/// A second Docker Engine on this machine, with the sample images and the additional runtime
+/// `crun`.
 pub struct Engine {
     dir: TempDir,
     process: Child,
@@ -169,13 +172,15 @@ impl Drop for Engine {
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
         ip(&["link", "delete", BRIDGE]);
-        // Each engine bind-mounts its data directory over itself, and a killed one leaves that mount behind.
+        // Each engine bind-mounts its data directory over itself, and a killed one leaves that
+        // mount behind.
         let data = self.dir.path().join("data");
         let _ = Command::new("umount").arg(data).output();
     }
 }
 
-/// Waits until a pod is in one of `phases` with `restarts` restarts, and returns the state of its only container.
+/// Waits until a pod is in one of `phases` with `restarts` restarts, and returns the state of its
+/// only container.
 pub async fn wait_for_pod(kubectl: &Kubectl, name: &str, phases: &[&str], restarts: u64) -> Value {
     let what = format!("{name} is {phases:?} after {restarts} restarts");
     eventually_within(TIMEOUT, &what, || async {

@@ -1,5 +1,5 @@
-//! The footprint of an idle cluster: its anonymous memory and its Raft log writes. CPU time and the binary's pages depend on
-//! the build profile, so they are left to `kontiki bench idle`.
+//! The footprint of an idle cluster: its anonymous memory and its Raft log writes. CPU time and the
+//! binary's pages depend on the build profile, so they are left to `kontiki bench idle`.
 
 use std::time::Duration;
 
@@ -28,7 +28,8 @@ async fn next_heartbeat(kubectl: &Kubectl) {
     .await;
 }
 
-/// The anonymous memory of a process. Modified pages of mapped files are not counted: they are the binary's relocations.
+/// The anonymous memory of a process. Modified pages of mapped files are not counted: they are the
+/// binary's relocations.
 fn anonymous_bytes(cluster: &LocalCluster, process: &str) -> u64 {
     let pid = cluster.process(process).pid().unwrap();
     let maps = std::fs::read_to_string(format!("/proc/{pid}/smaps")).unwrap();

@@ -109,7 +109,8 @@ pub async fn check_hooks(cluster: &LocalCluster, kubectl: &Kubectl) {
         let text = std::fs::read_to_string(dir.join(file)).unwrap();
         text.trim().parse().unwrap()
     };
-    // All preStop hooks start together, and the second container is signalled only after its sleep hook.
+    // All preStop hooks start together, and the second container is signalled only after its sleep
+    // hook.
     assert!(timestamp("signalled") >= timestamp("stopping") + 2);
 }
 
@@ -186,7 +187,8 @@ spec:
   containers: [{name: main, image: "kontiki-sample:v1", lifecycle: {preStop: {sleep: {seconds: 30}}}}]
 "#;
 
-/// On system shutdown the agent terminates its pods in order of priority, reports the reason, and exits.
+/// On system shutdown the agent terminates its pods in order of priority, reports the reason, and
+/// exits.
 pub async fn check_node_shutdown(systemd: &FakeSystemd, cluster: &LocalCluster, kubectl: &Kubectl) {
     kubectl.apply(SHUTDOWN_PODS).await.unwrap();
     for name in ["ordinary", "vital"] {

@@ -71,8 +71,8 @@ pub async fn check_sharing(cluster: &LocalCluster, kubectl: &Kubectl, main: &Val
     kubectl.run(&delete).await.unwrap();
 }
 
-/// A later mount on the host appears only in the container with `HostToContainer`. `Bidirectional` is not tested, because it
-/// needs a privileged container, which not every test machine allows.
+/// A later mount on the host appears only in the container with `HostToContainer`. `Bidirectional`
+/// is not tested, because it needs a privileged container, which not every test machine allows.
 fn mounts(dir: &Path, mounting: &Value) {
     let outer = dir.join("outer");
     std::fs::create_dir(&outer).unwrap();
@@ -91,7 +91,8 @@ fn run(program: &str, args: &[&str]) {
     run_checked(Command::new(program).args(args));
 }
 
-/// A directory with shared mount propagation, regardless of the host's default. It is unmounted on drop.
+/// A directory with shared mount propagation, regardless of the host's default. It is unmounted on
+/// drop.
 struct SharedMount(PathBuf);
 
 impl SharedMount {

@@ -1,4 +1,5 @@
-//! Security contexts (users, groups, capabilities, seccomp, AppArmor), and environment variables from a `fileKeyRef`.
+//! Security contexts (users, groups, capabilities, seccomp, AppArmor), and environment variables
+//! from a `fileKeyRef`.
 
 use kontiki_tests::{Kubectl, LocalCluster, eventually};
 use serde_json::{Value, json};

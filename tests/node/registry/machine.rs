@@ -52,7 +52,8 @@ fn write_program(path: &Path, response: &Value) {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-/// Sets up a credential helper for one registry and a plugin for another, and returns the agent's config keys.
+/// Sets up a credential helper for one registry and a plugin for another, and returns the agent's
+/// config keys.
 fn configure(dir: &Path, by_helper: &str, by_plugin: &str) -> String {
     let config = json!({"credHelpers": {by_helper: "test"}});
     std::fs::write(dir.join("config.json"), config.to_string()).unwrap();

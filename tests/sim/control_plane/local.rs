@@ -1,4 +1,5 @@
-//! A replica as the dispatcher and the controllers on it see it: `ReplicatedStore` and `Peers`, with injected faults.
+//! A replica as the dispatcher and the controllers on it see it: `ReplicatedStore` and `Peers`,
+//! with injected faults.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +34,8 @@ pub struct Endpoint {
     pub dispatcher: Arc<Dispatcher>,
 }
 
-/// The `Consensus` of one process, with lost responses and the known bugs of its callers. Cloning is cheap.
+/// The `Consensus` of one process, with lost responses and the known bugs of its callers. Cloning
+/// is cheap.
 #[derive(Clone)]
 pub struct LocalReplica(RunningReplica);
 

@@ -1,4 +1,5 @@
-//! Runs the product's dispatcher on a replica, and its controllers and scheduler while the replica leads.
+//! Runs the product's dispatcher on a replica, and its controllers and scheduler while the replica
+//! leads.
 
 use std::sync::Arc;
 

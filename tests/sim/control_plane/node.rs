@@ -1,5 +1,6 @@
-//! A node: the product's agent with its pod workers, on an in-memory container runtime that outlives it. Only the connection
-//! is simulated. Sessions break, agents restart and machines lose power.
+//! A node: the product's agent with its pod workers, on an in-memory container runtime that
+//! outlives it. Only the connection is simulated. Sessions break, agents restart and machines lose
+//! power.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -124,7 +125,8 @@ fn observe(runtime: &Fake, world: &Arc<World>) {
                 containers.push(container);
             }
             EventKind::Died | EventKind::Removed => {
-                // Only the first event counts: a container is removed long after its successor has started.
+                // Only the first event counts: a container is removed long after its successor has
+                // started.
                 if let Some(index) = indices.lock().remove(&id) {
                     world.history().containers[index].ended_at = Some(now);
                 }

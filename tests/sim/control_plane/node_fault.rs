@@ -18,8 +18,8 @@ pub enum NodeFault {
     PoweredOff,
 }
 
-/// Fails a node until its pods are evicted. Meanwhile the leader crashes and its successor's clock jumps forward, which must
-/// not evict the pods of other nodes.
+/// Fails a node until its pods are evicted. Meanwhile the leader crashes and its successor's clock
+/// jumps forward, which must not evict the pods of other nodes.
 pub async fn lose_node(world: &Arc<World>) {
     let name = NODES[world.below(NODES.len() as u64) as usize];
     let node_fault = match world.below(2) {

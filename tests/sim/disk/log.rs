@@ -111,7 +111,8 @@ impl Log {
         self.visible.lock().entries.get(&index).cloned()
     }
 
-    /// Makes a change visible now and durable later. `done` is called once it is durable, and never after a crash.
+    /// Makes a change visible now and durable later. `done` is called once it is durable, and never
+    /// after a crash.
     fn write(&self, change: Change, mut done: Done) {
         self.visible.lock().change(&change);
         let is_acknowledged_early = match change {
@@ -185,7 +186,8 @@ impl LogStorage for Log {
     }
 
     fn entries(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Entry>, Error> {
-        // Replication reads with a limit, which the small entries of a simulation never reach. The state machine has none.
+        // Replication reads with a limit, which the small entries of a simulation never reach. The
+        // state machine has none.
         let is_for_applying = max_bytes == usize::MAX;
         let visible = self.visible.lock();
         let read =

@@ -1,4 +1,5 @@
-//! Simulated snapshots. Like real ones, they are durable as soon as they are complete, even if they were never installed.
+//! Simulated snapshots. Like real ones, they are durable as soon as they are complete, even if they
+//! were never installed.
 
 use std::any::Any;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! The simulated state database. It is flushed only now and then, so that replaying the log matters.
+//! The simulated state database. It is flushed only now and then, so that replaying the log
+//! matters.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,7 +16,8 @@ use crate::bug::Bug;
 use crate::process::Process;
 use crate::{machine, wire};
 
-/// One in this many batches is followed by a flush, as when the real database has too many pending changes.
+/// One in this many batches is followed by a flush, as when the real database has too many pending
+/// changes.
 const FLUSH_ONE_IN: u64 = 12;
 
 /// The whole state at one log index.

@@ -1,4 +1,5 @@
-//! An acknowledged write is committed with its content, after all writes that were acknowledged before it began.
+//! An acknowledged write is committed with its content, after all writes that were acknowledged
+//! before it began.
 
 use kontiki_state::EventKind;
 

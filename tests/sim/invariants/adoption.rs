@@ -1,4 +1,5 @@
-//! A container runs until its pod is deleted or its machine fails. Restarts of agents and replicas do not affect it.
+//! A container runs until its pod is deleted or its machine fails. Restarts of agents and replicas
+//! do not affect it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

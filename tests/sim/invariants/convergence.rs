@@ -6,7 +6,8 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_secs(150);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Polls until `condition` holds. On timeout, it panics with `problem` and the details from `explain`.
+/// Polls until `condition` holds. On timeout, it panics with `problem` and the details from
+/// `explain`.
 pub async fn until(problem: &str, condition: impl Fn() -> bool, explain: impl Fn() -> String) {
     let waiting = async {
         loop {

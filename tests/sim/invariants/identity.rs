@@ -1,4 +1,5 @@
-//! At most one container of a StatefulSet's pod runs at any time, whatever happens to nodes and replicas.
+//! At most one container of a StatefulSet's pod runs at any time, whatever happens to nodes and
+//! replicas.
 
 use std::collections::BTreeMap;
 

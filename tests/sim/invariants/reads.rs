@@ -1,5 +1,5 @@
-//! A read reflects every write that was acknowledged before it began. The revision that a conflict reports was current at some
-//! time during the request.
+//! A read reflects every write that was acknowledged before it began. The revision that a conflict
+//! reports was current at some time during the request.
 
 use crate::history::History;
 

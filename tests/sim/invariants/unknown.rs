@@ -1,4 +1,5 @@
-//! A write with an unknown result takes effect at most once, and not before it began. A rejected write never takes effect.
+//! A write with an unknown result takes effect at most once, and not before it began. A rejected
+//! write never takes effect.
 
 use crate::history::{History, WriteResult};
 

@@ -1,6 +1,8 @@
-//! A replica that restarts remembers every vote that it has granted. Otherwise it could vote twice in one term.
+//! A replica that restarts remembers every vote that it has granted. Otherwise it could vote twice
+//! in one term.
 //!
-//! Two leaders in one term would need a second candidate at just the right moment, so this checks the cause directly.
+//! Two leaders in one term would need a second candidate at just the right moment, so this checks
+//! the cause directly.
 
 use crate::history::History;
 use crate::world::Id;

@@ -1,4 +1,5 @@
-//! A watch delivers each event after its revision once and in order, at whichever replica it resumes.
+//! A watch delivers each event after its revision once and in order, at whichever replica it
+//! resumes.
 
 use std::ops::Bound;
 

@@ -18,7 +18,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 const RAISE_ATTEMPTS: usize = 100;
 
 impl World {
-    /// Checks that entries are compressed once the format allows it and no sooner, and that all invariants hold with them.
+    /// Checks that entries are compressed once the format allows it and no sooner, and that all
+    /// invariants hold with them.
     pub async fn compress_entries(seed: u64) {
         let world = Self::bootstrap(seed, None).await;
         world.write_several("before").await;

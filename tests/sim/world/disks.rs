@@ -35,7 +35,8 @@ impl World {
         time + latency.sync * (1 + self.below(2) as u32)
     }
 
-    /// Fills one disk or all of them up to a reserve. If any is full already, frees all of them instead.
+    /// Fills one disk or all of them up to a reserve. If any is full already, frees all of them
+    /// instead.
     pub(super) fn fill_disks(&self) {
         let mut full = self.full.lock();
         if !full.is_empty() {
@@ -51,7 +52,8 @@ impl World {
         self.stats.lock().full_disks += 1;
     }
 
-    /// The free space that a replica sees on its disk. The reserve of a full disk is too small to count.
+    /// The free space that a replica sees on its disk. The reserve of a full disk is too small to
+    /// count.
     pub fn free_bytes(&self, id: Id) -> u64 {
         let is_full = self.full.lock().contains_key(&id);
         if is_full { 0 } else { 1 << 40 }
@@ -76,7 +78,8 @@ impl World {
         fails
     }
 
-    /// For an interrupted write: the number of complete records, and whether a part of the next one was written.
+    /// For an interrupted write: the number of complete records, and whether a part of the next one
+    /// was written.
     pub fn torn_at(&self, n_records: usize) -> (usize, bool) {
         let n_complete = self.below(n_records as u64 + 1) as usize;
         let is_torn = n_complete < n_records && self.below(2) == 0;

@@ -1,4 +1,5 @@
-//! Fault injection: crashes around durable writes; lost, delayed and duplicated messages; partitions, stalls and clock jumps.
+//! Fault injection: crashes around durable writes; lost, delayed and duplicated messages;
+//! partitions, stalls and clock jumps.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,7 +28,8 @@ pub enum Delivery {
 pub struct FaultRates {
     /// The process crashes at one in this many crash points.
     crash_one_in: u64,
-    /// The same around writes of votes. Such crashes are what could lead to two leaders in one term.
+    /// The same around writes of votes. Such crashes are what could lead to two leaders in one
+    /// term.
     vote_crash_one_in: u64,
     drop_one_in: u64,
     duplicate_one_in: u64,
@@ -189,7 +191,8 @@ impl World {
         }
     }
 
-    /// Stalls the leader, or all followers. In that case the leader's proposals take effect much later.
+    /// Stalls the leader, or all followers. In that case the leader's proposals take effect much
+    /// later.
     fn stall(&self) {
         let until = Instant::now() + Duration::from_millis(self.below(2500));
         let leader = self.leader().unwrap_or_else(|| self.any_replica());
@@ -265,7 +268,8 @@ impl World {
         self.cut.lock().contains(&(from, to))
     }
 
-    /// A random partition: one replica is isolated in one or both directions, or the link between two replicas is cut.
+    /// A random partition: one replica is isolated in one or both directions, or the link between
+    /// two replicas is cut.
     fn partition(&self) -> BTreeSet<(Id, Id)> {
         let (one, replicas) = (self.any_replica(), self.replicas());
         let others = replicas.iter().copied().filter(|id| *id != one);

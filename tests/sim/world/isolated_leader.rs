@@ -1,4 +1,5 @@
-//! An asymmetric partition: the leader can send but receives nothing, while a client keeps writing to it.
+//! An asymmetric partition: the leader can send but receives nothing, while a client keeps writing
+//! to it.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! An operator who replaces replicas during the faults: a new one joins and is promoted, then an old one is removed.
+//! An operator who replaces replicas during the faults: a new one joins and is promoted, then an
+//! old one is removed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +33,8 @@ impl Change {
 }
 
 impl World {
-    /// Completes each replacement that it has begun, which may only succeed after the faults have ended.
+    /// Completes each replacement that it has begun, which may only succeed after the faults have
+    /// ended.
     pub(super) async fn replace_replicas(self: Arc<Self>, until: Instant) {
         if self.below(OPERATOR_ONE_IN) > 0 {
             return;
@@ -64,7 +66,8 @@ impl World {
         self.slots.lock().get_mut(&id).unwrap().is_member = is_member;
     }
 
-    /// Retries a change at random replicas until one confirms it. It may be abandoned halfway or applied twice.
+    /// Retries a change at random replicas until one confirms it. It may be abandoned halfway or
+    /// applied twice.
     async fn change(&self, change: Change) {
         loop {
             tokio::time::sleep(Duration::from_millis(50 + self.below(100))).await;

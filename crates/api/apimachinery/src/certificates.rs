@@ -8,8 +8,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use sha2::{Digest as _, Sha256};
 
-/// The group of separate gateway processes, which forward the identities of their clients to replicas. Certificates with this
-/// group are only issued for join tokens.
+/// The group of separate gateway processes, which forward the identities of their clients to
+/// replicas. Certificates with this group are only issued for join tokens.
 pub const GATEWAYS: &str = "system:kontiki:gateways";
 /// The prefix of a gateway's user name.
 pub const GATEWAY_PREFIX: &str = "system:kontiki:gateway:";

@@ -11,7 +11,8 @@ use kontiki_base::resources::ResourceId;
 pub const CLAIMS: &ResourceId = kontiki_base::resources::RESOURCE_CLAIMS;
 /// The finalizer of an allocated claim.
 pub const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
-/// The annotation of a claim created from a template, with the claim's name in the pod's `resourceClaims`.
+/// The annotation of a claim created from a template, with the claim's name in the pod's
+/// `resourceClaims`.
 pub const POD_CLAIM_ANNOTATION: &str = "resource.kubernetes.io/pod-claim-name";
 /// The maximum number of pods that a claim can be reserved for.
 pub const MAX_CONSUMERS: usize = 256;

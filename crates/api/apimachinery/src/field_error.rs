@@ -9,11 +9,13 @@ use kontiki_base::status::{Cause, Details, Reason, Status, qualified};
 use serde::Serialize;
 use serde_json::Value;
 
-/// Maximum number of errors collected for one object. It is rejected anyway, and a malicious one could have millions.
+/// Maximum number of errors collected for one object. It is rejected anyway, and a malicious one
+/// could have millions.
 pub const MAX_ERRORS: usize = 1_000;
 /// Maximum length of a path in an error; longer paths are truncated.
 pub const MAX_PATH_BYTES: usize = 1024;
-/// Maximum size of an error's detail and of the value that it shows. Many errors can quote the same large value.
+/// Maximum size of an error's detail and of the value that it shows. Many errors can quote the same
+/// large value.
 const MAX_PART_BYTES: usize = 16 * 1024;
 /// Placeholder for a value that exceeds `MAX_PART_BYTES`.
 const OMITTED: &str = "(too large to show)";
@@ -201,8 +203,8 @@ pub fn truncated(text: String, max_bytes: usize) -> String {
     format!("{}...", &text[..text.floor_char_boundary(max_bytes)])
 }
 
-/// The value that an error shows. A large one is left out entirely, because a part of it could be a part of a Secret, which
-/// `Hooks::redact_errors` would not recognize.
+/// The value that an error shows. A large one is left out entirely, because a part of it could be a
+/// part of a Secret, which `Hooks::redact_errors` would not recognize.
 fn to_value(value: impl Serialize) -> Value {
     let mut capped = CappedSink(MAX_PART_BYTES);
     if serde_json::to_writer(&mut capped, &value).is_err_and(|error| error.is_io()) {

@@ -34,7 +34,8 @@ impl<'a> Path<'a> {
         Self { parent: None, step: Step::Field(field) }
     }
 
-    /// A nested field. `field` may contain dots, which equals passing several arguments to upstream's `Child`.
+    /// A nested field. `field` may contain dots, which equals passing several arguments to
+    /// upstream's `Child`.
     pub const fn child(&'a self, field: &'a str) -> Self {
         Self { parent: Some(self), step: Step::Field(field) }
     }
@@ -74,8 +75,8 @@ fn truncate(name: &str) -> &str {
     &name[..name.floor_char_boundary(MAX_PATH_BYTES)]
 }
 
-/// After this many errors, collection stops at an error whose value is too large to show. Some rules quote a whole list for
-/// each of its invalid items.
+/// After this many errors, collection stops at an error whose value is too large to show. Some
+/// rules quote a whole list for each of its invalid items.
 const MAX_EXPENSIVE_ERRORS: usize = 10;
 
 /// Validation errors in the order in which they were found, which matches upstream's.

@@ -1,6 +1,8 @@
-//! Parses addresses and networks like upstream: leniently in fields that existed before 1.33, strictly in newer ones.
+//! Parses addresses and networks like upstream: leniently in fields that existed before 1.33,
+//! strictly in newer ones.
 //!
-//! Lenient parsing accepts leading zeros in IPv4, IPv4-mapped IPv6 addresses, and networks with host bits, with a warning each.
+//! Lenient parsing accepts leading zeros in IPv4, IPv4-mapped IPv6 addresses, and networks with
+//! host bits, with a warning each.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -97,7 +99,8 @@ pub fn validate_strict_cidr(text: &str) -> Vec<String> {
     require_canonical(text, &cidr.to_string())
 }
 
-/// Validates an interface address with its prefix length, such as `192.168.1.5/24`, and returns the error messages.
+/// Validates an interface address with its prefix length, such as `192.168.1.5/24`, and returns the
+/// error messages.
 pub fn validate_interface_address(text: &str) -> Vec<String> {
     let Some(cidr) = parse_cidr(text) else {
         let message = "must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)";
@@ -124,7 +127,8 @@ fn has_leading_zeros(cidr: &str) -> bool {
     })
 }
 
-/// Warnings for an address in a leniently parsed field that a future Kubernetes release will reject.
+/// Warnings for an address in a leniently parsed field that a future Kubernetes release will
+/// reject.
 pub fn warnings(path: &str, text: &str) -> Vec<String> {
     let Some(ip) = parse(text) else {
         return Vec::new();

@@ -1,7 +1,7 @@
 //! Helpers to read, default and compare JSON trees.
 //!
-//! Go's zero values count as absent where upstream's defaulting treats them so: null and `""` always, and 0 if the field is not a
-//! pointer.
+//! Go's zero values count as absent where upstream's defaulting treats them so: null and `""`
+//! always, and 0 if the field is not a pointer.
 
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -36,7 +36,8 @@ pub fn default_if_zero(fields: &mut Fields, key: &str, value: i64) {
     }
 }
 
-/// Sets `key` if it is absent or null, for fields that are pointers upstream. An empty string is kept.
+/// Sets `key` if it is absent or null, for fields that are pointers upstream. An empty string is
+/// kept.
 pub fn default_if_null(fields: &mut Fields, key: &str, value: impl Into<Value>) {
     if fields.get(key).is_none_or(Value::is_null) {
         fields.insert(key.to_owned(), value.into());
@@ -68,7 +69,8 @@ pub fn items_mut<'a>(fields: &'a mut Fields, key: &str) -> impl Iterator<Item = 
     items.into_iter().flatten().filter_map(Value::as_object_mut)
 }
 
-/// The value at a JSON pointer that has no escapes. Faster than `Value::pointer`, which allocates two strings per segment.
+/// The value at a JSON pointer that has no escapes. Faster than `Value::pointer`, which allocates
+/// two strings per segment.
 pub fn find<'a>(object: &'a Value, pointer: &str) -> Option<&'a Value> {
     // For segments this short, a predicate is faster than the search for a `char`.
     let mut names = pointer.split(['/']).skip(1);
@@ -104,7 +106,8 @@ pub fn decode<T: DeserializeOwned + Default>(
     }
 }
 
-/// Whether two trees are equal if null, absent fields, and empty lists and objects all count as the same.
+/// Whether two trees are equal if null, absent fields, and empty lists and objects all count as the
+/// same.
 pub fn semantic_eq(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Object(a), Value::Object(b)) => {

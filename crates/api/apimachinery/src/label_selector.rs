@@ -1,4 +1,5 @@
-//! Shortcuts for `metav1.LabelSelector` objects: validation, matching and table cells. `selector` implements them.
+//! Shortcuts for `metav1.LabelSelector` objects: validation, matching and table cells. `selector`
+//! implements them.
 
 use std::collections::BTreeMap;
 

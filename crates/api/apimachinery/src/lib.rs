@@ -1,13 +1,14 @@
 //! The building blocks of the Kubernetes API, named after upstream's `k8s.io/apimachinery`.
 //!
-//! - Values: [`quantity`], [`time`], [`ip`], [`cluster_network`], [`semver`], [`pattern`], [`selector`], [`label_selector`],
-//!   [`pem_blocks`], [`duration`].
+//! - Values: [`quantity`], [`time`], [`ip`], [`cluster_network`], [`semver`], [`pattern`],
+//!   [`selector`], [`label_selector`], [`pem_blocks`], [`duration`].
 //! - Objects of any kind: [`meta`], [`json`], [`schema`], [`protobuf`], [`size`].
 //! - Validation: [`field_error`], [`field_path`], [`names`], [`conditions`], [`messages`].
-//! - Rules that several components share: [`pod`], [`scheduling`], [`volumes`], [`network_policy`], [`request_info`],
-//!   [`devices`], [`certificates`], [`version`].
+//! - Rules that several components share: [`pod`], [`scheduling`], [`volumes`], [`network_policy`],
+//!   [`request_info`], [`devices`], [`certificates`], [`version`].
 //!
-//! Not here: defaulting and validation of individual kinds (`kontiki-kinds`), I/O, clocks, the store.
+//! Not here: defaulting and validation of individual kinds (`kontiki-kinds`), I/O, clocks, the
+//! store.
 
 pub mod certificates;
 pub mod cluster_network;

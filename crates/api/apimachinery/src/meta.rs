@@ -15,11 +15,13 @@ pub use validate::{
 use crate::json::lenient::fields;
 pub use crate::json::object_mut;
 
-/// Annotation with the SHA-256 of the CA certificates after a rotation. On the Service `default/kubernetes` it identifies the CAs
-/// to trust, and on a Node the CAs that the node currently uses.
+/// Annotation with the SHA-256 of the CA certificates after a rotation. On the Service
+/// `default/kubernetes` it identifies the CAs to trust, and on a Node the CAs that the node
+/// currently uses.
 pub const AUTHORITIES_ANNOTATION: &str = "kontiki.io/authorities";
 
-/// Annotation of a Node that tells other nodes how to reach its pods: its backend, its VXLAN ID and its WireGuard key.
+/// Annotation of a Node that tells other nodes how to reach its pods: its backend, its VXLAN ID and
+/// its WireGuard key.
 pub const POD_NETWORK_ANNOTATION: &str = "kontiki.io/pod-network";
 
 pub const NAME_DESCRIPTION: &str = "Name must be unique within a namespace. Is required when creating \
@@ -150,7 +152,8 @@ pub fn remove_finalizer(object: &mut Value, finalizer: &str) {
     }
 }
 
-/// Drops the fields that a client may not set on create, and initializes the generation for kinds that have one.
+/// Drops the fields that a client may not set on create, and initializes the generation for kinds
+/// that have one.
 pub fn prepare_create(object: &mut Value, counts_generation: bool) {
     let metadata = metadata_mut(object);
     for field in ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
@@ -161,8 +164,8 @@ pub fn prepare_create(object: &mut Value, counts_generation: bool) {
     }
 }
 
-/// Removes empty maps and lists from the metadata, as upstream's decoding does. `kubectl diff` sends empty annotations, which
-/// must not get a field manager.
+/// Removes empty maps and lists from the metadata, as upstream's decoding does. `kubectl diff`
+/// sends empty annotations, which must not get a field manager.
 pub fn drop_empty(object: &mut Value) {
     let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else {
         return;
@@ -179,7 +182,8 @@ pub fn drop_empty(object: &mut Value) {
     }
 }
 
-/// Fills in the fields that a client may omit from an update, and restores those that it may not change.
+/// Fills in the fields that a client may omit from an update, and restores those that it may not
+/// change.
 pub fn prepare_update(new: &mut Value, old: &Value) {
     let old = Meta::new(old);
     let metadata = metadata_mut(new);
@@ -189,7 +193,8 @@ pub fn prepare_update(new: &mut Value, old: &Value) {
     if uid.unwrap_or_default().is_empty() {
         restore_field(metadata, old, "uid");
     }
-    // The client's value is ignored: exported manifests carry the timestamp of an object that no longer exists.
+    // The client's value is ignored: exported manifests carry the timestamp of an object that no
+    // longer exists.
     restore_field(metadata, old, "creationTimestamp");
     for field in ["name", "namespace"] {
         if !metadata.contains_key(field) {
@@ -211,7 +216,8 @@ fn restore_field(metadata: &mut Map<String, Value>, old: Meta<'_>, field: &str) 
     };
 }
 
-/// Which metadata an update of the status subresource may change, according to upstream's strategy for the kind.
+/// Which metadata an update of the status subresource may change, according to upstream's strategy
+/// for the kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StatusMetadata {
     /// The same metadata as any other update, except for these fields.
@@ -251,7 +257,8 @@ pub fn prepare_status(new: &mut Value, old: &Value, metadata: StatusMetadata) {
     }
 }
 
-/// Resets `new` to `old`, except for managed fields, preconditions, and the fields that `take(kept, sent)` copies from `new`.
+/// Resets `new` to `old`, except for managed fields, preconditions, and the fields that
+/// `take(kept, sent)` copies from `new`.
 pub fn prepare_subresource(
     new: &mut Value,
     old: &Value,
@@ -263,7 +270,8 @@ pub fn prepare_subresource(
     *new = merged;
 }
 
-/// Moves the preconditions (`resourceVersion`, `uid`) and the managed fields, which the server has updated, out of `sent`.
+/// Moves the preconditions (`resourceVersion`, `uid`) and the managed fields, which the server has
+/// updated, out of `sent`.
 fn take_preconditions(metadata: &mut Map<String, Value>, mut sent: Map<String, Value>) {
     for field in ["managedFields", "resourceVersion", "uid"] {
         let sent = sent.remove(field);

@@ -1,7 +1,8 @@
-//! Validation of names and other short strings, with upstream's messages (`k8s.io/apimachinery/pkg/util/validation`).
+//! Validation of names and other short strings, with upstream's messages
+//! (`k8s.io/apimachinery/pkg/util/validation`).
 //!
-//! The functions of this file return error messages, and none for a valid value. They scan bytes and use no regular expressions.
-//! The `validate_*` functions report errors for a field path.
+//! The functions of this file return error messages, and none for a valid value. They scan bytes
+//! and use no regular expressions. The `validate_*` functions report errors for a field path.
 
 use crate::meta::{FOREGROUND_FINALIZER, ORPHAN_FINALIZER};
 
@@ -39,7 +40,8 @@ fn is_lower_alphanumeric(byte: u8) -> bool {
     byte.is_ascii_lowercase() || byte.is_ascii_digit()
 }
 
-/// Whether the first and the last byte satisfy `edge`, and all others satisfy `edge` or are in `inner`.
+/// Whether the first and the last byte satisfy `edge`, and all others satisfy `edge` or are in
+/// `inner`.
 fn matches_charset(text: &str, edge: fn(u8) -> bool, inner: &[u8]) -> bool {
     let bytes = text.as_bytes();
     let (Some(first), Some(last)) = (bytes.first(), bytes.last()) else {
@@ -281,7 +283,8 @@ pub fn path_segment(name: &str, _prefix: bool) -> Vec<String> {
     }
 }
 
-/// An environment variable name, by the relaxed rule of Kubernetes 1.34: printable ASCII without `=`.
+/// An environment variable name, by the relaxed rule of Kubernetes 1.34: printable ASCII without
+/// `=`.
 pub fn env_var(name: &str) -> Vec<String> {
     let mut messages = Vec::new();
     if name.is_empty() {

@@ -1,5 +1,5 @@
-//! The wire form of NetworkPolicies, in which peer selectors are resolved to addresses. The dispatcher creates them, and agents
-//! enforce them.
+//! The wire form of NetworkPolicies, in which peer selectors are resolved to addresses. The
+//! dispatcher creates them, and agents enforce them.
 
 use std::net::Ipv4Addr;
 

@@ -8,7 +8,8 @@ mod syntax;
 
 /// Largest compiled pattern of a schema or an expression. `\pL{1,256}` needs most of it.
 pub const MAX_PROGRAM_BYTES: usize = 16 << 20;
-/// Total size of the compiled patterns of one object. A pattern of ten bytes, such as `\pL{200}`, can compile to megabytes.
+/// Total size of the compiled patterns of one object. A pattern of ten bytes, such as `\pL{200}`,
+/// can compile to megabytes.
 const OBJECT_PROGRAM_BYTES: usize = 128 << 20;
 /// Largest cache of a pattern while it matches (the default of the `regex` crate).
 const DFA_BYTES: usize = 2 << 20;
@@ -32,8 +33,9 @@ pub enum Error {
 }
 
 thread_local! {
-    /// What is left of `OBJECT_PROGRAM_BYTES` while this thread validates an object. Patterns are compiled deep inside of the
-    /// validation of schemas, CEL rules, match conditions and device selectors, which share no other state.
+    /// What is left of `OBJECT_PROGRAM_BYTES` while this thread validates an object. Patterns are
+    /// compiled deep inside of the validation of schemas, CEL rules, match conditions and device
+    /// selectors, which share no other state.
     static BYTES_LEFT: Cell<Option<usize>> = const { Cell::new(None) };
 }
 
@@ -50,7 +52,8 @@ pub fn with_budget<T>(validate: impl FnOnce() -> T) -> T {
     validate()
 }
 
-/// Compiles a pattern in Go's syntax to at most `max_bytes`. Also returns an upper bound of the bytes that this took.
+/// Compiles a pattern in Go's syntax to at most `max_bytes`. Also returns an upper bound of the
+/// bytes that this took.
 pub fn compile(pattern: &str, max_bytes: usize) -> (Result<Regex, Error>, usize) {
     match syntax::translate(pattern) {
         Ok(translated) => build(pattern, &translated, max_bytes),
@@ -58,8 +61,8 @@ pub fn compile(pattern: &str, max_bytes: usize) -> (Result<Regex, Error>, usize)
     }
 }
 
-/// Compiles a pattern that is already stored. Earlier versions also accepted the syntax of the `regex` crate, such as `\u0041`, and
-/// such a pattern must go on restricting values.
+/// Compiles a pattern that is already stored. Earlier versions also accepted the syntax of the
+/// `regex` crate, such as `\u0041`, and such a pattern must go on restricting values.
 pub fn compile_stored(pattern: &str) -> Result<Regex, Error> {
     match compile(pattern, MAX_PROGRAM_BYTES).0 {
         Err(error @ Error::Syntax { .. }) => {

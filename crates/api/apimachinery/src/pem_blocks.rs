@@ -1,4 +1,5 @@
-//! Splits text into PEM blocks as Go's `pem.Decode` does: text between blocks and blocks that are malformed are skipped.
+//! Splits text into PEM blocks as Go's `pem.Decode` does: text between blocks and blocks that are
+//! malformed are skipped.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -1,9 +1,10 @@
-//! Kubernetes' protobuf format (`application/vnd.kubernetes.protobuf`): converts objects between JSON trees and the messages
-//! that client-go and kubectl use for built-in kinds.
+//! Kubernetes' protobuf format (`application/vnd.kubernetes.protobuf`): converts objects between
+//! JSON trees and the messages that client-go and kubectl use for built-in kinds.
 //!
-//! One transcoder serves all kinds, driven by a table of messages (`messages.txt`, read by `table`), so a new built-in kind needs
-//! no code here. Stored objects are translated from their bytes, without a tree (`translate`). As upstream, custom resources have
-//! no protobuf form. Not here: HTTP and the framing of streams.
+//! One transcoder serves all kinds, driven by a table of messages (`messages.txt`, read by
+//! `table`), so a new built-in kind needs no code here. Stored objects are translated from their
+//! bytes, without a tree (`translate`). As upstream, custom resources have no protobuf form. Not
+//! here: HTTP and the framing of streams.
 
 use kontiki_base::limits::NESTING_DEPTH;
 use serde_json::{Map, Value};
@@ -66,7 +67,8 @@ pub fn supports(api_version: &str, kind: &str) -> bool {
     table::root(api_version, kind).is_some()
 }
 
-/// Decodes an enveloped object. `default` is the (`apiVersion`, `kind`) to assume if the envelope has none.
+/// Decodes an enveloped object. `default` is the (`apiVersion`, `kind`) to assume if the envelope
+/// has none.
 pub fn decode(bytes: &[u8], default: (&str, &str)) -> Result<Value, Error> {
     if bytes.is_empty() {
         return Err(Error::new("empty data"));

@@ -1,7 +1,8 @@
-//! Quantities: fixed-point numbers with a suffix (`500m`, `1.5Gi`, `1e3`), as upstream's `resource.Quantity`.
+//! Quantities: fixed-point numbers with a suffix (`500m`, `1.5Gi`, `1e3`), as upstream's
+//! `resource.Quantity`.
 //!
-//! A value is a count of billionths, so all arithmetic is exact. Rounding goes away from zero and magnitudes are capped
-//! at 2^63-1, both as upstream does.
+//! A value is a count of billionths, so all arithmetic is exact. Rounding goes away from zero and
+//! magnitudes are capped at 2^63-1, both as upstream does.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -87,7 +88,8 @@ impl Quantity {
         Self { nanos: (self.nanos - other.nanos).clamp(-MAX, MAX), format: self.format_with(other) }
     }
 
-    /// The format of a sum or difference. A running total starts at zero, and adopts the format of its first operand.
+    /// The format of a sum or difference. A running total starts at zero, and adopts the format of
+    /// its first operand.
     const fn format_with(self, other: Self) -> Format {
         if self.nanos == 0 { other.format } else { self.format }
     }
@@ -268,14 +270,15 @@ impl Ord for Quantity {
     }
 }
 
-/// The canonical form of a quantity. Upstream keeps some non-canonical strings, such as `1E3`, `+5` and `1.500`, and compares
-/// quantities numerically. Kontiki compares templates, immutable fields and applied fields as strings, so each number must have
-/// exactly one string in each format.
+/// The canonical form of a quantity. Upstream keeps some non-canonical strings, such as `1E3`, `+5`
+/// and `1.500`, and compares quantities numerically. Kontiki compares templates, immutable fields
+/// and applied fields as strings, so each number must have exactly one string in each format.
 pub fn canonical(text: &str) -> Result<String, Error> {
     Ok(text.parse::<Quantity>()?.to_string())
 }
 
-/// The canonical form of a resource amount, which upstream rounds up to thousandths (`SetDefaults_ResourceList`).
+/// The canonical form of a resource amount, which upstream rounds up to thousandths
+/// (`SetDefaults_ResourceList`).
 pub(crate) fn canonical_amount(text: &str) -> Result<String, Error> {
     Ok(text.parse::<Quantity>()?.round_up_to_milli().to_string())
 }

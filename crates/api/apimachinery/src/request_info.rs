@@ -1,6 +1,8 @@
-//! The attributes of a request that policies match: user, verb, and resource or path (upstream `RequestInfo`).
+//! The attributes of a request that policies match: user, verb, and resource or path (upstream
+//! `RequestInfo`).
 //!
-//! The audit policy and flow schemas match against these. Not here: extracting them from a URL or a gRPC message.
+//! The audit policy and flow schemas match against these. Not here: extracting them from a URL or a
+//! gRPC message.
 
 /// The user of a request, if known.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

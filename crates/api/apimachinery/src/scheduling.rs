@@ -1,4 +1,5 @@
-//! Scheduling rules that the scheduler, controllers and agents share: taints and tolerations, and node selectors.
+//! Scheduling rules that the scheduler, controllers and agents share: taints and tolerations, and
+//! node selectors.
 //!
 //! Not here: placement decisions.
 
@@ -9,7 +10,8 @@ use k8s_openapi::api::core::v1::{
 };
 use kontiki_base::resources::ResourceId;
 
-/// The id under which a node receives its own labels and taints, as a Node object without other fields.
+/// The id under which a node receives its own labels and taints, as a Node object without other
+/// fields.
 pub const OWN_NODE_RESOURCE: &ResourceId = kontiki_base::resources::OWN_NODE;
 
 /// The taints that every DaemonSet pod tolerates.
@@ -62,7 +64,8 @@ pub fn add_daemon_set_tolerations(spec: &mut PodSpec) {
             effect: Some((*effect).into()),
             ..Toleration::default()
         };
-        // A toleration that only differs in `tolerationSeconds` is replaced, so that the pod is never evicted.
+        // A toleration that only differs in `tolerationSeconds` is replaced, so that the pod is
+        // never evicted.
         let same = |it: &Toleration| {
             let (mut it, value) = (it.clone(), it.value.clone());
             it.toleration_seconds = None;

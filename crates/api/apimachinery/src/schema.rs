@@ -1,7 +1,9 @@
-//! The schema of each kind, compiled once from k8s-openapi's generated JSON schemas and upstream's list and merge rules.
+//! The schema of each kind, compiled once from k8s-openapi's generated JSON schemas and upstream's
+//! list and merge rules.
 //!
-//! Used by strict decoding (`check`), strategic merge patches, server-side apply and OpenAPI. Every replica keeps the schemas in
-//! memory, so they are compact: no descriptions, shared definitions, and no schemars tree.
+//! Used by strict decoding (`check`), strategic merge patches, server-side apply and OpenAPI. Every
+//! replica keeps the schemas in memory, so they are compact: no descriptions, shared definitions,
+//! and no schemars tree.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -42,7 +44,8 @@ pub enum Schema {
     MicroTime,
     /// Anything (raw extension, fieldsV1).
     Any,
-    /// Any value, where objects are treated as maps: the parts of a custom resource that its schema does not specify.
+    /// Any value, where objects are treated as maps: the parts of a custom resource that its schema
+    /// does not specify.
     Deduced,
     /// A reference to a struct that contains itself (`JSONSchemaProps`).
     Recursive(Recursive),
@@ -78,7 +81,8 @@ pub struct Object {
     pub atomic: bool,
     /// The schema of fields that are not in `fields`; `None` if there can be no others.
     pub additional: Option<Schema>,
-    /// Time fields that Go writes even if they are unset. Typed clients reject an object that lacks one.
+    /// Time fields that Go writes even if they are unset. Typed clients reject an object that lacks
+    /// one.
     pub times: Vec<(Box<str>, Schema)>,
     /// The fields that [`complete`] may change, directly or in nested values, sorted by name.
     pub completions: Vec<Completion>,
@@ -185,8 +189,8 @@ impl Schema {
     }
 }
 
-/// The schema of a built-in kind. This crate's tests cannot use `Kind::schema`, whose result is a type of the copy of this
-/// crate that `kontiki-kinds` links.
+/// The schema of a built-in kind. This crate's tests cannot use `Kind::schema`, whose result is a
+/// type of the copy of this crate that `kontiki-kinds` links.
 #[cfg(test)]
 pub(crate) fn for_test(kind: &kontiki_scheme::kind::Kind) -> &'static Schema {
     let kontiki_scheme::kind::Kind::BuiltIn(kind) = kind else {

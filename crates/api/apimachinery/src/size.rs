@@ -1,7 +1,7 @@
 //! Measures JSON trees, and limits how much one step of a write may add to them.
 //!
-//! The limit of a request's bytes is not enough: copies and defaults make a tree many times larger than its request. A step
-//! that can do so charges a [`Budget`] before it allocates.
+//! The limit of a request's bytes is not enough: copies and defaults make a tree many times larger
+//! than its request. A step that can do so charges a [`Budget`] before it allocates.
 
 use kontiki_base::limits::{OBJECT_BYTES, REQUEST_BYTES};
 use kontiki_base::status::{Reason, Status};
@@ -9,11 +9,13 @@ use serde_json::Value;
 
 use crate::schema::Schema;
 
-/// Maximum number of non-empty JSON objects in one tree. Each takes about 700 bytes of memory however short it is, and at least
-/// six bytes of JSON (`{"a":}`), so a tree with more cannot be stored.
+/// Maximum number of non-empty JSON objects in one tree. Each takes about 700 bytes of memory
+/// however short it is, and at least six bytes of JSON (`{"a":}`), so a tree with more cannot be
+/// stored.
 pub const MAX_OBJECTS: usize = OBJECT_BYTES / 6;
 
-/// Largest [`item_cost`] of an object of a built-in kind: about 36,000 containers, or 75,000 addresses of Endpoints.
+/// Largest [`item_cost`] of an object of a built-in kind: about 36,000 containers, or 75,000
+/// addresses of Endpoints.
 pub const MAX_ITEM_COST: usize = 1_500_000;
 
 /// Cost of a struct in a list, in addition to one for each field that its type declares.
@@ -36,12 +38,14 @@ pub struct Size {
     pub bytes: usize,
     /// Objects that have at least one field.
     pub n_objects: usize,
-    /// Levels of objects and lists around the innermost value; 0 for a scalar or an empty container.
+    /// Levels of objects and lists around the innermost value; 0 for a scalar or an empty
+    /// container.
     pub depth: usize,
 }
 
 impl Size {
-    /// Measures a tree. This recurses, so the tree must come from a decoder or a step that limits its depth.
+    /// Measures a tree. This recurses, so the tree must come from a decoder or a step that limits
+    /// its depth.
     pub fn measure(value: &Value) -> Self {
         let mut size = Self::default();
         size.add(value, 0);
@@ -76,7 +80,8 @@ impl Size {
         }
     }
 
-    /// Rejects an intermediate result of a write that is larger than a request may be. `what` names it in the error.
+    /// Rejects an intermediate result of a write that is larger than a request may be. `what` names
+    /// it in the error.
     pub fn check(self, what: &'static str) -> Result<(), TooLarge> {
         Budget::new(what, REQUEST_BYTES, MAX_OBJECTS).charge(self)
     }
@@ -122,8 +127,9 @@ impl Budget {
     }
 }
 
-/// Estimates the memory that the structs in the lists of a built-in object will take. Three bytes of a request (`{},`) become a
-/// container with defaults, and then a Rust struct with room for all of its fields.
+/// Estimates the memory that the structs in the lists of a built-in object will take. Three bytes
+/// of a request (`{},`) become a container with defaults, and then a Rust struct with room for all
+/// of its fields.
 pub fn item_cost(schema: &Schema, value: &Value) -> usize {
     match (schema.resolved(), value) {
         (Schema::List(list), Value::Array(items)) => {

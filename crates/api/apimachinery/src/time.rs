@@ -1,4 +1,5 @@
-//! Kubernetes' time formats: RFC 3339 in UTC with seconds or microseconds, and human-readable durations.
+//! Kubernetes' time formats: RFC 3339 in UTC with seconds or microseconds, and human-readable
+//! durations.
 //!
 //! Not here: the clock; callers pass milliseconds since the Unix epoch.
 
@@ -6,7 +7,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
 
-/// Go's zero time, which means unset. Upstream's JSON has null instead, which typed clients in other languages reject.
+/// Go's zero time, which means unset. Upstream's JSON has null instead, which typed clients in
+/// other languages reject.
 pub(crate) const UNSET: &str = "0001-01-01T00:00:00Z";
 pub(crate) const UNSET_MICRO: &str = "0001-01-01T00:00:00.000000Z";
 
@@ -58,7 +60,8 @@ pub fn human_since(then_unix_ms: u64, now_unix_ms: u64) -> String {
     human_duration_ms(signed(now_unix_ms).saturating_sub(signed(then_unix_ms)))
 }
 
-/// Upstream's `duration.HumanDuration`: at most two units, with less precision for longer durations.
+/// Upstream's `duration.HumanDuration`: at most two units, with less precision for longer
+/// durations.
 pub fn human_duration_ms(duration_ms: i64) -> String {
     // Up to two seconds of clock skew are shown as zero.
     let seconds = duration_ms / 1000;

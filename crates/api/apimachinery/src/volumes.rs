@@ -1,5 +1,5 @@
-//! Rules about volumes and claims that controllers, the scheduler, the dispatcher and agents share: what a claim requests,
-//! which volumes satisfy it, and from which nodes a volume can be accessed.
+//! Rules about volumes and claims that controllers, the scheduler, the dispatcher and agents share:
+//! what a claim requests, which volumes satisfy it, and from which nodes a volume can be accessed.
 //!
 //! Not here: binding decisions, and the validation of volumes and claims.
 
@@ -31,12 +31,13 @@ pub const NODE_ATTRIBUTE: &str = "node";
 pub const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 /// Annotation of a claim with the node that the scheduler chose for its first consumer.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// Claim annotation with the nodes that recently failed to provision its volume: the time of the last failure and then the node
-/// names, separated by spaces.
+/// Claim annotation with the nodes that recently failed to provision its volume: the time of the
+/// last failure and then the node names, separated by spaces.
 pub const FAILED_NODES: &str = "storage.kontiki.io/refusing-nodes";
 /// Finalizer that protects a claim while a pod uses it.
 pub const PVC_PROTECTION_FINALIZER: &str = "kubernetes.io/pvc-protection";
-/// Finalizer that protects a volume while a claim or node uses it, or a driver has yet to delete it.
+/// Finalizer that protects a volume while a claim or node uses it, or a driver has yet to delete
+/// it.
 pub const PV_PROTECTION_FINALIZER: &str = "kubernetes.io/pv-protection";
 /// Finalizer that protects a VolumeAttributesClass while a claim or volume refers to it.
 pub const VAC_PROTECTION_FINALIZER: &str = "kubernetes.io/vac-protection";
@@ -83,7 +84,8 @@ pub fn class_allows_node(class: &StorageClass, labels: &BTreeMap<String, String>
     topologies.is_empty() || topologies.iter().any(matches)
 }
 
-/// The time of the last provisioning failure of a claim, in Unix milliseconds, and the nodes that recently failed.
+/// The time of the last provisioning failure of a claim, in Unix milliseconds, and the nodes that
+/// recently failed.
 pub fn failed_nodes(claim: &PersistentVolumeClaim) -> (u64, Vec<&str>) {
     let annotations = claim.metadata.annotations.as_ref();
     let value = annotations.and_then(|annotations| annotations.get(FAILED_NODES));
@@ -123,7 +125,8 @@ pub fn attachment_name(handle: &str, driver: &str, node: &str) -> String {
     format!("csi-{}", hex::encode(digest))
 }
 
-/// Whether `name` has the form that [`attachment_name`] produces. Other VolumeAttachments belong to other components.
+/// Whether `name` has the form that [`attachment_name`] produces. Other VolumeAttachments belong to
+/// other components.
 pub fn is_attachment_name(name: &str) -> bool {
     let digest = name.strip_prefix("csi-").unwrap_or_default();
     digest.len() == 64 && digest.bytes().all(|byte| byte.is_ascii_hexdigit())
@@ -191,8 +194,9 @@ pub fn is_accessible_from(volume: &PersistentVolume, node: NodeRef<'_>) -> bool 
     })
 }
 
-/// The best volume for a claim, accessible from `node` if one is given: a volume that is reserved for the claim, or else the
-/// smallest that is large enough. With `delay_binding`, only a reserved volume matches (upstream's `FindMatchingVolume`).
+/// The best volume for a claim, accessible from `node` if one is given: a volume that is reserved
+/// for the claim, or else the smallest that is large enough. With `delay_binding`, only a reserved
+/// volume matches (upstream's `FindMatchingVolume`).
 pub fn find_matching_volume<'a>(
     volumes: impl Iterator<Item = &'a PersistentVolume>,
     claim: &PersistentVolumeClaim,

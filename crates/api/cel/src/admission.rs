@@ -1,4 +1,5 @@
-//! The CEL environments of admission: the variables that match conditions and admission policies can use.
+//! The CEL environments of admission: the variables that match conditions and admission policies
+//! can use.
 
 use super::{CompileError, Environment, Program, Type};
 
@@ -59,7 +60,8 @@ pub fn policy_conditions_env(has_params: bool) -> Environment {
     if has_params { environment.with_variable("params", Type::Dyn) } else { environment }
 }
 
-/// The environment of an admission policy's expressions. The caller adds the policy's variables in their order.
+/// The environment of an admission policy's expressions. The caller adds the policy's variables in
+/// their order.
 pub fn policy_env(has_params: bool) -> Environment {
     policy_conditions_env(has_params).with_lazy(VARIABLES)
 }

@@ -1,7 +1,8 @@
 //! The syntax tree, which the parser builds, the checker annotates and the evaluator walks.
 //!
-//! Operators are calls of functions with cel-go's names (`_+_`), so that one table holds them all. Comprehension macros have
-//! their own node instead of being expanded, so they are typed and charged directly.
+//! Operators are calls of functions with cel-go's names (`_+_`), so that one table holds them all.
+//! Comprehension macros have their own node instead of being expanded, so they are typed and
+//! charged directly.
 
 use std::sync::Arc;
 
@@ -17,8 +18,9 @@ const LEVEL_STACK_BYTES: usize = 256 * 1024;
 /// Stack that is added when less than that is left.
 const ADDED_STACK_BYTES: usize = 2 * 1024 * 1024;
 
-/// Runs one level of a recursion over an expression, on a new stack if the thread's own is nearly used up. The limits of depth
-/// alone are not enough: without optimisation, a hundred levels of the parser take more than 2 MiB.
+/// Runs one level of a recursion over an expression, on a new stack if the thread's own is nearly
+/// used up. The limits of depth alone are not enough: without optimisation, a hundred levels of the
+/// parser take more than 2 MiB.
 pub(super) fn with_stack<T>(level: impl FnOnce() -> T) -> T {
     stacker::maybe_grow(LEVEL_STACK_BYTES, ADDED_STACK_BYTES, level)
 }
@@ -41,7 +43,8 @@ pub(super) enum Expr {
     Select(Box<Select>),
     Index(Box<Index>),
     Call(Call),
-    /// A chain of `&&` is flattened into one node, so that it does not make the tree deep. The same goes for `Or`.
+    /// A chain of `&&` is flattened into one node, so that it does not make the tree deep. The same
+    /// goes for `Or`.
     And(Vec<Node>),
     Or(Vec<Node>),
     /// Condition, then, else.
@@ -150,7 +153,8 @@ pub(super) enum Macro {
 }
 
 impl Macro {
-    /// The macro for a member call with this name and number of arguments, and whether it binds two variables.
+    /// The macro for a member call with this name and number of arguments, and whether it binds two
+    /// variables.
     pub(super) fn from_call(name: &str, n_arguments: usize) -> Option<(Self, bool)> {
         Some(match (name, n_arguments) {
             ("all", 2 | 3) => (Self::All, n_arguments == 3),

@@ -1,4 +1,5 @@
-//! The `authorizer` variable. An expression builds an authorization check call by call, and an [`Authorizer`] decides it.
+//! The `authorizer` variable. An expression builds an authorization check call by call, and an
+//! [`Authorizer`] decides it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -31,7 +32,8 @@ pub struct Decision {
     pub error: Option<String>,
 }
 
-/// The value of an authorizer expression at any stage: the authorizer, a partial check, or a decision.
+/// The value of an authorizer expression at any stage: the authorizer, a partial check, or a
+/// decision.
 #[derive(Debug, Clone)]
 pub struct Authz<'a> {
     pub(super) authorizer: &'a dyn Authorizer,

@@ -1,7 +1,8 @@
-//! The cost limit of an evaluation. Every step is charged in proportion to its work, so an expensive expression always ends
-//! with an error, whatever its input.
+//! The cost limit of an evaluation. Every step is charged in proportion to its work, so an
+//! expensive expression always ends with an error, whatever its input.
 //!
-//! The units are those of upstream (1 for a selection or a call, 0.1 for a byte of text), and so are the limits.
+//! The units are those of upstream (1 for a selection or a call, 0.1 for a byte of text), and so
+//! are the limits.
 
 use super::error::EvalError;
 

@@ -1,5 +1,6 @@
-//! The type checker: names must be declared, functions need a matching overload, fields must exist, conditions must be boolean.
-//! It reports all errors of an expression, and resolves functions with dotted names.
+//! The type checker: names must be declared, functions need a matching overload, fields must exist,
+//! conditions must be boolean. It reports all errors of an expression, and resolves functions with
+//! dotted names.
 //!
 //! A value can still have the wrong type at run time, because `dyn` passes every check.
 
@@ -67,7 +68,8 @@ impl<'e> Checker<'e> {
     /// Infers the type of a node, and records it in the node.
     pub(super) fn check(&mut self, node: &mut Node) -> Type {
         let mut ty = with_stack(|| self.type_of(node));
-        // Walks over types are recursive too. The evaluator checks whether the value is really this deep.
+        // Walks over types are recursive too. The evaluator checks whether the value is really this
+        // deep.
         if ty.depth() > NESTING_DEPTH {
             ty = Type::Dyn;
         }
@@ -122,7 +124,8 @@ impl<'e> Checker<'e> {
         }
     }
 
-    /// Resolves a dotted name that is a single identifier: `google.protobuf.Timestamp`, `authorizer.requestResource`.
+    /// Resolves a dotted name that is a single identifier: `google.protobuf.Timestamp`,
+    /// `authorizer.requestResource`.
     fn qualified_name(&self, node: &Node) -> Option<(String, Type)> {
         if !matches!(node.expr, Expr::Select(_)) {
             return None;
@@ -377,7 +380,8 @@ fn is_ordered(ty: &Type) -> bool {
     ty.is_dyn() || functions::ORDERED_TYPES.iter().any(|(_, ordered)| ordered == ty)
 }
 
-/// The result type of an overload for these argument types, if it accepts them. The receiver comes first.
+/// The result type of an overload for these argument types, if it accepts them. The receiver comes
+/// first.
 fn result_type(
     overload: &Overload,
     is_member: bool,

@@ -1,7 +1,9 @@
-//! Estimates the maximum cost of an expression before it is evaluated, from the maximum sizes of the values in its schema.
+//! Estimates the maximum cost of an expression before it is evaluated, from the maximum sizes of
+//! the values in its schema.
 //!
-//! This follows cel-go's `checker/cost.go` and uses the units of `budget`, so that the same rules are rejected as upstream. Only
-//! the upper bound is tracked. Arithmetic saturates, and an unknown bound is `u64::MAX`.
+//! This follows cel-go's `checker/cost.go` and uses the units of `budget`, so that the same rules
+//! are rejected as upstream. Only the upper bound is tracked. Arithmetic saturates, and an unknown
+//! bound is `u64::MAX`.
 
 mod calls;
 mod size_bounds;
@@ -61,7 +63,8 @@ impl Size {
         Self { min: self.min.saturating_add(other.min), max: self.max.saturating_add(other.max) }
     }
 
-    /// The maximum size times `factor`, rounded up. Upstream computes with floats, in which a tenth of 30 is more than 3.
+    /// The maximum size times `factor`, rounded up. Upstream computes with floats, in which a tenth
+    /// of 30 is more than 3.
     fn cost(self, factor: f64) -> u64 {
         (self.max as f64 * factor).ceil() as u64
     }

@@ -33,23 +33,25 @@ impl Environment {
         self
     }
 
-    /// Enables the macro `cel.bind(name, value, expression)`, which upstream only offers in device selectors.
+    /// Enables the macro `cel.bind(name, value, expression)`, which upstream only offers in device
+    /// selectors.
     #[must_use]
     pub fn with_bind(mut self) -> Self {
         self.has_bind = true;
         self
     }
 
-    /// Checks expressions as strictly as upstream does: the result must not be `dyn`, a string cannot be compared with `null`,
-    /// and so on. This is for new expressions only, because stored ones were accepted without these checks and must go on working.
+    /// Checks expressions as strictly as upstream does: the result must not be `dyn`, a string
+    /// cannot be compared with `null`, and so on. This is for new expressions only, because stored
+    /// ones were accepted without these checks and must go on working.
     #[must_use]
     pub fn strict(mut self) -> Self {
         self.is_strict = true;
         self
     }
 
-    /// Adds an object `name` whose fields are expressions that are evaluated at their first use. It can only be used to select
-    /// its fields.
+    /// Adds an object `name` whose fields are expressions that are evaluated at their first use. It
+    /// can only be used to select its fields.
     #[must_use]
     pub fn with_lazy(mut self, name: impl Into<String>) -> Self {
         let name = name.into();

@@ -21,16 +21,18 @@ const MAP_UNITS: u64 = 30;
 /// The cost of creating a struct, without its fields.
 const STRUCT_UNITS: u64 = 40;
 
-/// Elements of a list, or terms of `&&` and `||`, that cost one unit together. Literals are free, so a long row of them would be
-/// unlimited work inside of a loop.
+/// Elements of a list, or terms of `&&` and `||`, that cost one unit together. Literals are free,
+/// so a long row of them would be unlimited work inside of a loop.
 const TERMS_PER_UNIT: usize = 16;
-/// Bytes of a field with the format `byte` that cost one unit. The field is decoded each time that it is selected.
+/// Bytes of a field with the format `byte` that cost one unit. The field is decoded each time that
+/// it is selected.
 const DECODED_BYTES_PER_UNIT: usize = 256;
 
 pub(super) struct Evaluator<'p, 'a> {
     variables: &'p Variables<'a>,
     budget: &'p mut Budget,
-    /// Variables bound by macros, innermost last. An error in a bound value only surfaces where the variable is used.
+    /// Variables bound by macros, innermost last. An error in a bound value only surfaces where the
+    /// variable is used.
     locals: Vec<(&'p str, EvalResult<'a>)>,
 }
 
@@ -156,7 +158,8 @@ impl<'p, 'a> Evaluator<'p, 'a> {
         self.access(&operand, &key, select.is_optional)
     }
 
-    /// Evaluates `operand[key]` and field selection. The result is optional if the operand or the operator is.
+    /// Evaluates `operand[key]` and field selection. The result is optional if the operand or the
+    /// operator is.
     fn access(
         &mut self,
         operand: &Value<'a>,

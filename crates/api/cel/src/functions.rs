@@ -1,4 +1,5 @@
-//! The function table, which the checker and the evaluator share. Each library lists its overloads in a file of its own.
+//! The function table, which the checker and the evaluator share. Each library lists its overloads
+//! in a file of its own.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;

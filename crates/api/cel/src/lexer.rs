@@ -205,7 +205,8 @@ impl Lexer<'_> {
         (rest[..end].parse().ok().map(Literal::Double), end)
     }
 
-    /// An integer literal. Its magnitude may be 2^63 after a minus sign, because -9223372036854775808 is a valid int.
+    /// An integer literal. Its magnitude may be 2^63 after a minus sign, because
+    /// -9223372036854775808 is a valid int.
     fn integer(&self, value: Option<u64>, after: &str, end: usize) -> (Option<Literal>, usize) {
         if after.starts_with(['u', 'U']) {
             return (value.map(Literal::Uint), end + 1);

@@ -1,11 +1,13 @@
-//! CEL, the expression language of Kubernetes: an expression is compiled once, and evaluated on JSON with a limited cost.
+//! CEL, the expression language of Kubernetes: an expression is compiled once, and evaluated on
+//! JSON with a limited cost.
 //!
 //! ```text
 //! source ─ lexer ─ parser ─▶ tree ─ checker ─▶ Program ─ evaluator(variables, budget) ─▶ Value
 //! ```
 //!
-//! This is Kontiki's own implementation, because no library offers all of: a cost budget at run time, upstream's error messages
-//! with positions, evaluation on borrowed JSON, and Kubernetes' function libraries. See `docs/design/dependencies.md`.
+//! This is Kontiki's own implementation, because no library offers all of: a cost budget at run
+//! time, upstream's error messages with positions, evaluation on borrowed JSON, and Kubernetes'
+//! function libraries. See `docs/design/dependencies.md`.
 //!
 //! Deliberately absent: protobuf messages, a clock.
 

@@ -1,4 +1,5 @@
-//! The expressions of a MutatingAdmissionPolicy: the struct types `Object` and `JSONPatch`, and their conversion to JSON.
+//! The expressions of a MutatingAdmissionPolicy: the struct types `Object` and `JSONPatch`, and
+//! their conversion to JSON.
 //!
 //! `Object` and the types below it, such as `Object.spec.containers`, accept any field. The schema
 //! of the mutated kind is only checked when the result is applied.
@@ -57,7 +58,8 @@ impl PatchType {
         Program::compile_expecting(source, &environment, &[result])
     }
 
-    /// Converts the result of a mutation's expression to a partial object, or to a list of operations.
+    /// Converts the result of a mutation's expression to a partial object, or to a list of
+    /// operations.
     pub fn to_json(self, result: &Value<'_>) -> Result<Json, EvalError> {
         let mut converter = Converter(Budget::new("the mutation", REQUEST_BYTES, MAX_OBJECTS));
         match (self, result) {
@@ -89,7 +91,8 @@ pub(crate) fn field_type(name: &str, field: &str) -> Option<Type> {
     }
 }
 
-/// Converts values within a budget. Values share their parts, so a cheap expression can describe an exponentially large one.
+/// Converts values within a budget. Values share their parts, so a cheap expression can describe an
+/// exponentially large one.
 struct Converter(Budget);
 
 impl Converter {

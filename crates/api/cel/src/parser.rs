@@ -8,13 +8,15 @@ use super::ast::{
 };
 use super::lexer::{LiteralToken, Token, TokenKind, is_reserved, tokenize};
 
-/// Maximum nesting of parentheses, calls, lists and conditionals. Each level takes several stack frames.
+/// Maximum nesting of parentheses, calls, lists and conditionals. Each level takes several stack
+/// frames.
 const MAX_NESTING: u16 = 100;
 
 type Issue = (u32, String);
 type Parsed = Result<Node, Issue>;
 
-/// Binary operators, from the lowest precedence to the highest. `&&` and `||` are parsed separately, as chains.
+/// Binary operators, from the lowest precedence to the highest. `&&` and `||` are parsed
+/// separately, as chains.
 const BINARY: &[&[(&str, &str)]] = &[
     &[
         ("==", "_==_"),
@@ -330,7 +332,8 @@ impl Parser {
         Self::node(self.peek().offset, 0, Expr::Literal(Literal::String(name)))
     }
 
-    /// Parses the entries of a map or a struct up to the closing brace. Also returns the depth of the deepest.
+    /// Parses the entries of a map or a struct up to the closing brace. Also returns the depth of
+    /// the deepest.
     fn entries(&mut self, key: fn(&mut Self) -> Parsed) -> Result<(Vec<Entry>, u16), Issue> {
         let (mut entries, mut child_depth) = (Vec::new(), 0);
         while !self.consume("}") {

@@ -15,8 +15,8 @@ use super::value::Value;
 
 /// cel-go's limit on the length of an expression.
 const MAX_SOURCE_CHARS: usize = 100_000;
-/// Maximum total depth of lazy fields that evaluate one another recursively. cel-go needs no such limit, because Go's stacks
-/// grow.
+/// Maximum total depth of lazy fields that evaluate one another recursively. cel-go needs no such
+/// limit, because Go's stacks grow.
 const MAX_LAZY_DEPTH: usize = 500;
 
 #[derive(Debug)]

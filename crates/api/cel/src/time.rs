@@ -8,7 +8,8 @@ pub(crate) fn parse_duration(text: &str) -> Option<TimeDelta> {
     duration::parse_nanos(text).ok().map(TimeDelta::nanoseconds)
 }
 
-/// The units of a schema's format `duration`: their abbreviations, the start of their full name, and their nanoseconds.
+/// The units of a schema's format `duration`: their abbreviations, the start of their full name,
+/// and their nanoseconds.
 const SCHEMA_UNITS: [(&[&str], &str, i64); 8] = [
     (&["ns"], "nano", 1),
     (&["us", "µs"], "micro", 1_000),

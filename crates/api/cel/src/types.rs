@@ -1,4 +1,5 @@
-//! The types of expressions, which the checker infers or a schema declares. They are formatted like cel-go's.
+//! The types of expressions, which the checker infers or a schema declares. They are formatted like
+//! cel-go's.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -77,7 +78,8 @@ pub fn is_reserved_word(name: &str) -> bool {
     is_reserved(name) || ["true", "false", "null", "in"].contains(&name)
 }
 
-/// Escapes a property name as a CEL identifier. Returns `None` if expressions cannot select the property.
+/// Escapes a property name as a CEL identifier. Returns `None` if expressions cannot select the
+/// property.
 pub fn escape_property(property: &str) -> Option<String> {
     if is_reserved_word(property) {
         return Some(format!("__{property}__"));
@@ -104,7 +106,8 @@ pub fn escape_property(property: &str) -> Option<String> {
 }
 
 impl Type {
-    /// The nesting depth of lists, maps and optionals. Map keys do not count, because they are scalars.
+    /// The nesting depth of lists, maps and optionals. Map keys do not count, because they are
+    /// scalars.
     pub(super) fn depth(&self) -> usize {
         let (mut ty, mut levels) = (self, 0);
         loop {
@@ -134,7 +137,8 @@ impl Type {
         Self::Optional(Arc::new(value))
     }
 
-    /// An object with these (property, type) fields. Properties that expressions cannot select are omitted.
+    /// An object with these (property, type) fields. Properties that expressions cannot select are
+    /// omitted.
     pub fn object(
         name: impl Into<String>,
         fields: impl IntoIterator<Item = (String, Self)>,
@@ -154,7 +158,8 @@ impl Type {
         Self::Object(Arc::new(ObjectType { name: name.to_owned(), fields: fields.into() }))
     }
 
-    /// The escaped name of a field that is selected by an unescaped reserved word, which Kubernetes allows since 1.32.
+    /// The escaped name of a field that is selected by an unescaped reserved word, which Kubernetes
+    /// allows since 1.32.
     pub(super) fn escaped_field(&self, field: &str) -> Option<String> {
         match self {
             Self::Optional(value) => value.escaped_field(field),
@@ -172,8 +177,8 @@ impl Type {
         matches!(self, Self::Dyn | Self::Unbound | Self::Param(_))
     }
 
-    /// Whether a value of type `other` can be passed for a parameter of this type. A type parameter is bound to the most general
-    /// of its arguments.
+    /// Whether a value of type `other` can be passed for a parameter of this type. A type parameter
+    /// is bound to the most general of its arguments.
     pub(super) fn accepts(&self, other: &Self, bound: &mut [Self; 2], is_strict: bool) -> bool {
         match (self, other) {
             (Self::Param(i), other) => {

@@ -69,7 +69,8 @@ enum Reason {
     Escape(String),
 }
 
-/// Whether `text` is an absolute URL or an absolute path, which is what the format `uri` means upstream.
+/// Whether `text` is an absolute URL or an absolute path, which is what the format `uri` means
+/// upstream.
 pub fn is_request_uri(text: &str) -> bool {
     Url::parse_request_uri(text).is_ok()
 }

@@ -1,5 +1,5 @@
-//! Values during an evaluation. JSON is borrowed and only inspected as far as the expression needs; it is never converted in
-//! advance.
+//! Values during an evaluation. JSON is borrowed and only inspected as far as the expression needs;
+//! it is never converted in advance.
 
 use std::net::IpAddr;
 use std::sync::Arc;

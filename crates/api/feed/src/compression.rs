@@ -1,4 +1,5 @@
-//! Compressed updates. A replica compresses its whole table once, and sends the result to all nodes that begin with nothing.
+//! Compressed updates. A replica compresses its whole table once, and sends the result to all nodes
+//! that begin with nothing.
 
 use bytes::Bytes;
 use kontiki_base::limits::RPC_MESSAGE_BYTES;

@@ -1,5 +1,6 @@
-//! Differences between two versions of a JSON text that consists mostly of long lists, such as a NetworkPolicy with the
-//! addresses of its peers. The texts are compared item by item, where an item ends with a comma.
+//! Differences between two versions of a JSON text that consists mostly of long lists, such as a
+//! NetworkPolicy with the addresses of its peers. The texts are compared item by item, where an
+//! item ends with a comma.
 
 use bytes::Bytes;
 use kontiki_proto::node::{FeedEdit, FeedPatch};

@@ -1,4 +1,5 @@
-//! Follows the feed without keeping its content, so that one process can simulate thousands of nodes.
+//! Follows the feed without keeping its content, so that one process can simulate thousands of
+//! nodes.
 
 use std::net::IpAddr;
 
@@ -50,7 +51,8 @@ struct EndpointReadiness {
 }
 
 impl ProgressTracker {
-    /// Notes the progress in a message. Call it for each one, including the parts of a complete assignment.
+    /// Notes the progress in a message. Call it for each one, including the parts of a complete
+    /// assignment.
     pub fn observe(&mut self, assignment: &Assignment) -> Result<(), Error> {
         for change in &assignment.changes {
             // A compressed update carries neither a reset nor a position.

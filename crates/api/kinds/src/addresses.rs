@@ -28,7 +28,8 @@ pub fn validate_cidr(errors: &mut Errors, path: Path<'_>, text: &str) -> Option<
     cidr
 }
 
-/// Validates an address that other machines must be able to reach, and returns it if it is an address at all.
+/// Validates an address that other machines must be able to reach, and returns it if it is an
+/// address at all.
 pub fn validate_endpoint_ip(errors: &mut Errors, path: Path<'_>, text: &str) -> Option<IpAddr> {
     let address = validate_ip(errors, path, text)?;
     if address.is_unspecified() {

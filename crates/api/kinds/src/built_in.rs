@@ -1,7 +1,7 @@
 //! The list of built-in kinds, and lookups in it.
 //!
-//! To add a kind, add a file to the folder of its API group and a line to [`KINDS`]. Routes, discovery, key prefixes, tables and
-//! OpenAPI are derived from the list.
+//! To add a kind, add a file to the folder of its API group and a line to [`KINDS`]. Routes,
+//! discovery, key prefixes, tables and OpenAPI are derived from the list.
 
 use kontiki_base::resources::ResourceId;
 use kontiki_scheme::kind::Kind;
@@ -40,7 +40,8 @@ use crate::storage::{
     volume_attachment, volume_attributes_class,
 };
 
-/// All kinds in all served versions, in discovery order: groups as upstream lists them, each with its preferred version first.
+/// All kinds in all served versions, in discovery order: groups as upstream lists them, each with
+/// its preferred version first.
 pub static KINDS: &[&Kind] = &[
     &binding::KIND,
     &component_status::KIND,
@@ -168,7 +169,8 @@ mod tests {
 
     #[test]
     fn resource_constants_name_built_in_kinds() {
-        // Gateway API kinds are CustomResourceDefinitions, and `.internal` resources are not served.
+        // Gateway API kinds are CustomResourceDefinitions, and `.internal` resources are not
+        // served.
         let is_built_in = |name: &&str| !name.ends_with(".gateway.networking.k8s.io");
         let source = include_str!("../../../base/base/src/resources.rs");
         let (_, table) = source.split_once("CONFIG_MAPS").unwrap();

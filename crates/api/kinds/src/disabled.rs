@@ -78,7 +78,8 @@ pub(crate) fn drop_from_pod_status(pod: &mut Value) {
     }
 }
 
-/// A warning for each of these fields that is set below a JSON pointer. Here, `*` also stands for the entries of a map.
+/// A warning for each of these fields that is set below a JSON pointer. Here, `*` also stands for
+/// the entries of a map.
 pub(crate) fn warnings(
     object: &Value,
     pointer: &str,

@@ -1,5 +1,5 @@
-//! Discovery documents: `/api`, `/apis`, a resource list for each group version, and the aggregated format that kubectl
-//! prefers. All are computed from the served kinds.
+//! Discovery documents: `/api`, `/apis`, a resource list for each group version, and the aggregated
+//! format that kubectl prefers. All are computed from the served kinds.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -13,7 +13,8 @@ use crate::served::Kinds;
 pub const VERBS: &[&str] =
     &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
-/// The verbs that a kind supports. Reviews can only be created, and as upstream, namespaces cannot be deleted as a collection.
+/// The verbs that a kind supports. Reviews can only be created, and as upstream, namespaces cannot
+/// be deleted as a collection.
 pub fn verbs(kind: &Kind) -> Vec<&'static str> {
     if kind.review().is_some() {
         return vec!["create"];
@@ -151,7 +152,8 @@ fn resources(kind: &Kind) -> Vec<Value> {
     resources
 }
 
-/// Upstream's hash of the storage version. When it changes, clients know that stored objects need a migration.
+/// Upstream's hash of the storage version. When it changes, clients know that stored objects need a
+/// migration.
 fn storage_version_hash(kind: &Kind) -> String {
     const BYTES: usize = 8;
     let stored = kind.stored();
@@ -187,7 +189,8 @@ fn proxy_options(kind: &Kind) -> &'static str {
     }
 }
 
-/// Aggregated discovery (`apidiscovery.k8s.io/v2`) of the core group (`/api`) or of all named groups (`/apis`).
+/// Aggregated discovery (`apidiscovery.k8s.io/v2`) of the core group (`/api`) or of all named
+/// groups (`/apis`).
 pub fn aggregated(kinds: &Kinds, core: bool) -> Value {
     let groups: Vec<&str> = if core { vec![""] } else { named_groups(kinds) };
     let items: Vec<Value> = groups

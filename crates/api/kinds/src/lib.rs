@@ -1,11 +1,12 @@
-//! The built-in Kubernetes kinds: their names, defaults, validation and table columns, and the discovery and OpenAPI documents
-//! derived from them.
+//! The built-in Kubernetes kinds: their names, defaults, validation and table columns, and the
+//! discovery and OpenAPI documents derived from them.
 //!
-//! Each kind is one file in the module of its API group and one line in [`KINDS`]. [`Kinds`] adds the custom resources that a
-//! cluster serves. `pod_spec` holds what all workloads share.
+//! Each kind is one file in the module of its API group and one line in [`KINDS`]. [`Kinds`] adds
+//! the custom resources that a cluster serves. `pod_spec` holds what all workloads share.
 //!
-//! This crate does no I/O and reads neither a clock nor the store. Objects are `serde_json::Value`s; the `k8s_openapi` types are
-//! only used internally. Validation messages and warnings match upstream's exactly.
+//! This crate does no I/O and reads neither a clock nor the store. Objects are
+//! `serde_json::Value`s; the `k8s_openapi` types are only used internally. Validation messages and
+//! warnings match upstream's exactly.
 
 mod addresses;
 pub mod admissionregistration;

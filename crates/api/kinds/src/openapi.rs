@@ -1,7 +1,8 @@
-//! OpenAPI v3 documents, one for each group version. kubectl uses them for `explain`, to validate fields, and to merge lists.
+//! OpenAPI v3 documents, one for each group version. kubectl uses them for `explain`, to validate
+//! fields, and to merge lists.
 //!
-//! Documents are built on demand and not kept, because their descriptions alone outweigh all other data about the kinds. Serving,
-//! hashing and caching them is up to the HTTP layer.
+//! Documents are built on demand and not kept, because their descriptions alone outweigh all other
+//! data about the kinds. Serving, hashing and caching them is up to the HTTP layer.
 
 use kontiki_apimachinery::version::VERSION;
 use serde_json::{Map, Value, json};

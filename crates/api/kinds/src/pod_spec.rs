@@ -1,7 +1,8 @@
 //! Pod specs and pod templates, which all workloads share: defaults, validation, table cells.
 //!
-//! Field paths and messages follow upstream's `pkg/apis/core/v1/defaults.go` and `pkg/apis/core/validation`. What only Pods have
-//! (status, immutability, QoS class) is in `core::pod`.
+//! Field paths and messages follow upstream's `pkg/apis/core/v1/defaults.go` and
+//! `pkg/apis/core/validation`. What only Pods have (status, immutability, QoS class) is in
+//! `core::pod`.
 
 pub(crate) mod annotations;
 pub(crate) mod default_volumes;

@@ -1,7 +1,7 @@
 //! The set of served kinds at one point in time, both built-in and custom.
 //!
-//! The set is immutable, so a request sees the same one throughout. A store derives a new set from its CustomResourceDefinitions,
-//! and only those that changed are compiled again.
+//! The set is immutable, so a request sees the same one throughout. A store derives a new set from
+//! its CustomResourceDefinitions, and only those that changed are compiled again.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -42,8 +42,8 @@ impl Kinds {
         Self::default()
     }
 
-    /// The set for these definitions, each given as its name, its revision and a function that reads it. Returns the same
-    /// snapshot if no definition changed.
+    /// The set for these definitions, each given as its name, its revision and a function that
+    /// reads it. Returns the same snapshot if no definition changed.
     pub fn with_definitions<'a, R: FnOnce() -> Option<Value>>(
         &self,
         definitions: impl IntoIterator<Item = (&'a str, u64, R)>,
@@ -67,8 +67,8 @@ impl Kinds {
         Self(Arc::new(CustomIndex::new(families)))
     }
 
-    /// All kinds in all served versions, in discovery order: the built-in ones, then the custom groups, each with its preferred
-    /// version first.
+    /// All kinds in all served versions, in discovery order: the built-in ones, then the custom
+    /// groups, each with its preferred version first.
     pub fn iter(&self) -> impl Iterator<Item = &Kind> {
         KINDS.iter().copied().chain(&self.0.served)
     }

@@ -1,4 +1,5 @@
-//! Helpers for the tests of kinds: tables of changes to a valid object, each with the first error that it causes.
+//! Helpers for the tests of kinds: tables of changes to a valid object, each with the first error
+//! that it causes.
 
 use std::sync::Arc;
 
@@ -28,7 +29,8 @@ pub fn created(kind: &Kind, object: &Value) -> Value {
     object
 }
 
-/// `object` with another value at a JSON pointer. Missing parents are created; null removes the field.
+/// `object` with another value at a JSON pointer. Missing parents are created; null removes the
+/// field.
 pub fn with(object: &Value, pointer: &str, value: &Value) -> Value {
     let mut object = object.clone();
     let (parent, field) = pointer.rsplit_once('/').unwrap();

@@ -1,4 +1,5 @@
-//! Tests that run the generic code of `kontiki_scheme` and `kontiki_apimachinery` on the built-in kinds, which those crates lack.
+//! Tests that run the generic code of `kontiki_scheme` and `kontiki_apimachinery` on the built-in
+//! kinds, which those crates lack.
 
 mod custom_managed_fields;
 mod deletion;

@@ -1,8 +1,9 @@
-//! Helpers that the validation of all kinds shares, above all the decoding of JSON into `k8s_openapi` types.
+//! Helpers that the validation of all kinds shares, above all the decoding of JSON into
+//! `k8s_openapi` types.
 //!
-//! The schema check normally guarantees that an object decodes. If it does not, that is a validation error, so that validation
-//! never checks a default in place of the user's value. An object that is already stored must stay updatable and deletable,
-//! though.
+//! The schema check normally guarantees that an object decodes. If it does not, that is a
+//! validation error, so that validation never checks a default in place of the user's value. An
+//! object that is already stored must stay updatable and deletable, though.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kontiki_apimachinery::field_path::{Errors, Path, to_value};
@@ -30,7 +31,8 @@ pub fn decode_field<T: DeserializeOwned + Default>(
 
 /// Decodes the part of `new` at a JSON pointer. An absent part is the default.
 ///
-/// Returns `None` if the part does not decode, and reports that unless an update leaves it as it was in `old`.
+/// Returns `None` if the part does not decode, and reports that unless an update leaves it as it
+/// was in `old`.
 pub fn decode_new<T: DeserializeOwned + Default>(
     errors: &mut Errors,
     new: &Value,
@@ -60,12 +62,14 @@ fn is_same_part(new: &Value, old: &Value, pointer: &str) -> bool {
     fields.all(|field| field == "metadata" || new[field] == old[field])
 }
 
-/// Decodes a part of the stored object. If it does not decode, the caller skips the checks that compare with it.
+/// Decodes a part of the stored object. If it does not decode, the caller skips the checks that
+/// compare with it.
 pub fn decode_old<T: DeserializeOwned + Default>(old: &Value, pointer: &str) -> Option<T> {
     decode(find(old, pointer)).ok()
 }
 
-/// Fields for which Go cannot tell `{}` from an absent value: maps, and structs that are not pointers.
+/// Fields for which Go cannot tell `{}` from an absent value: maps, and structs that are not
+/// pointers.
 const BY_VALUE: &[&str] = &[
     "annotations",
     "capacity",
@@ -116,8 +120,8 @@ fn keys(object: &Value) -> impl Iterator<Item = &String> {
     object.as_object().into_iter().flat_map(Fields::keys)
 }
 
-/// Validates the metadata in the template of a claim. The claim's name comes from its pod, so only labels and annotations can
-/// be set.
+/// Validates the metadata in the template of a claim. The claim's name comes from its pod, so only
+/// labels and annotations can be set.
 pub fn validate_template_metadata(errors: &mut Errors, path: &Path<'_>, metadata: &ObjectMeta) {
     let annotations = metadata.annotations.as_ref();
     names::validate_annotation_map(errors, &path.child("annotations"), annotations);
@@ -149,7 +153,8 @@ pub fn is_empty_list(fields: &Fields, key: &str) -> bool {
     list.is_none_or(Vec::is_empty)
 }
 
-/// The result of a `row` hook for an object that does not decode: `<invalid>` in each of its columns.
+/// The result of a `row` hook for an object that does not decode: `<invalid>` in each of its
+/// columns.
 pub fn invalid_row(kind: &Kind) -> Vec<Value> {
     let Kind::BuiltIn(kind) = kind else {
         return Vec::new();

@@ -1,6 +1,8 @@
-//! Audit policies (`audit.k8s.io/v1` Policy): how much is recorded of which request, and at which stages.
+//! Audit policies (`audit.k8s.io/v1` Policy): how much is recorded of which request, and at which
+//! stages.
 //!
-//! Parses and validates a policy, and evaluates it for a request. The API server builds and writes the events.
+//! Parses and validates a policy, and evaluates it for a request. The API server builds and writes
+//! the events.
 
 mod validate;
 

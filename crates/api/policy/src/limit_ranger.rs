@@ -1,4 +1,5 @@
-//! Applies LimitRanges to pods and claims: container defaults, and minimum and maximum checks (upstream plugin `LimitRanger`).
+//! Applies LimitRanges to pods and claims: container defaults, and minimum and maximum checks
+//! (upstream plugin `LimitRanger`).
 //!
 //! The defaults and validation of a LimitRange itself are in `kontiki_kinds`.
 
@@ -27,7 +28,8 @@ const MAX_VIOLATIONS: usize = 100;
 /// Bytes of JSON around a name and its amount: four quotes, a colon and a comma.
 const ENTRY_BYTES: usize = 6;
 
-/// An upper bound on what [`set_defaults`] adds to a pod. Each container gets a copy of each default.
+/// An upper bound on what [`set_defaults`] adds to a pod. Each container gets a copy of each
+/// default.
 pub fn size_of_defaults(pod: &Value, range: &LimitRange) -> Size {
     let container_count =
         list(pod, "/spec/containers").len() + list(pod, "/spec/initContainers").len();
@@ -40,7 +42,8 @@ pub fn size_of_defaults(pod: &Value, range: &LimitRange) -> Size {
     Size::flat(bytes.saturating_mul(container_count))
 }
 
-/// Sets the range's default requests and limits in a pod's containers, and records that in an annotation.
+/// Sets the range's default requests and limits in a pod's containers, and records that in an
+/// annotation.
 pub fn set_defaults(pod: &mut Value, range: &LimitRange) {
     let items = items(range, CONTAINER);
     let defaults = |side: fn(&LimitRangeItem) -> Option<&BTreeMap<String, RawQuantity>>| -> Fields {

@@ -1,7 +1,8 @@
-//! The Pod Security Standards: the checks of each level and version, and the namespace labels that select them.
+//! The Pod Security Standards: the checks of each level and version, and the namespace labels that
+//! select them.
 //!
-//! The checks, their ids and their messages follow upstream's `pod-security-admission/policy`. The API server's admission plugin
-//! decides when to evaluate them.
+//! The checks, their ids and their messages follow upstream's `pod-security-admission/policy`. The
+//! API server's admission plugin decides when to evaluate them.
 
 mod baseline;
 mod restricted;
@@ -102,8 +103,8 @@ impl fmt::Display for Standard {
 }
 
 impl Policy {
-    /// Parses a namespace's labels, and returns the errors of invalid ones. An invalid level counts as `restricted` for
-    /// `enforce`, and as `privileged` for `audit` and `warn`.
+    /// Parses a namespace's labels, and returns the errors of invalid ones. An invalid level counts
+    /// as `restricted` for `enforce`, and as `privileged` for `audit` and `warn`.
     pub fn from_labels(namespace: &Value) -> (Self, Vec<FieldError>) {
         let (mut policy, mut errors) = (Self::default(), Vec::new());
         let label = |name: &str| {

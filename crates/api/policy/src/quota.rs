@@ -1,7 +1,9 @@
-//! ResourceQuota arithmetic: what an object uses, which quotas it counts against, and whether they allow it.
+//! ResourceQuota arithmetic: what an object uses, which quotas it counts against, and whether they
+//! allow it.
 //!
-//! Admission uses it to charge writes, and the quota controller to recount existing objects. Names, scopes and messages follow
-//! upstream (`pkg/quota/v1/evaluator/core`, plugin `ResourceQuota`). A ResourceQuota itself is validated in `kontiki_kinds`.
+//! Admission uses it to charge writes, and the quota controller to recount existing objects. Names,
+//! scopes and messages follow upstream (`pkg/quota/v1/evaluator/core`, plugin `ResourceQuota`). A
+//! ResourceQuota itself is validated in `kontiki_kinds`.
 
 mod names;
 mod scopes;
@@ -179,7 +181,8 @@ fn delta(change: &Change<'_>, now_ms: u64) -> Result<Amounts, String> {
     Ok(delta)
 }
 
-/// Rejects a request that exceeds the quota. A decrease is allowed even if the quota is already exceeded.
+/// Rejects a request that exceeds the quota. A decrease is allowed even if the quota is already
+/// exceeded.
 fn check_fits(
     name: &str,
     requested: &Amounts,

@@ -1,6 +1,8 @@
-//! RBAC rules: whether one allows a request, whether one set covers another, and how they are printed.
+//! RBAC rules: whether one allows a request, whether one set covers another, and how they are
+//! printed.
 //!
-//! Used by the authorizer, the escalation checks and the reconciliation of the default roles. The API server resolves bindings.
+//! Used by the authorizer, the escalation checks and the reconciliation of the default roles. The
+//! API server resolves bindings.
 
 mod cover;
 

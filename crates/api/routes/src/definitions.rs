@@ -1,11 +1,13 @@
-//! The CustomResourceDefinitions of the Gateway API, with the fields, limits and validation rules of its standard channel.
+//! The CustomResourceDefinitions of the Gateway API, with the fields, limits and validation rules
+//! of its standard channel.
 
 /// Lists the properties of an object's schema, as `"name": schema`.
 macro_rules! fields {
     ($($name:literal: $schema:expr,)*) => { vec![$(($name, $schema)),*] };
 }
 
-/// The schema of an object: its description, its required fields if any, and then its properties as in `fields!`.
+/// The schema of an object: its description, its required fields if any, and then its properties as
+/// in `fields!`.
 macro_rules! object {
     ($description:literal $(, required = [$($required:literal),*])?; $($fields:tt)*) => {
         object($description, &[$($($required),*)?], fields! { $($fields)* })

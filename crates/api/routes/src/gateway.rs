@@ -1,8 +1,9 @@
-//! The Gateway API: parses its objects, decides which routes may attach to which listeners, and translates HTTPRoutes into
-//! rules.
+//! The Gateway API: parses its objects, decides which routes may attach to which listeners, and
+//! translates HTTPRoutes into rules.
 //!
-//! The controllers that write statuses and the dispatcher that sends routes to nodes call the same functions, so a route is
-//! served exactly when its status says so. Both look up other objects through an `ObjectResolver`.
+//! The controllers that write statuses and the dispatcher that sends routes to nodes call the same
+//! functions, so a route is served exactly when its status says so. Both look up other objects
+//! through an `ObjectResolver`.
 
 mod duration;
 mod listener;

@@ -1,7 +1,8 @@
 //! The formats of password hashes in `htpasswd` files. The control plane validates the hashes, and
 //! the proxies verify passwords.
 
-/// The highest cost of bcrypt, at which one attempt takes about a second. `htpasswd -B` uses 5, and most libraries 10 or 12.
+/// The highest cost of bcrypt, at which one attempt takes about a second. `htpasswd -B` uses 5, and
+/// most libraries 10 or 12.
 pub const MAX_BCRYPT_COST: u32 = 14;
 /// The highest number of rounds of SHA-crypt. The default is 5,000.
 pub const MAX_SHA_ROUNDS: u32 = 1_000_000;

@@ -36,11 +36,13 @@ use crate::{
 pub const CONTROLLER: &str = "kontiki.io/ingress";
 /// The name of the built-in IngressClass.
 pub const CLASS: &str = "kontiki";
-/// The classes that are served as long as no IngressClass has their name. Kontiki does not create these IngressClasses: that
-/// would make the installation of their own controllers fail, and older replicas would serve them without their annotations.
+/// The classes that are served as long as no IngressClass has their name. Kontiki does not create
+/// these IngressClasses: that would make the installation of their own controllers fail, and older
+/// replicas would serve them without their annotations.
 const ADOPTED_CLASSES: [&str; 2] = [NGINX_CLASS, "traefik"];
 const NGINX_CLASS: &str = "nginx";
-/// The maximum number of rules, paths and TLS hosts. It is checked before anything is built from them.
+/// The maximum number of rules, paths and TLS hosts. It is checked before anything is built from
+/// them.
 const MAX_ITEMS: usize = 10_000;
 /// The deprecated predecessor of `spec.ingressClassName`.
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
@@ -87,8 +89,9 @@ pub struct Translation {
     pub problems: Vec<Problem>,
 }
 
-/// Translates an Ingress. Its hosts are served on both ports, although port 443 only works for hosts with a certificate. The
-/// only object that is looked up is the Secret that `auth_secret` names.
+/// Translates an Ingress. Its hosts are served on both ports, although port 443 only works for
+/// hosts with a certificate. The only object that is looked up is the Secret that `auth_secret`
+/// names.
 pub fn translate(ingress: &Ingress, claim: Claim, resolver: &dyn Resolver) -> Translation {
     let tls_hosts = certificates(ingress).into_iter().map(|it| it.1.len());
     let items = spec_rules(ingress).map(|rule| 1 + paths(rule).count());

@@ -1,7 +1,9 @@
-//! HTTP routing: the common rules into which Ingresses and HTTPRoutes are translated, and finding the rule for a request.
+//! HTTP routing: the common rules into which Ingresses and HTTPRoutes are translated, and finding
+//! the rule for a request.
 //!
-//! The control plane translates Ingresses and Gateway API objects into `Routes` and `Certificate`s, and sends these to the
-//! nodes. Each node's proxy builds a `Table` from them to look up requests. Both sides share the types in this crate.
+//! The control plane translates Ingresses and Gateway API objects into `Routes` and `Certificate`s,
+//! and sends these to the nodes. Each node's proxy builds a `Table` from them to look up requests.
+//! Both sides share the types in this crate.
 //!
 //! This crate does no I/O, and knows neither endpoints nor the store.
 
@@ -33,8 +35,8 @@ pub use table::{CompiledRoutes, MatchedRule, Table};
 pub const ROUTES: &ResourceId = kontiki_base::resources::INGRESS_ROUTES;
 /// The resource under which agents get `Certificate`s, one for each Secret.
 pub const CERTIFICATES: &ResourceId = kontiki_base::resources::INGRESS_CERTIFICATES;
-/// A node with this label set to `false` serves no Ingresses and does not receive their keys. A node cannot change labels
-/// in this domain itself.
+/// A node with this label set to `false` serves no Ingresses and does not receive their keys. A
+/// node cannot change labels in this domain itself.
 pub const NODE_LABEL: &str = "node-restriction.kubernetes.io/ingress";
 /// The node condition that reports whether the proxy accepts requests.
 pub const NODE_CONDITION: &str = "kontiki.io/IngressServing";

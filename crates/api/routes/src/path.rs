@@ -11,7 +11,8 @@ const MAX_REGEX_BYTES: usize = 256 * 1024;
 /// The compiled size up to which an expression counts as proportional to its text: a base, and an
 /// amount for each byte of its text.
 const PROPORTIONAL_REGEX_BYTES: (usize, usize) = (4096, 256);
-/// The maximum number of groups in an expression. Capturing needs memory for each group and each state.
+/// The maximum number of groups in an expression. Capturing needs memory for each group and each
+/// state.
 const MAX_GROUPS: usize = 32;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,7 +71,8 @@ impl Pattern {
     }
 }
 
-/// Compiles the regular expression of an Ingress's path. Matching takes linear time, so there is no look-around.
+/// Compiles the regular expression of an Ingress's path. Matching takes linear time, so there is no
+/// look-around.
 pub fn compile(text: &str) -> Result<Regex, regex::Error> {
     compile_proportional(text).or_else(|error| match error {
         regex::Error::CompiledTooBig(_) => compile_within(text, MAX_REGEX_BYTES),
@@ -78,7 +80,8 @@ pub fn compile(text: &str) -> Result<Regex, regex::Error> {
     })
 }
 
-/// Like [`compile`], but fails unless the result is proportional to the text, as it is without large counts such as `{1000}`.
+/// Like [`compile`], but fails unless the result is proportional to the text, as it is without
+/// large counts such as `{1000}`.
 pub fn compile_proportional(text: &str) -> Result<Regex, regex::Error> {
     let (base, per_byte) = PROPORTIONAL_REGEX_BYTES;
     compile_within(text, (base + per_byte * text.len()).min(MAX_REGEX_BYTES))
@@ -100,7 +103,8 @@ fn compile_within(text: &str, max_bytes: usize) -> Result<Regex, regex::Error> {
     Ok(regex)
 }
 
-/// The text before the first operator of a regular expression, without a character that the operator makes optional.
+/// The text before the first operator of a regular expression, without a character that the
+/// operator makes optional.
 pub fn literal_prefix(text: &str) -> &str {
     let end = text.find(['.', '*', '+', '?', '(', '[', '{', '|', '^', '$', '\\']);
     let (literal, rest) = text.split_at(end.unwrap_or(text.len()));
@@ -158,7 +162,8 @@ fn strip_parameters(path: &[u8]) -> Vec<u8> {
     names.collect::<Vec<_>>().join(&b'/')
 }
 
-/// Ends a path where a C string ends, or where a server that parses the decoded path again sees a query or fragment.
+/// Ends a path where a C string ends, or where a server that parses the decoded path again sees a
+/// query or fragment.
 fn truncate(path: &[u8]) -> Vec<u8> {
     before(path, b"\0?#").to_vec()
 }

@@ -99,7 +99,8 @@ pub struct BasicAuth {
 #[serde(rename_all = "camelCase", default)]
 pub struct ExternalAuth {
     pub is_https: bool,
-    /// The service's host and port. `None` stands for the request's own host, whose rules the proxy then follows.
+    /// The service's host and port. `None` stands for the request's own host, whose rules the proxy
+    /// then follows.
     pub authority: Option<String>,
     /// The Service port that `authority` names, if it is a cluster DNS name. Nodes cannot resolve
     /// such names, because they do not use the cluster's DNS.
@@ -117,8 +118,9 @@ pub struct ExternalAuth {
     pub always_set_cookie: bool,
 }
 
-/// Whether an address belongs to the node itself or to its link, like a cloud's metadata service. The proxy runs in the node's
-/// network, so an authentication service at such an address would give the Ingress's author access that pods do not have.
+/// Whether an address belongs to the node itself or to its link, like a cloud's metadata service.
+/// The proxy runs in the node's network, so an authentication service at such an address would give
+/// the Ingress's author access that pods do not have.
 pub fn is_node_local(address: IpAddr) -> bool {
     let address = address.to_canonical();
     let is_link_local = match address {
@@ -187,7 +189,8 @@ pub struct Timeouts {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Cors {
-    /// In lower case: `*`, `null`, or origins in which `*` may stand for the first label of the host.
+    /// In lower case: `*`, `null`, or origins in which `*` may stand for the first label of the
+    /// host.
     pub origins: Vec<String>,
     pub methods: String,
     pub headers: String,

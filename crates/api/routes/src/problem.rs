@@ -13,7 +13,8 @@ pub struct Problem {
 /// The consequence of a problem, from the most to the least severe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProblemKind {
-    /// The object is too large for the nodes. Admission refuses it, and a stored one gets no requests.
+    /// The object is too large for the nodes. Admission refuses it, and a stored one gets no
+    /// requests.
     TooLarge,
     /// The Ingress refuses all requests.
     Closed,
@@ -23,7 +24,8 @@ pub enum ProblemKind {
     InvalidReference,
     /// The object is served without one of its settings.
     Ignored,
-    /// A Service or Gateway does not exist. That is normal while a set of manifests is being applied.
+    /// A Service or Gateway does not exist. That is normal while a set of manifests is being
+    /// applied.
     Missing,
 }
 

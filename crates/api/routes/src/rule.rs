@@ -12,7 +12,8 @@ use crate::policy::Policy;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Routes {
-    /// `metadata.creationTimestamp`. If two rules match equally well, the one of the older object wins.
+    /// `metadata.creationTimestamp`. If two rules match equally well, the one of the older object
+    /// wins.
     pub created: String,
     /// In the object's order.
     pub rules: Vec<Rule>,
@@ -36,7 +37,8 @@ impl Routes {
         self.annotated.as_ref().map_or(&self.rules, |it| &it.rules)
     }
 
-    /// All Service ports to which requests may be sent, including that of an authentication service.
+    /// All Service ports to which requests may be sent, including that of an authentication
+    /// service.
     pub fn backends(&self) -> impl Iterator<Item = &Backend> {
         let policy = self.annotated.as_ref().map(|it| &it.policy);
         let auth = policy.and_then(|policy| policy.external_auth.as_ref()?.service.as_ref());
@@ -60,12 +62,14 @@ pub struct Rule {
     pub hosts: Vec<Host>,
     /// The rule applies if any of these matches, or if there are none.
     pub matches: Vec<Match>,
-    /// Whether this is an Ingress's default backend, which gets the requests that match no other rule.
+    /// Whether this is an Ingress's default backend, which gets the requests that match no other
+    /// rule.
     pub is_default: bool,
     pub filters: Vec<Filter>,
     /// Each request goes to one of these, chosen by weight.
     pub backends: Vec<Backend>,
-    /// Whether a missing Service results in status 500, as the Gateway API requires, instead of 503.
+    /// Whether a missing Service results in status 500, as the Gateway API requires, instead
+    /// of 503.
     pub is_missing_500: bool,
     /// The timeout for the response headers, counted from the start of the request, or 0 for none.
     pub timeout_ms: u64,
@@ -106,11 +110,14 @@ pub struct Match {
 #[serde(rename_all = "camelCase")]
 pub enum PathMatch {
     Exact(String),
-    /// Matches whole path segments. It has no trailing slash, so the empty prefix matches every path.
+    /// Matches whole path segments. It has no trailing slash, so the empty prefix matches every
+    /// path.
     Prefix(String),
-    /// Matches any path that starts with the text, like a `location` of nginx. Only in `AnnotatedRules`.
+    /// Matches any path that starts with the text, like a `location` of nginx. Only in
+    /// `AnnotatedRules`.
     StartsWith(String),
-    /// A case-insensitive regular expression that is anchored at the start. Only in `AnnotatedRules`.
+    /// A case-insensitive regular expression that is anchored at the start. Only in
+    /// `AnnotatedRules`.
     Regex(String),
 }
 
@@ -221,7 +228,8 @@ pub enum Port {
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Certificate {
-    /// The Secret's creation time. If two certificates are for the same host, the older one is used.
+    /// The Secret's creation time. If two certificates are for the same host, the older one is
+    /// used.
     pub created: String,
     /// The server names (SNI) that select this certificate.
     pub hosts: Vec<Host>,

@@ -1,11 +1,13 @@
 //! The routing table of a proxy.
 //!
-//! A request goes to the most specific listener for its host, and there to the most specific route hostname with a matching
-//! rule. Rules are ranked as the Gateway API specifies, which also satisfies Ingress: exact path, longest prefix, method,
-//! most headers, most query parameters, oldest object, object name, and position in the object. Default backends get the
-//! requests that match no rule. A regular expression ranks like a prefix of its length, as in ingress-nginx.
+//! A request goes to the most specific listener for its host, and there to the most specific route
+//! hostname with a matching rule. Rules are ranked as the Gateway API specifies, which also
+//! satisfies Ingress: exact path, longest prefix, method, most headers, most query parameters,
+//! oldest object, object name, and position in the object. Default backends get the requests that
+//! match no rule. A regular expression ranks like a prefix of its length, as in ingress-nginx.
 //!
-//! Rules with a policy are compared with the normalized path, as nginx does, and all others with the path as it was sent.
+//! Rules with a policy are compared with the normalized path, as nginx does, and all others with
+//! the path as it was sent.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -63,7 +65,8 @@ pub struct MatchedRule {
     /// The policies of other rules that the request must satisfy too, because a pod might interpret
     /// the request's path as a path of those rules.
     pub guards: Vec<Arc<Policy>>,
-    /// The decoded groups of the rule's regular expression, from `$0` on, if the policy rewrites or redirects this rule's paths.
+    /// The decoded groups of the rule's regular expression, from `$0` on, if the policy rewrites or
+    /// redirects this rule's paths.
     pub captures: Option<Vec<Vec<u8>>>,
     /// Whether the rule is for ACME's HTTP-01 challenges, which need neither credentials nor HTTPS.
     pub is_acme_challenge: bool,
@@ -71,7 +74,8 @@ pub struct MatchedRule {
     pub is_root: bool,
 }
 
-/// The rules of one object with their expressions compiled, so that a change of another object does not compile them again.
+/// The rules of one object with their expressions compiled, so that a change of another object does
+/// not compile them again.
 #[derive(Debug)]
 pub struct CompiledRoutes {
     policy: Option<Arc<Policy>>,
@@ -171,7 +175,8 @@ impl Table {
         self.plain.is_empty() && self.secure.is_empty()
     }
 
-    /// Finds the rule for a request. `host` must be in lower case and have no port. `secure` selects port 443 instead of 80.
+    /// Finds the rule for a request. `host` must be in lower case and have no port. `secure`
+    /// selects port 443 instead of 80.
     pub fn find(&self, secure: bool, host: &str, request: &Parts) -> Option<MatchedRule> {
         let port = if secure { &self.secure } else { &self.plain };
         let sent = request.uri.path();
@@ -198,7 +203,8 @@ impl Table {
     }
 }
 
-/// The candidates for a host in the order of their precedence: those of its listener, then the default backends for all hosts.
+/// The candidates for a host in the order of their precedence: those of its listener, then the
+/// default backends for all hosts.
 fn candidates<'a>(port: &'a Listeners, host: &'a str) -> impl Iterator<Item = &'a Candidate> {
     let for_host = move |hosts: &'a HostMap<Vec<Candidate>>| hosts.find(host).flatten();
     let defaults = port.find("").flat_map(for_host);
@@ -266,7 +272,8 @@ impl Candidate {
         })
     }
 
-    /// Whether the two paths differ in case alone, which shows that their application tells them apart.
+    /// Whether the two paths differ in case alone, which shows that their application tells them
+    /// apart.
     fn differs_in_case_from(&self, other: &Self) -> bool {
         self.path().zip(other.path()).is_some_and(|(one, two)| {
             one.text() != two.text() && one.text().eq_ignore_ascii_case(two.text())

@@ -1,8 +1,9 @@
-//! The input of a kind's admission hook besides the object: the user, the time, and access to other objects.
+//! The input of a kind's admission hook besides the object: the user, the time, and access to other
+//! objects.
 //!
-//! Kinds implement some of upstream's admission plugins themselves (`Hooks::admit`): the priority of a pod, the default class of
-//! an Ingress, the requester of a certificate. The hooks run for the writes of clients and of controllers. Not here: quotas,
-//! webhooks and admission policies.
+//! Kinds implement some of upstream's admission plugins themselves (`Hooks::admit`): the priority
+//! of a pod, the default class of an Ingress, the requester of a certificate. The hooks run for the
+//! writes of clients and of controllers. Not here: quotas, webhooks and admission policies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

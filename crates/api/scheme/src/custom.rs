@@ -1,10 +1,13 @@
-//! Custom resources: an immutable `CustomKind` for each served version, compiled from the stored CustomResourceDefinition (CRD).
-//! A changed CRD results in new kinds, and the old ones are freed with their last user. A `Definition` contains all versions,
-//! even those that are not served, because fields can be owned in any of them.
+//! Custom resources: an immutable `CustomKind` for each served version, compiled from the stored
+//! CustomResourceDefinition (CRD). A changed CRD results in new kinds, and the old ones are freed
+//! with their last user. A `Definition` contains all versions, even those that are not served,
+//! because fields can be owned in any of them.
 //!
-//! An object is processed and validated in the version of the request, and converted to the storage version last.
+//! An object is processed and validated in the version of the request, and converted to the storage
+//! version last.
 //!
-//! Not here: the kind `CustomResourceDefinition` itself and the list of all kinds (`kontiki-kinds`).
+//! Not here: the kind `CustomResourceDefinition` itself and the list of all kinds
+//! (`kontiki-kinds`).
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -97,7 +100,8 @@ impl CustomKind {
         self.subresources.contains(&Subresource::Status)
     }
 
-    /// Prunes the fields that the schema does not specify, and returns their paths. Fails if metadata does not decode.
+    /// Prunes the fields that the schema does not specify, and returns their paths. Fails if
+    /// metadata does not decode.
     pub(crate) fn prune(&self, object: &mut Value) -> Result<Vec<String>, schema::Error> {
         self.prune_with(prune::prune, object)
     }
@@ -118,8 +122,9 @@ impl CustomKind {
         Ok(unknown)
     }
 
-    /// Fills in the defaults, or none of them if they are too large. Writes report that by `check_defaults`. Reads do not, so
-    /// that an object stays readable when its definition gains a large default.
+    /// Fills in the defaults, or none of them if they are too large. Writes report that by
+    /// `check_defaults`. Reads do not, so that an object stays readable when its definition gains a
+    /// large default.
     pub(crate) fn default(&self, object: &mut Value) {
         let _ = apply_defaults(&self.structural, object, &mut Budget::for_defaults());
     }
@@ -128,7 +133,8 @@ impl CustomKind {
         default::measure(&self.structural, object, &mut Budget::for_defaults())
     }
 
-    /// Increments the generation if anything has changed except for metadata, and the status if that is a subresource.
+    /// Increments the generation if anything has changed except for metadata, and the status if
+    /// that is a subresource.
     pub(crate) fn update_generation(&self, new: &mut Value, old: &Value) {
         let counted =
             |field: &str| field != "metadata" && !(self.has_status() && field == "status");
@@ -206,8 +212,8 @@ impl CustomKind {
         self.selectable.iter().map(|path| (&**path, value(path))).collect()
     }
 
-    /// Whether an object stored at `revision` can be served without conversion or defaulting: this is the storage version, and
-    /// the object was written after the CRD.
+    /// Whether an object stored at `revision` can be served without conversion or defaulting: this
+    /// is the storage version, and the object was written after the CRD.
     pub(crate) fn can_serve_as_stored(&self, revision: u64) -> bool {
         self.stored.is_none() && revision > self.definition.revision
     }
@@ -231,7 +237,8 @@ impl CustomKind {
         }
     }
 
-    /// Converts an object of any version to this one by the strategy `None`: sets `apiVersion` and prunes.
+    /// Converts an object of any version to this one by the strategy `None`: sets `apiVersion` and
+    /// prunes.
     pub(crate) fn convert_in_place(&self, object: &mut Value) {
         object["apiVersion"] = json!(self.api_version);
         prune::prune(&self.structural, object);

@@ -1,4 +1,5 @@
-//! Deletion: a deleted object remains, marked, until its grace period has passed and no finalizer is left.
+//! Deletion: a deleted object remains, marked, until its grace period has passed and no finalizer
+//! is left.
 //!
 //! The API server and the controllers share these rules.
 
@@ -61,8 +62,8 @@ pub fn set_propagation(object: &mut Value, propagation: Propagation) {
     };
 }
 
-/// Marks an object as being deleted (upstream's `rest.BeforeDelete`). If it is marked already, this can only shorten the grace
-/// period, and only if `grace_seconds` is given.
+/// Marks an object as being deleted (upstream's `rest.BeforeDelete`). If it is marked already, this
+/// can only shorten the grace period, and only if `grace_seconds` is given.
 pub fn mark_deleted(kind: &Kind, object: &mut Value, grace_seconds: Option<i64>, now_ms: u64) {
     let grace = if kind.graceful_delete() { pod_grace(object, grace_seconds) } else { 0 };
     let meta = Meta::new(object);
@@ -110,8 +111,8 @@ fn set_deletion_timestamp(object: &mut Value, start_ms: u64, grace_seconds: i64)
     metadata.insert("deletionGracePeriodSeconds".into(), grace_seconds.into());
 }
 
-/// The grace period of a pod (upstream's `podStrategy.CheckGracefulDelete`): zero if the pod does not run, and at least one
-/// second if it is negative.
+/// The grace period of a pod (upstream's `podStrategy.CheckGracefulDelete`): zero if the pod does
+/// not run, and at least one second if it is negative.
 fn pod_grace(pod: &Value, requested: Option<i64>) -> i64 {
     let from_spec = pod["spec"]["terminationGracePeriodSeconds"].as_i64();
     let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();

@@ -1,8 +1,10 @@
-//! `Kind`: a handle, cheap to clone, for everything that the rest of the system needs to know about one version of a kind.
+//! `Kind`: a handle, cheap to clone, for everything that the rest of the system needs to know about
+//! one version of a kind.
 //!
-//! A kind is either built in (`BuiltIn`, a static) or defined by a CRD (see `docs/design/api.md`). Behavior that is specific to a
-//! kind lives in its `Hooks`. What all kinds share (metadata, resetting the status, the generation) is implemented here.
-//! Not here: code that refers to a specific kind.
+//! A kind is either built in (`BuiltIn`, a static) or defined by a CRD (see `docs/design/api.md`).
+//! Behavior that is specific to a kind lives in its `Hooks`. What all kinds share (metadata,
+//! resetting the status, the generation) is implemented here. Not here: code that refers to a
+//! specific kind.
 
 use std::sync::Arc;
 
@@ -134,7 +136,8 @@ impl Subresource {
         }
     }
 
-    /// Whether it connects the client with a node rather than read or write an object (upstream's `Connecter`).
+    /// Whether it connects the client with a node rather than read or write an object (upstream's
+    /// `Connecter`).
     pub const fn is_connect(self) -> bool {
         matches!(self, Self::Exec | Self::Attach | Self::PortForward | Self::Proxy)
     }
@@ -164,7 +167,8 @@ pub struct Column {
     pub description: &'static str,
     /// 0, or 1 for `-o wide` only.
     pub priority: i32,
-    /// Computes the cell: `(object, now in unix ms)`. If `None`, the cell comes from the kind's `row` hook.
+    /// Computes the cell: `(object, now in unix ms)`. If `None`, the cell comes from the kind's
+    /// `row` hook.
     pub cell: Option<fn(&Value, u64) -> Value>,
 }
 
@@ -223,7 +227,8 @@ impl Kind {
         self.has_subresource(Subresource::Status)
     }
 
-    /// Fills in defaults. Call after `schema::check`; use `try_default` for an object that a client sent.
+    /// Fills in defaults. Call after `schema::check`; use `try_default` for an object that a client
+    /// sent.
     pub fn default(&self, object: &mut Value) {
         meta::drop_empty(object);
         match self {
@@ -232,14 +237,16 @@ impl Kind {
         }
     }
 
-    /// Adds the fields that Go writes even if they are unset. Objects are stored and compared in this form.
+    /// Adds the fields that Go writes even if they are unset. Objects are stored and compared in
+    /// this form.
     pub fn complete(&self, object: &mut Value) {
         if let Self::BuiltIn(_) = self {
             schema::complete(self.schema(), object);
         }
     }
 
-    /// Checks types, prunes unknown fields and returns their paths. Fails with the decoder's message if a type is wrong.
+    /// Checks types, prunes unknown fields and returns their paths. Fails with the decoder's
+    /// message if a type is wrong.
     pub fn prune(&self, object: &mut Value) -> Result<Vec<String>, String> {
         match self {
             Self::BuiltIn(_) => schema::check(self.schema(), object).map(|checked| checked.unknown),
@@ -248,7 +255,8 @@ impl Kind {
         .map_err(|error| error.to_string())
     }
 
-    /// Like `prune`, but for an applied configuration: zero values are kept, because they reset existing values.
+    /// Like `prune`, but for an applied configuration: zero values are kept, because they reset
+    /// existing values.
     pub fn prune_applied(&self, object: &mut Value) -> Result<Vec<String>, String> {
         match self {
             Self::BuiltIn(_) => {
@@ -259,11 +267,13 @@ impl Kind {
         .map_err(|error| error.to_string())
     }
 
-    /// Normalizes an object like one that a client has sent: without zero values, and with canonical quantities. Controllers and
-    /// server-side apply need this so that a different spelling does not count as a change.
+    /// Normalizes an object like one that a client has sent: without zero values, and with
+    /// canonical quantities. Controllers and server-side apply need this so that a different
+    /// spelling does not count as a change.
     pub fn canonicalize(&self, object: &mut Value) {
         if let Self::BuiltIn(_) = self {
-            // An invalid object is not changed here. If a client sends it, validation reports the error.
+            // An invalid object is not changed here. If a client sends it, validation reports the
+            // error.
             let _ = self.prune(object);
         }
     }
@@ -283,7 +293,8 @@ impl Kind {
         (self.hooks().admit_delete)(object)
     }
 
-    /// Before a create: drops the fields that a client may not set, and initializes the generation and the status.
+    /// Before a create: drops the fields that a client may not set, and initializes the generation
+    /// and the status.
     pub fn prepare_create(&self, object: &mut Value) {
         let initializes_status = self.has_status() && !self.status_on_create();
         if initializes_status && let Some(fields) = object.as_object_mut() {
@@ -291,7 +302,8 @@ impl Kind {
         }
         meta::prepare_create(object, self.has_generation());
         (self.hooks().prepare_create)(object);
-        // Scripts read the status of an object right after creating it, before any controller has written one.
+        // Scripts read the status of an object right after creating it, before any controller has
+        // written one.
         if initializes_status
             && let Self::BuiltIn(_) = self
             && object["status"].is_null()
@@ -301,7 +313,8 @@ impl Kind {
         }
     }
 
-    /// Before an update: restores the status and the immutable metadata, and updates the generation.
+    /// Before an update: restores the status and the immutable metadata, and updates the
+    /// generation.
     pub fn prepare_update(&self, new: &mut Value, old: &Value) {
         if self.has_status() {
             copy_field(new, old, "status");
@@ -332,7 +345,8 @@ impl Kind {
         }
     }
 
-    /// Before an update of the status subresource: restores everything except the status and, for most kinds, the metadata.
+    /// Before an update of the status subresource: restores everything except the status and, for
+    /// most kinds, the metadata.
     pub fn prepare_status(&self, new: &mut Value, old: &Value) {
         meta::prepare_status(new, old, self.status_metadata());
         (self.hooks().prepare_status)(new, old);
@@ -344,8 +358,8 @@ impl Kind {
         (self.hooks().prepare_approval)(new, old);
     }
 
-    /// Before an update of a subresource that covers a part of the spec, such as `resize`: restores everything else, except for
-    /// the managed fields.
+    /// Before an update of a subresource that covers a part of the spec, such as `resize`: restores
+    /// everything else, except for the managed fields.
     pub fn prepare_subresource(&self, part: Subresource, new: &mut Value, old: &Value) {
         meta::prepare_subresource(new, old, |kept, sent| {
             (self.hooks().prepare_subresource)(part, kept, sent);
@@ -370,8 +384,8 @@ impl Kind {
                     pattern::with_budget(|| (kind.hooks.validate)(new, old))
                 };
                 let kind_errors = validate(new, old);
-                // A stored quantity may not be in canonical form. Canonicalizing it must not count as a change of an immutable
-                // field.
+                // A stored quantity may not be in canonical form. Canonicalizing it must not count
+                // as a change of an immutable field.
                 let differs_only_in_form = |old: &Value| {
                     let mut canonical = old.clone();
                     self.stored().canonicalize(&mut canonical);
@@ -387,7 +401,8 @@ impl Kind {
         errors
     }
 
-    /// Validates a new object, including the metadata. Also returns warnings in addition to those of [`Self::warnings`].
+    /// Validates a new object, including the metadata. Also returns warnings in addition to those
+    /// of [`Self::warnings`].
     pub fn validate_create(&self, new: &Value) -> (Vec<FieldError>, Vec<String>) {
         let Some(examine) = self.hooks().validate_create else {
             return (self.validate(new, None), Vec::new());
@@ -476,8 +491,8 @@ impl Kind {
         cells
     }
 
-    /// The selectable fields of a custom resource. They are read from the object, because the CRD may have declared other ones
-    /// when the object was stored.
+    /// The selectable fields of a custom resource. They are read from the object, because the CRD
+    /// may have declared other ones when the object was stored.
     pub fn custom_fields(&self, object: &Value) -> Option<Vec<(&str, String)>> {
         match self {
             Self::BuiltIn(_) => None,
@@ -520,7 +535,8 @@ impl Kind {
         let errors = (self.hooks().redact_errors)(object, errors);
         invalid_status(self.group(), self.kind(), name, &errors)
     }
-    /// Whether both handles refer to the same instance. Unlike `==`, this distinguishes revisions of a CRD.
+    /// Whether both handles refer to the same instance. Unlike `==`, this distinguishes revisions
+    /// of a CRD.
     pub fn ptr_eq(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::BuiltIn(a), Self::BuiltIn(b)) => std::ptr::eq(*a, *b),

@@ -1,12 +1,14 @@
-//! Field ownership: maintains `metadata.managedFields` at every write, and implements server-side apply, which depends on it.
-//! Follows structured-merge-diff v6 and `apimachinery/pkg/util/managedfields`.
+//! Field ownership: maintains `metadata.managedFields` at every write, and implements server-side
+//! apply, which depends on it. Follows structured-merge-diff v6 and
+//! `apimachinery/pkg/util/managedfields`.
 //!
-//! Every writer must record the fields that it owns, because ownership cannot be reconstructed later. This only needs the schema
-//! of a kind.
+//! Every writer must record the fields that it owns, because ownership cannot be reconstructed
+//! later. This only needs the schema of a kind.
 //!
-//! `fieldset` has the set operations, `walk` and `merge` traverse trees by their schema, `entries` and `managed` decode and
-//! encode the list, and `writer` records what an update changes. `text` writes the list of a new object without a tree. `apply`,
-//! `prune` and `conflict` implement server-side apply, `duplicates` finds repeated list keys, and `versions` compares objects for
+//! `fieldset` has the set operations, `walk` and `merge` traverse trees by their schema, `entries`
+//! and `managed` decode and encode the list, and `writer` records what an update changes. `text`
+//! writes the list of a new object without a tree. `apply`, `prune` and `conflict` implement
+//! server-side apply, `duplicates` finds repeated list keys, and `versions` compares objects for
 //! managers that use another API version.
 //!
 //! Deliberately absent: clocks (the caller passes the time), requests, the store.

@@ -1,4 +1,5 @@
-//! The scale subresource (`autoscaling/v1 Scale`) of workloads with `spec.replicas` and `spec.selector`.
+//! The scale subresource (`autoscaling/v1 Scale`) of workloads with `spec.replicas` and
+//! `spec.selector`.
 
 use std::sync::LazyLock;
 
@@ -18,7 +19,8 @@ const COLUMNS: [Column; 4] = [
     Column::AGE,
 ];
 
-/// Checks the types of a `Scale` that a client has sent, and prunes its unknown fields. A replica count of zero is kept.
+/// Checks the types of a `Scale` that a client has sent, and prunes its unknown fields. A replica
+/// count of zero is kept.
 pub fn check(scale: &mut Value) -> Result<Checked, schema::Error> {
     static SCHEMA: LazyLock<Schema> =
         LazyLock::new(|| schema::compile(|generator| generator.subschema_for::<Scale>()));

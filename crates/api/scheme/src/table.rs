@@ -42,8 +42,8 @@ pub fn row(kind: &Kind, object: Value, include: IncludeObject, now_unix_ms: u64)
     }
 }
 
-/// A table of rows. `metadata` is the list metadata (`resourceVersion`, `continue`, ...). Watch events after the first omit the
-/// columns.
+/// A table of rows. `metadata` is the list metadata (`resourceVersion`, `continue`, ...). Watch
+/// events after the first omit the columns.
 pub fn table(kind: &Kind, metadata: Value, rows: Vec<Value>, with_columns: bool) -> Value {
     let columns = if with_columns { column_definitions(kind) } else { Value::Null };
     json!({

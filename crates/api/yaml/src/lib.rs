@@ -1,8 +1,9 @@
-//! Reads YAML into JSON trees as Kubernetes does, so that a manifest means the same in a command, a request body, the dashboard
-//! and a manifests folder.
+//! Reads YAML into JSON trees as Kubernetes does, so that a manifest means the same in a command, a
+//! request body, the dashboard and a manifests folder.
 //!
-//! Kubernetes reads YAML 1.1, in which `0644` is octal and `yes` is a boolean. [`first_document`] reads like the API server and
-//! the kubelet, and [`documents`] like kubectl. No tag includes a file, and no error quotes a value, which may be a secret.
+//! Kubernetes reads YAML 1.1, in which `0644` is octal and `yes` is a boolean. [`first_document`]
+//! reads like the API server and the kubelet, and [`documents`] like kubectl. No tag includes a
+//! file, and no error quotes a value, which may be a secret.
 
 mod error;
 mod repair;
@@ -55,7 +56,8 @@ pub struct Document {
     pub value: Value,
     /// The line on which its content begins.
     pub line: usize,
-    /// The first hundred keys that replaced an earlier value. Nested keys come before the key that contains them.
+    /// The first hundred keys that replaced an earlier value. Nested keys come before the key that
+    /// contains them.
     pub duplicates: Vec<Duplicate>,
     /// Whether content follows that Kubernetes ignores. Comments and empty documents do not count.
     pub has_ignored_rest: bool,
@@ -77,7 +79,8 @@ pub fn first_document(bytes: &[u8], mut limits: Limits) -> Result<Document, Erro
     tree::read(&text::decode(bytes)?, 0, &mut limits)
 }
 
-/// Reads all documents that are not empty: YAML with `---` between them, or JSON objects one after another.
+/// Reads all documents that are not empty: YAML with `---` between them, or JSON objects one after
+/// another.
 pub fn documents(bytes: &[u8], mut limits: Limits) -> Result<Vec<Document>, Error> {
     stream::read(&text::decode(bytes)?, &mut limits)
 }

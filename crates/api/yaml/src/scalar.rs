@@ -1,4 +1,5 @@
-//! The types of scalars, by the rules of the YAML 1.1 library that Kubernetes uses. Dates and numbers in base 60 stay strings.
+//! The types of scalars, by the rules of the YAML 1.1 library that Kubernetes uses. Dates and
+//! numbers in base 60 stay strings.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -146,7 +147,8 @@ fn integer(text: &str) -> Option<Scalar> {
     }
 }
 
-/// A number that is too large, such as the commit `1e9999`, is a string. So are `-inf` and `+nan`, which Rust would parse.
+/// A number that is too large, such as the commit `1e9999`, is a string. So are `-inf` and `+nan`,
+/// which Rust would parse.
 fn float(text: &str) -> Option<Scalar> {
     let number = text.parse::<f64>().ok();
     number.filter(|it| it.is_finite()).map(Scalar::Float)

@@ -1,4 +1,5 @@
-//! Splits a file into documents as kubectl does: before any parsing, at each line that begins with `---`.
+//! Splits a file into documents as kubectl does: before any parsing, at each line that begins with
+//! `---`.
 
 use std::borrow::Cow;
 

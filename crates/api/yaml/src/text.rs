@@ -1,4 +1,5 @@
-//! Decodes the bytes of a file: UTF-8 with or without a byte order mark, and the UTF-16 that PowerShell writes.
+//! Decodes the bytes of a file: UTF-8 with or without a byte order mark, and the UTF-16 that
+//! PowerShell writes.
 
 use std::borrow::Cow;
 

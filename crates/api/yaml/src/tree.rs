@@ -136,7 +136,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// An alias within an anchor is also within a collection, so the limit of depth ends this recursion.
+    /// An alias within an anchor is also within a collection, so the limit of depth ends this
+    /// recursion.
     fn play(&mut self, step: Step, line: usize) -> Result<(), Problem> {
         match step {
             Step::Scalar(scalar) => self.builder.scalar(scalar, line),
@@ -264,7 +265,8 @@ impl Mapping {
             let Value::Object(mut fields) = source else {
                 return Err(Problem::Merge);
             };
-            // Only the smaller mapping is moved, or nested merges would move each key once per level.
+            // Only the smaller mapping is moved, or nested merges would move each key once per
+            // level.
             let is_swapped = fields.len() > self.fields.len();
             if is_swapped {
                 std::mem::swap(&mut fields, &mut self.fields);

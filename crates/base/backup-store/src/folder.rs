@@ -14,7 +14,8 @@ use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
 
 use crate::{Content, Depth, Entry, Listing, MAX_LISTED_FILES, MAX_READ_BYTES};
 
-/// A file that is still being written is called `NAME~RANDOM.partial`, so that two writers never share one.
+/// A file that is still being written is called `NAME~RANDOM.partial`, so that two writers never
+/// share one.
 const PARTIAL: &str = ".partial";
 /// A network file system may hang forever, and another replica must then be able to take over.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(600);

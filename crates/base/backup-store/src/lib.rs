@@ -1,7 +1,7 @@
 //! The files at a backup's destination: a folder, or a prefix in an S3 bucket.
 //!
-//! A file's name is a relative path such as `data/3f/3f9a`. A file appears completely or not at all. As in S3, folders only exist
-//! through the files in them.
+//! A file's name is a relative path such as `data/3f/3f9a`. A file appears completely or not at
+//! all. As in S3, folders only exist through the files in them.
 
 mod folder;
 mod s3;
@@ -18,7 +18,8 @@ use self::folder::Folder;
 use self::s3::S3;
 pub use self::s3::{S3Config, url as s3_url};
 
-/// The most bytes that [`Store::read`] and [`Store::read_range`] return. [`Store::get`] streams files of any size.
+/// The most bytes that [`Store::read`] and [`Store::read_range`] return. [`Store::get`] streams
+/// files of any size.
 const MAX_READ_BYTES: u64 = 1 << 30;
 /// The most files in a listing.
 const MAX_LISTED_FILES: usize = 1_000_000;
@@ -57,7 +58,8 @@ enum Backend {
 }
 
 impl Store {
-    /// Validates a path or `s3://BUCKET/PREFIX`, and the files that `config` names. It does not contact the destination.
+    /// Validates a path or `s3://BUCKET/PREFIX`, and the files that `config` names. It does not
+    /// contact the destination.
     pub fn open(location: &Path, config: &S3Config) -> Result<Self> {
         Ok(Self(match s3::url(location) {
             Some(url) => Backend::S3(S3::new(url, config, kontiki_outbound::env_var)?),
@@ -126,13 +128,14 @@ impl Store {
         bytes.with_context(|| format!("cannot read {}", self.location(name)))
     }
 
-    /// All files whose names start with `prefix`, such as `data/`, sorted. The list is empty if there are none, but the store's own
-    /// folder or bucket must exist: see [`is_not_found`].
+    /// All files whose names start with `prefix`, such as `data/`, sorted. The list is empty if
+    /// there are none, but the store's own folder or bucket must exist: see [`is_not_found`].
     pub async fn list(&self, prefix: &str) -> Result<Vec<Entry>> {
         Ok(self.list_to(Depth::Recursive, prefix).await?.files)
     }
 
-    /// Like [`list`](Self::list), but returns the folders that follow the prefix instead of their files.
+    /// Like [`list`](Self::list), but returns the folders that follow the prefix instead of their
+    /// files.
     pub async fn list_shallow(&self, prefix: &str) -> Result<Listing> {
         self.list_to(Depth::Shallow, prefix).await
     }

@@ -33,7 +33,8 @@ use crate::{Content, Depth, Entry, Listing, MAX_LISTED_FILES, MAX_READ_BYTES};
 
 const SCHEME: &str = "s3://";
 
-/// Size of an upload's parts, one of which is in memory at a time. With S3's limit of parts, a backup may have 156 GiB.
+/// Size of an upload's parts, one of which is in memory at a time. With S3's limit of parts, a
+/// backup may have 156 GiB.
 const PART_BYTES: usize = 16 << 20;
 const MAX_PARTS: u16 = 10_000;
 /// The maximum number of pages in a listing. A page has up to 1,000 objects.

@@ -18,7 +18,8 @@ impl Backoff {
         Self { first, cap, next: first }
     }
 
-    /// Returns the next delay: the current step with up to 20% of jitter, so that clients do not retry in lockstep.
+    /// Returns the next delay: the current step with up to 20% of jitter, so that clients do not
+    /// retry in lockstep.
     pub fn next_delay(&mut self, random: &dyn Random) -> Duration {
         let step = self.next;
         self.next = (step * 2).min(self.cap);

@@ -1,4 +1,5 @@
-//! Injectable time: production code reads the system clock, while the simulation and tests control their own.
+//! Injectable time: production code reads the system clock, while the simulation and tests control
+//! their own.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

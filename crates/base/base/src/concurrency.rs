@@ -42,7 +42,8 @@ impl ConcurrencyLimiter {
         Arc::new(Self { noun, limit, per_user_limit, gauge, usage: Mutex::default() })
     }
 
-    /// Acquires a permit, or fails with `TooManyRequests`. Without a `user`, only the total limit applies.
+    /// Acquires a permit, or fails with `TooManyRequests`. Without a `user`, only the total limit
+    /// applies.
     pub fn try_acquire(self: &Arc<Self>, user: Option<&str>) -> Result<Permit, Status> {
         let full = |scope: &str| {
             let noun = self.noun;

@@ -1,4 +1,5 @@
-//! Validates advertised addresses. An error contains only the reason; the caller adds the name of the setting.
+//! Validates advertised addresses. An error contains only the reason; the caller adds the name of
+//! the setting.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 

@@ -1,8 +1,8 @@
 //! A connection with time-outs for the first request and for writes that make no progress.
 //!
-//! hyper has a single time-out for receiving HTTP/1 headers and for the pause before them, and none for writes that make no
-//! progress. Here only the headers of the first request have a short time-out, so that a client may pause longer between
-//! requests.
+//! hyper has a single time-out for receiving HTTP/1 headers and for the pause before them, and none
+//! for writes that make no progress. Here only the headers of the first request have a short
+//! time-out, so that a client may pause longer between requests.
 
 use std::io;
 use std::pin::Pin;
@@ -65,8 +65,8 @@ enum LineState {
 }
 
 impl LineState {
-    /// Processes further bytes. Returns whether they contained an empty line, which ends the headers. HTTP/2's preface contains
-    /// one too.
+    /// Processes further bytes. Returns whether they contained an empty line, which ends the
+    /// headers. HTTP/2's preface contains one too.
     fn ends_headers(&mut self, bytes: &[u8]) -> bool {
         bytes.iter().any(|byte| {
             let is_empty = *byte == b'\n' && *self != Self::Text;

@@ -1,6 +1,6 @@
-//! Shared by all other crates: limits, client-facing errors, resource names, clock, randomness, back-off, background tasks,
-//! tracing, metrics, concurrency limits, connection time-outs, cluster ids, endpoints, JSON
-//! decoding, and the frames of tunnels.
+//! Shared by all other crates: limits, client-facing errors, resource names, clock, randomness,
+//! back-off, background tasks, tracing, metrics, concurrency limits, connection time-outs, cluster
+//! ids, endpoints, JSON decoding, and the frames of tunnels.
 //!
 //! Not here: Kubernetes kinds (`kontiki-kinds`), disk and network access.
 

@@ -1,12 +1,13 @@
-//! Limits that several crates share or that depend on each other; their relations are checked at compile time. A limit that
-//! concerns a single module is a constant in that module.
+//! Limits that several crates share or that depend on each other; their relations are checked at
+//! compile time. A limit that concerns a single module is a constant in that module.
 
 use std::time::Duration;
 
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 
-/// Largest stored object, in bytes of canonical JSON (etcd's default request limit, which clients know).
+/// Largest stored object, in bytes of canonical JSON (etcd's default request limit, which clients
+/// know).
 pub const OBJECT_BYTES: usize = 1536 * KIB;
 /// Largest request body, in bytes (kube-apiserver's `MaxRequestBodyBytes`).
 pub const REQUEST_BYTES: usize = 3 * MIB;
@@ -26,7 +27,8 @@ pub const LANE_BYTES: usize = 64 * MIB;
 pub const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait for a linearizable read.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// Resources with recent events for watches. If there are more, the ones without recent changes lose theirs.
+/// Resources with recent events for watches. If there are more, the ones without recent changes
+/// lose theirs.
 pub const RINGS: usize = 1024;
 /// The default budget for the recent events of all resources.
 pub const WATCH_HISTORY_BYTES: usize = 256 * MIB;
@@ -40,7 +42,8 @@ pub const WATCHES_PER_USER: usize = WATCHES / 4 * 3;
 pub const WATCH_BATCH: usize = 256;
 /// Once a message to a gateway contains this many bytes of events or objects, it is sent.
 pub const FEED_BYTES: usize = MIB;
-/// Kinds whose events a gateway keeps, counting each version. Watches of further kinds are forwarded to a replica.
+/// Kinds whose events a gateway keeps, counting each version. Watches of further kinds are
+/// forwarded to a replica.
 pub const GATEWAY_RINGS: usize = 256;
 /// Connections of a gateway to one replica; each carries `STREAMS_PER_CONNECTION` requests.
 pub const GATEWAY_CONNECTIONS: usize = 8;
@@ -52,21 +55,25 @@ pub const CONTINUE_TTL: Duration = Duration::from_secs(300);
 pub const NESTING_DEPTH: usize = 100;
 /// Operations of one JSON patch (kube-apiserver's `maxJSONPatchOperations`).
 pub const PATCH_OPS: usize = 10_000;
-/// Connections without a client certificate that a replica, a gateway or a port of a node's proxy accepts.
+/// Connections without a client certificate that a replica, a gateway or a port of a node's proxy
+/// accepts.
 pub const CONNECTIONS: usize = 16 * KIB;
-/// Further connections that a replica or a gateway accepts from clients with a certificate: one for each node, and some more.
+/// Further connections that a replica or a gateway accepts from clients with a certificate: one for
+/// each node, and some more.
 pub const CERTIFIED_CONNECTIONS: usize = SESSIONS + TUNNELS;
-/// File descriptors reserved for databases, peers and webhooks, which client connections must not use up.
+/// File descriptors reserved for databases, peers and webhooks, which client connections must not
+/// use up.
 pub const RESERVED_FILES: usize = 2 * KIB;
 /// Concurrent HTTP/2 streams of one connection.
 pub const STREAMS_PER_CONNECTION: u32 = 256;
-/// Flow-control window of an HTTP/2 connection, in bytes. h2 also closes a connection if small unread frames add up to half of
-/// this, counting each as 256 bytes. With the protocol's default of 64 KiB, 128 heartbeats that arrive while the processor is
-/// busy would be enough.
+/// Flow-control window of an HTTP/2 connection, in bytes. h2 also closes a connection if small
+/// unread frames add up to half of this, counting each as 256 bytes. With the protocol's default of
+/// 64 KiB, 128 heartbeats that arrive while the processor is busy would be enough.
 pub const CONNECTION_WINDOW_BYTES: u32 = MIB as u32;
 /// Flow-control window of one HTTP/2 stream, in bytes.
 pub const STREAM_WINDOW_BYTES: u32 = 512 * KIB as u32;
-/// Requests that a replica serves simultaneously, not counting watches and requests that are exempt from flow control.
+/// Requests that a replica serves simultaneously, not counting watches and requests that are exempt
+/// from flow control.
 pub const REQUESTS_IN_FLIGHT: u32 = 1024;
 /// Longest wait for a TLS handshake and for request headers.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -78,13 +85,15 @@ pub const SESSION_QUEUE: usize = 256;
 pub const TUNNELS: usize = 4096;
 /// Tunnels that a single user may have.
 pub const TUNNELS_PER_USER: usize = TUNNELS / 4 * 3;
-/// Bytes of one chunk in a tunnel. Together with the headers of gRPC, HTTP/2 or WebSocket, a chunk fills exactly four TLS
-/// records of 16 KiB. A few bytes more would need a fifth record, and an additional turn of every task on the way.
+/// Bytes of one chunk in a tunnel. Together with the headers of gRPC, HTTP/2 or WebSocket, a chunk
+/// fills exactly four TLS records of 16 KiB. A few bytes more would need a fifth record, and an
+/// additional turn of every task on the way.
 pub const TUNNEL_CHUNK_BYTES: usize = 64 * KIB - 64;
 /// Chunks that each party buffers in each direction of a tunnel.
 pub const TUNNEL_CHUNKS: usize = 8;
-/// Largest HTTP/2 frame in a tunnel: fits a whole chunk, and with its own header of 9 bytes still four TLS records. The
-/// protocol's default would split a chunk into four frames, each written separately.
+/// Largest HTTP/2 frame in a tunnel: fits a whole chunk, and with its own header of 9 bytes still
+/// four TLS records. The protocol's default would split a chunk into four frames, each written
+/// separately.
 pub const TUNNEL_FRAME_BYTES: u32 = 64 * KIB as u32 - 9;
 /// Bytes of one snapshot chunk.
 pub const SNAPSHOT_CHUNK_BYTES: usize = MIB;

@@ -1,7 +1,8 @@
 //! All metrics, one line each. Only those that are computed for a scrape are named elsewhere.
 //!
-//! Label values never come from URLs (see CVE-2020-8552). They come from fixed lists or from the names of API objects, and each
-//! family is limited in size. Those without the prefix `kontiki_` have the same names and labels as in Kubernetes.
+//! Label values never come from URLs (see CVE-2020-8552). They come from fixed lists or from the
+//! names of API objects, and each family is limited in size. Those without the prefix `kontiki_`
+//! have the same names and labels as in Kubernetes.
 
 mod family;
 mod requests;
@@ -153,7 +154,8 @@ pub fn observe_request(verb: &str, latency: Duration) {
     BY_VERB[verb_idx.unwrap_or(VERBS.len() - 1)].observe(latency);
 }
 
-/// Writes the `HELP` and `TYPE` lines. The encoder appends `_total` to the names of counters itself.
+/// Writes the `HELP` and `TYPE` lines. The encoder appends `_total` to the names of counters
+/// itself.
 fn describe<'a>(
     encoder: &'a mut DescriptorEncoder,
     name: &'a str,

@@ -8,12 +8,14 @@ use std::sync::Arc;
 
 use serde::{Serialize, Serializer};
 
-/// Identifies a resource in the store: its plural, followed by its API group unless that is the core group (`pods`,
-/// `deployments.apps`). All versions of a kind share one id. Ids are ordered, hashed and serialized as their text.
+/// Identifies a resource in the store: its plural, followed by its API group unless that is the
+/// core group (`pods`, `deployments.apps`). All versions of a kind share one id. Ids are ordered,
+/// hashed and serialized as their text.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ResourceId(Repr);
 
-/// An id that has a constant is never `Other`, so equality can be derived, and the constants can be used as patterns.
+/// An id that has a constant is never `Other`, so equality can be derived, and the constants can be
+/// used as patterns.
 #[derive(Clone, PartialEq, Eq)]
 enum Repr {
     Known(Known),
@@ -25,7 +27,8 @@ impl ResourceId {
         Self::with_allocator(text, |text| text.into())
     }
 
-    /// Like [`Self::new`], but an id without a constant is copied by `allocate`, which may return a shared string.
+    /// Like [`Self::new`], but an id without a constant is copied by `allocate`, which may return a
+    /// shared string.
     pub fn with_allocator(text: &str, allocate: impl FnOnce(&str) -> Arc<str>) -> Self {
         Self(Known::parse(text).map_or_else(|| Repr::Other(allocate(text)), Repr::Known))
     }
@@ -197,7 +200,8 @@ known_resources! {
     STORAGE_VERSION_MIGRATIONS = "storageversionmigrations.storagemigration.k8s.io";
     VOLUME_ATTACHMENTS = "volumeattachments.storage.k8s.io";
     VOLUME_ATTRIBUTES_CLASSES = "volumeattributesclasses.storage.k8s.io";
-    /// Claims of cluster IPs, one for each address that a Service holds. Like node ports, they are not served by the API.
+    /// Claims of cluster IPs, one for each address that a Service holds. Like node ports, they are
+    /// not served by the API.
     CLUSTER_IP_CLAIMS = "clusterips.internal";
     /// Claims of node ports, one for each port that a Service holds.
     NODE_PORT_CLAIMS = "nodeports.internal";

@@ -1,7 +1,8 @@
-//! The errors that clients see: for each of Kubernetes' `Status.reason`s, its HTTP status and gRPC code.
+//! The errors that clients see: for each of Kubernetes' `Status.reason`s, its HTTP status and gRPC
+//! code.
 //!
-//! Source of the pairs: `k8s.io/apimachinery/pkg/apis/meta/v1.StatusReason` and `api/errors`; gRPC codes follow
-//! google.rpc's guidance.
+//! Source of the pairs: `k8s.io/apimachinery/pkg/apis/meta/v1.StatusReason` and `api/errors`; gRPC
+//! codes follow google.rpc's guidance.
 
 use serde::{Deserialize, Serialize};
 
@@ -96,10 +97,12 @@ pub struct Details {
     /// Seconds to wait before a retry; 0 for none.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub retry_after_seconds: u32,
-    /// Token to continue an expired list. It is sent as `metadata.continue` of the `Status`, not in the details.
+    /// Token to continue an expired list. It is sent as `metadata.continue` of the `Status`, not in
+    /// the details.
     #[serde(skip)]
     pub continue_: String,
-    /// The whole `Status` as a webhook or an aggregated API server sent it. It may contain any code, reason and details.
+    /// The whole `Status` as a webhook or an aggregated API server sent it. It may contain any
+    /// code, reason and details.
     #[serde(skip)]
     pub passthrough: Option<Box<serde_json::Value>>,
     /// Warnings to send as `Warning` headers of the response.
@@ -131,8 +134,8 @@ impl Status {
         self
     }
 
-    /// Attaches the warnings collected before the request failed: an unknown field often explains why a required one is
-    /// missing. A status without details is left unchanged.
+    /// Attaches the warnings collected before the request failed: an unknown field often explains
+    /// why a required one is missing. A status without details is left unchanged.
     pub fn with_warnings(mut self, warnings: &[String]) -> Self {
         if let Some(details) = &mut self.details {
             details.warnings.extend_from_slice(warnings);
@@ -187,7 +190,8 @@ impl Status {
         self.details.as_ref()?.passthrough.as_deref()
     }
 
-    /// Whether this server itself failed with `reason`. Errors passed through from extensions may claim any reason.
+    /// Whether this server itself failed with `reason`. Errors passed through from extensions may
+    /// claim any reason.
     pub fn has_local_reason(&self, reason: Reason) -> bool {
         self.reason == reason && self.passthrough().is_none()
     }

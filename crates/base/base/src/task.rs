@@ -58,7 +58,8 @@ kinds! {
     Command => "command",
 }
 
-/// Logs a fatal error and aborts the process. If errors are not being logged, as in tests, the reason goes to stderr.
+/// Logs a fatal error and aborts the process. If errors are not being logged, as in tests, the
+/// reason goes to stderr.
 pub fn abort(reason: impl Display) -> ! {
     if tracing::enabled!(tracing::Level::ERROR) {
         tracing::error!("{reason}; aborting the process");
@@ -80,8 +81,8 @@ where
 }
 
 pin_project! {
-    /// A future whose panic ends the process. An `async` block would contain the future twice, once as what it has captured and
-    /// once as what it awaits, and so double the memory of every task.
+    /// A future whose panic ends the process. An `async` block would contain the future twice, once
+    /// as what it has captured and once as what it awaits, and so double the memory of every task.
     struct Guarded<F> {
         kind: TaskKind,
         #[pin]

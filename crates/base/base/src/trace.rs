@@ -1,7 +1,8 @@
 //! Distributed tracing: `tracing` spans that belong to a W3C trace context.
 //!
-//! Only requests that arrive with a sampled `traceparent` header are traced. Until `kontiki-telemetry` installs a `Propagator`,
-//! no spans are created, and each function here costs one atomic load.
+//! Only requests that arrive with a sampled `traceparent` header are traced. Until
+//! `kontiki-telemetry` installs a `Propagator`, no spans are created, and each function here costs
+//! one atomic load.
 
 use std::fmt::Display;
 use std::sync::OnceLock;
@@ -12,13 +13,14 @@ use tracing::{Instrument as _, Span};
 
 /// The HTTP header and gRPC metadata key that carries the trace context.
 pub const HEADER: &str = "traceparent";
-/// The annotation that carries the trace context of the request that created a pod. The node starts the pod long after that
-/// request has been answered.
+/// The annotation that carries the trace context of the request that created a pod. The node starts
+/// the pod long after that request has been answered.
 pub const ANNOTATION: &str = "kontiki.io/traceparent";
 /// The `tracing` target of all spans that are exported.
 pub const TARGET: &str = module_path!();
 
-/// Converts between `traceparent` values and spans. This trait keeps OpenTelemetry out of the crates that record spans.
+/// Converts between `traceparent` values and spans. This trait keeps OpenTelemetry out of the
+/// crates that record spans.
 pub trait Propagator: Send + Sync {
     /// Whether `traceparent` is valid and has the sampled flag.
     fn is_sampled(&self, traceparent: &str) -> bool;
@@ -41,7 +43,8 @@ pub fn traceparent() -> Option<String> {
     PROPAGATOR.get()?.current()
 }
 
-/// Runs `work` in a child of the current span. Outside of a trace, `describe` is not called and nothing is recorded.
+/// Runs `work` in a child of the current span. Outside of a trace, `describe` is not called and
+/// nothing is recorded.
 pub fn span<F: Future>(
     name: &'static str,
     describe: impl FnOnce() -> String,
@@ -75,7 +78,8 @@ pub fn record_error(error: impl Display) {
     }
 }
 
-/// Records the HTTP status code of a response in the current span. A server error also fails the span.
+/// Records the HTTP status code of a response in the current span. A server error also fails the
+/// span.
 pub fn record_status_code(code: u16) {
     if PROPAGATOR.get().is_some() {
         Span::current().record("http.response.status_code", i64::from(code));

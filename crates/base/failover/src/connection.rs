@@ -19,10 +19,12 @@ use tonic::{Code, Request, Status, Streaming};
 
 use crate::{ReplicaPicker, SessionActivity};
 
-/// How long an attempt runs before the next replica is tried in parallel. A paused replica accepts connections but never answers.
+/// How long an attempt runs before the next replica is tried in parallel. A paused replica accepts
+/// connections but never answers.
 const HEAD_START: Duration = Duration::from_secs(2);
-/// How late a replica's next message may be. It doubles with each consecutive connection that times out, because on a slow link
-/// the messages can queue behind a large transfer, which would otherwise restart forever.
+/// How late a replica's next message may be. It doubles with each consecutive connection that times
+/// out, because on a slow link the messages can queue behind a large transfer, which would
+/// otherwise restart forever.
 const SILENCE_GRACE: Duration = Duration::from_secs(3);
 const MAX_DOUBLINGS: u32 = 4;
 /// After this many messages the link counts as fast enough, and the grace period is reset.
@@ -34,9 +36,11 @@ pub struct Connection {
     /// `host:port` of the replica.
     pub endpoint: String,
     pub channel: Channel,
-    /// A client that opens a session on the channel must record its messages here, because they replace the keep-alives.
+    /// A client that opens a session on the channel must record its messages here, because they
+    /// replace the keep-alives.
     pub activity: SessionActivity,
-    /// The replica's latest list and the stream of further ones; `None` if it did not answer `WatchReplicas`.
+    /// The replica's latest list and the stream of further ones; `None` if it did not answer
+    /// `WatchReplicas`.
     watch: Option<(WatchReplicasResponse, Streaming<WatchReplicasResponse>)>,
 }
 
@@ -121,7 +125,8 @@ impl ReplicaPicker {
         outcome.map_err(|failure| (endpoint, failure))
     }
 
-    /// Checks that the replica behind a channel is serving, and fetches the members from it. The caller must apply a time-out.
+    /// Checks that the replica behind a channel is serving, and fetches the members from it. The
+    /// caller must apply a time-out.
     pub async fn verify(&self, endpoint: &str, channel: Channel) -> Result<Connection, Failure> {
         let mut client = ReplicaServiceClient::new(channel.clone());
         let opened = match client.watch_replicas(self.watch_request()).await {
@@ -136,7 +141,8 @@ impl ReplicaPicker {
                 let mut lists = response.into_inner();
                 Some((self.next_list(&mut lists).await?, lists))
             }
-            // An older replica or a gateway, or one that refuses the credentials. The caller's own request gets the better message.
+            // An older replica or a gateway, or one that refuses the credentials. The caller's own
+            // request gets the better message.
             Err(status) if proves_reachable(&status) => None,
             Err(status) => return Err(not_serving(&status)),
         };
@@ -156,7 +162,8 @@ impl ReplicaPicker {
         request
     }
 
-    /// Tracks membership changes until the replica stops serving. Never returns if the replica does not support `WatchReplicas`.
+    /// Tracks membership changes until the replica stops serving. Never returns if the replica does
+    /// not support `WatchReplicas`.
     pub async fn follow(&self, connection: &mut Connection) -> Failure {
         let Some((list, lists)) = &mut connection.watch else {
             return std::future::pending().await;

@@ -1,10 +1,12 @@
 //! Finds a serving replica for agents, gateways, certificate renewal and CLI commands.
 //!
-//! A [`ReplicaPicker`] knows the cluster's members, caches them on disk, and tries the most promising ones first. A
-//! [`Connection`] is a channel to a replica that has confirmed that it is serving. `ReplicaPicker::follow` keeps the members up
-//! to date, and returns when the client should switch to another replica.
+//! A [`ReplicaPicker`] knows the cluster's members, caches them on disk, and tries the most
+//! promising ones first. A [`Connection`] is a channel to a replica that has confirmed that it is
+//! serving. `ReplicaPicker::follow` keeps the members up to date, and returns when the client
+//! should switch to another replica.
 //!
-//! Not here: TLS and the settings of connections, which each caller supplies as a function that dials one endpoint.
+//! Not here: TLS and the settings of connections, which each caller supplies as a function that
+//! dials one endpoint.
 
 mod activity;
 mod connection;

@@ -18,7 +18,8 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    /// Reads the file. If it is missing or corrupt, the list is empty and only the configured endpoints are tried.
+    /// Reads the file. If it is missing or corrupt, the list is empty and only the configured
+    /// endpoints are tried.
     pub(crate) fn load(path: &Path) -> Self {
         let read = fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
         read.unwrap_or_else(|error: io::Error| {

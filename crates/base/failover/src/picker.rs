@@ -21,7 +21,8 @@ const FAILURE_MEMORY: Duration = Duration::from_secs(30);
 /// Chooses replicas for one client.
 #[derive(Debug, Default)]
 pub struct ReplicaPicker {
-    /// Endpoints from the configuration. They are always tried, because they may lead through a load balancer or NAT.
+    /// Endpoints from the configuration. They are always tried, because they may lead through a
+    /// load balancer or NAT.
     configured: Vec<String>,
     file: Option<PathBuf>,
     state: Mutex<State>,
@@ -43,7 +44,8 @@ struct State {
     preferred: Option<String>,
 }
 
-/// The picker of an agent, a gateway or a joining replica, which remembers the members in its data directory.
+/// The picker of an agent, a gateway or a joining replica, which remembers the members in its data
+/// directory.
 pub fn replica_picker(configured: &[String], data_dir: &Path) -> Arc<ReplicaPicker> {
     Arc::new(ReplicaPicker::new(configured.to_vec()).with_file(data_dir.join("replicas.json")))
 }
@@ -81,7 +83,8 @@ impl ReplicaPicker {
         state.failures.insert(endpoint.to_owned(), Instant::now());
     }
 
-    /// All endpoints, the most promising first. Equally good ones are shuffled, so that clients spread over the replicas.
+    /// All endpoints, the most promising first. Equally good ones are shuffled, so that clients
+    /// spread over the replicas.
     pub fn candidates(&self) -> Vec<String> {
         let mut state = self.state.lock();
         state.failures.retain(|_, time| time.elapsed() < FAILURE_MEMORY);
@@ -99,8 +102,8 @@ impl ReplicaPicker {
         all
     }
 
-    /// Updates the members from a response that has no generation: a join response, or one from a replica that does not
-    /// support `WatchReplicas`.
+    /// Updates the members from a response that has no generation: a join response, or one from a
+    /// replica that does not support `WatchReplicas`.
     pub fn set_members(&self, endpoints: &[String]) {
         if endpoints.is_empty() {
             return;
@@ -110,7 +113,8 @@ impl ReplicaPicker {
         self.replace(&mut state, members);
     }
 
-    /// Updates the members from a replica's list, unless a restore or a recovery has superseded that replica.
+    /// Updates the members from a replica's list, unless a restore or a recovery has superseded
+    /// that replica.
     pub(crate) fn accept(&self, list: &WatchReplicasResponse) -> Result<(), Failure> {
         let mut state = self.state.lock();
         let cached = &state.members;

@@ -1,4 +1,5 @@
-//! Reads and writes files: written files are private and replaced atomically, and errors contain the path.
+//! Reads and writes files: written files are private and replaced atomically, and errors contain
+//! the path.
 
 use std::fs;
 use std::io::Write as _;
@@ -24,7 +25,8 @@ pub fn read_verbatim(path: &Path) -> Result<String> {
     text.context("it is not UTF-8 text").with_context(failed)
 }
 
-/// A YAML error with its position, but without the surrounding lines of the file, which may hold secrets.
+/// A YAML error with its position, but without the surrounding lines of the file, which may hold
+/// secrets.
 pub fn yaml_error(error: serde_saphyr::Error) -> anyhow::Error {
     anyhow::anyhow!("{}", error.without_snippet())
 }
@@ -38,8 +40,8 @@ pub fn create_private_dir(path: &Path) -> Result<()> {
         .with_context(|| format!("cannot create {}", path.display()))
 }
 
-/// Writes a file of mode 0600: to a temporary name, synced, then renamed, so that a reader or a crash finds the
-/// old or the new content.
+/// Writes a file of mode 0600: to a temporary name, synced, then renamed, so that a reader or a
+/// crash finds the old or the new content.
 pub fn write_private(path: &Path, content: &[u8]) -> Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");

@@ -1,7 +1,8 @@
-//! Input and output for the binary and its parts: terminal output that escapes control characters, colour, redaction of
-//! credentials, the flags for JSON and YAML, private files, and signals.
+//! Input and output for the binary and its parts: terminal output that escapes control characters,
+//! colour, redaction of credentials, the flags for JSON and YAML, private files, and signals.
 //!
-//! A crate that prints must import this one with `#[macro_use]`, which replaces the printing macros of `std`.
+//! A crate that prints must import this one with `#[macro_use]`, which replaces the printing macros
+//! of `std`.
 
 pub mod files;
 pub mod format;

@@ -1,5 +1,6 @@
-//! Command output: progress with durations, tables and JSON. Everything that the binary prints or logs passes through this
-//! module, which escapes control characters so that text from the cluster cannot control a terminal.
+//! Command output: progress with durations, tables and JSON. Everything that the binary prints or
+//! logs passes through this module, which escapes control characters so that text from the cluster
+//! cannot control a terminal.
 
 use std::fmt::{self, Write as _};
 use std::io::{IsTerminal as _, Write};
@@ -10,8 +11,8 @@ use crate::style::{self, Span, Style};
 /// How the line begins with which this program reports the error that ends it.
 pub const ERROR_PREFIX: &str = "kontiki: ";
 
-/// Replaces `std::println` in crates that import this one with `#[macro_use]`. It escapes control characters, and ignores a
-/// closed output (`kontiki status | head -1`) instead of panicking.
+/// Replaces `std::println` in crates that import this one with `#[macro_use]`. It escapes control
+/// characters, and ignores a closed output (`kontiki status | head -1`) instead of panicking.
 #[macro_export]
 macro_rules! println {
     () => { $crate::output::write_stdout(format_args!("\n")) };
@@ -38,7 +39,8 @@ pub fn write_stderr_line(text: &str) {
     let _ = std::io::stderr().write_all((single_line(text) + "\n").as_bytes());
 }
 
-/// Prints a document that another program will read. It is escaped only for a terminal, because escapes would change its data.
+/// Prints a document that another program will read. It is escaped only for a terminal, because
+/// escapes would change its data.
 pub fn document(text: &str) {
     if std::io::stdout().is_terminal() {
         print!("{text}");
@@ -61,11 +63,13 @@ impl Write for LogWriter {
     }
 }
 
-/// Escapes control characters, except for line feeds and tabs. The escapes are JSON's, so JSON keeps its meaning.
+/// Escapes control characters, except for line feeds and tabs. The escapes are JSON's, so JSON
+/// keeps its meaning.
 pub fn printable(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
-        // Unicode's line separators and bidirectional overrides make text appear in another place than where it is.
+        // Unicode's line separators and bidirectional overrides make text appear in another place
+        // than where it is.
         let moves_text = matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
         if moves_text || (c.is_control() && c != '\n' && c != '\t') {
             let _ = write!(escaped, "\\u{:04x}", u32::from(c));
@@ -76,7 +80,8 @@ pub fn printable(text: &str) -> String {
     escaped
 }
 
-/// Like [`printable`], and also escapes line feeds and tabs, so that the text cannot pose as further lines or columns.
+/// Like [`printable`], and also escapes line feeds and tabs, so that the text cannot pose as
+/// further lines or columns.
 pub fn single_line(text: &str) -> String {
     printable(text).replace('\n', "\\n").replace('\t', "\\t")
 }

@@ -64,7 +64,8 @@ static LINES: LazyLock<Rules> = LazyLock::new(|| {
         ),
         // A key of the keyring for encryption at rest.
         (r"(?m)^(key [0-9a-f]+ )[0-9a-f]+", "$1(removed)"),
-        // A word alone on its line: a file with one token, or the rest of a key whose first line is missing.
+        // A word alone on its line: a file with one token, or the rest of a key whose first line is
+        // missing.
         (r"(?m)^([ \t]*)[^\s\[\]{}()]{7,}[^\s\[\]{}():,](\r?)$", "$1(removed)$2"),
     ])
 });
@@ -92,7 +93,8 @@ pub fn text(text: &str) -> String {
     NAMED.apply(&credentials(text))
 }
 
-/// Redacts a file of unknown format. Returns `None` for the manifest of a Secret, in which any line may be confidential.
+/// Redacts a file of unknown format. Returns `None` for the manifest of a Secret, in which any line
+/// may be confidential.
 pub fn file(content: &str) -> Option<String> {
     let mut kept = String::new();
     for line in content.trim_start_matches('\u{feff}').split_inclusive('\n') {

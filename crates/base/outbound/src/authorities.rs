@@ -1,7 +1,9 @@
-//! Finds the machine's certificate authorities where Go does: in one bundle, and in the files of some folders.
+//! Finds the machine's certificate authorities where Go does: in one bundle, and in the files of
+//! some folders.
 //!
-//! `SSL_CERT_FILE` replaces the bundle and `SSL_CERT_DIR` the folders. `rustls_native_certs::load_native_certs` would drop both
-//! defaults as soon as one variable is set, so that adding a private authority would remove the public ones.
+//! `SSL_CERT_FILE` replaces the bundle and `SSL_CERT_DIR` the folders.
+//! `rustls_native_certs::load_native_certs` would drop both defaults as soon as one variable is
+//! set, so that adding a private authority would remove the public ones.
 
 use std::path::{Path, PathBuf};
 use std::sync::Once;

@@ -1,7 +1,7 @@
 //! Requests to URLs from the machine's own configuration: OIDC providers and S3 servers.
 //!
-//! Only the machine's operator can set these URLs, so the restrictions on the addresses of extensions do not apply. Requests
-//! are rare or large, so each has a connection of its own.
+//! Only the machine's operator can set these URLs, so the restrictions on the addresses of
+//! extensions do not apply. Requests are rare or large, so each has a connection of its own.
 
 use std::sync::Arc;
 

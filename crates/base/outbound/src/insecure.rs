@@ -1,4 +1,5 @@
-//! TLS to servers whose identity does not matter: probes, and connections for which a user has disabled verification.
+//! TLS to servers whose identity does not matter: probes, and connections for which a user has
+//! disabled verification.
 
 use std::sync::Arc;
 
@@ -7,7 +8,8 @@ use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
-/// Accepts every certificate. Signatures are not checked either: whoever can choose the certificate can also sign.
+/// Accepts every certificate. Signatures are not checked either: whoever can choose the certificate
+/// can also sign.
 #[derive(Debug)]
 pub(crate) struct AcceptAnyCertificate(pub(crate) Arc<CryptoProvider>);
 

@@ -1,5 +1,6 @@
-//! Outgoing HTTP: [`direct`] sends requests to URLs that the operator has configured, and [`Trust`] decides which servers a TLS
-//! client accepts. The API server's client for webhooks and aggregated APIs builds on the same TLS settings and errors.
+//! Outgoing HTTP: [`direct`] sends requests to URLs that the operator has configured, and [`Trust`]
+//! decides which servers a TLS client accepts. The API server's client for webhooks and aggregated
+//! APIs builds on the same TLS settings and errors.
 
 mod authorities;
 pub mod direct;

@@ -27,7 +27,8 @@ pub struct Proxies {
 pub(crate) struct Proxy(pub(crate) Url);
 
 impl Proxies {
-    /// Reads the variables, in upper or else in lower case, through a function such as [`env_var`](crate::env_var).
+    /// Reads the variables, in upper or else in lower case, through a function such as
+    /// [`env_var`](crate::env_var).
     pub fn new(var: impl Fn(&str) -> Option<String>) -> Self {
         let either_case = |name: &str| var(name).or_else(|| var(&name.to_lowercase()));
         Self {
@@ -65,7 +66,8 @@ impl Proxies {
     }
 }
 
-/// Whether an entry of `NO_PROXY` covers a host: `*`, a network, or an address or domain with an optional port.
+/// Whether an entry of `NO_PROXY` covers a host: `*`, a network, or an address or domain with an
+/// optional port.
 fn covers(entry: &str, host: &str, port: Option<u16>) -> bool {
     let ip = parse_ip(host);
     if entry == "*" {

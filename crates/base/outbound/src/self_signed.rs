@@ -1,5 +1,6 @@
-//! Accepts servers whose certificate is its own authority, which is common for webhooks: their CA bundle is the server's
-//! certificate itself. Go accepts that, webpki does not accept a CA certificate for a server.
+//! Accepts servers whose certificate is its own authority, which is common for webhooks: their CA
+//! bundle is the server's certificate itself. Go accepts that, webpki does not accept a CA
+//! certificate for a server.
 
 use std::sync::Arc;
 

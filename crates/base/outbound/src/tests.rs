@@ -1,4 +1,5 @@
-//! Requests through proxies. Each test's proxy listens on loopback, and also plays the server behind it.
+//! Requests through proxies. Each test's proxy listens on loopback, and also plays the server
+//! behind it.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! prost's codec with small buffers. tonic gives each stream 8 KiB in each direction, which adds up over the sessions of tens of
-//! thousands of nodes. The buffers still grow for larger messages.
+//! prost's codec with small buffers. tonic gives each stream 8 KiB in each direction, which adds up
+//! over the sessions of tens of thousands of nodes. The buffers still grow for larger messages.
 
 use std::marker::PhantomData;
 

@@ -1,6 +1,7 @@
 //! Generated gRPC code of `proto/`, and the codec that it uses.
 //!
-//! Messages stay at the edges: `consensus`, `dispatcher`, `agent` and `rpc` turn them into the project's own types.
+//! Messages stay at the edges: `consensus`, `dispatcher`, `agent` and `rpc` turn them into the
+//! project's own types.
 
 #![allow(missing_docs, clippy::all, clippy::unwrap_used)]
 

@@ -1,4 +1,5 @@
-//! The HTTP client of the OTLP exporter. The exporter runs on a thread of its own, so requests are handed to the tokio runtime.
+//! The HTTP client of the OTLP exporter. The exporter runs on a thread of its own, so requests are
+//! handed to the tokio runtime.
 
 use std::time::Duration;
 
@@ -27,7 +28,8 @@ pub(crate) struct CollectorClient {
 }
 
 impl CollectorClient {
-    /// An `https://` endpoint is verified with the CAs in `ca_file`, or else with those of the system.
+    /// An `https://` endpoint is verified with the CAs in `ca_file`, or else with those of the
+    /// system.
     pub(crate) fn new(endpoint: &str, ca_file: Option<String>, timeout: Duration) -> Result<Self> {
         let mut roots = RootCertStore::empty();
         if endpoint.starts_with("https://") {

@@ -1,5 +1,6 @@
-//! Sets up logging and distributed tracing. Logs have one line per event and are filtered by the configuration or `KONTIKI_LOG`.
-//! Traces are exported only if an OpenTelemetry collector is configured.
+//! Sets up logging and distributed tracing. Logs have one line per event and are filtered by the
+//! configuration or `KONTIKI_LOG`. Traces are exported only if an OpenTelemetry collector is
+//! configured.
 
 mod http_client;
 mod otlp;
@@ -34,7 +35,8 @@ pub fn filter(configured: &str) -> (&'static str, String) {
     }
 }
 
-/// Validates a filter. `EnvFilter` treats any unknown word as a module name, so a mistyped level would turn logging off.
+/// Validates a filter. `EnvFilter` treats any unknown word as a module name, so a mistyped level
+/// would turn logging off.
 pub fn check_filter(filter: &str) -> Result<(), String> {
     const LEVELS: &str = "off, error, warn, info, debug or trace";
     if directives(filter).next().is_none() {
@@ -61,7 +63,8 @@ fn directives(filter: &str) -> impl Iterator<Item = &str> {
     filter.split(',').map(str::trim).filter(|directive| !directive.is_empty())
 }
 
-/// Adds a directive for each alias. The user's own directives come last, so that they take precedence.
+/// Adds a directive for each alias. The user's own directives come last, so that they take
+/// precedence.
 fn expand_aliases(filter: &str) -> String {
     let mut expanded = Vec::new();
     for directive in directives(filter) {
@@ -77,24 +80,27 @@ fn expand_aliases(filter: &str) -> String {
     expanded.join(",")
 }
 
-/// Installs the global subscriber: logs filtered by `filter`, and traces if the environment names a collector. Must be called
-/// inside a tokio runtime.
+/// Installs the global subscriber: logs filtered by `filter`, and traces if the environment names a
+/// collector. Must be called inside a tokio runtime.
 pub fn start(
     service: &'static str,
     host: &str,
     filter: &str,
     writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static,
 ) -> Result<()> {
-    // openraft warns about every attempt to reach a peer that is down; `kontiki_consensus` logs the changes instead.
+    // openraft warns about every attempt to reach a peer that is down; `kontiki_consensus` logs the
+    // changes instead.
     const QUIET: &str = "openraft=error,h2=warn,hyper=warn,tower=warn,rustls=error";
-    // Trace spans are turned off here, or their fields would be prefixed to the log lines within them.
+    // Trace spans are turned off here, or their fields would be prefixed to the log lines within
+    // them.
     let filter = format!("{},{QUIET},{}=off", expand_aliases(filter), kontiki_base::trace::TARGET);
     let filter =
         EnvFilter::try_new(&filter).with_context(|| format!("invalid log filter {filter}"))?;
     let logs = tracing_subscriber::fmt::layer()
         .with_writer(writer)
         .with_ansi(false)
-        // A failed write would be reported by `eprintln!`, which panics if stderr is a file on a full disk.
+        // A failed write would be reported by `eprintln!`, which panics if stderr is a file on a
+        // full disk.
         .log_internal_errors(false);
     let registry = tracing_subscriber::registry();
     match otlp::provider_from_env(service, host)? {

@@ -1,7 +1,7 @@
 //! Exports the spans of `kontiki_base::trace` to an OpenTelemetry collector, by OTLP over HTTP.
 //!
-//! The standard `OTEL_*` environment variables apply. Unlike in OpenTelemetry's SDKs, nothing is exported unless an endpoint is
-//! set, and the default encoding is JSON.
+//! The standard `OTEL_*` environment variables apply. Unlike in OpenTelemetry's SDKs, nothing is
+//! exported unless an endpoint is set, and the default encoding is JSON.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -39,7 +39,8 @@ fn env(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Reads an option of the exporter. The variable for traces takes precedence over the one for all signals.
+/// Reads an option of the exporter. The variable for traces takes precedence over the one for all
+/// signals.
 fn exporter_option(name: &str) -> Option<String> {
     env(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"))
         .or_else(|| env(&format!("OTEL_EXPORTER_OTLP_{name}")))
@@ -102,7 +103,8 @@ pub(crate) fn provider_from_env(
     Ok(Some(provider.build()))
 }
 
-/// Turns on `kontiki_base::trace`, and returns a layer that passes its spans, and no others, to `provider`.
+/// Turns on `kontiki_base::trace`, and returns a layer that passes its spans, and no others, to
+/// `provider`.
 pub(crate) fn layer<S>(provider: &SdkTracerProvider) -> impl Layer<S> + use<S>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
@@ -146,7 +148,8 @@ fn extract(traceparent: &str) -> Context {
     TraceContextPropagator::new().extract_with_context(&Context::new(), &headers)
 }
 
-/// For tests: installs a global subscriber that sends finished spans to a channel. `None` if there is a subscriber already.
+/// For tests: installs a global subscriber that sends finished spans to a channel. `None` if there
+/// is a subscriber already.
 pub fn collect_spans() -> Option<mpsc::Receiver<SpanData>> {
     let (sender, spans) = mpsc::channel(DEFAULT_QUEUE_SPANS);
     let provider = SdkTracerProvider::builder().with_simple_exporter(ChannelExporter(sender));

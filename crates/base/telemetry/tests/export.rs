@@ -1,5 +1,5 @@
-//! Exports a span to a fake collector over HTTPS. The exporter is configured by the environment and installs a global
-//! subscriber, so the test runs itself in a child process.
+//! Exports a span to a fake collector over HTTPS. The exporter is configured by the environment and
+//! installs a global subscriber, so the test runs itself in a child process.
 
 #![allow(clippy::unwrap_used)]
 

@@ -75,7 +75,8 @@ enum Command {
     Explain(explain::Args),
     /// Show what applying manifests would change, and where new pods would be scheduled
     ///
-    /// Exits with 0 if nothing would change, with 1 if something would, and with 255 after an error.
+    /// Exits with 0 if nothing would change, with 1 if something would, and with 255 after an
+    /// error.
     Plan(plan::Args),
     /// Create or update the objects in manifests
     Apply(apply::Args),
@@ -83,7 +84,8 @@ enum Command {
     Status(status::Args),
     /// Check this machine and the cluster, and say how to fix each problem
     ///
-    /// Changes nothing. Exits with 1 if it finds an error, and with 0 if it finds only warnings or nothing.
+    /// Changes nothing. Exits with 1 if it finds an error, and with 0 if it finds only warnings or
+    /// nothing.
     Doctor(kontiki_doctor::Args),
     /// Open the cluster's web page in a browser, logged in
     Dashboard(dashboard::Args),

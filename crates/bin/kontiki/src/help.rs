@@ -1,4 +1,5 @@
-//! The layout of `kontiki --help`, the examples in each command's help, and advice for those who type kubectl's commands.
+//! The layout of `kontiki --help`, the examples in each command's help, and advice for those who
+//! type kubectl's commands.
 
 #[cfg(test)]
 mod documented_commands;
@@ -14,7 +15,8 @@ use clap::{ArgMatches, Command};
 const HEADING: Style = Style::new().bold().underline();
 const LITERAL: Style = Style::new().bold();
 
-/// The commands, in the order in which a newcomer needs them. Those that are not named here are listed under `OTHER`.
+/// The commands, in the order in which a newcomer needs them. Those that are not named here are
+/// listed under `OTHER`.
 const GROUPS: [(&str, &[&str]); 5] = [
     ("A cluster on this machine", &["up", "down", "start", "stop", "delete", "list", "logs"]),
     ("Look around", &["status", "dashboard", "doctor", "explain"]),
@@ -48,7 +50,8 @@ const FIRST_STEPS: [(&str, &str); 5] = [
     ("kontiki down", "stop it; --purge also deletes its data"),
 ];
 
-/// The arguments and the description of each example. An example appears in the help of the command that its first word names.
+/// The arguments and the description of each example. An example appears in the help of the command
+/// that its first word names.
 const EXAMPLES: &[(&str, &str)] = &[
     ("up --detach", "three replicas and one node, in the background"),
     ("up --servers 1 --nodes 3", "one replica and three nodes, until Ctrl-C"),

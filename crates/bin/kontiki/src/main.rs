@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use kontiki_client::config::MALFORMED_TOKEN_PANIC;
 
-/// Also serves RocksDB's C++ code. With the system allocator, allocation takes a third of a write's CPU time
-/// (`docs/design/dependencies.md`). Its settings are in `malloc_conf.c`.
+/// Also serves RocksDB's C++ code. With the system allocator, allocation takes a third of a write's
+/// CPU time (`docs/design/dependencies.md`). Its settings are in `malloc_conf.c`.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
@@ -24,8 +24,9 @@ fn main() -> ExitCode {
     }
 }
 
-/// Exits quietly when the reader of the output closes it (`kontiki status | head -n 1`). SIGPIPE itself remains ignored,
-/// because it would also end a command whose connection breaks. Also hides a panic that the client reports as an error.
+/// Exits quietly when the reader of the output closes it (`kontiki status | head -n 1`). SIGPIPE
+/// itself remains ignored, because it would also end a command whose connection breaks. Also hides
+/// a panic that the client reports as an error.
 fn set_panic_hook() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

@@ -6,7 +6,8 @@ use anyhow::Result;
 use kontiki_upgrade::{Build, Upgrader};
 use serde::Deserialize;
 
-/// Build information that an upgrade finds by searching the binary's file. `storeFormat` must be the newest format that this binary reads.
+/// Build information that an upgrade finds by searching the binary's file. `storeFormat` must be
+/// the newest format that this binary reads.
 const MARKER: &str =
     concat!(r#"kontiki-build:{"storeFormat":3,"version":""#, env!("KONTIKI_VERSION"), "\"}\0");
 
@@ -17,7 +18,8 @@ struct Location {
     data_dir: Option<PathBuf>,
 }
 
-/// Returns if this binary is the one to run, given the flags `--config` and `--data-dir`. An upgrade may have chosen another.
+/// Returns if this binary is the one to run, given the flags `--config` and `--data-dir`. An
+/// upgrade may have chosen another.
 pub async fn launch(
     config: &Option<PathBuf>,
     data_dir: &Option<PathBuf>,
@@ -30,7 +32,8 @@ pub async fn launch(
     Ok(kontiki_upgrade::launch(&configured.unwrap_or(default)).await?)
 }
 
-/// Runs the work of a process whose config has been checked. `is_enabled` is the key `remote-upgrade`.
+/// Runs the work of a process whose config has been checked. `is_enabled` is the key
+/// `remote-upgrade`.
 pub async fn run(
     data_dir: &Path,
     is_enabled: Option<bool>,

@@ -1,7 +1,9 @@
-//! Keeps this replica's endpoints in the membership up to date, after a change of its config or of the machine's address.
+//! Keeps this replica's endpoints in the membership up to date, after a change of its config or of
+//! the machine's address.
 //!
-//! An endpoint that the config states replaces the recorded one. An endpoint that was only detected does so when the recorded
-//! one has stopped working: a machine may have several addresses, or be known to the others by a name or through NAT.
+//! An endpoint that the config states replaces the recorded one. An endpoint that was only detected
+//! does so when the recorded one has stopped working: a machine may have several addresses, or be
+//! known to the others by a name or through NAT.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -53,7 +55,8 @@ impl Advertised {
         desired
     }
 
-    /// Whether the recorded endpoint stays as long as it works. `initial` is this replica's entry in `initial-members`.
+    /// Whether the recorded endpoint stays as long as it works. `initial` is this replica's entry
+    /// in `initial-members`.
     fn yields_to(&self, recorded: &str, desired: &str, initial: Option<&str>) -> bool {
         let leaves_loopback = is_loopback(recorded) && !is_loopback(desired);
         initial == Some(recorded) || (self.is_derived && !leaves_loopback)
@@ -80,7 +83,8 @@ struct Tracker {
     consensus: Consensus,
     peer: Advertised,
     api: Advertised,
-    /// Whether the leader has confirmed this replica's endpoints since the start. Its own membership may be out of date.
+    /// Whether the leader has confirmed this replica's endpoints since the start. Its own
+    /// membership may be out of date.
     is_confirmed: bool,
     last_warning: Option<Instant>,
 }

@@ -1,4 +1,5 @@
-//! The audit log as a file: parses the policy, and writes the records of the API server in the background.
+//! The audit log as a file: parses the policy, and writes the records of the API server in the
+//! background.
 
 mod file;
 

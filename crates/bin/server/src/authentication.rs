@@ -1,6 +1,7 @@
 //! Loads `token-auth-file` and `authentication-config`, and reloads them when they change.
 //!
-//! The files are polled by content, which also notices a replaced file, a swapped symlink and a network file system.
+//! The files are polled by content, which also notices a replaced file, a swapped symlink and a
+//! network file system.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -103,7 +104,8 @@ impl WatchedFile {
         Ok(file)
     }
 
-    /// Applies new content once two polls in a row have seen it, so that a file is not used while it is being written.
+    /// Applies new content once two polls in a row have seen it, so that a file is not used while
+    /// it is being written.
     fn observe(&mut self, content: Content) {
         if content != self.previous {
             self.previous = content;

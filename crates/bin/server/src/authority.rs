@@ -1,4 +1,5 @@
-//! A replica's view of the cluster's certificate authorities, and the certificates that it issues to itself.
+//! A replica's view of the cluster's certificate authorities, and the certificates that it issues
+//! to itself.
 
 mod joins;
 pub(crate) mod rotation;
@@ -60,7 +61,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Authorities {
-    /// Reads them from the data directory. At a cluster's first start, generates them and an administrator's kubeconfig.
+    /// Reads them from the data directory. At a cluster's first start, generates them and an
+    /// administrator's kubeconfig.
     pub fn load(config: &ServerConfig) -> Result<Self> {
         let dir = config.data_dir.join(PKI);
         let signers = Signers::load(&dir)?;
@@ -90,7 +92,8 @@ impl Authorities {
         lock(&self.current).clone()
     }
 
-    /// The digest of the CA bundle that this replica's listeners use. It briefly lags behind `current` after a rotation step.
+    /// The digest of the CA bundle that this replica's listeners use. It briefly lags behind
+    /// `current` after a rotation step.
     pub fn digest_in_use(&self) -> String {
         lock(&self.in_use).clone()
     }
@@ -100,8 +103,8 @@ impl Authorities {
         *lock(&self.in_use) = kontiki_pki::bundle_digest(signers.api.cert_pem());
     }
 
-    /// Updates the key directory to the latest step of a rotation, and applies it. This is cheap if nothing has changed, so
-    /// callers that need the authorities for a given state call it first.
+    /// Updates the key directory to the latest step of a rotation, and applies it. This is cheap if
+    /// nothing has changed, so callers that need the authorities for a given state call it first.
     pub fn follow(&self, snapshot: &Snapshot) -> Result<()> {
         let revision = rotation::revision(snapshot);
         let mut followed = lock(&self.followed);
@@ -114,8 +117,8 @@ impl Authorities {
         Ok(())
     }
 
-    /// Keeps the keys of ServiceAccount tokens in line with the rotation. They change while the step is applied, because nodes
-    /// request new tokens as soon as they hear of it.
+    /// Keeps the keys of ServiceAccount tokens in line with the rotation. They change while the
+    /// step is applied, because nodes request new tokens as soon as they hear of it.
     pub fn follow_token_keys(&self, store: &Store, issuer: Arc<TokenIssuer>) {
         let (followed_store, followed) = (store.clone(), Mutex::new(0));
         let update = Arc::new(move || {
@@ -185,8 +188,8 @@ impl Authorities {
         named.map(|(name, content)| (name.to_owned(), content.clone())).collect()
     }
 
-    /// The API's server certificate, renewed if necessary. During a rotation, the old one is used until its authority is
-    /// removed, because pods and kubeconfigs don't trust the new one yet.
+    /// The API's server certificate, renewed if necessary. During a rotation, the old one is used
+    /// until its authority is removed, because pods and kubeconfigs don't trust the new one yet.
     pub fn server_pair(&self, config: &ServerConfig) -> Result<CertKeyPair> {
         let shared = lock(&self.addresses).hosts.clone();
         let hosts = [config.certificate_hosts(), shared].concat();
@@ -194,7 +197,8 @@ impl Authorities {
         self.current().api.ensure_served(&self.dir, "gateway", &subject)
     }
 
-    /// The digest of the authority that signed this replica's server certificate, which a joining machine has to pin.
+    /// The digest of the authority that signed this replica's server certificate, which a joining
+    /// machine has to pin.
     pub fn pinned_digest(&self) -> Result<String> {
         let server_cert = files::read(&self.dir.join("gateway.crt"))?;
         let server_cert = kontiki_pki::first_der(&server_cert)?;

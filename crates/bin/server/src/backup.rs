@@ -1,11 +1,12 @@
-//! Scheduled backups: snapshots that the cluster takes by itself and stores in a folder or in S3, and reading them back.
+//! Scheduled backups: snapshots that the cluster takes by itself and stores in a folder or in S3,
+//! and reading them back.
 //!
 //! ```text
 //! schedule (claims the period in the replicated `record`) ─▶ snapshot ─▶ encryption ─▶ store ─▶ retention
 //! ```
 //!
-//! A backup is an ordinary snapshot file, or that file in the age format. It is streamed and never held in memory.
-//! `volumes` backs up local volumes to the same destination.
+//! A backup is an ordinary snapshot file, or that file in the age format. It is streamed and never
+//! held in memory. `volumes` backs up local volumes to the same destination.
 
 mod encryption;
 mod fetch;

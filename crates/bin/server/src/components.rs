@@ -1,7 +1,8 @@
-//! ComponentStatus: the health of the leader's controller manager and scheduler, and of each replica's store.
+//! ComponentStatus: the health of the leader's controller manager and scheduler, and of each
+//! replica's store.
 //!
-//! Every replica is queried. One that does not respond in time is unhealthy, and so are the leader's components if no replica
-//! responds as the leader.
+//! Every replica is queried. One that does not respond in time is unhealthy, and so are the
+//! leader's components if no replica responds as the leader.
 
 use std::time::Duration;
 
@@ -20,7 +21,8 @@ const LEADER_COMPONENTS: [&str; 2] = ["controller-manager", "scheduler"];
 const LEADS: &[u8] = b"leads";
 const FOLLOWS: &[u8] = b"follows";
 
-/// Any response shows that the replica's store is open. Its body says whether the replica is the leader.
+/// Any response shows that the replica's store is open. Its body says whether the replica is the
+/// leader.
 struct HealthHandler(Consensus);
 
 impl CallHandler for HealthHandler {

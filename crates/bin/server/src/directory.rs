@@ -1,4 +1,5 @@
-//! The directory of replicas: which of them serve, at which addresses, and which one holds the virtual IP.
+//! The directory of replicas: which of them serve, at which addresses, and which one holds the
+//! virtual IP.
 //!
 //! ```text
 //! every replica ──report──▶ leader ──writes──▶ directory ─┬─▶ endpoints of the Service `kubernetes`
@@ -45,7 +46,8 @@ const PERIOD: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Directory {
-    /// The full id. A restored copy must not take the addresses of its original, so it ignores the directory in its snapshot.
+    /// The full id. A restored copy must not take the addresses of its original, so it ignores the
+    /// directory in its snapshot.
     cluster_id: String,
     replicas: Vec<Entry>,
     shared: SharedAddress,
@@ -59,7 +61,8 @@ struct Directory {
 #[serde(rename_all = "camelCase", default)]
 struct Entry {
     id: ReplicaId,
-    /// As advertised. It is stored so that a change of it wakes everybody who watches the directory.
+    /// As advertised. It is stored so that a change of it wakes everybody who watches the
+    /// directory.
     endpoint: String,
     /// Where pods reach it; none if it only listens on loopback.
     address: Option<SocketAddrV4>,
@@ -148,7 +151,8 @@ pub struct Addresses {
     pub endpoint: String,
     /// Name and `host:port` of each member.
     pub replicas: Vec<(String, String)>,
-    /// Hosts for the certificate that the config may lack: the shared ones, and the one that the membership has for this replica.
+    /// Hosts for the certificate that the config may lack: the shared ones, and the one that the
+    /// membership has for this replica.
     pub hosts: Vec<String>,
 }
 

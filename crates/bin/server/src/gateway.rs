@@ -1,5 +1,5 @@
-//! Runs a standalone gateway: its certificate, its connection to the replicas, and its listener. A gateway stores no objects
-//! and holds no private key but its own.
+//! Runs a standalone gateway: its certificate, its connection to the replicas, and its listener. A
+//! gateway stores no objects and holds no private key but its own.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,8 +22,8 @@ use tokio::sync::watch;
 use crate::listen::Port;
 use crate::process::connection_limits;
 
-/// How often the replicas are polled for the trusted authorities. Gateways get no notification and a rotation waits for them,
-/// so this is short; there are few gateways.
+/// How often the replicas are polled for the trusted authorities. Gateways get no notification and
+/// a rotation waits for them, so this is short; there are few gateways.
 const RENEW_PERIOD: Duration = Duration::from_secs(2);
 
 /// Runs until SIGTERM or SIGINT.
@@ -133,7 +133,8 @@ fn export_expiry(cert_pem: &str) -> Result<()> {
     Ok(())
 }
 
-/// Renews the certificate in time, and follows the rotation of the cluster's authorities, until it is aborted.
+/// Renews the certificate in time, and follows the rotation of the cluster's authorities, until it
+/// is aborted.
 async fn renew(
     cert_files: CertificateFiles,
     remote: Arc<RemoteReplicas>,
@@ -143,8 +144,8 @@ async fn renew(
     mut repair: GatewayRepair,
     mut unavailable: watch::Receiver<bool>,
 ) {
-    // Wait until a replica is picked, or none can be reached. A replica that is polled only once would go on listing this
-    // gateway as behind, and delay the next step of a rotation.
+    // Wait until a replica is picked, or none can be reached. A replica that is polled only once
+    // would go on listing this gateway as behind, and delay the next step of a rotation.
     let _ = unavailable.changed().await;
     loop {
         repair.run(&cert_files, &RemoteSigner(remote.clone())).await;

@@ -18,7 +18,8 @@ pub(crate) async fn expire(consensus: Consensus) {
     loop {
         let earlier_ms = clock.unix_ms();
         sleep(PERIOD).await;
-        // The earlier of two readings counts, so that a clock that is ahead for a moment removes nothing.
+        // The earlier of two readings counts, so that a clock that is ahead for a moment removes
+        // nothing.
         let now_ms = earlier_ms.min(clock.unix_ms());
         let before_unix_ms = now_ms.saturating_sub(RETENTION.as_millis() as u64);
         let is_leader = consensus.leadership().borrow().is_leader;

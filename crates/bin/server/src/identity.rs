@@ -1,5 +1,5 @@
-//! The identity of this replica and its cluster: read from disk or the configuration, or received from the cluster that it
-//! joins.
+//! The identity of this replica and its cluster: read from disk or the configuration, or received
+//! from the cluster that it joins.
 
 use std::path::Path;
 use std::time::Duration;
@@ -18,10 +18,12 @@ use crate::promotion;
 /// First id of a cluster that grows by joins.
 const FIRST_ID: u64 = 1;
 
-/// A marker that is created when the store is first opened. It is a separate file, because the identity rejects unknown keys.
+/// A marker that is created when the store is first opened. It is a separate file, because the
+/// identity rejects unknown keys.
 const HAD_STORE: &str = "had-store";
-/// A marker that holds the address of a replica that expected this machine to be a member of its cluster. Without it, a service
-/// manager's next restart would found a cluster as soon as the calls stop, for example after `member remove`.
+/// A marker that holds the address of a replica that expected this machine to be a member of its
+/// cluster. Without it, a service manager's next restart would found a cluster as soon as the calls
+/// stop, for example after `member remove`.
 const OTHER_CLUSTER: &str = "other-cluster";
 /// How long a replica listens for calls from an existing cluster before it founds a new one. A
 /// leader calls each member several times a second, and replicas without a leader do so once per
@@ -148,9 +150,11 @@ async fn check_no_cluster_calls(config: &ServerConfig) -> Result<()> {
     )
 }
 
-/// The id for a cluster that is restored or recovered from another. Nodes accept it as the same lineage; old replicas do not.
+/// The id for a cluster that is restored or recovered from another. Nodes accept it as the same
+/// lineage; old replicas do not.
 ///
-/// Its generation is the time, because a restored snapshot cannot know how many recoveries came after it.
+/// Its generation is the time, because a restored snapshot cannot know how many recoveries came
+/// after it.
 pub fn next_cluster_id(cluster_id: &str) -> String {
     let now_unix_s = SystemClock::shared().unix_ms() / 1000;
     let generation = now_unix_s.max(generation(cluster_id).saturating_add(1));

@@ -1,5 +1,5 @@
-//! Runs a replica: assembles storage, consensus, API server, dispatcher, controllers and the REST and gRPC servers, and shuts
-//! them down in order. Also runs a standalone gateway (`gateway`).
+//! Runs a replica: assembles storage, consensus, API server, dispatcher, controllers and the REST
+//! and gRPC servers, and shuts them down in order. Also runs a standalone gateway (`gateway`).
 
 mod address;
 mod audit;

@@ -1,8 +1,9 @@
-//! Listening sockets: one port of the replica's own, and one that all replicas of this machine share.
+//! Listening sockets: one port of the replica's own, and one that all replicas of this machine
+//! share.
 //!
-//! A port is bound at the start, so that a conflict is found at once, but it takes connections only when they can be served. A
-//! replica needs seconds to load a large state. Meanwhile, its clients should be refused and go elsewhere, and it should get no
-//! share of the common port.
+//! A port is bound at the start, so that a conflict is found at once, but it takes connections only
+//! when they can be served. A replica needs seconds to load a large state. Meanwhile, its clients
+//! should be refused and go elsewhere, and it should get no share of the common port.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -51,7 +52,8 @@ impl Port {
         Ok(Self { socket, address })
     }
 
-    /// Starts accepting connections. Fails if another process has started listening here since the address was bound.
+    /// Starts accepting connections. Fails if another process has started listening here since the
+    /// address was bound.
     pub fn listen(self) -> Result<TcpListener> {
         let listener = self.socket.listen(BACKLOG);
         listener.with_context(|| taken(self.address))

@@ -1,6 +1,7 @@
-//! Sends the requests of controllers to this replica's own REST API, with the identity of the service account that upstream's
-//! controller has, or as the server itself for requests to a node's agent and for migrations.
-//! Also defines the identity with which the server makes its own requests.
+//! Sends the requests of controllers to this replica's own REST API, with the identity of the
+//! service account that upstream's controller has, or as the server itself for requests to a node's
+//! agent and for migrations. Also defines the identity with which the server makes its own
+//! requests.
 
 use std::sync::Arc;
 

@@ -1,12 +1,14 @@
-//! Applies the files in the folder `manifests` of a replica's data directory, as k3s does with `server/manifests`.
+//! Applies the files in the folder `manifests` of a replica's data directory, as k3s does with
+//! `server/manifests`.
 //!
-//! Each replica applies its own folder, whether or not it is the leader. Otherwise a file would wait until its replica is
-//! elected, and an unplanned election could bring back an older copy from another folder. This way, the cluster only changes when
-//! somebody writes a file or starts a replica. If two folders contain the same object, the last one applied wins, so the
-//! documentation recommends using only one replica's folder.
+//! Each replica applies its own folder, whether or not it is the leader. Otherwise a file would
+//! wait until its replica is elected, and an unplanned election could bring back an older copy from
+//! another folder. This way, the cluster only changes when somebody writes a file or starts a
+//! replica. If two folders contain the same object, the last one applied wins, so the documentation
+//! recommends using only one replica's folder.
 //!
-//! Objects go through the API by server-side apply, so they are validated and audited. Deleting a file deletes no
-//! objects: they may be in use, and the file may only have moved.
+//! Objects go through the API by server-side apply, so they are validated and audited. Deleting a
+//! file deletes no objects: they may be in use, and the file may only have moved.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -35,7 +37,8 @@ const EVENTS: &str = "/api/v1/namespaces/default/events";
 /// A file's modification time and size.
 type Stamp = Option<(SystemTime, u64)>;
 
-/// The files that have been tried, each with its stamp at that time, and the reason if it could not be applied.
+/// The files that have been tried, each with its stamp at that time, and the reason if it could not
+/// be applied.
 #[derive(Default)]
 struct Attempts(BTreeMap<PathBuf, (Stamp, Option<String>)>);
 

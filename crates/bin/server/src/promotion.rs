@@ -1,7 +1,9 @@
-//! Asks the cluster to add a replica that has joined: first as a learner and, once it is up to date, as a voter.
+//! Asks the cluster to add a replica that has joined: first as a learner and, once it is up to
+//! date, as a voter.
 //!
-//! The replica checks each step itself before it requests the next. So its own log says what is wrong, and a cluster that would
-//! promote it unchecked does not lose its quorum to an unreachable voter.
+//! The replica checks each step itself before it requests the next. So its own log says what is
+//! wrong, and a cluster that would promote it unchecked does not lose its quorum to an unreachable
+//! voter.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,7 +90,8 @@ async fn become_voter(
         };
         grpc::call(cluster.add_member(request)).await?;
     }
-    // A linearizable read proves that replication and calls to the leader both work, and waits until the log is applied.
+    // A linearizable read proves that replication and calls to the leader both work, and waits
+    // until the log is applied.
     if consensus.read_barrier().await.is_err() {
         bail!(
             "it has not caught up with the leader. If this lasts, check that the other replicas reach it at {} \

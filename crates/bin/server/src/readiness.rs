@@ -1,4 +1,5 @@
-//! The checks of `/readyz`: a replica is ready if it can serve requests, which requires a leader with a quorum.
+//! The checks of `/readyz`: a replica is ready if it can serve requests, which requires a leader
+//! with a quorum.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,14 +14,15 @@ use tokio::time::{Instant, timeout};
 /// The maximum wait for the quorum. It must be shorter than the timeouts of typical clients.
 const QUORUM_WAIT: Duration = Duration::from_secs(2);
 
-/// Objects that must exist before a new cluster is ready: upstream's name for the check, the resource, and the object's name.
+/// Objects that must exist before a new cluster is ready: upstream's name for the check, the
+/// resource, and the object's name.
 const BOOTSTRAP_OBJECTS: [(&str, &ResourceId, &str); 2] = [
     ("poststarthook/start-system-namespaces-controller", resources::NAMESPACES, "default"),
     ("poststarthook/rbac/bootstrap-roles", resources::CLUSTER_ROLE_BINDINGS, "cluster-admin"),
 ];
 
-/// The replica is ready when it has caught up with a quorum and the initial objects of the cluster exist. It is alive as long
-/// as it responds.
+/// The replica is ready when it has caught up with a quorum and the initial objects of the cluster
+/// exist. It is alive as long as it responds.
 pub fn checks(consensus: &Consensus, contact: watch::Receiver<Contact>) -> Vec<Check> {
     let mut checks =
         vec![Check { name: "consensus", live: false, run: quorum(consensus.clone(), contact) }];
@@ -35,7 +37,8 @@ pub fn checks(consensus: &Consensus, contact: watch::Receiver<Contact>) -> Vec<C
     checks
 }
 
-/// Tells the listeners when the replica has been without a leader for so long that its clients should go elsewhere.
+/// Tells the listeners when the replica has been without a leader for so long that its clients
+/// should go elsewhere.
 pub fn unavailable(mut contact: watch::Receiver<Contact>) -> watch::Receiver<bool> {
     let (unavailable, receiver) = watch::channel(false);
     spawn(TaskKind::Housekeeping, async move {

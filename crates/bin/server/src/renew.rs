@@ -32,7 +32,8 @@ pub async fn run(
     let mut clock_steps = ClockSteps::start();
     let renewing = async {
         loop {
-            // Renew right at startup too: a rotation step may have been interrupted, or taken while this replica was down.
+            // Renew right at startup too: a rotation step may have been interrupted, or taken while
+            // this replica was down.
             let renewed = renew(&config, &authorities, &cert, &consensus, &api);
             if let Err(error) = renewed {
                 tracing::error!("failed to renew the certificates: {error:#}");

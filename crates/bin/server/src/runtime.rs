@@ -12,12 +12,13 @@ use tokio::runtime::{Builder, Runtime};
 const CONTROL_THREADS: usize = 2;
 /// Up to this many cores, Raft has one thread.
 const FEW_CORES: usize = 2;
-/// The allocator's arena that holds the stored objects. It exists however many arenas are configured.
+/// The allocator's arena that holds the stored objects. It exists however many arenas are
+/// configured.
 const STORE_ARENA: u32 = 0;
 const THREAD_ARENA: &[u8] = b"thread.arena\0";
 
-/// With two threads, Raft replicates on one while the other applies a large entry. But they also wake each other several times
-/// for each write, which only pays if there are cores to spare.
+/// With two threads, Raft replicates on one while the other applies a large entry. But they also
+/// wake each other several times for each write, which only pays if there are cores to spare.
 fn raft_threads() -> usize {
     let n_cores = std::thread::available_parallelism().map_or(1, usize::from);
     if n_cores <= FEW_CORES { 1 } else { 2 }

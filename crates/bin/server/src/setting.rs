@@ -27,8 +27,8 @@ pub(crate) fn removal(name: &str, read_at: Revision) -> Proposal {
     }])
 }
 
-/// A compare-and-swap of a setting. It creates the setting if `read_at` is `None`, and otherwise updates it if it is still at
-/// that revision.
+/// A compare-and-swap of a setting. It creates the setting if `read_at` is `None`, and otherwise
+/// updates it if it is still at that revision.
 pub(crate) fn proposal(
     name: &str,
     read_at: Option<Revision>,

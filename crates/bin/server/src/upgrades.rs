@@ -1,4 +1,5 @@
-//! Connects a replica to the service through which `kontiki upgrade` reaches it and the processes that are connected to it.
+//! Connects a replica to the service through which `kontiki upgrade` reaches it and the processes
+//! that are connected to it.
 
 use futures::FutureExt as _;
 use kontiki_consensus::Consensus;

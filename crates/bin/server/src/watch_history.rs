@@ -1,4 +1,5 @@
-//! Lets the recent events for watches expire. The state machine has no clock, so each replica trims its own.
+//! Lets the recent events for watches expire. The state machine has no clock, so each replica trims
+//! its own.
 
 use kontiki_apiserver::ApiServer;
 use kontiki_state::TRIM_INTERVAL;

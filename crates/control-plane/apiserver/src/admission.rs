@@ -1,12 +1,14 @@
-//! Admission: the chain of plugins that checks every write, including those of controllers, the scheduler and agents.
+//! Admission: the chain of plugins that checks every write, including those of controllers, the
+//! scheduler and agents.
 //!
 //! ```text
 //! decode ▸ default ▸ managed fields ▸ MUTATE ▸ strategy (`prepare_*`) ▸ validate ▸ VALIDATE ▸ propose
 //! ```
 //!
-//! A plugin is one file in `admission/` and one line in `chain::PLUGINS`. It can mutate the object, reject the request, return
-//! warnings, annotate the audit log, and add operations to the write's transaction (such as a quota's usage). Authorization
-//! runs earlier. The rules of a single kind are in `kontiki-kinds`.
+//! A plugin is one file in `admission/` and one line in `chain::PLUGINS`. It can mutate the object,
+//! reject the request, return warnings, annotate the audit log, and add operations to the write's
+//! transaction (such as a quota's usage). Authorization runs earlier. The rules of a single kind
+//! are in `kontiki-kinds`.
 
 use std::sync::Arc;
 
@@ -66,7 +68,8 @@ pub(crate) struct Request<'a> {
     pub(crate) options: Option<RequestOptions<'a>>,
 }
 
-/// The options of a request of any verb. A patch has those of the create or update that it results in.
+/// The options of a request of any verb. A patch has those of the create or update that it results
+/// in.
 #[derive(Clone, Copy)]
 pub(crate) enum RequestOptions<'a> {
     Write(&'a WriteOptions),
@@ -83,8 +86,8 @@ impl<'a> From<&'a WriteOptions> for RequestOptions<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
     pub(crate) warnings: Vec<String>,
-    /// Further operations for the write's transaction. All writes of a controller's plan share these: a plugin looks for its
-    /// own earlier operation on an object and builds on it.
+    /// Further operations for the write's transaction. All writes of a controller's plan share
+    /// these: a plugin looks for its own earlier operation on an object and builds on it.
     pub(crate) ops: Vec<Op>,
     /// Audit annotations, as `plugin/key` and value.
     pub(crate) annotations: Vec<(String, String)>,
@@ -96,7 +99,8 @@ pub(crate) struct Effects {
 }
 
 impl Effects {
-    /// For a request that is committed on its own. Starts with the operations of earlier writes of its batch.
+    /// For a request that is committed on its own. Starts with the operations of earlier writes of
+    /// its batch.
     pub(crate) fn for_request(request: &Request<'_>) -> Self {
         Self {
             ops: request.server.0.batch_quota_ops.clone(),
@@ -131,12 +135,14 @@ pub(crate) trait Plugin: Sync {
         false
     }
 
-    /// Whether it checks this request. This is called for every write, so it must be cheap and must not look at the object.
+    /// Whether it checks this request. This is called for every write, so it must be cheap and must
+    /// not look at the object.
     fn handles(&self, request: &Request<'_>, _: &Snapshot) -> bool {
         request.matches_any(self.matchers())
     }
 
-    /// Mutates the new object, which is in the storage version, or rejects the request. Not called for deletions.
+    /// Mutates the new object, which is in the storage version, or rejects the request. Not called
+    /// for deletions.
     fn mutate_sync(&self, _: &Request<'_>, _new: &mut Value) -> Result<(), Status> {
         Ok(())
     }
@@ -156,7 +162,8 @@ pub(crate) trait Plugin: Sync {
         Box::pin(std::future::ready(self.mutate_sync(request, new)))
     }
 
-    /// Like `validate_sync`, for plugins that wait, have effects, or check deletions, for which `new` is `None`.
+    /// Like `validate_sync`, for plugins that wait, have effects, or check deletions, for which
+    /// `new` is `None`.
     fn validate<'a>(
         &'a self,
         request: &'a Request<'a>,
@@ -188,7 +195,8 @@ impl Request<'_> {
             .map_err(|error| Status::internal(format!("failed to decode {resource}: {error}")))
     }
 
-    /// The target with the object's name, which the URL of a create does not contain (upstream's `extractResourceName`).
+    /// The target with the object's name, which the URL of a create does not contain (upstream's
+    /// `extractResourceName`).
     pub(crate) fn named(&self, object: &Value) -> Target {
         let meta = Meta::new(object);
         let names = [&self.target.name, meta.name(), meta.generate_name()];

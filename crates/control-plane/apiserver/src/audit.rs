@@ -1,13 +1,15 @@
-//! The audit log: decides what is recorded about a request and at which stages, and passes the records to the writer.
+//! The audit log: decides what is recorded about a request and at which stages, and passes the
+//! records to the writer.
 //!
 //! ```text
 //! REST or gRPC: `Auditor::begin` ─▶ AuditContext in the request's Context ─▶ verbs add decisions, bodies and responses
 //!                                                   └ stage reached ─▶ bounded queue ─▶ `AuditReceiver` ─▶ lines of JSON
 //! ```
-//! The records are upstream's `audit.k8s.io/v1` Events, and the policy is `kontiki_policy::audit`. A request never waits for the
-//! log: when the queue is full, its record is dropped and counted. Objects that are encrypted at rest are left out, because
-//! the log is not encrypted. Writes of the built-in controllers and of agents are not requests, and are not recorded. The
-//! caller writes the lines to a file.
+//! The records are upstream's `audit.k8s.io/v1` Events, and the policy is `kontiki_policy::audit`.
+//! A request never waits for the log: when the queue is full, its record is dropped and counted.
+//! Objects that are encrypted at rest are left out, because the log is not encrypted. Writes of the
+//! built-in controllers and of agents are not requests, and are not recorded. The caller writes the
+//! lines to a file.
 
 mod event;
 mod queue;
@@ -60,8 +62,8 @@ pub struct AuditAttributes {
 }
 
 impl Auditor {
-    /// Creates an auditor and the queue of its entries. Objects of `sealed` resources, which are encrypted on disk, are never
-    /// recorded.
+    /// Creates an auditor and the queue of its entries. Objects of `sealed` resources, which are
+    /// encrypted on disk, are never recorded.
     pub fn new(policy: Policy, clock: SharedClock, sealed: ResourceSet) -> (Self, AuditReceiver) {
         let (queue, entries) = queue::bounded();
         let inner = Inner { policy, encrypted: sealed, clock, queue };
@@ -87,8 +89,8 @@ impl std::fmt::Debug for Auditor {
     }
 }
 
-/// The addresses that a request came from, as upstream's `SourceIPs`: `X-Forwarded-For`, else `X-Real-Ip`, then the peer
-/// unless it is named already.
+/// The addresses that a request came from, as upstream's `SourceIPs`: `X-Forwarded-For`, else
+/// `X-Real-Ip`, then the peer unless it is named already.
 pub fn source_ips(
     forwarded_for: Option<&str>,
     real_ip: Option<&str>,

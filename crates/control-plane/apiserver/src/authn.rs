@@ -1,5 +1,5 @@
-//! Authentication: client certificates (verified by the TLS layer), bearer tokens from a reloadable list, tokens of
-//! ServiceAccounts, and ID tokens of OIDC providers.
+//! Authentication: client certificates (verified by the TLS layer), bearer tokens from a reloadable
+//! list, tokens of ServiceAccounts, and ID tokens of OIDC providers.
 //!
 //! Anonymous requests are rejected. REST and gRPC make an exception for health checks.
 
@@ -25,7 +25,8 @@ use crate::authn::revocation::Issuance;
 use crate::request::User;
 use crate::server::ApiServer;
 
-/// The client certificate of a connection. The listener attaches it to every request of the connection.
+/// The client certificate of a connection. The listener attaches it to every request of the
+/// connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerCert(pub Arc<ClientCert>);
 
@@ -84,9 +85,10 @@ impl ApiServer {
         Ok(authenticated(user))
     }
 
-    /// Like `authenticate`, but before rejecting a token that this cluster has issued, it catches up and tries again: its
-    /// account or the pod that it is bound to may be missing because this replica lags. Likewise, it fetches an OIDC provider's
-    /// keys again before rejecting a signature.
+    /// Like `authenticate`, but before rejecting a token that this cluster has issued, it catches
+    /// up and tries again: its account or the pod that it is bound to may be missing because this
+    /// replica lags. Likewise, it fetches an OIDC provider's keys again before rejecting a
+    /// signature.
     pub async fn authenticate_with_refresh(
         &self,
         credentials: Credentials<'_>,
@@ -134,8 +136,8 @@ fn authenticated(mut user: User) -> User {
     user
 }
 
-/// The user that a certificate identifies, unless the certificate has expired, which is possible on connections that have been
-/// open for long.
+/// The user that a certificate identifies, unless the certificate has expired, which is possible on
+/// connections that have been open for long.
 pub fn user_of_cert(cert: &ClientCert, now_unix_ms: u64) -> Option<User> {
     let holder = cert.subject.as_ref()?;
     let now = i64::try_from(now_unix_ms / 1000).ok()?;
@@ -155,7 +157,8 @@ impl CertSubject {
     fn read(der: &[u8]) -> Option<Self> {
         let (_, cert) = X509Certificate::from_der(der).ok()?;
         let subject = cert.subject();
-        // If there are several names, the last one counts, as in Go. Certificate requests are checked in the same way.
+        // If there are several names, the last one counts, as in Go. Certificate requests are
+        // checked in the same way.
         let name = subject.iter_common_name().last()?.as_str().ok()?.to_owned();
         let groups = subject.iter_organization().filter_map(|o| o.as_str().ok()).map(str::to_owned);
         let validity = cert.validity();

@@ -1,8 +1,9 @@
-//! Authorization: superusers may do everything, nodes what their pods need (`node`), and everyone what roles grant (`rbac`).
+//! Authorization: superusers may do everything, nodes what their pods need (`node`), and everyone
+//! what roles grant (`rbac`).
 //!
-//! Decisions are based on the local store, which may lag: another replica may just have committed a new grant. So before a
-//! request is denied, this replica catches up and decides again. Rights that depend on the content of an object are checked in
-//! `content`.
+//! Decisions are based on the local store, which may lag: another replica may just have committed a
+//! new grant. So before a request is denied, this replica catches up and decides again. Rights that
+//! depend on the content of an object are checked in `content`.
 
 pub(crate) mod content;
 mod escalation;
@@ -32,7 +33,8 @@ use crate::server::ApiServer;
 pub(crate) const MASTERS: &str = "system:masters";
 /// The group of requests without credentials.
 const UNAUTHENTICATED: &str = "system:unauthenticated";
-/// Longest time to catch up before rejecting a request. Without a quorum, the first decision stands.
+/// Longest time to catch up before rejecting a request. Without a quorum, the first decision
+/// stands.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Keys of audit annotations.
 const DECISION: &str = "authorization.k8s.io/decision";
@@ -49,7 +51,8 @@ pub(crate) struct Attributes<'a> {
     pub(crate) node_name: Option<&'a str>,
 }
 
-/// The decision of an authorizer. If it has no opinion, the next one is asked. If none allows the request, it is rejected.
+/// The decision of an authorizer. If it has no opinion, the next one is asked. If none allows the
+/// request, it is rejected.
 #[derive(Debug, Clone)]
 pub(crate) enum Decision {
     Allow(AllowReason),
@@ -102,8 +105,8 @@ impl<'a> Attributes<'a> {
 }
 
 impl ApiServer {
-    /// Checks the right to a request before anything else about it is examined. The verb itself does not repeat this check, but
-    /// still checks any other rights that it needs.
+    /// Checks the right to a request before anything else about it is examined. The verb itself
+    /// does not repeat this check, but still checks any other rights that it needs.
     pub async fn preauthorize(
         &self,
         context: &mut Context,
@@ -129,8 +132,9 @@ impl ApiServer {
         self.require(context, &Attributes::new(&context.user, verb, target), Some(target)).await
     }
 
-    /// Like `authorize`, for a verb on a collection. If a field selector selects a single name, only the right to that object
-    /// is needed, as upstream. Deleting a collection always needs the right to all of it.
+    /// Like `authorize`, for a verb on a collection. If a field selector selects a single name,
+    /// only the right to that object is needed, as upstream. Deleting a collection always needs the
+    /// right to all of it.
     pub(crate) async fn authorize_selection(
         &self,
         context: &Context,
@@ -202,8 +206,8 @@ impl ApiServer {
         }
     }
 
-    /// Waits until this replica is up to date; returns false if it cannot catch up. For unauthenticated users this does not
-    /// wait.
+    /// Waits until this replica is up to date; returns false if it cannot catch up. For
+    /// unauthenticated users this does not wait.
     pub(crate) async fn try_catch_up(&self, user: &User) -> bool {
         if user.is_in(UNAUTHENTICATED) {
             return false;

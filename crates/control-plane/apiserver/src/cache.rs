@@ -31,7 +31,8 @@ impl<T: Clone + Default> StoreCache<T> {
         }
     }
 
-    /// The current value. If it is stale, `rebuild` computes it from the previous one and a new snapshot.
+    /// The current value. If it is stale, `rebuild` computes it from the previous one and a new
+    /// snapshot.
     pub(crate) fn get(&self, rebuild: impl FnOnce(&T, &Snapshot) -> T) -> T {
         if !self.is_stale.load(Ordering::Acquire) {
             return self.value.read().clone();

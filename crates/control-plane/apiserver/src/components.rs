@@ -1,4 +1,5 @@
-//! The health of the control plane's components, for ComponentStatus. The process that assembles the server registers them.
+//! The health of the control plane's components, for ComponentStatus. The process that assembles
+//! the server registers them.
 
 use futures::future::BoxFuture;
 

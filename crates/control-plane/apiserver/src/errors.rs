@@ -1,5 +1,5 @@
-//! Translates errors of consensus and the state machine for clients. Proposals that were definitely not accepted are retried
-//! for a while, so that clients do not notice an election.
+//! Translates errors of consensus and the state machine for clients. Proposals that were definitely
+//! not accepted are retried for a while, so that clients do not notice an election.
 
 use std::time::Duration;
 
@@ -54,7 +54,8 @@ impl ApiServer {
         }
     }
 
-    /// Waits until the local store has reached a revision. Fails if it does not within a few seconds.
+    /// Waits until the local store has reached a revision. Fails if it does not within a few
+    /// seconds.
     pub(crate) async fn wait_revision(&self, revision: Revision) -> Result<(), Status> {
         const WAIT: Duration = Duration::from_secs(3);
         if self.store().revision() >= revision {

@@ -1,5 +1,5 @@
-//! Calls to servers that extend the API: aggregated API servers, conversion webhooks, and the HTTPS client that they share with
-//! admission webhooks.
+//! Calls to servers that extend the API: aggregated API servers, conversion webhooks, and the HTTPS
+//! client that they share with admission webhooks.
 
 pub mod aggregation;
 pub(crate) mod conversion;

@@ -1,5 +1,5 @@
-//! API priority and fairness (upstream `flowcontrol`): FlowSchemas classify requests, and each PriorityLevelConfiguration has a
-//! share of the seats, so that no client can starve the others.
+//! API priority and fairness (upstream `flowcontrol`): FlowSchemas classify requests, and each
+//! PriorityLevelConfiguration has a share of the seats, so that no client can starve the others.
 //!
 //! ```text
 //! request ─▶ FlowSchema ─▶ priority level ─┬─ exempt ───────────────────────▶ served
@@ -7,8 +7,9 @@
 //!                                          ├─ a queue of the flow has room ─▶ waits for a seat
 //!                                          └─ else ─────────────────────────▶ 429, Retry-After
 //! ```
-//! One lock covers all levels. It is held only for a little arithmetic, so it is not contended at thousands of requests per
-//! second, and a lent seat is available to other levels at once. A long-running request holds its seat only until it starts.
+//! One lock covers all levels. It is held only for a little arithmetic, so it is not contended at
+//! thousands of requests per second, and a lent seat is available to other levels at once. A
+//! long-running request holds its seat only until it starts.
 
 mod config;
 mod levels;
@@ -37,7 +38,8 @@ use crate::request::{Target, User};
 
 /// Maximum time in a queue: a quarter of the request timeout, as upstream.
 const QUEUE_WAIT: Duration = Duration::from_secs(15);
-/// A list takes one seat per this many objects, up to `MAX_SEATS` (upstream's `DefaultWorkEstimatorConfig`).
+/// A list takes one seat per this many objects, up to `MAX_SEATS` (upstream's
+/// `DefaultWorkEstimatorConfig`).
 const OBJECTS_PER_SEAT: usize = 100;
 const MAX_SEATS: u32 = 10;
 
@@ -171,8 +173,8 @@ impl FlowControl {
         Ok(seat)
     }
 
-    /// Wakes the requests that got free seats. The lock must not be held, because a request whose client has left returns its
-    /// seats immediately.
+    /// Wakes the requests that got free seats. The lock must not be held, because a request whose
+    /// client has left returns its seats immediately.
     fn wake(self: &Arc<Self>, seated: Vec<Seated<Waiter>>) {
         if seated.is_empty() {
             return;

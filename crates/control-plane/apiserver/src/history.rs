@@ -124,7 +124,8 @@ impl<'a> Rights<'a> {
         Self { server, user, snapshot, name, decided: HashMap::new() }
     }
 
-    /// Rights within a namespace do not extend to an earlier namespace of the same name, which may have been somebody else's.
+    /// Rights within a namespace do not extend to an earlier namespace of the same name, which may
+    /// have been somebody else's.
     fn may_see(&mut self, key: &'a Key, revision: Revision) -> bool {
         let namespace = self.snapshot.find(NAMESPACES, "", &key.namespace);
         let is_in_current = namespace.is_some_and(|it| it.created <= revision);

@@ -1,6 +1,6 @@
-//! The kinds that this replica serves, built in and custom. They are computed again at the first request after a
-//! CustomResourceDefinition has changed. A write is only acknowledged after that change is visible here, so a client that has
-//! created a definition can use its kind immediately.
+//! The kinds that this replica serves, built in and custom. They are computed again at the first
+//! request after a CustomResourceDefinition has changed. A write is only acknowledged after that
+//! change is visible here, so a client that has created a definition can use its kind immediately.
 
 use std::sync::Arc;
 

@@ -1,12 +1,14 @@
-//! The verbs of the Kubernetes API, independent of the protocol. They decide who may do what, whether an object is valid, what
-//! is written and what is returned. `kontiki-rest` and `kontiki-grpc` are thin layers on top of [`ApiServer`].
+//! The verbs of the Kubernetes API, independent of the protocol. They decide who may do what,
+//! whether an object is valid, what is written and what is returned. `kontiki-rest` and
+//! `kontiki-grpc` are thin layers on top of [`ApiServer`].
 //!
-//! A write passes through these steps: authorize ▸ decode and check the schema ▸ default ▸ update managed fields ▸ admit ▸
-//! check rights that depend on the content ▸ `prepare_*` ▸ allocate addresses ▸ validate ▸ propose. A read: authorize ▸ wait
-//! until this replica is up to date ▸ take a snapshot.
+//! A write passes through these steps: authorize ▸ decode and check the schema ▸ default ▸ update
+//! managed fields ▸ admit ▸ check rights that depend on the content ▸ `prepare_*` ▸ allocate
+//! addresses ▸ validate ▸ propose. A read: authorize ▸ wait until this replica is up to date ▸ take
+//! a snapshot.
 //!
-//! Not here: URLs, content types and HTTP (`kontiki-rest`), kinds (`kontiki-kinds`), turning objects into store operations
-//! (`kontiki-registry`), the log (`kontiki-consensus`).
+//! Not here: URLs, content types and HTTP (`kontiki-rest`), kinds (`kontiki-kinds`), turning
+//! objects into store operations (`kontiki-registry`), the log (`kontiki-consensus`).
 
 pub mod admission;
 pub mod audit;

@@ -1,5 +1,5 @@
-//! What the API server gets from nodes: streams to their agents, heartbeat times and the Leases that show them, and resource
-//! metrics.
+//! What the API server gets from nodes: streams to their agents, heartbeat times and the Leases
+//! that show them, and resource metrics.
 
 pub(crate) mod heartbeats;
 pub(crate) mod leases;

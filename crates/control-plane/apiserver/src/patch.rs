@@ -1,4 +1,5 @@
-//! The patch formats. Each one computes the new tree from the current tree and the patch, without access to storage.
+//! The patch formats. Each one computes the new tree from the current tree and the patch, without
+//! access to storage.
 
 pub(crate) mod json;
 pub(crate) mod merge;

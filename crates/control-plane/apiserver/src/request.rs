@@ -1,7 +1,8 @@
 //! The request and response types that REST, gRPC and the verbs share.
 //!
-//! The types are named after upstream's option kinds (`ListOptions`, `DeleteOptions`, ...). REST and gRPC parse them from a query
-//! string or a protobuf message; `validation` has the rules that both share.
+//! The types are named after upstream's option kinds (`ListOptions`, `DeleteOptions`, ...). REST
+//! and gRPC parse them from a query string or a protobuf message; `validation` has the rules that
+//! both share.
 
 pub(crate) mod body;
 pub(crate) mod consistency;
@@ -192,7 +193,8 @@ pub struct DeleteOptions {
     pub grace_period_seconds: Option<i64>,
     /// The propagation policy; `None` for the kind's default.
     pub propagation: Option<Propagation>,
-    /// `orphanDependents`, the deprecated form of `propagation`, if the client sent it. `propagation` is set accordingly.
+    /// `orphanDependents`, the deprecated form of `propagation`, if the client sent it.
+    /// `propagation` is set accordingly.
     pub orphan_dependents: Option<bool>,
     /// Precondition on the object's uid.
     pub uid: Option<String>,
@@ -243,7 +245,8 @@ pub enum WatchEvent {
     /// The object was created, or started to match the selectors.
     Added(Arc<Object>),
     Modified(Arc<Object>),
-    /// It was deleted or no longer matches. This is its last state, with the revision of that event.
+    /// It was deleted or no longer matches. This is its last state, with the revision of that
+    /// event.
     Deleted(Arc<Object>),
     /// There are no further events up to this revision.
     Bookmark {
@@ -306,8 +309,8 @@ impl Target {
         Self { name: Meta::new(object).name().to_owned(), ..self.clone() }
     }
 
-    /// The namespace for authorization and auditing. As in upstream's URLs, a Namespace counts as being in itself, so that a
-    /// Role in it can allow reading it.
+    /// The namespace for authorization and auditing. As in upstream's URLs, a Namespace counts as
+    /// being in itself, so that a Role in it can allow reading it.
     pub(crate) fn effective_namespace(&self) -> &str {
         let is_namespace = self.kind.group().is_empty() && self.kind.plural() == "namespaces";
         if is_namespace { &self.name } else { &self.namespace }

@@ -1,5 +1,5 @@
-//! [`ApiServer`], the handle that REST and gRPC share, and its options. It owns the stateful components, none of which depends on
-//! it. The verbs are in `verbs/`.
+//! [`ApiServer`], the handle that REST and gRPC share, and its options. It owns the stateful
+//! components, none of which depends on it. The verbs are in `verbs/`.
 
 use std::sync::Arc;
 
@@ -51,7 +51,8 @@ pub struct Options {
     /// Used for generated names, uids and addresses.
     pub random: Arc<dyn Random>,
     pub service_ranges: ServiceRanges,
-    /// Requests that are served simultaneously through REST and gRPC, not counting those that are exempt from flow control.
+    /// Requests that are served simultaneously through REST and gRPC, not counting those that are
+    /// exempt from flow control.
     pub requests_in_flight: u32,
     /// Turns off the admission plugin `DenyServiceExternalIPs`.
     pub allow_service_external_ips: bool,
@@ -123,7 +124,8 @@ impl ApiServer {
         }))
     }
 
-    /// The same server with another backend, used for the writes of a batch. The store must be the same.
+    /// The same server with another backend, used for the writes of a batch. The store must be the
+    /// same.
     pub(crate) fn with_backend(&self, backend: impl ReplicatedStore, charged: Vec<Op>) -> Self {
         Self(Arc::new(Inner {
             backend: Arc::new(backend),
@@ -142,7 +144,8 @@ impl ApiServer {
         self.0.kinds.current()
     }
 
-    /// Waits for a flow control seat, or fails with 429. The seat is `None` for an exempt request. `page_size` is a list's limit.
+    /// Waits for a flow control seat, or fails with 429. The seat is `None` for an exempt request.
+    /// `page_size` is a list's limit.
     pub async fn acquire_seat(
         &self,
         context: &Context,
@@ -155,7 +158,8 @@ impl ApiServer {
         seat.await
     }
 
-    /// Sends a request to an extension, and returns the head of its response. The URI must be a path.
+    /// Sends a request to an extension, and returns the head of its response. The URI must be a
+    /// path.
     pub async fn exchange(
         &self,
         peer: &Peer,

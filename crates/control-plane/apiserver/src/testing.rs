@@ -1,4 +1,5 @@
-//! A server with a store in memory, without a log, a disk or peers, for the tests of this crate, of REST and of gRPC.
+//! A server with a store in memory, without a log, a disk or peers, for the tests of this crate, of
+//! REST and of gRPC.
 //!
 //! Proposals are applied at once, in order, by the real state machine.
 
@@ -145,7 +146,8 @@ pub async fn server_audited(rules: Value) -> (ApiServer, crate::audit::AuditRece
     (server, entries)
 }
 
-/// Like `server_over`, with custom options. Their clock and random generator are replaced by deterministic ones.
+/// Like `server_over`, with custom options. Their clock and random generator are replaced by
+/// deterministic ones.
 pub async fn server_with_options(memory: MemoryStore, options: Options) -> ApiServer {
     started(memory, options, ManualClock::new(NOW_UNIX_MS)).await
 }
@@ -261,7 +263,8 @@ pub fn creation(resource: &str, namespace: &str, mut value: Value) -> Op {
     create_op(&target.kind, value)
 }
 
-/// Changes a label of a stored object immediately before the next proposal, which therefore conflicts.
+/// Changes a label of a stored object immediately before the next proposal, which therefore
+/// conflicts.
 pub fn overtake(memory: &MemoryStore, target: &Target, object: &Value, label: &str) {
     let mut value = object.clone();
     value["metadata"]["labels"] = json!({"by": label});

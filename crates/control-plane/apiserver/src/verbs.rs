@@ -1,4 +1,5 @@
-//! The verbs and subresources, one file each, and the code that they share. All are methods of [`crate::ApiServer`].
+//! The verbs and subresources, one file each, and the code that they share. All are methods of
+//! [`crate::ApiServer`].
 
 pub(crate) mod batch;
 mod component_status;

@@ -1,9 +1,10 @@
-//! Versions that are served but not stored: converts stored objects to the version of a request, and the result of a write
-//! back.
+//! Versions that are served but not stored: converts stored objects to the version of a request,
+//! and the result of a write back.
 //!
-//! Built-in kinds are processed in their storage version. Most requests use that version, and then these functions return their
-//! input without decoding it. Custom resources are processed in the request's version. Objects that are older than their
-//! definition are pruned and defaulted when read, and a webhook may have to convert them (`conversion`).
+//! Built-in kinds are processed in their storage version. Most requests use that version, and then
+//! these functions return their input without decoding it. Custom resources are processed in the
+//! request's version. Objects that are older than their definition are pruned and defaulted when
+//! read, and a webhook may have to convert them (`conversion`).
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -21,7 +22,8 @@ use crate::server::ApiServer;
 use crate::watch::feed::chunk_by_size;
 
 impl ApiServer {
-    /// The current definition of a kind, which may change during a watch. Fails with 410 if it was deleted or recreated.
+    /// The current definition of a kind, which may change during a watch. Fails with 410 if it was
+    /// deleted or recreated.
     pub(crate) fn current_kind(&self, kind: &Kind) -> Result<Kind, Status> {
         let Some(definition) = kind.definition() else {
             return Ok(kind.clone());
@@ -33,8 +35,8 @@ impl ApiServer {
             .ok_or_else(|| Status::new(Reason::Expired, "the kind is no longer served"))
     }
 
-    /// The kinds that the leader serves, for a request whose kind is unknown here. This replica may lag behind the one that
-    /// committed the definition.
+    /// The kinds that the leader serves, for a request whose kind is unknown here. This replica may
+    /// lag behind the one that committed the definition.
     pub async fn kinds_of_leader(&self, context: &Context) -> Result<Kinds, Status> {
         self.read_barrier(context).await?;
         Ok(self.kinds())
@@ -77,7 +79,8 @@ impl ApiServer {
         Ok(converted)
     }
 
-    /// Converts the objects of a page if `kind` has a webhook. Otherwise they are left for `convert_item`.
+    /// Converts the objects of a page if `kind` has a webhook. Otherwise they are left for
+    /// `convert_item`.
     pub(crate) async fn convert_page(&self, kind: &Kind, mut page: Page) -> Result<Page, Status> {
         if !has_webhook(kind) {
             return Ok(page);
@@ -125,7 +128,8 @@ impl ApiServer {
         })
     }
 
-    /// The value that a change starts from: the stored one, or for a custom resource the one in the version of `kind`.
+    /// The value that a change starts from: the stored one, or for a custom resource the one in the
+    /// version of `kind`.
     pub(crate) async fn working_copy(
         &self,
         kind: &Kind,
@@ -166,8 +170,9 @@ fn has_webhook(kind: &Kind) -> bool {
     kind.definition().is_some_and(|crd| crd.webhook.is_some())
 }
 
-/// An item of a page in the version of `kind` and with the current defaults, if that differs from the stored object. Items are
-/// converted one at a time while they are sent, so that a long list needs little memory.
+/// An item of a page in the version of `kind` and with the current defaults, if that differs from
+/// the stored object. Items are converted one at a time while they are sent, so that a long list
+/// needs little memory.
 pub fn convert_item(kind: &Kind, object: &Object) -> Option<Arc<Object>> {
     let is_shown = has_webhook(kind) || kind.can_serve_as_stored(object.revision);
     (!is_shown).then(|| {
@@ -177,8 +182,8 @@ pub fn convert_item(kind: &Kind, object: &Object) -> Option<Arc<Object>> {
     })
 }
 
-/// The size by which pages and chunks count an object. Defaults that its definition gained later can make a custom object far
-/// larger than it is stored.
+/// The size by which pages and chunks count an object. Defaults that its definition gained later
+/// can make a custom object far larger than it is stored.
 pub(crate) fn converted_size(kind: &Kind, object: &Object) -> usize {
     let converted = kind.definition().and_then(|_| convert_item(kind, object));
     converted.as_deref().unwrap_or(object).size_bytes()
@@ -193,8 +198,8 @@ fn with_content(kind: &Kind, object: &Object, value: Value) -> Arc<Object> {
     render(object.key.clone(), header, value, object.revision, object.created)
 }
 
-/// An object in the version of `kind`, for selectors and limits. No webhook is called, so fields that only a conversion
-/// produces are missing.
+/// An object in the version of `kind`, for selectors and limits. No webhook is called, so fields
+/// that only a conversion produces are missing.
 pub(crate) fn read(kind: &Kind, object: &Object) -> Value {
     let mut value = object.value();
     if !kind.can_serve_as_stored(object.revision) {
@@ -203,8 +208,8 @@ pub(crate) fn read(kind: &Kind, object: &Object) -> Value {
     value
 }
 
-/// Whether an object is stored in the current storage version. Any write converts it, even one that changes nothing, which is
-/// how clients migrate custom resources.
+/// Whether an object is stored in the current storage version. Any write converts it, even one that
+/// changes nothing, which is how clients migrate custom resources.
 pub(crate) fn is_current(kind: &Kind, object: &Object) -> bool {
     kind.definition().is_none() || {
         let stored: Option<Arc<TypeOnly>> = object.typed().ok();

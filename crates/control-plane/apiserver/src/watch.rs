@@ -1,5 +1,5 @@
-//! The machinery behind watches: reading the event ring, and serving watches through separate gateway processes. The verb itself
-//! is in `verbs/watch.rs`.
+//! The machinery behind watches: reading the event ring, and serving watches through separate
+//! gateway processes. The verb itself is in `verbs/watch.rs`.
 
 pub mod feed;
 pub(crate) mod reader;
@@ -19,7 +19,8 @@ pub(crate) fn limiter() -> Arc<ConcurrencyLimiter> {
 }
 
 impl ApiServer {
-    /// Drops the events and the snapshots of lists that have expired. Call it every `kontiki_state::TRIM_INTERVAL`.
+    /// Drops the events and the snapshots of lists that have expired. Call it every
+    /// `kontiki_state::TRIM_INTERVAL`.
     pub fn trim_watch_history(&self) {
         self.0.history.expire(self.now_unix_ms());
         self.store().trim_events(self.options().clock.monotonic());

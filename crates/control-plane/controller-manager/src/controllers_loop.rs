@@ -1,8 +1,9 @@
-//! The loop of the controllers: changes of objects are mapped to keys, `reconcile` turns keys into plans, and plans are
-//! proposed.
+//! The loop of the controllers: changes of objects are mapped to keys, `reconcile` turns keys into
+//! plans, and plans are proposed.
 //!
-//! Many keys are reconciled with the same snapshot, and their writes share a proposal. A key can only be reconciled again after
-//! its writes were applied on this replica, so that a controller always sees its own earlier writes.
+//! Many keys are reconciled with the same snapshot, and their writes share a proposal. A key can
+//! only be reconciled again after its writes were applied on this replica, so that a controller
+//! always sees its own earlier writes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,14 +47,16 @@ const BATCH_SIZE: usize = 256;
 const MAX_IN_FLIGHT: usize = 4;
 /// The maximum number of plans that wait for admission, which may call slow webhooks.
 const MAX_ADMITTING: usize = 256;
-/// If a reconcile takes at least this long and only updates statuses, its key cools down for `COOLDOWN_FACTOR` times as long,
-/// up to `MAX_COOLDOWN`. This limits it to a twenty-fifth of a CPU. Otherwise the status of a ReplicaSet with thousands of
-/// pods would keep a CPU busy while they start.
+/// If a reconcile takes at least this long and only updates statuses, its key cools down for
+/// `COOLDOWN_FACTOR` times as long, up to `MAX_COOLDOWN`. This limits it to a twenty-fifth of a
+/// CPU. Otherwise the status of a ReplicaSet with thousands of pods would keep a CPU busy while
+/// they start.
 const SLOW_RECONCILE: Duration = Duration::from_millis(2);
 const COOLDOWN_FACTOR: u32 = 24;
 const MAX_COOLDOWN: Duration = Duration::from_millis(500);
 
-/// The delay before a key is requeued if its API request could not be sent because too many are in flight.
+/// The delay before a key is requeued if its API request could not be sent because too many are in
+/// flight.
 const REQUEST_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The index of a controller in `CONTROLLERS`, and one of its keys.
@@ -194,7 +197,8 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
     }
 
     fn process_feed(&mut self) {
-        // In this order, so that a definition among the new events is known before the events are processed.
+        // In this order, so that a definition among the new events is known before the events are
+        // processed.
         let update = self.feed.take();
         self.refresh_kinds();
         let events = match update {

@@ -1,7 +1,8 @@
 //! Deletes Events once `event-ttl` has passed since they last occurred.
 //!
-//! A busy cluster has more Events than other objects, so this is not a controller but a loop of its own, with a queue of all
-//! Events by their time. As with etcd's leases in Kubernetes, neither admission nor finalizers apply to the deletion.
+//! A busy cluster has more Events than other objects, so this is not a controller but a loop of its
+//! own, with a queue of all Events by their time. As with etcd's leases in Kubernetes, neither
+//! admission nor finalizers apply to the deletion.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -92,8 +93,8 @@ fn deletions(
     events.flat_map(|object| registry.remove(&event::KIND, &object, &Value::Null)).collect()
 }
 
-/// The Events of one revision, oldest first. An Event only leaves the queue when it changes in the store, so a failed deletion
-/// needs no bookkeeping.
+/// The Events of one revision, oldest first. An Event only leaves the queue when it changes in the
+/// store, so a failed deletion needs no bookkeeping.
 #[derive(Default)]
 struct Queue {
     seen: Collection,
@@ -101,7 +102,8 @@ struct Queue {
     by_time: BTreeMap<(u64, Revision), EventName>,
 }
 
-/// The queue holds names, because the store keeps Events packed, in half the memory of their objects.
+/// The queue holds names, because the store keeps Events packed, in half the memory of their
+/// objects.
 struct EventName {
     namespace: Arc<str>,
     name: Arc<str>,
@@ -141,8 +143,8 @@ impl Queue {
     }
 }
 
-/// An Event's key in the queue; `None` if its times cannot be decoded. This bypasses the cache of decoded objects, from which
-/// Events would evict entries that are still needed.
+/// An Event's key in the queue; `None` if its times cannot be decoded. This bypasses the cache of
+/// decoded objects, from which Events would evict entries that are still needed.
 fn position(event: &Object) -> Option<(u64, Revision)> {
     let times: Times = kontiki_base::json::from_slice(&event.bytes())
         .inspect_err(|error| tracing::debug!(event = %event.key, %error, "event cannot expire"))

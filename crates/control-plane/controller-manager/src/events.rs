@@ -1,5 +1,5 @@
-//! Writes Events to the store in the background: one proposal at a time. Events that are lost, for example because a proposal is
-//! refused, are counted.
+//! Writes Events to the store in the background: one proposal at a time. Events that are lost, for
+//! example because a proposal is refused, are counted.
 
 use futures::future::BoxFuture;
 use kontiki_base::limits;
@@ -17,7 +17,8 @@ use crate::{LeaderTerm, Options};
 const BATCH_SIZE: usize = 1024;
 const _: () = assert!(BATCH_SIZE >= 2 * limits::BINDINGS_PER_PROPOSAL);
 const _: () = assert!(BATCH_SIZE <= limits::PROPOSAL_OPS);
-/// A proposal is closed when it reaches this size, which only a batch of unusually long events does.
+/// A proposal is closed when it reaches this size, which only a batch of unusually long events
+/// does.
 const PROPOSAL_SOFT_BYTES: usize = limits::PROPOSAL_BYTES / 2;
 
 /// Records the events of one loop and writes them to the store.

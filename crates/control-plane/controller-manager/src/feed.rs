@@ -1,11 +1,13 @@
 //! Watches resources of the store for changes. Objects that already exist are read by a `Sweep`.
 //!
-//! Events move into the feed's own backlog as soon as they are applied. A burst can overflow the store's rings on a busy
-//! cluster, and a single step of a controller may take longer. Only a reader that is behind by the whole backlog has to
-//! start over. That must be rare: going through a million objects takes so long that the reader falls behind again.
+//! Events move into the feed's own backlog as soon as they are applied. A burst can overflow the
+//! store's rings on a busy cluster, and a single step of a controller may take longer. Only a
+//! reader that is behind by the whole backlog has to start over. That must be rare: going through a
+//! million objects takes so long that the reader falls behind again.
 //!
-//! Most writes of ConfigMaps, Secrets, Leases and Events concern no controller. They are delivered like all others, but wake the
-//! reader only after a delay, so that it is not woken for each of them.
+//! Most writes of ConfigMaps, Secrets, Leases and Events concern no controller. They are delivered
+//! like all others, but wake the reader only after a delay, so that it is not woken for each of
+//! them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +20,8 @@ use tokio::sync::Notify;
 
 /// The maximum number of events in the backlog.
 const BACKLOG_EVENTS: usize = 1 << 18;
-/// The maximum total size of their objects. They take much less memory, because most are also stored, or similar to others.
+/// The maximum total size of their objects. They take much less memory, because most are also
+/// stored, or similar to others.
 const BACKLOG_BYTES: usize = 1 << 30;
 
 /// How long events that are not urgent may wait for the reader.
@@ -91,7 +94,8 @@ impl Feed {
         added
     }
 
-    /// Waits until there may be new events. A caller that cancels this must call `take` before it waits again.
+    /// Waits until there may be new events. A caller that cancels this must call `take` before it
+    /// waits again.
     pub async fn changed(&self) {
         let later = async {
             self.shared.notify_later.notified().await;

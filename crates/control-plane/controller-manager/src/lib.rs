@@ -1,10 +1,12 @@
 //! Runs the controllers, the scheduler and the expiry of Events, on the leader only.
 //!
-//! The loops start when this replica becomes leader, and are aborted when it stops being leader. All their proposals contain
-//! the term in which they were computed, so proposals of a former leader are refused.
+//! The loops start when this replica becomes leader, and are aborted when it stops being leader.
+//! All their proposals contain the term in which they were computed, so proposals of a former
+//! leader are refused.
 //!
-//! Not here: the controllers (`kontiki-controllers`) and the scheduler (`kontiki-scheduler`) themselves. There is no polling:
-//! the loops sleep until the store changes or a deadline is reached.
+//! Not here: the controllers (`kontiki-controllers`) and the scheduler (`kontiki-scheduler`)
+//! themselves. There is no polling: the loops sleep until the store changes or a deadline is
+//! reached.
 
 mod controllers_loop;
 mod event_expiry;
@@ -82,7 +84,8 @@ impl Options {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LeaderTerm {
     pub(crate) term: Term,
-    /// When the term began, on the monotonic clock, so that setting the wall clock does not affect the nodes' grace period.
+    /// When the term began, on the monotonic clock, so that setting the wall clock does not affect
+    /// the nodes' grace period.
     pub(crate) since: Duration,
 }
 
@@ -126,13 +129,14 @@ pub async fn run<B: ReplicatedStore + Clone>(
     }
 }
 
-/// Runs the loops until one of them is fenced. They are separate tasks, so that a long scheduling step does not delay the
-/// controllers. Dropping this aborts them.
+/// Runs the loops until one of them is fenced. They are separate tasks, so that a long scheduling
+/// step does not delay the controllers. Dropping this aborts them.
 async fn lead<B: ReplicatedStore + Clone>(backend: &B, options: &Options, leader_term: LeaderTerm) {
     let controllers = controllers_loop::run(backend.clone(), options.clone(), leader_term);
     let (loaded, scheduler_loaded) = oneshot::channel();
     let controllers = async {
-        // The scheduler decides nothing until it has read all pods, and the controllers' own relist would slow that down.
+        // The scheduler decides nothing until it has read all pods, and the controllers' own relist
+        // would slow that down.
         let _ = tokio::time::timeout(MAX_SCHEDULER_HEAD_START, scheduler_loaded).await;
         controllers.await
     };

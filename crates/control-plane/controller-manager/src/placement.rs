@@ -35,7 +35,8 @@ impl Placement {
     }
 }
 
-/// The operations of a decision. There are none if the pod has changed, or if admission rejects the write.
+/// The operations of a decision. There are none if the pod has changed, or if admission rejects the
+/// write.
 pub async fn place(scheduler: &mut Component, decision: &Decision) -> Placement {
     let (Decision::Bind { pod, .. } | Decision::Unschedulable { pod, .. }) = decision;
     let Some(stored) = find(scheduler, pod) else {
@@ -93,7 +94,8 @@ async fn bind(scheduler: &mut Component, stored: &Object, node: &str) -> Result<
     })
 }
 
-/// Reports in the pod's status why it cannot be scheduled, and preempts the victims that make room for it.
+/// Reports in the pod's status why it cannot be scheduled, and preempts the victims that make room
+/// for it.
 async fn unschedulable(
     scheduler: &mut Component,
     stored: &Object,

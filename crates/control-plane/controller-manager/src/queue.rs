@@ -1,5 +1,6 @@
-//! A work queue like client-go's: a key is in it at most once, is never processed twice at the same time, and is queued again
-//! if it was added while being processed. Keys that fail are retried with growing delays.
+//! A work queue like client-go's: a key is in it at most once, is never processed twice at the same
+//! time, and is queued again if it was added while being processed. Keys that fail are retried with
+//! growing delays.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::hash::Hash;

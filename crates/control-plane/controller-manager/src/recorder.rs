@@ -1,7 +1,9 @@
-//! Records Events of controllers and scheduler. Repeated ones are combined into one Event with a count. If there are many that
-//! only differ in their messages, those are combined too (upstream's `EventAggregator`).
+//! Records Events of controllers and scheduler. Repeated ones are combined into one Event with a
+//! count. If there are many that only differ in their messages, those are combined too (upstream's
+//! `EventAggregator`).
 //!
-//! The name of an Event is derived from its content, so that a new leader continues to count existing Events.
+//! The name of an Event is derived from its content, so that a new leader continues to count
+//! existing Events.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +24,8 @@ const MAX_PENDING_NORMAL: usize = MAX_PENDING / 4 * 3;
 /// The maximum length of a message (upstream's limit).
 const MAX_MESSAGE_BYTES: usize = 1024;
 
-/// How many events with the same object and reason keep their own messages (upstream's `defaultAggregateMaxEvents`).
+/// How many events with the same object and reason keep their own messages (upstream's
+/// `defaultAggregateMaxEvents`).
 const MAX_SIMILAR: usize = 10;
 /// How long similar events are remembered (upstream's `defaultAggregateIntervalInSeconds`).
 const SIMILAR_MS: u64 = 600_000;
@@ -172,7 +175,8 @@ impl NamedEvent {
     }
 }
 
-/// The `apiVersion` and `kind` of an object. Those of a custom resource are only known while it exists.
+/// The `apiVersion` and `kind` of an object. Those of a custom resource are only known while it
+/// exists.
 fn type_meta(snapshot: &Snapshot, key: &Key) -> Option<Value> {
     if let Some(kind) = by_resource(&key.resource) {
         return Some(json!({"apiVersion": kind.api_version(), "kind": kind.kind()}));

@@ -1,9 +1,9 @@
-//! The scheduler's loop: passes changes of nodes and pods to the scheduler, and proposes its decisions, hundreds of bindings at
-//! a time.
+//! The scheduler's loop: passes changes of nodes and pods to the scheduler, and proposes its
+//! decisions, hundreds of bindings at a time.
 //!
-//! The scheduler reserves the resources of its decisions, so it can continue while earlier bindings are being committed. They
-//! are only released if a binding has definitely failed. A binding with an unknown outcome is proposed again until the outcome
-//! is known.
+//! The scheduler reserves the resources of its decisions, so it can continue while earlier bindings
+//! are being committed. They are only released if a binding has definitely failed. A binding with
+//! an unknown outcome is proposed again until the outcome is known.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +37,8 @@ use stored::observe;
 const COMPONENT: &str = "default-scheduler";
 /// The maximum number of proposals in flight.
 const MAX_IN_FLIGHT: usize = 3;
-/// Largest total size of bindings in one proposal. This leaves room for the last decision, which may delete many pods.
+/// Largest total size of bindings in one proposal. This leaves room for the last decision, which
+/// may delete many pods.
 const MAX_BINDINGS_BYTES: usize = limits::PROPOSAL_BYTES / 2;
 /// Delays between attempts to find out the outcome of bindings.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
@@ -71,14 +72,16 @@ struct Loop<B> {
     /// The objects that the scheduler has not seen yet. It makes no decisions before it knows all.
     sweep: Sweep,
     scheduler: Scheduler,
-    /// Set if the scheduler was reset while bindings were in flight, so that it does not know the resources that they use.
+    /// Set if the scheduler was reset while bindings were in flight, so that it does not know the
+    /// resources that they use.
     has_unknown_bindings: bool,
     in_flight: FuturesUnordered<BoxFuture<'static, Outcome>>,
     events: Events,
 }
 
-/// Proposes until the outcome is known. Every operation has a revision as its precondition, so at most one attempt takes
-/// effect, and if the last one is refused, the earlier ones will not take effect either.
+/// Proposes until the outcome is known. Every operation has a revision as its precondition, so at
+/// most one attempt takes effect, and if the last one is refused, the earlier ones will not take
+/// effect either.
 async fn propose_until_known<B: ReplicatedStore + Clone>(
     backend: &B,
     proposal: Proposal,
@@ -131,7 +134,8 @@ pub async fn run<B: ReplicatedStore + Clone>(
 }
 
 impl<B: ReplicatedStore + Clone> Loop<B> {
-    /// The time for back-offs. This is monotonic, so that a correction of the wall clock does not delay pods.
+    /// The time for back-offs. This is monotonic, so that a correction of the wall clock does not
+    /// delay pods.
     fn monotonic_ms(&self) -> u64 {
         self.options.clock.monotonic().as_millis() as u64
     }
@@ -169,8 +173,8 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         }
     }
 
-    /// Makes one batch of decisions. New events are processed before the next batch, because decisions that evict pods can take
-    /// long.
+    /// Makes one batch of decisions. New events are processed before the next batch, because
+    /// decisions that evict pods can take long.
     async fn decide(&mut self) {
         self.has_unknown_bindings &= !self.in_flight.is_empty();
         if self.has_unknown_bindings {

@@ -1,8 +1,8 @@
 //! Lists all objects of a set of resources, one slice at a time.
 //!
-//! A new leader has to read every object, which takes many seconds in a large cluster. Between two slices, a loop can process
-//! new events, do its work, or be stopped. Each slice is read from the newest snapshot; changes behind the sweep's position
-//! arrive as events of the feed.
+//! A new leader has to read every object, which takes many seconds in a large cluster. Between two
+//! slices, a loop can process new events, do its work, or be stopped. Each slice is read from the
+//! newest snapshot; changes behind the sweep's position arrive as events of the feed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,8 +22,8 @@ pub struct Sweep {
 }
 
 impl Sweep {
-    /// Adds resources at the end. One that is being read is finished first and then read again, so that a sweep gets to the last
-    /// object however often this is called.
+    /// Adds resources at the end. One that is being read is finished first and then read again, so
+    /// that a sweep gets to the last object however often this is called.
     pub fn add(&mut self, resources: impl IntoIterator<Item = ResourceId>) {
         for resource in resources {
             if !self.waiting.contains(&resource) {

@@ -1,4 +1,5 @@
-//! Passes the writes of a plan through the write path, and collects their operations and the events that report them.
+//! Passes the writes of a plan through the write path, and collects their operations and the events
+//! that report them.
 
 mod failure;
 
@@ -41,8 +42,8 @@ pub struct Committed {
 
 /// Turns writes into operations. A second write to the same object is left to the next reconcile.
 ///
-/// An `atomic` plan yields no operations if an update or delete is rejected. It goes on after a rejected create, so that the
-/// owner can report the failure.
+/// An `atomic` plan yields no operations if an update or delete is rejected. It goes on after a
+/// rejected create, so that the owner can report the failure.
 pub async fn commit(
     kinds: &Kinds,
     component: Component,
@@ -179,7 +180,8 @@ impl Commit<'_> {
                 }) else {
                     return Ok(Vec::new());
                 };
-                // Most controllers name no propagation, which is `Background`. As upstream, the object's finalizers then decide.
+                // Most controllers name no propagation, which is `Background`. As upstream, the
+                // object's finalizers then decide.
                 let propagation = (!stored.header.deleting
                     && propagation != Propagation::Background)
                     .then_some(propagation);

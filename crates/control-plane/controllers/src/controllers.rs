@@ -99,7 +99,8 @@ fn watches_of(resource: &ResourceId) -> impl Iterator<Item = &IndexedWatch> {
     named.or_else(|| by_resource.get(&None)).into_iter().flatten()
 }
 
-/// The keys to reconcile because an object exists or was deleted, each with the index of its controller in `CONTROLLERS`.
+/// The keys to reconcile because an object exists or was deleted, each with the index of its
+/// controller in `CONTROLLERS`.
 pub fn map_object(view: &View<'_>, object: &Object) -> Vec<(usize, WorkKey)> {
     let mut keys = Vec::new();
     for (idx, watch) in watches_of(&object.key.resource) {
@@ -108,7 +109,8 @@ pub fn map_object(view: &View<'_>, object: &Object) -> Vec<(usize, WorkKey)> {
     keys
 }
 
-/// Like `map_object`, for an update. If necessary, this includes the keys that only the previous state affects.
+/// Like `map_object`, for an update. If necessary, this includes the keys that only the previous
+/// state affects.
 pub fn map_update(view: &View<'_>, previous: &Object, object: &Object) -> Vec<(usize, WorkKey)> {
     let is_replaced = previous.header.uid != object.header.uid;
     let also = (!maps_to_same_keys(previous, object)).then_some(previous);

@@ -1,4 +1,5 @@
-//! What all controllers share: their input (`View`), their output (`Plan`), ownership, and helpers for pods and nodes.
+//! What all controllers share: their input (`View`), their output (`Plan`), ownership, and helpers
+//! for pods and nodes.
 
 pub(crate) mod api_request;
 pub(crate) mod conditions;

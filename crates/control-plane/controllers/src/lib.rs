@@ -1,10 +1,12 @@
-//! The controllers as pure functions, `reconcile(&View, key) -> Plan`. Each one is a file and a line in `CONTROLLERS`.
+//! The controllers as pure functions, `reconcile(&View, key) -> Plan`. Each one is a file and a
+//! line in `CONTROLLERS`.
 //!
-//! A controller remembers nothing: it compares the actual with the desired state and returns what is missing. It must be
-//! idempotent, because it runs again after every change and every failure.
+//! A controller remembers nothing: it compares the actual with the desired state and returns what
+//! is missing. It must be idempotent, because it runs again after every change and every failure.
 //!
-//! Not here: tokio, a clock, or randomness (the write path generates names and UIDs). Controllers never call each other's
-//! `reconcile` and only interact through objects, although related ones share helper functions.
+//! Not here: tokio, a clock, or randomness (the write path generates names and UIDs). Controllers
+//! never call each other's `reconcile` and only interact through objects, although related ones
+//! share helper functions.
 
 mod auth;
 mod bootstrap;
@@ -32,7 +34,8 @@ use kontiki_state::{Event, Object};
 
 use crate::framework::pods::may_have_address;
 
-/// The key that a controller reconciles. Controllers that always consider the whole cluster have a single key.
+/// The key that a controller reconciles. Controllers that always consider the whole cluster have a
+/// single key.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct WorkKey {
     /// Empty for cluster-scoped objects.
@@ -56,18 +59,20 @@ impl WorkKey {
     }
 }
 
-/// Which keys a controller has to reconcile when an object changes. `map` is called with the object after the change, and with
-/// its previous state unless `maps_to_same_keys` says that this is unnecessary.
+/// Which keys a controller has to reconcile when an object changes. `map` is called with the object
+/// after the change, and with its previous state unless `maps_to_same_keys` says that this is
+/// unnecessary.
 pub struct Watch {
     /// The watched resource, or `None` for all resources.
     pub resource: Option<&'static ResourceId>,
-    /// Whether an update matters, given the previous and the new state. Creations and deletions always do.
+    /// Whether an update matters, given the previous and the new state. Creations and deletions
+    /// always do.
     pub is_relevant: fn(&Object, &Object) -> bool,
     pub map: fn(&View<'_>, &Object) -> Vec<WorkKey>,
 }
 
-/// The list of a controller's watches, each written as `resource => map` or `resource if is_relevant => map`. `_` stands for
-/// all resources.
+/// The list of a controller's watches, each written as `resource => map` or
+/// `resource if is_relevant => map`. `_` stands for all resources.
 macro_rules! watches {
     (@resource _) => { None };
     (@resource $resource:tt) => { Some($resource) };
@@ -83,8 +88,9 @@ macro_rules! watches {
 }
 pub(crate) use watches;
 
-/// Whether the previous state of an object cannot affect any further keys. Most changes of a pod concern its node, phase and
-/// address, and a pod never leaves its node or runs again after it has ended. But it may lose its address.
+/// Whether the previous state of an object cannot affect any further keys. Most changes of a pod
+/// concern its node, phase and address, and a pod never leaves its node or runs again after it has
+/// ended. But it may lose its address.
 pub fn maps_to_same_keys(previous: &Object, object: &Object) -> bool {
     let (old, new) = (&previous.header, &object.header);
     let is_pod = object.key.resource == PODS;
@@ -99,7 +105,8 @@ pub fn maps_to_same_keys(previous: &Object, object: &Object) -> bool {
 pub trait Controller: Send + Sync {
     /// Name in logs, and the component of its events.
     fn name(&self) -> &'static str;
-    /// The field manager of its writes: the name of the component that contains this controller upstream.
+    /// The field manager of its writes: the name of the component that contains this controller
+    /// upstream.
     fn field_manager(&self) -> &'static str {
         "kube-controller-manager"
     }

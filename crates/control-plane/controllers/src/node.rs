@@ -1,4 +1,5 @@
-//! Controllers of nodes: their health, their pod CIDRs, taint-based eviction, and claims on their devices.
+//! Controllers of nodes: their health, their pod CIDRs, taint-based eviction, and claims on their
+//! devices.
 
 pub(crate) mod device_taints;
 pub(crate) mod ipam;

@@ -14,7 +14,8 @@ impl Announcement {
         Self(annotations.and_then(|all| all.get(POD_NETWORK_ANNOTATION).cloned()))
     }
 
-    /// Sets the annotation, or removes it: the peers of an agent that has been rolled back must stop using its tunnels.
+    /// Sets the annotation, or removes it: the peers of an agent that has been rolled back must
+    /// stop using its tunnels.
     pub(crate) fn apply(&self, node: &mut Value) {
         if let Some(text) = &self.0 {
             node["metadata"]["annotations"][POD_NETWORK_ANNOTATION] = text.as_str().into();

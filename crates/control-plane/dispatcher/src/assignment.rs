@@ -1,5 +1,6 @@
-//! The assignment of a node: its pods and the objects that they need. It is computed from a snapshot, and only differences
-//! are sent. This is level-triggered, so the next snapshot makes up for any missed change.
+//! The assignment of a node: its pods and the objects that they need. It is computed from a
+//! snapshot, and only differences are sent. This is level-triggered, so the next snapshot makes up
+//! for any missed change.
 
 pub(crate) mod feed;
 pub(crate) mod ingress;
@@ -29,11 +30,13 @@ use tokio::sync::Notify;
 
 use crate::assignment::references::References;
 
-/// The size of the parts of a complete assignment and of the feed. Most parts then fit into one HTTP/2 frame and one TLS record.
+/// The size of the parts of a complete assignment and of the feed. Most parts then fit into one
+/// HTTP/2 frame and one TLS record.
 pub(crate) const PART_BYTES: usize = if cfg!(test) { 4 << 10 } else { 15 << 10 };
 /// The size beyond which the pods of an incremental assignment go into further messages.
 const POD_MESSAGE_BYTES: usize = 16 << 10;
-/// The size limit for other changes, well below gRPC's. Routes and policies that replace each other should arrive together.
+/// The size limit for other changes, well below gRPC's. Routes and policies that replace each other
+/// should arrive together.
 const MESSAGE_BYTES: usize = kontiki_base::limits::RPC_MESSAGE_BYTES / 2;
 
 /// A store waker that notifies `changed`.
@@ -42,7 +45,8 @@ pub(crate) fn waker(changed: &Arc<Notify>) -> Waker {
     Arc::new(move || changed.notify_one())
 }
 
-/// Subscribes to whole resources. The `Notify` fires on each change for as long as the subscriptions live.
+/// Subscribes to whole resources. The `Notify` fires on each change for as long as the
+/// subscriptions live.
 pub(crate) fn subscribe_all<const N: usize>(
     store: &Store,
     resources: [&ResourceId; N],
@@ -75,7 +79,8 @@ fn node_objects(snapshot: &Snapshot, node: &str, pods: &[SentPod]) -> NodeObject
     }
     let found = needed.iter().filter_map(|key| snapshot.get(key));
     let namespaces = namespaces.into_iter().filter_map(|name| snapshot.find(NAMESPACES, "", name));
-    // Local volumes are included even if no pod uses them, because the agent deletes those that are not listed.
+    // Local volumes are included even if no pod uses them, because the agent deletes those that are
+    // not listed.
     let volumes = snapshot.by_field(PERSISTENT_VOLUMES, "spec.nodeName", node);
     let all = found.chain(namespaces).chain(volumes);
     objects.extend(all.map(|it| (it.key.clone(), it)));
@@ -95,8 +100,8 @@ fn claims(
     })
 }
 
-/// The volumes that are bound to the referenced claims. A claim can name any volume, so the binding is checked in both
-/// directions: the node must not get another claim's volume and its secrets.
+/// The volumes that are bound to the referenced claims. A claim can name any volume, so the binding
+/// is checked in both directions: the node must not get another claim's volume and its secrets.
 fn bound_volumes(snapshot: &Snapshot, references: &References) -> Vec<Arc<Object>> {
     let volume = |(claim, key): (Arc<PersistentVolumeClaim>, Key)| {
         let found = snapshot.get(&key)?;

@@ -46,7 +46,8 @@ impl Dispatcher {
         NodeServiceHandler { dispatcher, api }.add_to(routes)
     }
 
-    /// Serves the session of an already authenticated node, without admission plugins. For simulations and tests.
+    /// Serves the session of an already authenticated node, without admission plugins. For
+    /// simulations and tests.
     pub fn session(
         &self,
         node: &str,

@@ -1,6 +1,6 @@
-//! The times of the nodes' last heartbeats, which are only kept in memory. Followers report them to the leader about once a
-//! second, as ages, so that clocks need not agree. Times are monotonic, so a change of the wall clock does not affect whether a
-//! node is considered alive.
+//! The times of the nodes' last heartbeats, which are only kept in memory. Followers report them to
+//! the leader about once a second, as ages, so that clocks need not agree. Times are monotonic, so
+//! a change of the wall clock does not affect whether a node is considered alive.
 
 pub(crate) mod of_leader;
 

@@ -1,5 +1,6 @@
-//! Determines which node is calling, from its certificate alone. Administrators may act for any node, because they could change
-//! everything that a node can. So one connection can carry the sessions of many hollow nodes.
+//! Determines which node is calling, from its certificate alone. Administrators may act for any
+//! node, because they could change everything that a node can. So one connection can carry the
+//! sessions of many hollow nodes.
 
 use kontiki_apiserver::authn::{PeerCert, user_of_cert};
 use tonic::{Request, Status};

@@ -107,7 +107,8 @@ impl ReplicaState {
         self.options.clock.unix_ms()
     }
 
-    /// The heartbeat period for agents. It grows with the number of sessions, but stays well below a node's grace period.
+    /// The heartbeat period for agents. It grows with the number of sessions, but stays well below
+    /// a node's grace period.
     pub(crate) fn heartbeat_period_ms(&self) -> u32 {
         const MAX_PER_SECOND: usize = 5_000;
         const MAX_PERIOD_MS: u32 = 20_000;

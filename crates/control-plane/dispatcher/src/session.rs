@@ -6,8 +6,8 @@
 //!                                                                                │ round of the feed: shared changes out
 //!                                                                                └ statuses committed: ack out
 //! ```
-//! The barrier makes the first assignment at least as new as anything the agent ever saw: a lagging replica can't
-//! give a node back a pod that was deleted meanwhile.
+//! The barrier makes the first assignment at least as new as anything the agent ever saw: a lagging
+//! replica can't give a node back a pod that was deleted meanwhile.
 
 mod assigner;
 pub(crate) mod body;
@@ -49,7 +49,8 @@ use crate::status::{self, CommitOutcome, PendingUpdates};
 
 pub(crate) type Incoming = BoxStream<'static, Result<SessionRequest, Status>>;
 
-/// The number of heartbeat periods without a message after which a session is considered dead, before its transport notices.
+/// The number of heartbeat periods without a message after which a session is considered dead,
+/// before its transport notices.
 const SILENT_PERIODS: u32 = 4;
 /// A session is closed if its agent leaves pending messages unread for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -93,8 +94,9 @@ pub(crate) async fn serve(
     }
 }
 
-/// Records heartbeats for a queued agent, which sends none before its Welcome. Otherwise the nodes at the end of a long queue
-/// would be marked as lost, and those writes would slow the queue down further.
+/// Records heartbeats for a queued agent, which sends none before its Welcome. Otherwise the nodes
+/// at the end of a long queue would be marked as lost, and those writes would slow the queue down
+/// further.
 async fn keep_alive_while_queued(replica: &ReplicaState, node: Arc<str>) -> Infallible {
     loop {
         sleep(Duration::from_millis(replica.heartbeat_period_ms().into())).await;
@@ -192,8 +194,9 @@ impl Session {
         let mut silence = pin!(sleep(self.silence_limit()));
         loop {
             let is_behind = !self.unsent.is_empty() || self.assigner.has_more();
-            // Shutdown comes first, then the agent's messages: a buffered heartbeat must not count as silence, however late this
-            // task is polled. An agent that floods the session only delays its own assignments.
+            // Shutdown comes first, then the agent's messages: a buffered heartbeat must not count
+            // as silence, however late this task is polled. An agent that floods the session only
+            // delays its own assignments.
             tokio::select! {
                 biased;
                 _ = &mut registration.replaced => {

@@ -1,5 +1,6 @@
-//! Status updates on their way from an agent to the log. Updates of the same pod are merged while a commit is in progress, so
-//! the size of the queue is limited by the number of the node's pods, however fast the agent reports.
+//! Status updates on their way from an agent to the log. Updates of the same pod are merged while a
+//! commit is in progress, so the size of the queue is limited by the number of the node's pods,
+//! however fast the agent reports.
 
 pub(crate) mod event_queue;
 pub(crate) mod events;
@@ -22,7 +23,8 @@ use crate::status::writer::{NodeWriter, backoff};
 
 /// The limit of pods with a pending update. A node runs far fewer.
 const MAX_PENDING_PODS: usize = 4096;
-/// The limit of pending events. Further ones are dropped, but an agent sends at most 800 before it waits for an acknowledgement.
+/// The limit of pending events. Further ones are dropped, but an agent sends at most 800 before it
+/// waits for an acknowledgement.
 const MAX_PENDING_EVENTS: usize = 1024;
 
 /// The pending updates of one node.
@@ -40,13 +42,15 @@ pub(crate) struct PendingUpdates {
 pub(crate) struct CommitOutcome {
     /// The number of the agent's batches that can be acknowledged.
     pub(crate) n_batches: u64,
-    /// Updates that admission has rejected. A webhook may be down, so they are retried with each heartbeat.
+    /// Updates that admission has rejected. A webhook may be down, so they are retried with each
+    /// heartbeat.
     pub(crate) rejected_pods: Vec<PodStatusUpdate>,
     pub(crate) node_was_rejected: bool,
 }
 
 impl PendingUpdates {
-    /// Merges a batch. The newest status of each pod wins, and `terminated` stays set. Returns false above the limit of pods.
+    /// Merges a batch. The newest status of each pod wins, and `terminated` stays set. Returns
+    /// false above the limit of pods.
     pub(crate) fn add(&mut self, batch: StatusBatch) -> bool {
         METRICS.statuses_total.add(batch.pods.len() as u64);
         for mut update in batch.pods {
@@ -126,7 +130,8 @@ enum OpSource {
     Node(Bytes),
 }
 
-/// Turns pending updates into operations, as many as fit into one log entry. Updates that change nothing are dropped.
+/// Turns pending updates into operations, as many as fit into one log entry. Updates that change
+/// nothing are dropped.
 async fn operations(
     writer: &NodeWriter,
     pending: &mut PendingUpdates,

@@ -201,7 +201,8 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    /// Opens a session with the certificate of node `certified`, and sends a Hello that names `claimed`.
+    /// Opens a session with the certificate of node `certified`, and sends a Hello that names
+    /// `claimed`.
     pub(crate) async fn hello(dispatcher: &Dispatcher, certified: &str, claimed: &str) -> Self {
         Self::connect(dispatcher, certified, claimed, "", Arc::new(AdmitAll)).await
     }
@@ -271,7 +272,8 @@ impl Agent {
         }
     }
 
-    /// Reads assignments until all of `expected` have arrived, in any order. A leading `-` marks a removal.
+    /// Reads assignments until all of `expected` have arrived, in any order. A leading `-` marks a
+    /// removal.
     pub(crate) async fn expect(&mut self, expected: &[&str]) {
         let mut missing = expected.to_vec();
         while !missing.is_empty() {

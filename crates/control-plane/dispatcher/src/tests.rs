@@ -1,4 +1,5 @@
-//! End-to-end tests of sessions: they send an agent's messages, and check the store and the responses.
+//! End-to-end tests of sessions: they send an agent's messages, and check the store and the
+//! responses.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,13 +1,15 @@
-//! Streams that an agent opens because the server asked for them: logs, commands, port-forwarding, HTTP.
+//! Streams that an agent opens because the server asked for them: logs, commands, port-forwarding,
+//! HTTP.
 //!
 //! ```text
 //! client ▸ apiserver ▸ open(node) ▸ session, here or on another replica: OpenTunnel(id, where) ▸ agent
 //!                          ▲                                                                       │
 //!                          └─────────────────── Tunnel(id) on a connection of its own ◀────────────┘
 //! ```
-//! The agent connects to the replica that asked, wherever its session is, so data passes through no third machine. A tunnel's
-//! id is random, single-use and tied to the node. A slow reader slows the agent down (HTTP/2 flow control on a dedicated
-//! connection), and a client that disconnects ends the agent's stream.
+//! The agent connects to the replica that asked, wherever its session is, so data passes through no
+//! third machine. A tunnel's id is random, single-use and tied to the node. A slow reader slows the
+//! agent down (HTTP/2 flow control on a dedicated connection), and a client that disconnects ends
+//! the agent's stream.
 
 pub(crate) mod forward;
 pub(crate) mod requests;
@@ -40,7 +42,8 @@ use crate::replica::ReplicaState;
 
 /// How long an agent may take to open the tunnel that it was asked for.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the agent may then take to become ready. A container runtime under load starts commands slowly.
+/// How long the agent may then take to become ready. A container runtime under load starts commands
+/// slowly.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) type Incoming = BoxStream<'static, Result<TunnelRequest, tonic::Status>>;
@@ -137,7 +140,8 @@ pub(crate) async fn open(
     Ok(into_tunnel(opened, permit))
 }
 
-/// Sends the request through the node's session. Returns `None` if the session is not on this replica.
+/// Sends the request through the node's session. Returns `None` if the session is not on this
+/// replica.
 pub(crate) fn send_request(
     replica: &ReplicaState,
     node: &str,

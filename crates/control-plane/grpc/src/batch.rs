@@ -1,7 +1,8 @@
 //! `Batch`: several writes that are proposed together, each with its own result.
 //!
-//! An atomic batch is a single transaction of the API server. Otherwise, all writes run concurrently and share the log's group
-//! commit, and writes to the same object have no defined order.
+//! An atomic batch is a single transaction of the API server. Otherwise, all writes run
+//! concurrently and share the log's group commit, and writes to the same object have no defined
+//! order.
 
 use futures::{StreamExt as _, stream};
 use kontiki_apiserver::{Body, Context, Operation as Write, Outcome, Target};
@@ -17,13 +18,14 @@ use crate::object;
 const MAX_OPERATIONS: usize = 1000;
 /// How many operations of a non-atomic batch run at once.
 const CONCURRENCY: usize = 64;
-/// The budget for objects and messages in the results of one batch. Defaults can make each result far larger than its operation.
+/// The budget for objects and messages in the results of one batch. Defaults can make each result
+/// far larger than its operation.
 const RESULTS_BYTES: usize = 64 << 20;
 /// Messages are truncated to this length after `RESULTS_BYTES` is used up.
 const TRUNCATED_MESSAGE_BYTES: usize = 1024;
 
-/// The result of operations in an atomic batch that were not executed because another one has failed: the canonical code
-/// ABORTED, whose HTTP status is 409.
+/// The result of operations in an atomic batch that were not executed because another one has
+/// failed: the canonical code ABORTED, whose HTTP status is 409.
 const ABORTED: (&str, i32) = ("Aborted", 409);
 
 pub async fn run(
@@ -132,7 +134,8 @@ fn write(kinds: &Kinds, operation: Option<Operation>) -> Result<(Target, Write),
     }
 }
 
-/// Returns a filter for results. After `RESULTS_BYTES`, it removes the JSON of objects and truncates messages.
+/// Returns a filter for results. After `RESULTS_BYTES`, it removes the JSON of objects and
+/// truncates messages.
 fn size_limiter() -> impl FnMut(proto::BatchResult) -> proto::BatchResult {
     let mut n_bytes = 0;
     move |mut result| {

@@ -1,4 +1,5 @@
-//! `kontiki.cluster.v1.ClusterService`: administration of the control plane, only for `system:masters`.
+//! `kontiki.cluster.v1.ClusterService`: administration of the control plane, only for
+//! `system:masters`.
 
 pub mod backups;
 mod certificates;
@@ -38,8 +39,8 @@ use crate::join::{JoinAuthority, Role, TokenInfo};
 
 const MASTERS: &str = "system:masters";
 
-/// The peer call that returns the matched index of each replica, which only the leader knows. It also serves as a reachability
-/// check, because every replica responds to it.
+/// The peer call that returns the matched index of each replica, which only the leader knows. It
+/// also serves as a reachability check, because every replica responds to it.
 const MATCHED: &str = "matched";
 /// A replica that does not respond in time is reported as unreachable.
 const MATCHED_TIMEOUT: Duration = Duration::from_secs(2);
@@ -119,7 +120,8 @@ impl Service {
         }
         let id = member.id;
         if promote {
-            // The promotion checks this too, but by then a mistyped address would be in the membership.
+            // The promotion checks this too, but by then a mistyped address would be in the
+            // membership.
             let candidate = Peer { id, endpoint: member.peer_endpoint.clone() };
             let voters = running_voters(&self.members().await);
             self.consensus
@@ -179,7 +181,8 @@ fn is_running(pod: &Object) -> bool {
 }
 
 impl CallInterceptor {
-    /// Runs a unary call that requires `system:masters`. `call` is not polled unless the caller is authorized.
+    /// Runs a unary call that requires `system:masters`. `call` is not polled unless the caller is
+    /// authorized.
     async fn as_admin<T, U>(
         &self,
         method: &'static str,

@@ -1,5 +1,5 @@
-//! Corrects the status codes of errors that the gRPC library detects itself. A message that is too large or cannot be decoded
-//! is the caller's fault, and the code has to say so.
+//! Corrects the status codes of errors that the gRPC library detects itself. A message that is too
+//! large or cannot be decoded is the caller's fault, and the code has to say so.
 
 use axum::Router;
 use axum::middleware::map_response;

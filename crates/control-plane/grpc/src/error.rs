@@ -10,7 +10,8 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 /// The `ErrorInfo.domain` of all Kontiki errors.
 const DOMAIN: &str = "kontiki";
 
-/// Converts an error. The result always has `ErrorInfo`, plus `BadRequest` for invalid fields and `RetryInfo` for retry delays.
+/// Converts an error. The result always has `ErrorInfo`, plus `BadRequest` for invalid fields and
+/// `RetryInfo` for retry delays.
 pub fn to_tonic(status: &Status) -> tonic::Status {
     let details = status.details.as_deref().cloned().unwrap_or_default();
     let metadata: HashMap<String, String> =
@@ -34,7 +35,8 @@ pub fn to_tonic(status: &Status) -> tonic::Status {
     tonic::Status::with_error_details(code, status.message.clone(), error_details)
 }
 
-/// The inverse of `to_tonic`. Without Kontiki's `ErrorInfo`, the reason is derived from the gRPC code.
+/// The inverse of `to_tonic`. Without Kontiki's `ErrorInfo`, the reason is derived from the gRPC
+/// code.
 pub fn from_tonic(status: &tonic::Status) -> Status {
     let details = status.get_error_details();
     let error_info = details.error_info().filter(|info| info.domain == DOMAIN);

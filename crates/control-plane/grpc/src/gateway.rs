@@ -1,8 +1,9 @@
 //! `kontiki.api.v1.GatewayService`: the replica's side of the protocol with `kontiki gateway`.
 //!
-//! Calls require a client certificate in the gateways' group: tokens, impersonation and RBAC cannot grant access. Forwarded
-//! requests are served by this replica's REST router under the client's identity, so authorization, admission, audit and flow
-//! control apply as usual. The client's certificate is verified again: a gateway can replay an identity, but not invent one.
+//! Calls require a client certificate in the gateways' group: tokens, impersonation and RBAC cannot
+//! grant access. Forwarded requests are served by this replica's REST router under the client's
+//! identity, so authorization, admission, audit and flow control apply as usual. The client's
+//! certificate is verified again: a gateway can replay an identity, but not invent one.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -116,7 +117,8 @@ struct Client {
 }
 
 impl Client {
-    /// Whether the request comes from the gateway itself. Requests of its clients always have an address.
+    /// Whether the request comes from the gateway itself. Requests of its clients always have an
+    /// address.
     fn is_gateway(&self) -> bool {
         self.cert.is_none() && self.peer.is_none()
     }

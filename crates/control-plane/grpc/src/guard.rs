@@ -1,5 +1,6 @@
-//! Rejects unauthenticated callers before their messages are read. tonic reads the whole message before it calls a handler, and
-//! keeps an incomplete one in memory for as long as the caller takes.
+//! Rejects unauthenticated callers before their messages are read. tonic reads the whole message
+//! before it calls a handler, and keeps an incomplete one in memory for as long as the caller
+//! takes.
 
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ use crate::interceptor::CallInterceptor;
 /// Services that need no authentication: joining, health and reflection.
 const OPEN_SERVICES: [&str; 2] = ["/kontiki.cluster.v1.JoinService/", "/grpc."];
 const GATEWAY_SERVICE: &str = "/kontiki.api.v1.GatewayService/";
-/// The maximum message size of the open services. Their messages only hold names, a token and a CSR.
+/// The maximum message size of the open services. Their messages only hold names, a token and a
+/// CSR.
 pub const MAX_OPEN_MESSAGE_BYTES: usize = 64 * 1024;
 /// The time limit for an open service to receive the request and begin its response.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(60);

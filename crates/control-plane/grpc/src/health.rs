@@ -1,4 +1,5 @@
-//! `grpc.health.v1`: services are reported as serving while the replica has a leader, and `Watch` reports changes.
+//! `grpc.health.v1`: services are reported as serving while the replica has a leader, and `Watch`
+//! reports changes.
 
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_consensus::Contact;

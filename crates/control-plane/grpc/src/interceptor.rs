@@ -1,4 +1,5 @@
-//! The steps that every call passes through: authentication, audit, impersonation, flow control and a timeout.
+//! The steps that every call passes through: authentication, audit, impersonation, flow control and
+//! a timeout.
 
 use std::time::Duration;
 
@@ -29,7 +30,8 @@ pub struct RequestAttributes {
 }
 
 impl RequestAttributes {
-    /// For a verb on a resource. An invalid reference is ignored here, because the handler reports it.
+    /// For a verb on a resource. An invalid reference is ignored here, because the handler reports
+    /// it.
     pub fn resource(
         kinds: &Kinds,
         method: &'static str,
@@ -65,7 +67,8 @@ impl CallInterceptor {
         Self { api }
     }
 
-    /// Counts and authenticates a call, begins its audit record, and applies impersonation and the deadline.
+    /// Counts and authenticates a call, begins its audit record, and applies impersonation and the
+    /// deadline.
     pub async fn context<T>(
         &self,
         method: &str,
@@ -147,8 +150,8 @@ impl CallInterceptor {
         seating.await.1
     }
 
-    /// Returns the served kinds. If the reference is unknown, catches up with the leader first: its CRD may just have been
-    /// created.
+    /// Returns the served kinds. If the reference is unknown, catches up with the leader first: its
+    /// CRD may just have been created.
     pub async fn kinds_for(
         &self,
         context: &Context,

@@ -1,5 +1,5 @@
-//! `kontiki.cluster.v1.JoinService`: anyone can call it, but joining requires a token. Tokens and certificates are implemented
-//! behind [`JoinAuthority`].
+//! `kontiki.cluster.v1.JoinService`: anyone can call it, but joining requires a token. Tokens and
+//! certificates are implemented behind [`JoinAuthority`].
 
 mod failures;
 
@@ -139,7 +139,8 @@ pub struct RotationStep {
     pub ca_digest: String,
 }
 
-/// Manages join tokens and issues certificates. Invalid tokens fail with `Unauthorized`, without any further detail.
+/// Manages join tokens and issues certificates. Invalid tokens fail with `Unauthorized`, without
+/// any further detail.
 pub trait JoinAuthority: Send + Sync + 'static {
     /// The keys that all replicas share, by file name. They are included in every snapshot.
     fn keys(&self) -> BTreeMap<String, String>;
@@ -158,8 +159,8 @@ pub trait JoinAuthority: Send + Sync + 'static {
     fn delete_token(&self, id: &str) -> BoxFuture<'_, Result<(), Status>>;
     fn join_node(&self, request: JoinNode) -> BoxFuture<'_, Result<ClientIdentity, Status>>;
     fn join_gateway(&self, request: JoinGateway) -> BoxFuture<'_, Result<ClientIdentity, Status>>;
-    /// Renews the certificate of a client that has authenticated with the current one, with the same name and hosts. Without a
-    /// certificate request, only the authorities are returned.
+    /// Renews the certificate of a client that has authenticated with the current one, with the
+    /// same name and hosts. Without a certificate request, only the authorities are returned.
     fn renew(&self, request: CertificateRenewal) -> BoxFuture<'_, Result<ClientIdentity, Status>>;
     /// This replica's certificates, and the gateways that are known to use outdated CAs.
     fn certificates(&self) -> proto::ReplicaCertificates;

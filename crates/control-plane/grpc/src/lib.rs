@@ -1,9 +1,10 @@
-//! The gRPC API: objects, cluster administration and joining, with reflection and health checks. It translates messages into
-//! the options of `kontiki-apiserver`'s verbs, which authorize and execute the calls. It also has both ends of the protocol
-//! between separate gateway processes and replicas: `gateway` is the replica's, `remote` the gateway's.
+//! The gRPC API: objects, cluster administration and joining, with reflection and health checks. It
+//! translates messages into the options of `kontiki-apiserver`'s verbs, which authorize and execute
+//! the calls. It also has both ends of the protocol between separate gateway processes and
+//! replicas: `gateway` is the replica's, `remote` the gateway's.
 //!
-//! Deliberately absent: the listener and TLS (`kontiki-rest`), agents (`kontiki-dispatcher`), peers (`kontiki-consensus`), and
-//! certificates and tokens (behind [`JoinAuthority`]).
+//! Deliberately absent: the listener and TLS (`kontiki-rest`), agents (`kontiki-dispatcher`), peers
+//! (`kontiki-consensus`), and certificates and tokens (behind [`JoinAuthority`]).
 
 mod audit;
 mod batch;
@@ -53,7 +54,8 @@ use tonic::service::Routes;
 use crate::guard::MAX_OPEN_MESSAGE_BYTES;
 use crate::interceptor::CallInterceptor;
 
-/// The maximum message size of the public services: gRPC's default, which is above the limit of REST requests.
+/// The maximum message size of the public services: gRPC's default, which is above the limit of
+/// REST requests.
 const MAX_MESSAGE_BYTES: usize = 4 * 1024 * 1024;
 const _: () = assert!(MAX_MESSAGE_BYTES > kontiki_base::limits::REQUEST_BYTES);
 const _: () = assert!(MAX_MESSAGE_BYTES < RPC_MESSAGE_BYTES);

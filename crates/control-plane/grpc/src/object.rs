@@ -43,7 +43,8 @@ const MAX_PAGE_SIZE: u64 = 500;
 const PAGE_BYTES: usize = 2 << 20;
 /// Largest message that gRPC clients accept by default.
 const MESSAGE_BYTES: usize = 4 << 20;
-// The last object may overshoot the page size by its own size. Allow 1 KiB per object for names and framing.
+// The last object may overshoot the page size by its own size. Allow 1 KiB per object for names and
+// framing.
 const _: () = assert!(PAGE_BYTES + OBJECT_BYTES + MAX_PAGE_SIZE as usize * 1024 <= MESSAGE_BYTES);
 
 /// The `resourceVersion` for a read: "0" allows any revision.
@@ -232,7 +233,8 @@ pub fn parse_delete(
     Ok((target, options))
 }
 
-/// Serves a unary method on one resource with the handler `$serve`. `$verb` is its verb for authorization and flow control.
+/// Serves a unary method on one resource with the handler `$serve`. `$verb` is its verb for
+/// authorization and flow control.
 macro_rules! unary {
     ($self:ident, $request:ident, $method:literal, $verb:literal, $serve:path) => {{
         let method = concat!("/kontiki.api.v1.ObjectService/", $method);

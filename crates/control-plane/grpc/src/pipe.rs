@@ -1,5 +1,5 @@
-//! Copies bytes between a local stream and the messages of a call, in both directions. Either direction may end before the
-//! other.
+//! Copies bytes between a local stream and the messages of a call, in both directions. Either
+//! direction may end before the other.
 
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt as _};
@@ -12,8 +12,8 @@ const CHUNK_BYTES: usize = 16 * 1024;
 pub const QUEUE_LEN: usize = 4;
 const _: () = assert!(CHUNK_BYTES * QUEUE_LEN <= kontiki_base::limits::GATEWAY_STREAM_BYTES);
 
-/// Copies bytes until both directions have ended. Errors are treated as the end of the stream, because HTTP detects truncated
-/// bodies.
+/// Copies bytes until both directions have ended. Errors are treated as the end of the stream,
+/// because HTTP detects truncated bodies.
 pub async fn copy_bidirectional<E>(
     io: DuplexStream,
     incoming: impl Stream<Item = Result<Bytes, E>>,

@@ -1,7 +1,8 @@
-//! The gateway's side of the protocol with the replicas: a gRPC client that authenticates with the gateway's certificate.
+//! The gateway's side of the protocol with the replicas: a gRPC client that authenticates with the
+//! gateway's certificate.
 //!
-//! It sticks to one replica, and fails over to the next when that one stops serving. Only the opening of a stream is retried,
-//! because a request that has been sent may have been executed.
+//! It sticks to one replica, and fails over to the next when that one stops serving. Only the
+//! opening of a stream is retried, because a request that has been sent may have been executed.
 
 mod pool;
 
@@ -37,12 +38,15 @@ use tonic::transport::Channel;
 use crate::error::from_tonic;
 use crate::{feed, pipe};
 
-/// The time limit for opening a stream, including the connection. It exceeds the time that a replica waits for a revision.
+/// The time limit for opening a stream, including the connection. It exceeds the time that a
+/// replica waits for a revision.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(4);
-/// After this long without a serving replica, the gateway drains its clients so that they connect elsewhere.
+/// After this long without a serving replica, the gateway drains its clients so that they connect
+/// elsewhere.
 const UNAVAILABLE_AFTER: Duration = Duration::from_secs(3);
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
-/// How often a replica that does not support `ReplicaService` is asked again: it may have been upgraded.
+/// How often a replica that does not support `ReplicaService` is asked again: it may have been
+/// upgraded.
 const RECHECK_PERIOD: Duration = Duration::from_secs(10);
 
 /// A gateway's client for the replicas of a cluster.
@@ -62,7 +66,8 @@ impl RemoteReplicas {
         }
     }
 
-    /// Adds the endpoints from a certificate renewal. They are the only source if the replicas do not support `ReplicaService`.
+    /// Adds the endpoints from a certificate renewal. They are the only source if the replicas do
+    /// not support `ReplicaService`.
     pub fn learn_endpoints(&self, endpoints: &[String]) {
         self.picker.set_members(endpoints);
     }
@@ -76,8 +81,8 @@ impl RemoteReplicas {
         self.pools.lock().clear();
     }
 
-    /// Follows a serving replica, which thereby becomes the first choice for requests, and sets `unavailable` while there is
-    /// none. Runs until aborted.
+    /// Follows a serving replica, which thereby becomes the first choice for requests, and sets
+    /// `unavailable` while there is none. Runs until aborted.
     pub async fn follow(self: Arc<Self>, unavailable: watch::Sender<bool>) {
         loop {
             let mut connecting = std::pin::pin!(self.connect());
@@ -89,7 +94,8 @@ impl RemoteReplicas {
                 }
             };
             unavailable.send_replace(false);
-            // A pooled channel would reconnect by itself, without verifying that the address still belongs to this cluster.
+            // A pooled channel would reconnect by itself, without verifying that the address still
+            // belongs to this cluster.
             let endpoint = connection.endpoint.clone();
             self.pools.lock().retain(|pooled, _| *pooled == endpoint);
             if connection.replicas().is_none() {
@@ -192,7 +198,8 @@ async fn call_replica<T>(
     }
 }
 
-/// Whether an error means that the replica is down or cannot serve now. Errors from its handlers carry details.
+/// Whether an error means that the replica is down or cannot serve now. Errors from its handlers
+/// carry details.
 fn is_unreachable(status: &tonic::Status) -> bool {
     match status.code() {
         Code::Unavailable => true,
@@ -226,7 +233,8 @@ impl Replicas for RemoteReplicas {
                 peer_address: client.peer.map(|it| it.to_string()).unwrap_or_default(),
                 takes_over: client.continues_watch,
             };
-            // A failed attempt consumes its request stream, so each attempt creates a channel, and the successful one returns it.
+            // A failed attempt consumes its request stream, so each attempt creates a channel, and
+            // the successful one returns it.
             let (senders, mut opened) = mpsc::unbounded_channel();
             let response = self
                 .call_with_failover(move |mut client| {

@@ -1,4 +1,5 @@
-//! `ReplicaService` in both versions: streams the list of replicas to clients, which also use it as a heartbeat.
+//! `ReplicaService` in both versions: streams the list of replicas to clients, which also use it as
+//! a heartbeat.
 //!
 //! Any message of an agent's session also shows that the replica is alive. So the list is not
 //! repeated to an agent that counts such messages as heartbeats.
@@ -164,7 +165,8 @@ impl Subscriber {
     }
 }
 
-/// Rejects calls from agents, gateways and commands with UNAVAILABLE while this replica has no leader, so that they fail over.
+/// Rejects calls from agents, gateways and commands with UNAVAILABLE while this replica has no
+/// leader, so that they fail over.
 pub fn require_leader(services: Router, contact: watch::Receiver<Contact>) -> Router {
     services.layer(from_fn_with_state(contact, check_contact))
 }

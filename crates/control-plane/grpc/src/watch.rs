@@ -1,5 +1,6 @@
-//! `Watch`: changes with resume tokens. A token is the revision up to which the client has seen all changes, so it is valid on
-//! every replica. There is none while the initial objects are being sent, because those are ordered by name.
+//! `Watch`: changes with resume tokens. A token is the revision up to which the client has seen all
+//! changes, so it is valid on every replica. There is none while the initial objects are being
+//! sent, because those are ordered by name.
 
 use std::pin::Pin;
 

@@ -1,4 +1,5 @@
-//! Uses indexes to match selectors and labels: finds the objects that a selector selects, and the selectors that select an object.
+//! Uses indexes to match selectors and labels: finds the objects that a selector selects, and the
+//! selectors that select an object.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,8 +8,8 @@ use kontiki_apimachinery::selector::{LabelSelector, Operator, Requirement};
 use kontiki_base::resources::ResourceId;
 use kontiki_state::{Object, Snapshot};
 
-/// The objects of a namespace that a selector selects, sorted by name. The namespace is only scanned if the selector requires
-/// no particular label.
+/// The objects of a namespace that a selector selects, sorted by name. The namespace is only
+/// scanned if the selector requires no particular label.
 pub fn select(
     snapshot: &Snapshot,
     resource: &ResourceId,

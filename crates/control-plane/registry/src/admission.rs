@@ -103,8 +103,9 @@ pub trait Admission: Send + Sync {
         new: &'a mut LazyObject,
     ) -> BoxFuture<'a, Result<(), Status>>;
 
-    /// Runs the validating phase. `new` is `None` for a delete. Plugins add the updates of ResourceQuotas to `charges`, which
-    /// already holds those of earlier writes in the same transaction.
+    /// Runs the validating phase. `new` is `None` for a delete. Plugins add the updates of
+    /// ResourceQuotas to `charges`, which already holds those of earlier writes in the same
+    /// transaction.
     fn validate<'a>(
         &'a self,
         write: &'a Attributes<'a>,

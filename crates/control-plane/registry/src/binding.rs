@@ -1,6 +1,7 @@
 //! Binds a pod to a node (the `pods/binding` subresource).
 //!
-//! Thousands of pods may be bound in a second, so only the members that change are decoded. The others are copied as text.
+//! Thousands of pods may be bound in a second, so only the members that change are decoded. The
+//! others are copied as text.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,8 @@ use crate::errors::{MODIFIED, conflict, malformed};
 use crate::registry::Registry;
 
 impl Registry {
-    /// Validates an admitted Binding, and applies it to the pod. Like upstream's, a binding gets no managed fields.
+    /// Validates an admitted Binding, and applies it to the pod. Like upstream's, a binding gets no
+    /// managed fields.
     pub fn bind(&self, stored: &Object, binding: &Value) -> Result<Encoded, Status> {
         validate_binding(&stored.key.name, binding)?;
         check_bindable(stored, Meta::new(binding))?;
@@ -114,7 +116,8 @@ fn binding_conflict(name: &str, reason: &str) -> Status {
     })
 }
 
-/// Copies the zone and region labels of a node to a Binding or pod that names it (upstream's plugin `PodTopologyLabels`).
+/// Copies the zone and region labels of a node to a Binding or pod that names it (upstream's plugin
+/// `PodTopologyLabels`).
 pub fn copy_topology_labels(snapshot: &Snapshot, object: &mut Value) {
     let node = match text(object, "/kind") {
         "Binding" if object["target"]["kind"] == "Node" => text(object, "/target/name"),
@@ -130,7 +133,8 @@ pub fn copy_topology_labels(snapshot: &Snapshot, object: &mut Value) {
     }
 }
 
-/// Adds or replaces a condition of a pod. Its `lastTransitionTime` becomes `now` only if its status changes.
+/// Adds or replaces a condition of a pod. Its `lastTransitionTime` becomes `now` only if its status
+/// changes.
 pub fn set_pod_condition(pod: &mut Value, mut condition: Value, now: &str) {
     condition["lastTransitionTime"] = now.into();
     condition["lastProbeTime"] = Value::Null;

@@ -32,11 +32,12 @@ pub enum Ownership {
     Label(&'static str),
 }
 
-/// Turns the writes of one component into operations, which the caller proposes. The futures only wait if an admission
-/// plugin does, for example for a webhook.
+/// Turns the writes of one component into operations, which the caller proposes. The futures only
+/// wait if an admission plugin does, for example for a webhook.
 pub struct Component {
     pub registry: Registry,
-    /// Updates of ResourceQuotas. They must be committed in one transaction with the writes that caused them.
+    /// Updates of ResourceQuotas. They must be committed in one transaction with the writes that
+    /// caused them.
     pub charges: Vec<Op>,
     /// The room that the writes take in the store's quota.
     pub reservation: Reservation,
@@ -46,7 +47,8 @@ pub struct Component {
     last_created: Option<Defaulted>,
 }
 
-/// Caches defaults and managed fields: the replicas of a workload are identical until they are named.
+/// Caches defaults and managed fields: the replicas of a workload are identical until they are
+/// named.
 struct Defaulted {
     kind: Kind,
     ownership: Ownership,
@@ -95,7 +97,8 @@ impl Component {
         }
         let object = self.defaulted(kind, object, ownership);
         let name = Meta::new(&object).name().to_owned();
-        // Before allocation, which would find the addresses of a Service taken by the Service itself.
+        // Before allocation, which would find the addresses of a Service taken by the Service
+        // itself.
         if self.snapshot().find(kind.resource(), &namespace, &name).is_some() {
             return Err(Status::already_exists(kind.group(), kind.plural(), &name));
         }
@@ -117,8 +120,8 @@ impl Component {
         Ok(ops)
     }
 
-    /// Replaces `stored` with `new`, or removes it if `new` has lost its last finalizer. Without a subresource, `new` may
-    /// change both the status and the rest of the object.
+    /// Replaces `stored` with `new`, or removes it if `new` has lost its last finalizer. Without a
+    /// subresource, `new` may change both the status and the rest of the object.
     pub async fn update(
         &mut self,
         kind: &Kind,

@@ -1,4 +1,5 @@
-//! Decides whether a delete removes an object or only marks it, and builds the operations of a removal.
+//! Decides whether a delete removes an object or only marks it, and builds the operations of a
+//! removal.
 
 use kontiki_scheme::deletion::{self, Propagation};
 use kontiki_scheme::kind::Kind;
@@ -15,14 +16,16 @@ use crate::validation::Validated;
 pub enum Deletion {
     /// No grace period and no finalizer is left.
     Remove,
-    /// The object remains for now, with a `deletionTimestamp`. A delete is never validated, so that any object can be deleted.
+    /// The object remains for now, with a `deletionTimestamp`. A delete is never validated, so that
+    /// any object can be deleted.
     Mark(Validated),
     /// The object is marked in the same way already.
     Unchanged,
 }
 
 impl Registry {
-    /// Marks `new` for deletion. `new` is `old`, possibly with changes that belong to the delete, such as an eviction's condition.
+    /// Marks `new` for deletion. `new` is `old`, possibly with changes that belong to the delete,
+    /// such as an eviction's condition.
     pub fn mark_deleted(
         &self,
         kind: &Kind,
@@ -44,7 +47,8 @@ impl Registry {
         }
     }
 
-    /// The operations that remove `stored` unless it has changed, and release its addresses. `value` is its content.
+    /// The operations that remove `stored` unless it has changed, and release its addresses.
+    /// `value` is its content.
     pub fn remove(&self, kind: &Kind, stored: &Object, value: &Value) -> Vec<Op> {
         let mut ops = vec![Op::Delete {
             key: stored.key.clone(),

@@ -17,8 +17,8 @@ use crate::errors::malformed;
 use crate::pod_header;
 use crate::validation::Validated;
 
-/// `serde_json` decodes at most 127 levels, the innermost of which can be an empty object. Requests are limited to far less,
-/// but managed fields add a few levels.
+/// `serde_json` decodes at most 127 levels, the innermost of which can be an empty object. Requests
+/// are limited to far less, but managed fields add a few levels.
 const MAX_STORED_DEPTH: usize = 126;
 /// Enough for most objects, so that the buffer seldom grows.
 pub(crate) const TYPICAL_OBJECT_BYTES: usize = 4 * 1024;
@@ -69,7 +69,8 @@ impl Encoded {
         })
     }
 
-    /// The operations that replace the object if it is still at `revision`. The first is about the object itself.
+    /// The operations that replace the object if it is still at `revision`. The first is about the
+    /// object itself.
     pub fn update(&self, revision: Revision) -> Vec<Op> {
         self.with_claims(Op::Update {
             key: self.key.clone(),
@@ -83,7 +84,8 @@ impl Encoded {
         std::iter::once(op).chain(self.claims.iter().cloned()).collect()
     }
 
-    /// The object as it is stored after `result`. `created` is its first revision, unless this write has created it.
+    /// The object as it is stored after `result`. `created` is its first revision, unless this
+    /// write has created it.
     pub fn into_object(self, result: &OpResult, created: Option<Revision>) -> Arc<Object> {
         let revision = match result {
             OpResult::Done { object: Some(object), .. } => return Arc::clone(object),
@@ -99,7 +101,8 @@ impl Encoded {
         ))
     }
 
-    /// The object as a tree, for responses about objects that are not in the store: dry runs and removals.
+    /// The object as a tree, for responses about objects that are not in the store: dry runs and
+    /// removals.
     pub fn into_value(self, revision: Option<Revision>) -> Result<Value, Status> {
         let mut value = serde_json::from_slice(&self.bytes).map_err(malformed)?;
         if let Some(revision) = revision {
@@ -109,7 +112,8 @@ impl Encoded {
     }
 }
 
-/// Gives the stored form to an object that is only computed for a response, such as metrics or a converted version.
+/// Gives the stored form to an object that is only computed for a response, such as metrics or a
+/// converted version.
 pub fn render(
     key: Key,
     header: Header,
@@ -125,7 +129,8 @@ pub fn key_of(kind: &Kind, object: &Value) -> Key {
     Key::new(kind.resource().clone(), meta.namespace(), meta.name())
 }
 
-/// The fields of an object that selectors, indexes and the garbage collector read without decoding it.
+/// The fields of an object that selectors, indexes and the garbage collector read without decoding
+/// it.
 pub fn header_of(kind: &Kind, object: &Value) -> Header {
     let meta = Meta::new(object);
     let mut labels: Vec<_> = meta.labels().map(|(key, value)| (key.into(), value.into())).collect();
@@ -145,7 +150,8 @@ pub fn header_of(kind: &Kind, object: &Value) -> Header {
     }
 }
 
-/// Compact JSON without `metadata.resourceVersion`. Equal objects give equal bytes, because `serde_json` sorts keys.
+/// Compact JSON without `metadata.resourceVersion`. Equal objects give equal bytes, because
+/// `serde_json` sorts keys.
 pub(crate) fn canonical_json(mut object: Value) -> Bytes {
     remove_unstored_metadata(&mut object);
     let mut bytes = Vec::with_capacity(TYPICAL_OBJECT_BYTES);

@@ -11,7 +11,8 @@ pub fn conflict(kind: &Kind, name: &str, reason: &str) -> Status {
     Status::conflict(kind.group(), kind.plural(), name, reason)
 }
 
-/// A 403 about an object, about a collection if `name` is empty, or about no resource if `plural` is empty.
+/// A 403 about an object, about a collection if `name` is empty, or about no resource if `plural`
+/// is empty.
 pub fn forbidden(group: &str, plural: &str, name: &str, reason: &str) -> Status {
     let message = match (plural, name) {
         ("", _) => format!("forbidden: {reason}"),

@@ -157,7 +157,8 @@ fn equal_without_managed_fields(a: &Value, b: &Value) -> bool {
         && others(a, "metadata").eq(others(b, "metadata"))
 }
 
-/// Writes the members of `object` in their order. The value of the member `name` comes from `write_member`.
+/// Writes the members of `object` in their order. The value of the member `name` comes from
+/// `write_member`.
 fn write_with_member(
     json: &mut Vec<u8>,
     object: &Value,
@@ -232,7 +233,8 @@ mod tests {
         }
     }
 
-    /// Compares both ways to encode a new object. Returns whether its managed fields were written as text.
+    /// Compares both ways to encode a new object. Returns whether its managed fields were written
+    /// as text.
     fn assert_same_bytes(kind: &Kind, manager: &str, object: Value) -> bool {
         let writer = FieldManager::new(kind, manager, TIME);
         let mut tree = object.clone();

@@ -9,7 +9,8 @@
 //! validation. The API server adds decoding, version conversion, dry runs and retries for a client.
 //! Controllers, the scheduler and agents write through [`Component`].
 //!
-//! Not here: the admission plugins (`kontiki-apiserver`, behind [`Admission`]), proposing the operations, I/O, clocks.
+//! Not here: the admission plugins (`kontiki-apiserver`, behind [`Admission`]), proposing the
+//! operations, I/O, clocks.
 
 mod admission;
 mod binding;

@@ -2,7 +2,8 @@
 
 use kontiki_base::random::Random;
 
-/// Upstream's characters for generated names: no vowels, so that no words appear, and no look-alikes.
+/// Upstream's characters for generated names: no vowels, so that no words appear, and no
+/// look-alikes.
 pub const NAME_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 const SUFFIX_LENGTH: usize = 5;
 /// The prefix is truncated so that the name is a valid DNS label.

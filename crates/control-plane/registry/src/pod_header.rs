@@ -1,8 +1,10 @@
-//! Two private fields in a pod's header, which save the scheduler and the controllers from decoding most pods. Field selectors
-//! cannot name them, and they are not part of the pod's JSON. Readers decode a pod that lacks them.
+//! Two private fields in a pod's header, which save the scheduler and the controllers from decoding
+//! most pods. Field selectors cannot name them, and they are not part of the pod's JSON. Readers
+//! decode a pod that lacks them.
 //!
-//! Bindings and status updates copy the header instead of building it again, also on replicas that do not know these fields. So
-//! the fields only describe what those writes cannot change: the owners, and the spec apart from `nodeName`.
+//! Bindings and status updates copy the header instead of building it again, also on replicas that
+//! do not know these fields. So the fields only describe what those writes cannot change: the
+//! owners, and the spec apart from `nodeName`.
 
 use kontiki_apimachinery::json::lenient::items;
 use kontiki_apimachinery::pod::constraint_fields::{CONTAINER_FIELDS, SPEC_FIELDS};
@@ -20,7 +22,8 @@ const SOLE_CONTROLLER: &str = "~controller";
 const DIGEST_BYTES: usize = 20;
 /// Enough for the input of most digests, so that the buffer seldom grows.
 const TYPICAL_INPUT_BYTES: usize = 1024;
-/// Pods with more containers get no digest, because each container's status is searched for in the spec.
+/// Pods with more containers get no digest, because each container's status is searched for in the
+/// spec.
 const MAX_CONTAINERS: usize = 64;
 /// Longer references to a controller are not copied into the header.
 const MAX_REFERENCE_BYTES: usize = 512;
@@ -38,8 +41,8 @@ const TRACKED_VOLUMES: [&str; 6] = [
 
 /// A digest of a pod's namespace, requests, ports and scheduling constraints.
 ///
-/// A pod only has one if its spec has never changed, and if it has no scheduling gates, ResourceClaims, PersistentVolumeClaims
-/// or inline disks.
+/// A pod only has one if its spec has never changed, and if it has no scheduling gates,
+/// ResourceClaims, PersistentVolumeClaims or inline disks.
 pub fn constraints_digest(header: &Header) -> Option<&str> {
     header.field(CONSTRAINTS_DIGEST)
 }
@@ -99,8 +102,8 @@ fn controller(pod: &Value) -> Option<String> {
 
 fn digest(pod: &Value) -> Option<String> {
     let (metadata, spec) = (&pod["metadata"], &pod["spec"]);
-    // After a resize, the requests also depend on the status, which an older replica changes without dropping the digest.
-    // The start of a deletion also counts as a generation.
+    // After a resize, the requests also depend on the status, which an older replica changes
+    // without dropping the digest. The start of a deletion also counts as a generation.
     let unchanged = 1 + i64::from(!metadata["deletionTimestamp"].is_null());
     let has_changed = metadata["generation"].as_i64() > Some(unchanged);
     let is_tracked = |volume: &Value| {
@@ -117,7 +120,8 @@ fn digest(pod: &Value) -> Option<String> {
     {
         return None;
     }
-    // Objects have sorted keys, and the number of values in each array is fixed, so the input is stable and unambiguous.
+    // Objects have sorted keys, and the number of values in each array is fixed, so the input is
+    // stable and unambiguous.
     let containers = CONTAINER_LISTS.map(|list| {
         items(&spec[list])
             .iter()

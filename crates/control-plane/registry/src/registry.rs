@@ -43,7 +43,8 @@ impl Registry {
         time::rfc3339(self.now_ms)
     }
 
-    /// Runs the kind's own admission hook for a create or update. It comes before the mutating plugins.
+    /// Runs the kind's own admission hook for a create or update. It comes before the mutating
+    /// plugins.
     pub(crate) fn admit(
         &self,
         kind: &Kind,

@@ -1,7 +1,8 @@
 //! ClusterIPs and NodePorts of Services.
 //!
-//! An address is allocated by creating a claim object in the transaction that writes the Service, and released in the
-//! transaction that stops using it, so there is no allocator state to repair. Claims are never served to clients.
+//! An address is allocated by creating a claim object in the transaction that writes the Service,
+//! and released in the transaction that stops using it, so there is no allocator state to repair.
+//! Claims are never served to clients.
 
 mod claims;
 mod families;
@@ -18,7 +19,8 @@ use serde_json::Value;
 
 use crate::registry::Registry;
 
-/// Fills in the addresses that a Service needs. Returns the operations that create and delete their claims.
+/// Fills in the addresses that a Service needs. Returns the operations that create and delete their
+/// claims.
 pub(crate) fn allocate(
     registry: &Registry,
     kind: &Kind,

@@ -22,7 +22,8 @@ pub struct Validated {
 }
 
 impl Registry {
-    /// Names, prepares and validates a new object. Warnings are only computed if the caller wants them.
+    /// Names, prepares and validates a new object. Warnings are only computed if the caller wants
+    /// them.
     pub(crate) fn validate_create(
         &self,
         kind: &Kind,
@@ -49,7 +50,8 @@ impl Registry {
         self.accept(kind, object, claims, &errors)
     }
 
-    /// Resets the fields that a client cannot change through `subresource`, and validates the result.
+    /// Resets the fields that a client cannot change through `subresource`, and validates the
+    /// result.
     pub fn validate_update(
         &self,
         kind: &Kind,
@@ -75,8 +77,9 @@ impl Registry {
         self.accept(kind, new.into(), claims, &errors)
     }
 
-    /// Validates an update by a component. Unlike a client, a component may change the status together with the rest of an
-    /// object, so no field is reset, and each part that changed is validated by its own rules.
+    /// Validates an update by a component. Unlike a client, a component may change the status
+    /// together with the rest of an object, so no field is reset, and each part that changed is
+    /// validated by its own rules.
     pub fn validate_component_update(
         &self,
         kind: &Kind,
@@ -119,7 +122,8 @@ impl Registry {
         if self.validates && !errors.is_empty() {
             return Err(kind.invalid(&object, errors));
         }
-        // Admission, allocation and the kind's hooks may have added structs since the object was defaulted.
+        // Admission, allocation and the kind's hooks may have added structs since the object was
+        // defaulted.
         kind.stored().complete(&mut object);
         Ok(Validated { object, kind: kind.clone(), claims })
     }
@@ -134,8 +138,9 @@ pub(crate) fn differs(new: &Value, old: &Value, ignored: &[&str]) -> bool {
         .any(|field| !ignored.contains(&field.as_str()) && new[field] != old[field])
 }
 
-/// The errors that an update introduces. Those that the stored object has too are ignored, as in upstream's validation
-/// ratcheting: data directories can hold invalid objects, and these must still get a status and lose their finalizers.
+/// The errors that an update introduces. Those that the stored object has too are ignored, as in
+/// upstream's validation ratcheting: data directories can hold invalid objects, and these must
+/// still get a status and lose their finalizers.
 fn update_errors(
     kind: &Kind,
     subresource: Option<Subresource>,
@@ -151,7 +156,8 @@ fn update_errors(
         _ => kind.validate(new, Some(old)),
     };
     let mut errors = validate(new);
-    // Custom kinds ratchet in their own validation. A truncated list could hide new errors behind the old ones.
+    // Custom kinds ratchet in their own validation. A truncated list could hide new errors behind
+    // the old ones.
     if kind.definition().is_none() && (1..MAX_ERRORS).contains(&errors.len()) {
         let existing = validate(old);
         errors.retain(|error| !existing.contains(error));

@@ -1,6 +1,7 @@
 //! The endpoints that describe the API: discovery, OpenAPI, OpenID and `/version`.
 //!
-//! This file serves discovery, with content negotiation and ETags. `kontiki_kinds::discovery` builds the documents.
+//! This file serves discovery, with content negotiation and ETags. `kontiki_kinds::discovery`
+//! builds the documents.
 
 pub mod aggregated;
 pub mod openapi;
@@ -22,7 +23,8 @@ use crate::encoding::accept::{self, Format};
 use crate::encoding::respond::{self, Encoding, Response};
 use crate::routing::path;
 
-/// The `Content-Type` of aggregated discovery. Clients take a bare `application/json` for the legacy format.
+/// The `Content-Type` of aggregated discovery. Clients take a bare `application/json` for the
+/// legacy format.
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 /// The paths that `/` lists regardless of the API groups.

@@ -1,4 +1,5 @@
-//! Serves parsed requests: `layers` is the handler chain, `dispatch` selects the handler, and `resource` calls the verbs.
+//! Serves parsed requests: `layers` is the handler chain, `dispatch` selects the handler, and
+//! `resource` calls the verbs.
 
 pub mod aggregation;
 pub mod audit;

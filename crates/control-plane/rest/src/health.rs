@@ -1,4 +1,5 @@
-//! `/livez`, `/readyz`, `/healthz`: the same texts as upstream, with `?verbose`, `?exclude=`, and a path for each check.
+//! `/livez`, `/readyz`, `/healthz`: the same texts as upstream, with `?verbose`, `?exclude=`, and a
+//! path for each check.
 
 use std::sync::Arc;
 
@@ -15,7 +16,8 @@ pub type CheckFn = Arc<dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send
 pub struct Check {
     /// Appears in verbose output and in the path of the single check.
     pub name: &'static str,
-    /// Whether `/livez` includes the check, so that a failure calls for a restart. `/readyz` includes all checks.
+    /// Whether `/livez` includes the check, so that a failure calls for a restart. `/readyz`
+    /// includes all checks.
     pub live: bool,
     /// The reason for a failure is only logged, because health endpoints need no authentication.
     pub run: CheckFn,

@@ -1,9 +1,11 @@
-//! The REST API on top of `kontiki-apiserver`, compatible with kube-apiserver: URLs, content types, status codes, limits,
-//! discovery, OpenAPI, Tables, lists, watches and logs. Also the server of the one public port, which serves gRPC too.
+//! The REST API on top of `kontiki-apiserver`, compatible with kube-apiserver: URLs, content types,
+//! status codes, limits, discovery, OpenAPI, Tables, lists, watches and logs. Also the server of
+//! the one public port, which serves gRPC too.
 //!
-//! A request passes through `server` (TLS, HTTP) → `handlers` (authentication, flow control, timeouts, verbs), which use
-//! `routing` to parse the URL and `encoding` to read and write bodies. `discovery` describes the API, and `streams` serves exec,
-//! attach, port-forward and proxy. `relay` is the core of `kontiki gateway`: the same API in a stateless process in front of the
+//! A request passes through `server` (TLS, HTTP) → `handlers` (authentication, flow control,
+//! timeouts, verbs), which use `routing` to parse the URL and `encoding` to read and write bodies.
+//! `discovery` describes the API, and `streams` serves exec, attach, port-forward and proxy.
+//! `relay` is the core of `kontiki gateway`: the same API in a stateless process in front of the
 //! replicas.
 
 mod discovery;

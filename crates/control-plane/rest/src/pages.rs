@@ -1,5 +1,5 @@
-//! Support for web pages that share the API's origin, such as the dashboard: the parts of this crate that their handlers need, and
-//! their protection from content that the API proxies.
+//! Support for web pages that share the API's origin, such as the dashboard: the parts of this
+//! crate that their handlers need, and their protection from content that the API proxies.
 
 use axum::Router;
 use axum::extract::Request;
@@ -29,8 +29,9 @@ pub(crate) fn is_direct_from_browser(request: &HeaderMap) -> bool {
     request.contains_key("sec-fetch-dest") && !request.contains_key("x-forwarded-for")
 }
 
-/// Keeps a response from acting as part of the API's origin. It may come from a pod or an aggregated API server, whose scripts
-/// could otherwise read the dashboard's token, or install a service worker that sees all its requests.
+/// Keeps a response from acting as part of the API's origin. It may come from a pod or an
+/// aggregated API server, whose scripts could otherwise read the dashboard's token, or install a
+/// service worker that sees all its requests.
 pub(crate) fn isolate(response: &mut HeaderMap) {
     response.append(CONTENT_SECURITY_POLICY, HeaderValue::from_static(SANDBOX));
     response.remove("service-worker-allowed");

@@ -1,15 +1,18 @@
-//! The REST API of `kontiki gateway`, a process in front of the replicas. It is stateless, so there can be any number of them.
+//! The REST API of `kontiki gateway`, a process in front of the replicas. It is stateless, so there
+//! can be any number of them.
 //!
-//! Requests are forwarded unchanged to a replica, along with the client's identity, and are served there as if the client had
-//! connected directly. Watches are the exception, and the reason to run gateways: a replica authorizes each watch and sends the
-//! initial objects, and all later events come from a ring buffer in this process, which has one feed per kind.
+//! Requests are forwarded unchanged to a replica, along with the client's identity, and are served
+//! there as if the client had connected directly. Watches are the exception, and the reason to run
+//! gateways: a replica authorizes each watch and sends the initial objects, and all later events
+//! come from a ring buffer in this process, which has one feed per kind.
 //!
 //! ```text
 //! client ─▶ health, metrics ─▶ served locally
 //!        ─▶ watch ─▶ replica: authentication, authorization, initial objects ─▶ ring of the kind: all later events
 //!        ─▶ everything else, including upgrades ─▶ replica
 //! ```
-//! Deliberately absent: authentication and authorization (done by the replicas), gRPC (`kontiki-grpc`), and storage.
+//! Deliberately absent: authentication and authorization (done by the replicas), gRPC
+//! (`kontiki-grpc`), and storage.
 
 mod definitions;
 mod forward;
@@ -50,7 +53,8 @@ struct Relay {
     checks: Vec<Check>,
 }
 
-/// The routes of a gateway. `history_bytes` limits the memory of the events that it keeps for watches.
+/// The routes of a gateway. `history_bytes` limits the memory of the events that it keeps for
+/// watches.
 pub fn router(replicas: Arc<dyn Replicas>, history_bytes: usize) -> Router {
     let definitions = Definitions::follow(replicas.clone());
     let followed = definitions.clone();
@@ -109,7 +113,8 @@ async fn serve(relay: &Relay, request: Request) -> Result<Response, Status> {
     }
 }
 
-/// A replica begins the watch, and the gateway continues it. Rings are only created for authorized watches.
+/// A replica begins the watch, and the gateway continues it. Rings are only created for authorized
+/// watches.
 async fn watch(
     relay: &Relay,
     prepared: watches::PreparedWatch,
@@ -126,13 +131,14 @@ async fn watch(
     if let Some(ring) = ring.filter(|ring| ring.can_resume(prepared.kind(), from)) {
         return prepared.resume(&relay.watch_state, ring, from, response);
     }
-    // Without a ring that reaches back far enough, the replica serves the watch as well. That happens after a slow list, for
-    // which only the replica holds events.
+    // Without a ring that reaches back far enough, the replica serves the watch as well. That
+    // happens after a slow list, for which only the replica holds events.
     drop(response);
     forward::forward_request(&*relay.replicas, fallback_request, false).await
 }
 
-/// Serves the gateway's own metrics. The request is forwarded first, so that a replica authorizes it.
+/// Serves the gateway's own metrics. The request is forwarded first, so that a replica authorizes
+/// it.
 async fn metrics(relay: &Relay, request: Request) -> Result<Response, Status> {
     let mut response = forward::forward_request(&*relay.replicas, request, false).await?;
     if response.status() == StatusCode::OK {

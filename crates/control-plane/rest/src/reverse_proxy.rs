@@ -1,5 +1,6 @@
-//! Building blocks for forwarding a request to another server: header filters, an HTTP/1 client, and splicing of upgraded
-//! connections. The aggregation layer, the proxy subresources and the relay share them.
+//! Building blocks for forwarding a request to another server: header filters, an HTTP/1 client,
+//! and splicing of upgraded connections. The aggregation layer, the proxy subresources and the
+//! relay share them.
 
 use axum::body::Body;
 use http::StatusCode;
@@ -43,7 +44,8 @@ pub fn strip_hop_by_hop_except_upgrade(headers: &mut HeaderMap) {
     }
 }
 
-/// Sends one request over a new HTTP/1 connection, which can be upgraded. A task of the given kind drives the connection.
+/// Sends one request over a new HTTP/1 connection, which can be upgraded. A task of the given kind
+/// drives the connection.
 pub async fn send_http1(
     io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     request: http::Request<Body>,
@@ -57,13 +59,15 @@ pub async fn send_http1(
     sender.send_request(request).await
 }
 
-/// Replaces the redirect of a backend that must not send users, and their credentials, to other servers.
+/// Replaces the redirect of a backend that must not send users, and their credentials, to other
+/// servers.
 pub fn redirect_not_permitted() -> Response {
     let message = "the backend attempted to redirect this request, which is not permitted";
     respond::text(StatusCode::BAD_GATEWAY, message)
 }
 
-/// Copies bytes between a client and a server after both connections are upgraded. `guard` is dropped when they end.
+/// Copies bytes between a client and a server after both connections are upgraded. `guard` is
+/// dropped when they end.
 pub fn splice(client: Option<OnUpgrade>, server: OnUpgrade, guard: impl Send + 'static) {
     let Some(client) = client else {
         return;

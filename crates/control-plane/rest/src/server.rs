@@ -1,7 +1,8 @@
-//! The server of the public port: accepts connections, and handles TLS, HTTP/1.1, HTTP/2 and graceful shutdown.
+//! The server of the public port: accepts connections, and handles TLS, HTTP/1.1, HTTP/2 and
+//! graceful shutdown.
 //!
-//! An error on one connection never affects others. Slow clients time out in every phase: handshake, first request, headers,
-//! and writes that make no progress.
+//! An error on one connection never affects others. Slow clients time out in every phase:
+//! handshake, first request, headers, and writes that make no progress.
 
 pub mod coalescing_writer;
 mod connections;
@@ -47,17 +48,21 @@ use crate::encoding::codec;
 
 /// How long open requests may continue when the server stops. Watches end immediately.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
-/// How long a connection that is opened while the server is unavailable stays open, so that health checks get a response.
+/// How long a connection that is opened while the server is unavailable stays open, so that health
+/// checks get a response.
 const UNAVAILABLE_CONNECTION_TIME: Duration = Duration::from_secs(2);
-/// The delay after a process-wide accept error (such as running out of file descriptors), so that the loop does not spin.
+/// The delay after a process-wide accept error (such as running out of file descriptors), so that
+/// the loop does not spin.
 const ACCEPT_ERROR_DELAY: Duration = Duration::from_millis(100);
-/// How long an HTTP/1 connection may be idle, as in kube-apiserver. It is long because clients reuse connections, and a write
-/// on a connection that is just being closed fails.
+/// How long an HTTP/1 connection may be idle, as in kube-apiserver. It is long because clients
+/// reuse connections, and a write on a connection that is just being closed fails.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// Idle HTTP/2 connections are pinged this often, and closed if no reply arrives within `KEEP_ALIVE_TIMEOUT`.
+/// Idle HTTP/2 connections are pinged this often, and closed if no reply arrives within
+/// `KEEP_ALIVE_TIMEOUT`.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// How many streams a client may reset before they are accepted (protection against rapid reset, CVE-2023-44487).
+/// How many streams a client may reset before they are accepted (protection against rapid reset,
+/// CVE-2023-44487).
 const MAX_PENDING_RESETS: usize = 64;
 /// The send buffer of one HTTP/2 stream.
 const STREAM_SEND_BYTES: usize = 256 * 1024;
@@ -67,8 +72,8 @@ const STREAM_SEND_BYTES: usize = 256 * 1024;
 pub struct ListenerState {
     pub limiter: ConnectionLimiter,
     pub connections: OpenConnections,
-    /// True while the process cannot serve. Watches and streams then end, and connections are closed after their requests, so
-    /// that clients connect again and reach another server.
+    /// True while the process cannot serve. Watches and streams then end, and connections are
+    /// closed after their requests, so that clients connect again and reach another server.
     pub unavailable: watch::Receiver<bool>,
 }
 
@@ -85,8 +90,9 @@ struct Shared {
 
 /// Serves connections until `shutdown` completes, then gives open requests ten seconds to finish.
 ///
-/// Neither async nor generic, because such functions are compiled in the crate that calls them, together with everything they
-/// use of hyper and TLS. That crate is optimized for size, and every request runs through this code.
+/// Neither async nor generic, because such functions are compiled in the crate that calls them,
+/// together with everything they use of hyper and TLS. That crate is optimized for size, and every
+/// request runs through this code.
 pub fn serve(
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,

@@ -1,13 +1,15 @@
-//! The HTTP side of connections between clients and nodes: exec, attach, port-forward and the proxy subresources.
+//! The HTTP side of connections between clients and nodes: exec, attach, port-forward and the proxy
+//! subresources.
 //!
 //! ```text
 //! request ─▶ authorize, find the node ─▶ check the upgrade ─▶ connect to the agent ─▶ respond with 101 ─▶ copy bytes
 //! ```
-//! The server only switches protocols after all checks have passed. A rejected request gets an ordinary response, and its connection
-//! is closed, so that nothing that the client sends afterwards can reach an agent.
+//! The server only switches protocols after all checks have passed. A rejected request gets an
+//! ordinary response, and its connection is closed, so that nothing that the client sends
+//! afterwards can reach an agent.
 //!
-//! Deliberately absent: the wire protocols (`kontiki-streaming`), authorization and the choice of the container
-//! (`kontiki-apiserver`), and running processes (the agent).
+//! Deliberately absent: the wire protocols (`kontiki-streaming`), authorization and the choice of
+//! the container (`kontiki-apiserver`), and running processes (the agent).
 
 pub mod io;
 mod port_forward;
@@ -55,7 +57,8 @@ pub async fn serve(
     result.unwrap_or_else(|status| reject(&status))
 }
 
-/// Rejects a request and closes the connection, because any further bytes on it belong to the other protocol.
+/// Rejects a request and closes the connection, because any further bytes on it belong to the other
+/// protocol.
 pub fn reject(status: &Status) -> Response {
     close_after(respond::status(status))
 }

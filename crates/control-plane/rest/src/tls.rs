@@ -1,7 +1,8 @@
-//! TLS of the public port. The server's certificate can be replaced at runtime. Client certificates are optional, because
-//! clients with tokens, health checks and joining nodes have none.
+//! TLS of the public port. The server's certificate can be replaced at runtime. Client certificates
+//! are optional, because clients with tokens, health checks and joining nodes have none.
 //!
-//! Deliberately absent: issuing certificates, and mapping them to users (`kontiki_apiserver::authn`).
+//! Deliberately absent: issuing certificates, and mapping them to users
+//! (`kontiki_apiserver::authn`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,7 +23,8 @@ use rustls::{
 };
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-/// The minimum time between two log entries about client certificates that are expired or not yet valid.
+/// The minimum time between two log entries about client certificates that are expired or not yet
+/// valid.
 const LOG_INTERVAL_S: u64 = 10;
 /// For how long, and for how many bytes, a client may go on sending after a failed handshake.
 const LINGER: Duration = Duration::from_millis(500);
@@ -63,8 +65,8 @@ impl ResolvesServerCert for ServerCert {
     }
 }
 
-/// Verifies client certificates, both of direct connections and those that a gateway has forwarded. The trusted CAs can be
-/// replaced at runtime.
+/// Verifies client certificates, both of direct connections and those that a gateway has forwarded.
+/// The trusted CAs can be replaced at runtime.
 #[derive(Debug, Clone)]
 pub struct ClientCerts(Arc<Shared>);
 
@@ -92,7 +94,8 @@ impl ClientCerts {
         })))
     }
 
-    /// Replaces the trusted CAs, and closes the connections whose certificates are no longer trusted.
+    /// Replaces the trusted CAs, and closes the connections whose certificates are no longer
+    /// trusted.
     pub fn renew(&self, client_ca_pem: &str) -> Result<(), Error> {
         let new = Arc::new(TrustStore::new(client_ca_pem)?);
         let old = self.0.trust.swap(Arc::clone(&new));
@@ -110,7 +113,8 @@ impl ClientCerts {
         self.0.connections.clone()
     }
 
-    /// Whether a DER-encoded client certificate is signed by a trusted CA and valid at the given time.
+    /// Whether a DER-encoded client certificate is signed by a trusted CA and valid at the given
+    /// time.
     pub fn verifies(&self, der: &[u8], unix_ms: u64) -> bool {
         let now = UnixTime::since_unix_epoch(Duration::from_millis(unix_ms));
         let cert = CertificateDer::from(der);
@@ -121,8 +125,8 @@ impl ClientCerts {
         Arc::clone(&self.0.trust.load().verifier)
     }
 
-    /// Logs the validity period of a rejected certificate, because the client only gets a TLS alert. Anybody can cause this, so
-    /// it is rate-limited.
+    /// Logs the validity period of a rejected certificate, because the client only gets a TLS
+    /// alert. Anybody can cause this, so it is rate-limited.
     fn log_if_out_of_date(&self, der: &[u8], now: UnixTime) {
         let (PeerCert(cert), now_s) = (PeerCert::new(der.to_vec().into()), now.as_secs());
         let logged_s = self.0.logged_unix_s.load(Ordering::Relaxed);
@@ -138,7 +142,8 @@ impl ClientCertVerifier for ClientCerts {
         false
     }
 
-    /// Sends no hints: they would have to outlive a change of the CAs, and clients only have one certificate.
+    /// Sends no hints: they would have to outlive a change of the CAs, and clients only have one
+    /// certificate.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -192,8 +197,9 @@ impl TrustStore {
     }
 }
 
-/// Keeps a connection open for a moment after a failed handshake. In TLS 1.3 the client is already sending its request, and
-/// closing now would reset the connection: it would report a broken pipe instead of the alert that names the cause.
+/// Keeps a connection open for a moment after a failed handshake. In TLS 1.3 the client is already
+/// sending its request, and closing now would reset the connection: it would report a broken pipe
+/// instead of the alert that names the cause.
 pub(crate) async fn linger(stream: impl AsyncRead + Unpin) {
     let (mut unread, mut sink) = (stream.take(LINGER_BYTES), tokio::io::sink());
     let _ = tokio::time::timeout(LINGER, tokio::io::copy(&mut unread, &mut sink)).await;

@@ -1,5 +1,5 @@
-//! Measures scheduling decisions per second on one core. It uses CPU time, so other load on the machine matters little:
-//! `cargo run --release -p kontiki-scheduler --example schedule [CASE]`.
+//! Measures scheduling decisions per second on one core. It uses CPU time, so other load on the
+//! machine matters little: `cargo run --release -p kontiki-scheduler --example schedule [CASE]`.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,5 +1,6 @@
-//! Benchmark workloads: those of upstream's `scheduler_perf`, with the same names, nodes, pods and sizes, and one with the pods
-//! of Deployments. There is no clock here; the caller measures the time.
+//! Benchmark workloads: those of upstream's `scheduler_perf`, with the same names, nodes, pods and
+//! sizes, and one with the pods of Deployments. There is no clock here; the caller measures the
+//! time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,7 +31,8 @@ pub struct Case {
     initial: PodTemplate,
     /// The pods whose scheduling is measured.
     measured: PodTemplate,
-    /// Whether nodes, Services and high-priority pods are created and deleted during the measurement.
+    /// Whether nodes, Services and high-priority pods are created and deleted during the
+    /// measurement.
     churn: bool,
     /// Whether a Service selects the pods, so that the default spread constraints apply.
     has_service: bool,
@@ -167,7 +169,8 @@ impl Case {
 }
 
 impl PreparedCase {
-    /// Schedules the pods and feeds each bound pod back to the scheduler. Returns the number of bound pods.
+    /// Schedules the pods and feeds each bound pod back to the scheduler. Returns the number of
+    /// bound pods.
     pub fn schedule_all(&mut self) -> usize {
         let mut n_bound = 0;
         let pods = std::mem::take(&mut self.pods);
@@ -209,7 +212,8 @@ impl PreparedCase {
         table.labels(table.find(node)?)?.get(ZONE).cloned()
     }
 
-    /// Creates a node, a Service and an unschedulable high-priority pod, and deletes those of the previous round.
+    /// Creates a node, a Service and an unschedulable high-priority pod, and deletes those of the
+    /// previous round.
     fn apply_churn(&mut self, round: usize) {
         let name = format!("churn-{round}");
         if let Ok(node) = node(&name, "zone1") {

@@ -1,4 +1,5 @@
-//! The scheduler's cache of the cluster: nodes and their pods, volumes, devices, Services and controllers.
+//! The scheduler's cache of the cluster: nodes and their pods, volumes, devices, Services and
+//! controllers.
 
 pub(crate) mod devices;
 pub(crate) mod label_index;
@@ -33,7 +34,8 @@ struct PlacedPod {
     position: usize,
 }
 
-/// The cluster state that plugins read. It includes assumed pods, whose bindings are not stored yet.
+/// The cluster state that plugins read. It includes assumed pods, whose bindings are not stored
+/// yet.
 #[derive(Debug, Default)]
 pub struct Cache {
     pub table: NodeTable,
@@ -59,7 +61,8 @@ pub struct TopologyCounter {
     pub column: usize,
 }
 
-/// The counters that a pending pod's scheduling cycle reads, in the order of the terms and constraints they belong to.
+/// The counters that a pending pod's scheduling cycle reads, in the order of the terms and
+/// constraints they belong to.
 #[derive(Debug, Default)]
 pub struct CounterLookups {
     /// Terms of placed pods that match the pending pod, as (term id, column).
@@ -118,7 +121,8 @@ impl Cache {
             let slot = placed.slot;
             let old = std::mem::replace(&mut placed.info, info.clone());
             self.on_node[slot][placed.position] = info.clone();
-            // Binding copies topology labels from the node to the pod, which changes its label group.
+            // Binding copies topology labels from the node to the pod, which changes its label
+            // group.
             if old.group != info.group {
                 let columns = &self.table.columns;
                 self.counters.account(&old, slot, -1, columns);
@@ -164,7 +168,8 @@ impl Cache {
         }
     }
 
-    /// Creates the counters and columns that a pending pod's constraints read, and finds the existing terms that match it.
+    /// Creates the counters and columns that a pending pod's constraints read, and finds the
+    /// existing terms that match it.
     pub fn prepare(&mut self, pod: &DecodedPod) -> CounterLookups {
         self.counters.collect_garbage();
         if self.table.collect_garbage() {

@@ -1,7 +1,8 @@
-//! The scheduling framework, with upstream's extension points: PreFilter, Filter, PreScore, Score and NormalizeScore.
+//! The scheduling framework, with upstream's extension points: PreFilter, Filter, PreScore, Score
+//! and NormalizeScore.
 //!
-//! A plugin is one file in `plugins/` and one line in `plugins/registry.rs`. Plugins are stateless: the results of PreFilter
-//! and PreScore are kept in the `CycleState`. `runtime` runs the plugins.
+//! A plugin is one file in `plugins/` and one line in `plugins/registry.rs`. Plugins are stateless:
+//! the results of PreFilter and PreScore are kept in the `CycleState`. `runtime` runs the plugins.
 
 pub(crate) mod equivalence;
 pub(crate) mod evaluate;
@@ -53,7 +54,8 @@ impl Rejection {
     }
 }
 
-/// The state that a plugin's results depend on, besides the pod. It determines how long they can be cached.
+/// The state that a plugin's results depend on, besides the pod. It determines how long they can be
+/// cached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
     /// Only the Node object.
@@ -141,8 +143,8 @@ pub trait Plugin: Sync {
 
     fn scope(&self) -> Scope;
 
-    /// Prepares the filter, and returns whether it applies to this pod. An error rejects the pod for all nodes; its text is
-    /// the reason in the FailedScheduling event.
+    /// Prepares the filter, and returns whether it applies to this pod. An error rejects the pod
+    /// for all nodes; its text is the reason in the FailedScheduling event.
     fn pre_filter(&self, _cycle: &mut CycleState<'_>) -> Result<bool, String> {
         Ok(false)
     }
@@ -152,12 +154,14 @@ pub trait Plugin: Sync {
         Ok(())
     }
 
-    /// Keeps the slots that pass `filter`. As a trait method, the loop is compiled per plugin and needs no dynamic call per node.
+    /// Keeps the slots that pass `filter`. As a trait method, the loop is compiled per plugin and
+    /// needs no dynamic call per node.
     fn filter_many(&self, cycle: &CycleState<'_>, slots: &mut Vec<u32>) {
         slots.retain(|slot| self.filter(cycle, *slot as usize).is_ok());
     }
 
-    /// Whether pods that this plugin rejected should be retried after `event` (upstream's `EventsToRegister`).
+    /// Whether pods that this plugin rejected should be retried after `event` (upstream's
+    /// `EventsToRegister`).
     fn requeues_on(&self, event: ClusterEvent) -> bool {
         event == ClusterEvent::Node
     }
@@ -172,8 +176,8 @@ pub trait Plugin: Sync {
         0
     }
 
-    /// For `Scope::Cluster` plugins: whether the score can differ between nodes for this pod. May also prepare state that
-    /// does not depend on which nodes are feasible.
+    /// For `Scope::Cluster` plugins: whether the score can differ between nodes for this pod. May
+    /// also prepare state that does not depend on which nodes are feasible.
     fn scores_vary(&self, _cycle: &mut CycleState<'_>) -> bool {
         false
     }
@@ -181,8 +185,8 @@ pub trait Plugin: Sync {
     /// Prepares scoring of the feasible nodes.
     fn pre_score(&self, _cycle: &mut CycleState<'_>, _feasible: &[u32]) {}
 
-    /// Splits the groups by everything that the score depends on, so that only one node per group has to be scored. Returns
-    /// false if nearly every node would get its own group.
+    /// Splits the groups by everything that the score depends on, so that only one node per group
+    /// has to be scored. Returns false if nearly every node would get its own group.
     fn split_groups(&self, _cycle: &CycleState<'_>, _groups: &mut ScoreGroups) -> bool {
         false
     }
@@ -192,11 +196,13 @@ pub trait Plugin: Sync {
         0
     }
 
-    /// Scales the raw scores of the feasible nodes to `0..=100`. Not called for `Scope::Usage`, which scores in that range.
+    /// Scales the raw scores of the feasible nodes to `0..=100`. Not called for `Scope::Usage`,
+    /// which scores in that range.
     fn normalize_score(&self, _cycle: &CycleState<'_>, _scores: &mut [i64]) {}
 }
 
-/// Scales scores to `0..=100` relative to the highest, and optionally reverses them, like upstream's `DefaultNormalizeScore`.
+/// Scales scores to `0..=100` relative to the highest, and optionally reverses them, like
+/// upstream's `DefaultNormalizeScore`.
 pub fn default_normalize(scores: &mut [i64], reverse: bool) {
     let max = scores.iter().copied().max().unwrap_or(0);
     for score in scores {
@@ -205,8 +211,8 @@ pub fn default_normalize(scores: &mut [i64], reverse: bool) {
     }
 }
 
-/// Replaces each score with `scaled(score, min, max)`. That involves divisions, so a narrow range of scores goes through a
-/// lookup table.
+/// Replaces each score with `scaled(score, min, max)`. That involves divisions, so a narrow range
+/// of scores goes through a lookup table.
 pub fn normalize_with(scores: &mut [i64], scaled: impl Fn(i64, i64, i64) -> i64) {
     let Some(&first) = scores.first() else { return };
     let widen = |(min, max): (i64, i64), score: &i64| (min.min(*score), max.max(*score));

@@ -1,12 +1,15 @@
-//! The scheduler: watches nodes and pods, and decides where each pod runs or explains why it cannot.
+//! The scheduler: watches nodes and pods, and decides where each pod runs or explains why it
+//! cannot.
 //!
-//! There is no I/O and no clock here. The driver in `kontiki-controller-manager` feeds it objects from the store, proposes its
-//! decisions, and reports failed bindings. The semantics and the messages are those of kube-scheduler.
+//! There is no I/O and no clock here. The driver in `kontiki-controller-manager` feeds it objects
+//! from the store, proposes its decisions, and reports failed bindings. The semantics and the
+//! messages are those of kube-scheduler.
 //!
-//! A scheduling cycle pops the pod with the highest priority from the `queue`. The `framework` takes the results of node-local
-//! `plugins` from its equivalence cache, and runs the other plugins on pod counters that the `cache` keeps up to date. The pod
-//! is then assumed on the best node at once, so that hundreds of bindings can go into one proposal. If no node fits,
-//! `preemption` looks for victims.
+//! A scheduling cycle pops the pod with the highest priority from the `queue`. The `framework`
+//! takes the results of node-local `plugins` from its equivalence cache, and runs the other plugins
+//! on pod counters that the `cache` keeps up to date. The pod is then assumed on the best node at
+//! once, so that hundreds of bindings can go into one proposal. If no node fits, `preemption` looks
+//! for victims.
 
 pub mod benchmark;
 mod cache;

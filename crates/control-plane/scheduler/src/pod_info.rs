@@ -1,7 +1,8 @@
 //! What the scheduler keeps of a pod, like upstream's `framework.PodInfo`.
 //!
-//! A cluster may have a million pods, so a `PodInfo` is small: labels and constraints are shared with similar pods, and the pod
-//! itself is only decoded for its own scheduling cycle, or when preemption needs its status.
+//! A cluster may have a million pods, so a `PodInfo` is small: labels and constraints are shared
+//! with similar pods, and the pod itself is only decoded for its own scheduling cycle, or when
+//! preemption needs its status.
 
 pub(crate) mod constraints;
 pub(crate) mod interner;
@@ -49,7 +50,8 @@ impl Deref for PodInfo {
 }
 
 impl PodInfo {
-    /// Whether two versions of a pod are equivalent for scheduling. Of the status, only requests and generated claims matter.
+    /// Whether two versions of a pod are equivalent for scheduling. Of the status, only requests
+    /// and generated claims matter.
     pub fn is_same(&self, other: &Self) -> bool {
         let claim_statuses = |pod: &Pod| pod.status.as_ref()?.resource_claim_statuses.clone();
         let is_same_pod = |(one, other): (Arc<Pod>, Arc<Pod>)| {
@@ -62,7 +64,8 @@ impl PodInfo {
                 || self.read().zip(other.read()).is_some_and(is_same_pod))
     }
 
-    /// Whether two versions of a placed pod have the same effect on the cache, apart from their label groups.
+    /// Whether two versions of a placed pod have the same effect on the cache, apart from their
+    /// label groups.
     pub fn has_same_usage(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.constraints, &other.constraints)
             && self.claims == other.claims
@@ -74,7 +77,8 @@ impl PodInfo {
         self.source.decode()
     }
 
-    /// `status.startTime` in Unix milliseconds, or the latest possible time if the pod has not started.
+    /// `status.startTime` in Unix milliseconds, or the latest possible time if the pod has not
+    /// started.
     pub fn start_ms(&self) -> i64 {
         let read = || Some(self.read()?.status.as_ref()?.start_time.as_ref()?.0.as_millisecond());
         *self.start_ms.get_or_init(|| read().unwrap_or(i64::MAX))
@@ -109,7 +113,8 @@ impl Deref for DecodedPod {
 }
 
 impl DecodedPod {
-    /// The spec of a stored pod contains only the fields that the scheduler reads: see `PartialPod`.
+    /// The spec of a stored pod contains only the fields that the scheduler reads: see
+    /// `PartialPod`.
     pub fn spec(&self) -> Option<&PodSpec> {
         self.pod.spec.as_ref()
     }

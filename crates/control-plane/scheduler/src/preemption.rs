@@ -1,7 +1,9 @@
-//! Finds the node on which a pod can be scheduled by evicting pods of lower priority with the least harm.
+//! Finds the node on which a pod can be scheduled by evicting pods of lower priority with the least
+//! harm.
 //!
-//! Candidates are ranked as upstream does: by fewest violated disruption budgets, lowest priority of the highest victim,
-//! lowest sum of priorities, fewest victims, and latest start time of the highest-priority victims.
+//! Candidates are ranked as upstream does: by fewest violated disruption budgets, lowest priority
+//! of the highest victim, lowest sum of priorities, fewest victims, and latest start time of the
+//! highest-priority victims.
 
 pub(crate) mod budgets;
 
@@ -17,7 +19,8 @@ use crate::framework::{CycleState, Rejection};
 use crate::pod_info::{DecodedPod, PodInfo};
 use crate::preemption::budgets::Budgets;
 
-/// The search stops after finding candidates on a tenth of the nodes where preemption may help, but not before this many.
+/// The search stops after finding candidates on a tenth of the nodes where preemption may help, but
+/// not before this many.
 const MIN_CANDIDATES: usize = 100;
 
 const UNHELPFUL: &str = "Preemption is not helpful for scheduling";
@@ -77,7 +80,8 @@ impl Preemptor<'_> {
         cycle.run_filters(slot)
     }
 
-    /// Searches for a node on which evicting pods of lower priority makes the pod fit, starting at slot `start`.
+    /// Searches for a node on which evicting pods of lower priority makes the pod fit, starting at
+    /// slot `start`.
     pub fn preempt(
         &self,
         cache: &mut Cache,
@@ -137,8 +141,9 @@ impl Preemptor<'_> {
         }
     }
 
-    /// Removes all pods of lower priority, and then adds back as many as possible: first those that a budget protects, and in
-    /// the order of their priority. Returns the number of violated budgets, and the remaining victims.
+    /// Removes all pods of lower priority, and then adds back as many as possible: first those that
+    /// a budget protects, and in the order of their priority. Returns the number of violated
+    /// budgets, and the remaining victims.
     fn victims(
         &self,
         cache: &mut Cache,
@@ -195,7 +200,8 @@ fn importance(pod: &Arc<PodInfo>) -> (Reverse<i32>, i64, Arc<str>) {
 fn harm(victims: &[Arc<PodInfo>]) -> (i32, i64, usize, Reverse<i64>) {
     let priorities = victims.iter().map(|victim| victim.priority);
     let highest = priorities.max().unwrap_or(i32::MIN);
-    // The offset makes every priority non-negative, so that an additional victim never lowers the sum.
+    // The offset makes every priority non-negative, so that an additional victim never lowers the
+    // sum.
     let sum = victims.iter().map(|it| i64::from(it.priority) + (1 << 31)).sum();
     let important = victims.iter().filter(|victim| victim.priority == highest);
     let earliest = important.map(|it| it.start_ms()).min().unwrap_or(i64::MAX);

@@ -1,5 +1,5 @@
-//! The scheduling queue. A pending pod is active (ordered by priority, then arrival), in backoff after a failure, or
-//! unschedulable until a relevant cluster event occurs.
+//! The scheduling queue. A pending pod is active (ordered by priority, then arrival), in backoff
+//! after a failure, or unschedulable until a relevant cluster event occurs.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +38,8 @@ pub struct SchedulingQueue {
     pods: BTreeMap<Arc<str>, QueuedPod>,
     active: BTreeSet<ActiveKey>,
     backoff: BTreeSet<(u64, Arc<str>)>,
-    /// Unschedulable pods by the plugins that have rejected them, so that an event only moves those that it may help.
+    /// Unschedulable pods by the plugins that have rejected them, so that an event only moves those
+    /// that it may help.
     unschedulable: BTreeMap<u32, BTreeSet<(u64, Arc<str>)>>,
     arrivals: u64,
 }
@@ -112,7 +113,8 @@ impl SchedulingQueue {
         self.remove(&uid).map(|queued| (queued.info, queued.attempts))
     }
 
-    /// Adds a pod that fits nowhere. It waits for an event that concerns one of the plugins in the mask `rejected_by`.
+    /// Adds a pod that fits nowhere. It waits for an event that concerns one of the plugins in the
+    /// mask `rejected_by`.
     pub fn add_unschedulable(
         &mut self,
         info: Arc<PodInfo>,
@@ -131,7 +133,8 @@ impl SchedulingQueue {
         self.insert(queued, SubQueue::Unschedulable(rejected_by));
     }
 
-    /// Moves the pods that were rejected by any plugin in the mask `plugins` to the active or the backoff queue.
+    /// Moves the pods that were rejected by any plugin in the mask `plugins` to the active or the
+    /// backoff queue.
     pub fn requeue(&mut self, plugins: u32, now_ms: u64) {
         let is_affected = |rejected_by: &u32, _: &mut _| *rejected_by & plugins != 0;
         let affected: Vec<_> = self.unschedulable.extract_if(.., is_affected).collect();

@@ -1,4 +1,5 @@
-//! The `Scheduler` type and its handlers for cluster changes. The scheduling cycle is in `schedule_one`.
+//! The `Scheduler` type and its handlers for cluster changes. The scheduling cycle is in
+//! `schedule_one`.
 
 pub(crate) mod event_handlers;
 pub(crate) mod report;
@@ -172,7 +173,8 @@ impl Scheduler {
         self.requeue(ClusterEvent::Volume, now_ms);
     }
 
-    /// A CSINode, which lists the storage drivers of a node, was created, changed, or deleted (`None`).
+    /// A CSINode, which lists the storage drivers of a node, was created, changed, or deleted
+    /// (`None`).
     pub fn csi_node_changed(&mut self, name: &str, drivers: Option<&CSINode>, now_ms: u64) {
         self.cache.volumes.set_csi_node(name, drivers);
         self.requeue(ClusterEvent::Volume, now_ms);
@@ -196,7 +198,8 @@ impl Scheduler {
         self.requeue(ClusterEvent::Volume, now_ms);
     }
 
-    /// A pod was created or changed. A pod whose `schedulerName` has no profile is ignored until it is bound.
+    /// A pod was created or changed. A pod whose `schedulerName` has no profile is ignored until it
+    /// is bound.
     pub fn pod_upserted(&mut self, pod: Arc<Pod>, now_ms: u64) {
         if pod.phase().is_terminal() {
             self.pod_removed(pod.metadata.uid.as_deref().unwrap_or_default(), now_ms);
@@ -209,8 +212,8 @@ impl Scheduler {
         self.upsert(info, node.unwrap_or_default(), nominated.unwrap_or_default(), now_ms);
     }
 
-    /// Like `pod_upserted`, but the pod is not kept in decoded form, and not decoded at all if its digest is known. If decoding
-    /// fails, the pod keeps its last known state.
+    /// Like `pod_upserted`, but the pod is not kept in decoded form, and not decoded at all if its
+    /// digest is known. If decoding fails, the pod keeps its last known state.
     pub fn stored_pod_upserted(
         &mut self,
         header: &PodHeader<'_>,
@@ -246,7 +249,8 @@ impl Scheduler {
             return;
         }
         if let Some(node) = self.cache.node_of(&uid).map(str::to_owned) {
-            // The pod is assumed and its binding is in flight. If that fails, this version of the pod is retried.
+            // The pod is assumed and its binding is in flight. If that fails, this version of the
+            // pod is retried.
             self.cache.add_pod(info, &node);
             return;
         }
@@ -288,8 +292,9 @@ impl Scheduler {
         }
     }
 
-    /// A binding has definitely failed. Its resources are free again, and the pod is retried later unless there is a newer
-    /// state of it. This must not be called if the outcome is unknown, because the pod may still need the resources.
+    /// A binding has definitely failed. Its resources are free again, and the pod is retried later
+    /// unless there is a newer state of it. This must not be called if the outcome is unknown,
+    /// because the pod may still need the resources.
     pub fn bind_failed(&mut self, uid: &str, now_ms: u64) {
         self.claim_updates.remove(uid);
         self.forget_devices(uid, now_ms);

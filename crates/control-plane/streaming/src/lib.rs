@@ -1,8 +1,9 @@
-//! The server side of Kubernetes' streaming protocols: exec, attach and port-forward over WebSocket and SPDY/3.1, and read-only
-//! WebSockets for watches and logs. Each protocol runs on a connection that has already been upgraded.
+//! The server side of Kubernetes' streaming protocols: exec, attach and port-forward over WebSocket
+//! and SPDY/3.1, and read-only WebSockets for watches and logs. Each protocol runs on a connection
+//! that has already been upgraded.
 //!
-//! Deliberately absent: HTTP and the upgrade handshake (`kontiki-rest`), authorization (`kontiki-apiserver`), and running
-//! processes (the agent).
+//! Deliberately absent: HTTP and the upgrade handshake (`kontiki-rest`), authorization
+//! (`kontiki-apiserver`), and running processes (the agent).
 
 pub mod port_forward;
 pub mod read_only;

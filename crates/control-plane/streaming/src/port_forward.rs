@@ -1,8 +1,9 @@
-//! Port-forward: multiplexes any number of connections to ports of a pod over one client connection.
+//! Port-forward: multiplexes any number of connections to ports of a pod over one client
+//! connection.
 //!
-//! There are three protocols: pairs of SPDY streams; the same SPDY inside a WebSocket; and the channels of a WebSocket, two for
-//! each port in the query. Each connection has its own tunnel to the pod's agent, so that a stalled connection does not block
-//! others.
+//! There are three protocols: pairs of SPDY streams; the same SPDY inside a WebSocket; and the
+//! channels of a WebSocket, two for each port in the query. Each connection has its own tunnel to
+//! the pod's agent, so that a stalled connection does not block others.
 
 pub mod over_spdy;
 pub mod over_websocket;

@@ -1,4 +1,5 @@
-//! A WebSocket on which the client only reads, for watches and followed logs (upstream's `wsstream`).
+//! A WebSocket on which the client only reads, for watches and followed logs (upstream's
+//! `wsstream`).
 
 use std::time::Duration;
 

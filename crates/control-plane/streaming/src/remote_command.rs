@@ -1,7 +1,7 @@
 //! exec and attach: the streams of a process, over WebSocket channels or SPDY streams.
 //!
-//! Errors have their own channel. They are a `v1.Status` since v4 of the protocol, and plain text before. Since v5, which only
-//! exists for WebSockets, clients can close standard input.
+//! Errors have their own channel. They are a `v1.Status` since v4 of the protocol, and plain text
+//! before. Since v5, which only exists for WebSockets, clients can close standard input.
 
 pub mod over_spdy;
 pub mod over_websocket;
@@ -33,7 +33,8 @@ pub struct Dialect {
     pub has_resize: bool,
 }
 
-/// Encodes the exit status for the client's protocol version. Returns `None` on success if that version only reports errors.
+/// Encodes the exit status for the client's protocol version. Returns `None` on success if that
+/// version only reports errors.
 fn encode_exit_status(dialect: Dialect, status: Bytes) -> Option<Bytes> {
     if !dialect.has_text_errors {
         return Some(status);

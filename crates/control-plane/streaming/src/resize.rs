@@ -7,7 +7,8 @@ const MAX_OBJECT_BYTES: usize = 256;
 pub struct ResizeDecoder(Vec<u8>);
 
 impl ResizeDecoder {
-    /// Adds a chunk, and returns the last object that it completes. Objects that are too long to be a size are truncated.
+    /// Adds a chunk, and returns the last object that it completes. Objects that are too long to be
+    /// a size are truncated.
     pub fn push(&mut self, chunk: &[u8]) -> Option<Vec<u8>> {
         let mut last = None;
         for byte in chunk {

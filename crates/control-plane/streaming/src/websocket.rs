@@ -1,7 +1,7 @@
 //! The server side of WebSockets (RFC 6455), without extensions.
 //!
-//! Messages are not buffered: the reader returns chunks as they arrive, so that messages of any size only need a small buffer.
-//! Deliberately absent: the meaning of messages (`channels`).
+//! Messages are not buffered: the reader returns chunks as they arrive, so that messages of any
+//! size only need a small buffer. Deliberately absent: the meaning of messages (`channels`).
 
 mod channel_reader;
 pub(crate) mod channels;
@@ -38,7 +38,8 @@ pub(crate) enum ControlFrame {
     Close(u16),
 }
 
-/// Runs both directions of a connection. When one has ended, the other gets a little time to finish.
+/// Runs both directions of a connection. When one has ended, the other gets a little time to
+/// finish.
 pub(crate) async fn run_duplex(
     inbound: impl Future<Output = ()>,
     outbound: impl Future<Output = ()>,

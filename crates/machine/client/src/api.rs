@@ -1,4 +1,5 @@
-//! The REST client of the commands, on top of `kube-client`. It returns responses of any status, which callers check.
+//! The REST client of the commands, on top of `kube-client`. It returns responses of any status,
+//! which callers check.
 
 use std::error::Error;
 use std::io::{self, ErrorKind};
@@ -18,7 +19,8 @@ use crate::typed::Decode;
 /// The `limit` of each page of a list.
 const PAGE_SIZE: usize = 500;
 
-/// Carries the requests of an [`ObjectClient`](crate::objects::ObjectClient): over the network, or within a replica.
+/// Carries the requests of an [`ObjectClient`](crate::objects::ObjectClient): over the network, or
+/// within a replica.
 pub trait Transport: Send + Sync {
     /// Sends a request and reads the whole response. Both are JSON, unless `headers` say otherwise.
     fn request<'a>(
@@ -94,7 +96,8 @@ impl ApiClient {
         https::read_response(response.map_err(|error| self.explain(&error))?).await
     }
 
-    /// Sends a request with the client's credentials, and returns the response before its body is read. It can be upgraded.
+    /// Sends a request with the client's credentials, and returns the response before its body is
+    /// read. It can be upgraded.
     pub async fn forward(&self, request: http::Request<Bytes>) -> Result<http::Response<Body>> {
         let mut request = request.map(Body::from);
         request.headers_mut().extend(self.config.auth_headers()?);
@@ -119,7 +122,8 @@ impl ApiClient {
         decoded
     }
 
-    /// POSTs a tar archive of any length. It uses the bare client, because `kube-client` cannot stream a request body.
+    /// POSTs a tar archive of any length. It uses the bare client, because `kube-client` cannot
+    /// stream a request body.
     pub async fn upload(
         &self,
         path: &str,
@@ -129,7 +133,8 @@ impl ApiClient {
         client.upload(path, content).await
     }
 
-    /// Reduces a transport error to its root cause, with a hint if the server could not be reached at all.
+    /// Reduces a transport error to its root cause, with a hint if the server could not be reached
+    /// at all.
     fn explain(&self, error: &kube_client::Error) -> anyhow::Error {
         let causes = || std::iter::successors(Some(error as &dyn Error), |&cause| cause.source());
         let is_connect = causes()

@@ -1,5 +1,5 @@
-//! The settings for connecting to one API server, and their translation to `kube-client`, which sets up TLS and runs credential
-//! plugins.
+//! The settings for connecting to one API server, and their translation to `kube-client`, which
+//! sets up TLS and runs credential plugins.
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,8 +21,8 @@ use tower::{Layer as _, ServiceExt as _};
 
 use crate::kubeconfig::has_own_authority;
 
-/// The message with which `kube-client` panics if a plugin's token is not a valid header value. The panic is caught and turned
-/// into an error, so a panic hook should not report it.
+/// The message with which `kube-client` panics if a plugin's token is not a valid header value. The
+/// panic is caught and turned into an error, so a panic hook should not report it.
 pub const MALFORMED_TOKEN_PANIC: &str = "token is not valid header";
 
 /// The address of an API server, how to verify it, and the client's credentials.
@@ -30,7 +30,8 @@ pub const MALFORMED_TOKEN_PANIC: &str = "token is not valid header";
 pub struct ClientConfig {
     /// `https://host:port`, optionally followed by a path.
     pub server: String,
-    /// The authorities that may have signed the server's certificate. If empty, the system's roots are used.
+    /// The authorities that may have signed the server's certificate. If empty, the system's roots
+    /// are used.
     pub ca_pem: String,
     /// The client certificate.
     pub identity: Option<CertKeyPair>,
@@ -104,7 +105,8 @@ impl ClientConfig {
         self.endpoint().starts_with("127.")
     }
 
-    /// The headers that say who makes a request, over REST and gRPC alike: the token and the impersonation.
+    /// The headers that say who makes a request, over REST and gRPC alike: the token and the
+    /// impersonation.
     pub fn auth_headers(&self) -> Result<HeaderMap> {
         let mut headers = self.options.impersonation.clone();
         if let Some(token) = &self.token {
@@ -206,7 +208,8 @@ impl ClientConfig {
     }
 }
 
-/// Sends a request through the layer to a service that hands it back, which is the only way to get at a plugin's token.
+/// Sends a request through the layer to a service that hands it back, which is the only way to get
+/// at a plugin's token.
 fn pass_through<B>(
     layer: &AuthLayer,
     request: Request<B>,
@@ -220,7 +223,8 @@ where
     Box::pin(layer.layer(echo).oneshot(request))
 }
 
-/// Converts an error of `kube-client`. Those about a plugin would quote its output, which may contain a credential.
+/// Converts an error of `kube-client`. Those about a plugin would quote its output, which may
+/// contain a credential.
 pub(crate) fn sanitize(error: kube_client::Error) -> anyhow::Error {
     match error {
         kube_client::Error::Auth(AuthError::AuthExecRun { out, .. }) => {

@@ -1,4 +1,5 @@
-//! Errors that keep their reason, so that a server that acts for a client can respond with the right status code.
+//! Errors that keep their reason, so that a server that acts for a client can respond with the
+//! right status code.
 
 use kontiki_base::status::Reason;
 

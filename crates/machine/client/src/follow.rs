@@ -1,6 +1,7 @@
 //! Switches a long-running command to another replica whenever the current one stops serving.
 //!
-//! The kubeconfig is read only once: a user who switches contexts meanwhile must not be moved to another cluster.
+//! The kubeconfig is read only once: a user who switches contexts meanwhile must not be moved to
+//! another cluster.
 
 use std::time::Duration;
 
@@ -30,7 +31,8 @@ impl ClientConfig {
     }
 }
 
-/// Calls `switch` whenever the client should drop its connections and use other settings. Never returns.
+/// Calls `switch` whenever the client should drop its connections and use other settings. Never
+/// returns.
 pub async fn follow_replicas(config: ClientConfig, mut switch: impl FnMut(ClientConfig)) {
     // A URL with a path points to a reverse proxy, which hides the replicas.
     if !config.base_path().is_empty() {
@@ -38,7 +40,8 @@ pub async fn follow_replicas(config: ClientConfig, mut switch: impl FnMut(Client
     }
     let mut current = config.endpoint().to_owned();
     let mut picker = ReplicaPicker::new(vec![current.clone()]);
-    // Connections to a replica that went silent may hang, even if its address leads to another replica now.
+    // Connections to a replica that went silent may hang, even if its address leads to another
+    // replica now.
     let mut may_hang = false;
     loop {
         let token = config.refreshed().await.ok().and_then(|it| it.token);

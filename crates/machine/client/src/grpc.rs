@@ -94,7 +94,8 @@ pub fn authorize(channel: Channel, config: &ClientConfig) -> Result<AuthorizedCh
     Ok(InterceptedService::new(channel, headers))
 }
 
-/// Connects a generated client, given by its `with_origin` constructor, which honours a path in the server's URL.
+/// Connects a generated client, given by its `with_origin` constructor, which honours a path in the
+/// server's URL.
 pub async fn connect<T>(
     config: &ClientConfig,
     with_origin: fn(AuthorizedChannel, Uri) -> T,

@@ -1,5 +1,5 @@
-//! Interprets what the administrative services report: how many replicas may fail, how far each lags, when certificates expire,
-//! and how old the last backup is.
+//! Interprets what the administrative services report: how many replicas may fail, how far each
+//! lags, when certificates expire, and how old the last backup is.
 
 use std::fmt;
 
@@ -85,7 +85,8 @@ pub fn expiries_json(status: &GetCertificatesResponse, now_unix_ms: u64) -> Valu
     entries.collect()
 }
 
-/// The state of scheduled backups, from the outcome of `GetBackupStatus`; `None` if the cluster has never attempted one.
+/// The state of scheduled backups, from the outcome of `GetBackupStatus`; `None` if the cluster has
+/// never attempted one.
 pub fn scheduled_backups(
     outcome: Result<Response<GetBackupStatusResponse>, Status>,
 ) -> Result<Option<GetBackupStatusResponse>, Status> {

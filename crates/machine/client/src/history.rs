@@ -242,7 +242,8 @@ impl Version {
     }
 }
 
-/// The part that users wrote: the object without its status, server-maintained metadata and controllers' annotations.
+/// The part that users wrote: the object without its status, server-maintained metadata and
+/// controllers' annotations.
 pub fn content_of(object: &Value) -> Value {
     let mut object = object.clone();
     let controller_owned = controller_annotations(&object);

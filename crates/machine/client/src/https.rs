@@ -1,5 +1,5 @@
-//! A bare HTTPS client whose caller controls each connection, for benchmarks, tests and streamed uploads. Commands use
-//! [`ApiClient`](crate::api::ApiClient).
+//! A bare HTTPS client whose caller controls each connection, for benchmarks, tests and streamed
+//! uploads. Commands use [`ApiClient`](crate::api::ApiClient).
 
 use std::sync::Arc;
 
@@ -312,7 +312,8 @@ impl Response {
         T::decode(&self.json()?)
     }
 
-    /// Like [`check`](Self::check) for a create, but an object that already exists counts as success.
+    /// Like [`check`](Self::check) for a create, but an object that already exists counts as
+    /// success.
     pub fn check_created(&self) -> Result<()> {
         match self.code {
             409 => Ok(()),

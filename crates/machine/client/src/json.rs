@@ -1,4 +1,5 @@
-//! Reads optional fields of untyped objects, in which an absent field means the same as an empty one.
+//! Reads optional fields of untyped objects, in which an absent field means the same as an empty
+//! one.
 
 pub use kontiki_apimachinery::json::lenient::{items, text};
 use serde_json::Value;

@@ -156,7 +156,8 @@ impl KubeconfigArgs {
     }
 }
 
-/// The files of `KUBECONFIG` that exist, each once. If none exists, the first is returned, so that the error names it.
+/// The files of `KUBECONFIG` that exist, each once. If none exists, the first is returned, so that
+/// the error names it.
 fn listed_files(variable: &OsStr) -> Vec<PathBuf> {
     let listed = || std::env::split_paths(variable).filter(|path| !path.as_os_str().is_empty());
     let mut files = Vec::new();
@@ -191,12 +192,14 @@ fn note(message: &str) {
     NOTE.call_once(|| style::write_stderr_line(&line));
 }
 
-/// Reads the current context of a kubeconfig that Kontiki has written, without a proxy, impersonation or credential plugin.
+/// Reads the current context of a kubeconfig that Kontiki has written, without a proxy,
+/// impersonation or credential plugin.
 pub fn read(path: &Path) -> Result<ClientConfig> {
     MergedKubeconfig::read(&[path.to_owned()], None)?.static_config()
 }
 
-/// Replaces a renewed certificate and the authorities in kubeconfig files, and leaves everything else in them unchanged.
+/// Replaces a renewed certificate and the authorities in kubeconfig files, and leaves everything
+/// else in them unchanged.
 pub fn replace(paths: &[PathBuf], old: &ClientConfig, ca_pem: &str, cert_pem: &str) -> Result<()> {
     let old_cert = old.identity.as_ref().map_or("", |pair| &pair.cert_pem);
     replace_data(paths, &[(&old.ca_pem, ca_pem), (old_cert, cert_pem)])

@@ -1,8 +1,9 @@
 //! The client side of the API, for commands and for a replica's own requests.
 //!
-//! [`kubeconfig`] resolves a context to the settings in [`config`]. With those, [`api`] and [`objects`] make REST requests
-//! through `kube-client`, [`grpc`] calls the administrative services, and [`https`] is a bare client for benchmarks. The other
-//! modules interpret objects for several commands.
+//! [`kubeconfig`] resolves a context to the settings in [`config`]. With those, [`api`] and
+//! [`objects`] make REST requests through `kube-client`, [`grpc`] calls the administrative
+//! services, and [`https`] is a bare client for benchmarks. The other modules interpret objects for
+//! several commands.
 
 pub mod api;
 pub mod config;

@@ -107,7 +107,8 @@ pub fn planned(object: &Value) -> Value {
     object
 }
 
-/// A digest of the state of some objects. It changes when one of them is created, modified or deleted, but not with their status.
+/// A digest of the state of some objects. It changes when one of them is created, modified or
+/// deleted, but not with their status.
 #[derive(Default)]
 pub struct Index(Sha256);
 

@@ -1,5 +1,5 @@
-//! Access to objects of any kind for client commands. Kinds are found by discovery under the names that users type, like in
-//! kubectl, so these commands work with any Kubernetes API server.
+//! Access to objects of any kind for client commands. Kinds are found by discovery under the names
+//! that users type, like in kubectl, so these commands work with any Kubernetes API server.
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
@@ -17,7 +17,8 @@ const DISCOVERY: &str =
 /// The default field manager.
 pub const MANAGER: &str = "kontiki";
 
-/// A client for objects of any kind, with the cluster's discovery information and the default namespace.
+/// A client for objects of any kind, with the cluster's discovery information and the default
+/// namespace.
 pub struct ObjectClient {
     api: Box<dyn Transport>,
     resources: Vec<Resource>,
@@ -160,7 +161,8 @@ impl ObjectClient {
             .with_context(|| format!("failed to apply {path}"))
     }
 
-    /// Like `apply`, but returns the raw response and takes further query parameters, such as `&dryRun=All`.
+    /// Like `apply`, but returns the raw response and takes further query parameters, such as
+    /// `&dryRun=All`.
     pub async fn apply_at(&self, path: &str, object: &Value, query: &str) -> Result<Response> {
         let path = format!("{path}?fieldManager={}&force=true{query}", self.manager);
         let headers = [(CONTENT_TYPE, "application/apply-patch+yaml")];

@@ -1,5 +1,5 @@
-//! Problems of a pod that is already assigned to a node: containers that are waiting, have failed or are not ready, and
-//! warnings.
+//! Problems of a pod that is already assigned to a node: containers that are waiting, have failed
+//! or are not ready, and warnings.
 
 use std::cmp::Reverse;
 
@@ -14,7 +14,8 @@ use crate::typed::{
 
 /// Only the newest warnings are shown.
 const MAX_WARNINGS: usize = 3;
-/// Warnings that are omitted, because the states of containers or the table of nodes contain the same information.
+/// Warnings that are omitted, because the states of containers or the table of nodes contain the
+/// same information.
 const REDUNDANT_REASONS: [&str; 3] = ["BackOff", "Failed", "FailedScheduling"];
 
 /// The end of the line for a container that may only need more time.

@@ -1,4 +1,5 @@
-//! Hides the values of Secrets in command output: in objects, in differences, and in the server's errors.
+//! Hides the values of Secrets in command output: in objects, in differences, and in the server's
+//! errors.
 
 use anyhow::Result;
 use base64::Engine as _;
@@ -10,7 +11,8 @@ use crate::error::{reason_of, with_reason};
 
 /// Printed in place of a value.
 const HIDDEN: &str = "(hidden)";
-/// The fields of a Secret that may be shown. All others are hidden, so that a misspelled `stringData` is hidden too.
+/// The fields of a Secret that may be shown. All others are hidden, so that a misspelled
+/// `stringData` is hidden too.
 const PUBLIC_FIELDS: [&str; 5] = ["apiVersion", "kind", "metadata", "type", "immutable"];
 
 pub fn is_secret(object: &Value) -> bool {
@@ -39,7 +41,8 @@ pub fn masked(object: &Value) -> Value {
     object
 }
 
-/// Hides the values in the differences between two versions of a Secret. It remains visible which keys changed.
+/// Hides the values in the differences between two versions of a Secret. It remains visible which
+/// keys changed.
 pub fn mask_differences(differences: &mut [Difference]) {
     for difference in differences {
         let field = difference.path.split(['.', '[']).next().unwrap_or_default();
@@ -51,13 +54,15 @@ pub fn mask_differences(differences: &mut [Difference]) {
     }
 }
 
-/// Whether an annotation is a copy of the object, like the last applied configuration that kubectl and other tools keep.
+/// Whether an annotation is a copy of the object, like the last applied configuration that kubectl
+/// and other tools keep.
 fn is_manifest(annotation: &Value) -> bool {
     let has_data = |text: &str| text.contains("\"data\"") || text.contains("\"stringData\"");
     annotation.as_str().is_some_and(has_data)
 }
 
-/// Hides the values of a Secret in the error of a request that sent it. Validation and webhooks may quote them.
+/// Hides the values of a Secret in the error of a request that sent it. Validation and webhooks may
+/// quote them.
 pub fn mask_error<T>(result: Result<T>, object: &Value) -> Result<T> {
     result.map_err(|error| {
         if is_secret(object) {
@@ -96,7 +101,8 @@ fn encodings(value: &Value) -> Vec<String> {
     forms.into_iter().chain(decoded).collect()
 }
 
-/// Replaces a value where it is not part of a longer word, so that a value like `a` leaves the message readable.
+/// Replaces a value where it is not part of a longer word, so that a value like `a` leaves the
+/// message readable.
 fn hide(text: &str, value: &str) -> String {
     let (mut result, mut copied) = (String::new(), 0);
     for (start, _) in text.match_indices(value) {

@@ -1,5 +1,5 @@
-//! Opens TLS connections to an API server, directly or through a proxy, for the clients that `kube-client` cannot replace: gRPC
-//! and the bare HTTPS client.
+//! Opens TLS connections to an API server, directly or through a proxy, for the clients that
+//! `kube-client` cannot replace: gRPC and the bare HTTPS client.
 
 use std::sync::Arc;
 

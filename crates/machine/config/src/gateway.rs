@@ -14,7 +14,8 @@ use super::{JoinConfig, host_name, reachable};
 pub struct GatewayConfig {
     /// Defaults to the host name.
     pub name: String,
-    /// `host:port` of the replicas' APIs that are contacted first, one after another. Others are discovered.
+    /// `host:port` of the replicas' APIs that are contacted first, one after another. Others are
+    /// discovered.
     pub servers: Vec<String>,
     /// Directory for the gateway's keys.
     pub data_dir: PathBuf,
@@ -22,7 +23,8 @@ pub struct GatewayConfig {
     pub listen: SocketAddr,
     /// Additional host names and addresses for the gateway's certificate.
     pub hosts: Vec<String>,
-    /// Serves the web page at `/dashboard/`. The default is not written, so that older versions can read the file.
+    /// Serves the web page at `/dashboard/`. The default is not written, so that older versions can
+    /// read the file.
     #[serde(skip_serializing_if = "Clone::clone")]
     pub dashboard: bool,
     /// Memory for the recent events of all kinds, in MiB; defaults to 256.

@@ -1,5 +1,6 @@
-//! The configuration files of servers, agents and gateways: TOML with kebab-case keys. Unknown keys are errors, and command-line
-//! flags of the same name take precedence. `docs/configuration.md` is the reference.
+//! The configuration files of servers, agents and gateways: TOML with kebab-case keys. Unknown keys
+//! are errors, and command-line flags of the same name take precedence. `docs/configuration.md` is
+//! the reference.
 
 mod backup;
 mod brief;
@@ -50,14 +51,15 @@ pub struct ServerConfig {
     pub data_dir: PathBuf,
     /// The address for REST, gRPC and agents.
     pub listen: SocketAddr,
-    /// A second address for the API, which all replicas of this machine share (`SO_REUSEPORT`): the kernel distributes
-    /// connections among those that run.
+    /// A second address for the API, which all replicas of this machine share (`SO_REUSEPORT`): the
+    /// kernel distributes connections among those that run.
     pub shared_listen: Option<SocketAddr>,
-    /// Another shared address for the pods of this machine, which cannot reach the other addresses if those are loopback ones.
-    /// If it is set, it is the endpoint of `default/kubernetes`.
+    /// Another shared address for the pods of this machine, which cannot reach the other addresses
+    /// if those are loopback ones. If it is set, it is the endpoint of `default/kubernetes`.
     pub pod_listen: Option<SocketAddr>,
-    /// The address of a relay at which pods reach the API, if there is no route between them and this machine. It is then the
-    /// endpoint of `default/kubernetes`, and webhooks and aggregated servers are called through their nodes.
+    /// The address of a relay at which pods reach the API, if there is no route between them and
+    /// this machine. It is then the endpoint of `default/kubernetes`, and webhooks and aggregated
+    /// servers are called through their nodes.
     pub pod_relay: Option<SocketAddr>,
     /// The address for Raft traffic from other replicas.
     pub peer_listen: SocketAddr,
@@ -65,19 +67,23 @@ pub struct ServerConfig {
     pub advertise: String,
     /// `host:port` at which other replicas reach this one; defaults to `peer-listen`.
     pub advertise_peer: String,
-    /// An unused address in the replicas' subnet, which is always held by one serving replica. It applies to all replicas.
+    /// An unused address in the replicas' subnet, which is always held by one serving replica. It
+    /// applies to all replicas.
     pub virtual_ip: Option<Ipv4Addr>,
-    /// `host` or `host:port` in front of all replicas, for kubeconfigs and certificates. It applies to all replicas.
+    /// `host` or `host:port` in front of all replicas, for kubeconfigs and certificates. It applies
+    /// to all replicas.
     pub control_plane_endpoint: Option<String>,
     /// Additional host names and addresses for the server certificate.
     pub hosts: Vec<String>,
     /// Generated at the first start if empty.
     pub cluster_id: String,
-    /// The founding members, the same list on each. If empty, this replica founds the cluster alone.
+    /// The founding members, the same list on each. If empty, this replica founds the cluster
+    /// alone.
     pub initial_members: Vec<MemberConfig>,
     /// Join an existing cluster instead of founding one.
     pub join: Option<JoinConfig>,
-    /// The pod network. For dual-stack, add an IPv6 network after a comma, here and in `service-cidr`.
+    /// The pod network. For dual-stack, add an IPv6 network after a comma, here and in
+    /// `service-cidr`.
     pub cluster_cidr: String,
     /// The Service network.
     pub service_cidr: String,
@@ -90,8 +96,8 @@ pub struct ServerConfig {
     pub stated: BTreeSet<String>,
     /// How long Events are kept after they last occurred, such as `30m`; defaults to an hour.
     pub event_ttl: Option<String>,
-    /// Whether webhooks and aggregated API servers may have loopback addresses of this machine. If so, anyone who can configure
-    /// a webhook can connect to all local services.
+    /// Whether webhooks and aggregated API servers may have loopback addresses of this machine. If
+    /// so, anyone who can configure a webhook can connect to all local services.
     pub allow_loopback_extensions: bool,
     /// Bearer tokens: CSV of token,user,uid,"group,group".
     pub token_auth_file: Option<PathBuf>,
@@ -99,15 +105,18 @@ pub struct ServerConfig {
     pub authentication_config: Option<PathBuf>,
     /// Allows `spec.externalIPs`, with which a Service can intercept traffic to any address.
     pub allow_service_external_ips: bool,
-    /// Serves the web page at `/dashboard/`. The default is not written, so that older versions can read the file.
+    /// Serves the web page at `/dashboard/`. The default is not written, so that older versions can
+    /// read the file.
     #[serde(skip_serializing_if = "Clone::clone")]
     pub dashboard: bool,
-    /// Memory for the recent events of all kinds, in MiB; defaults to 256, or an eighth of the replica's memory.
+    /// Memory for the recent events of all kinds, in MiB; defaults to 256, or an eighth of the
+    /// replica's memory.
     pub watch_history_size: Option<u64>,
-    /// The size of all objects beyond which growth is refused, in MiB; follows the replica's memory by default.
+    /// The size of all objects beyond which growth is refused, in MiB; follows the replica's memory
+    /// by default.
     pub store_quota: Option<u64>,
-    /// Resources whose objects are encrypted on this replica's disk, like `secrets`, `widgets.example.com`, `*.apps`, `*.*`;
-    /// empty for none.
+    /// Resources whose objects are encrypted on this replica's disk, like `secrets`,
+    /// `widgets.example.com`, `*.apps`, `*.*`; empty for none.
     pub encryption_resources: Vec<String>,
     /// The encryption keys; defaults to `pki/encryption.keys` in the data directory.
     pub encryption_keyring_file: Option<PathBuf>,
@@ -127,7 +136,8 @@ pub struct ServerConfig {
     pub log: String,
     /// Scheduled snapshots; none without this table.
     pub backup: Option<BackupConfig>,
-    /// Additional scheduler profiles. This field is last, because TOML requires tables to follow plain values.
+    /// Additional scheduler profiles. This field is last, because TOML requires tables to follow
+    /// plain values.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub scheduler_profiles: Vec<ProfileConfig>,
 }
@@ -180,26 +190,31 @@ pub struct AgentConfig {
     pub node_address: Option<Ipv4Addr>,
     /// The same for IPv6, in dual-stack clusters.
     pub node_ipv6_address: Option<Ipv6Addr>,
-    /// The interface whose addresses the node uses and follows; that of the default route by default.
+    /// The interface whose addresses the node uses and follows; that of the default route by
+    /// default.
     pub node_interface: Option<String>,
     /// Labels of the node, `key=value`.
     pub labels: Vec<String>,
     /// Join with a token, unless the node already has a certificate.
     pub join: Option<JoinConfig>,
-    /// Resources that are not available to pods: `cpu`, `memory`, `ephemeral-storage` (kubelet's `systemReserved`).
+    /// Resources that are not available to pods: `cpu`, `memory`, `ephemeral-storage` (kubelet's
+    /// `systemReserved`).
     pub system_reserved: BTreeMap<String, String>,
-    /// Eviction thresholds for `memory.available` and `nodefs.available`, as a quantity or a percentage (kubelet's
-    /// `evictionHard`).
+    /// Eviction thresholds for `memory.available` and `nodefs.available`, as a quantity or a
+    /// percentage (kubelet's `evictionHard`).
     pub eviction_hard: BTreeMap<String, String>,
-    /// Kernel settings that pods may change in addition to the safe ones. A `*` at the end matches any suffix.
+    /// Kernel settings that pods may change in addition to the safe ones. A `*` at the end matches
+    /// any suffix.
     pub allowed_unsafe_sysctls: Vec<String>,
-    /// The file with the resolvers and search domains for pods; detected by default. The empty path means none.
+    /// The file with the resolvers and search domains for pods; detected by default. The empty path
+    /// means none.
     pub resolv_conf: Option<PathBuf>,
-    /// The soft and hard limit of open files in containers; 0 leaves it to the container engine. Defaults to 1,048,576, or less
-    /// if the machine does not allow that.
+    /// The soft and hard limit of open files in containers; 0 leaves it to the container engine.
+    /// Defaults to 1,048,576, or less if the machine does not allow that.
     pub container_open_files: Option<u64>,
-    /// Seconds that pods get to terminate when the machine shuts down; 0 leaves them to the container engine. The agent's
-    /// systemd unit must stop before the engine's (`After=docker.service`).
+    /// Seconds that pods get to terminate when the machine shuts down; 0 leaves them to the
+    /// container engine. The agent's systemd unit must stop before the engine's
+    /// (`After=docker.service`).
     pub shutdown_grace_period: u64,
     /// Directory of static pod manifests; defaults to `static-pods` in the data directory.
     pub static_pod_path: Option<PathBuf>,
@@ -207,15 +222,18 @@ pub struct AgentConfig {
     pub pod_network: Option<String>,
     /// The MTU of pods. By default it follows the machine's links, less what a tunnel takes.
     pub mtu: Option<u32>,
-    /// Directory of CNI configuration. If set, CNI plugins connect pods instead of the built-in bridge and routes.
+    /// Directory of CNI configuration. If set, CNI plugins connect pods instead of the built-in
+    /// bridge and routes.
     pub cni_config_dir: Option<PathBuf>,
     /// Directory of the CNI plugin binaries.
     pub cni_bin_dir: PathBuf,
-    /// Whether NodePorts, and the ports of Services of type LoadBalancer, are also open at 127.0.0.1, for TCP. If so, anyone who
-    /// can create Services can take ports there that no program uses.
+    /// Whether NodePorts, and the ports of Services of type LoadBalancer, are also open at
+    /// 127.0.0.1, for TCP. If so, anyone who can create Services can take ports there that no
+    /// program uses.
     pub localhost_ports: bool,
-    /// The node's port for HTTP listeners (port 80) of Ingresses and Gateways. It is only open while there are routes to serve.
-    /// If this or `ingress-https-port` is 0, the node serves neither.
+    /// The node's port for HTTP listeners (port 80) of Ingresses and Gateways. It is only open
+    /// while there are routes to serve. If this or `ingress-https-port` is 0, the node serves
+    /// neither.
     pub ingress_http_port: u16,
     /// The same for HTTPS listeners (port 443).
     pub ingress_https_port: u16,
@@ -223,7 +241,8 @@ pub struct AgentConfig {
     /// `X-Forwarded-*` headers are trusted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ingress_trusted_proxies: Vec<String>,
-    /// A PEM certificate chain for hosts that have no certificate. Changes are picked up while the agent runs.
+    /// A PEM certificate chain for hosts that have no certificate. Changes are picked up while the
+    /// agent runs.
     pub ingress_default_cert_file: Option<PathBuf>,
     /// Its private key.
     pub ingress_default_key_file: Option<PathBuf>,
@@ -396,7 +415,8 @@ impl ServerConfig {
         Ok(self)
     }
 
-    /// The resources that are encrypted on disk. Names without a group must be known resources of the core group.
+    /// The resources that are encrypted on disk. Names without a group must be known resources of
+    /// the core group.
     pub fn encrypted_resources(&self) -> Result<Vec<ResourcePattern>> {
         let unknown = self.encryption_resources.iter().find(|name| {
             let core = !name.contains(['.', '*']);
@@ -448,7 +468,8 @@ impl ServerConfig {
     }
 }
 
-/// The `host:port` at which a listening address is reachable. A wildcard is replaced by the machine's primary address.
+/// The `host:port` at which a listening address is reachable. A wildcard is replaced by the
+/// machine's primary address.
 fn reachable(address: SocketAddr) -> String {
     if address.ip().is_unspecified() {
         format!("{}:{}", primary_address(), address.port())
@@ -459,7 +480,8 @@ fn reachable(address: SocketAddr) -> String {
 
 /// The source address of this machine's default route; loopback if it has none.
 pub fn primary_address() -> Ipv4Addr {
-    // Connecting a datagram socket sends nothing: it asks the kernel which source address a route would use.
+    // Connecting a datagram socket sends nothing: it asks the kernel which source address a route
+    // would use.
     let probe = || -> std::io::Result<std::net::IpAddr> {
         let socket = std::net::UdpSocket::bind("0.0.0.0:0")?;
         socket.connect("192.0.2.1:9")?;

@@ -1,7 +1,9 @@
-//! Hands the sockets on which a node serves pods and their clients to the agent's next binary, during an upgrade.
+//! Hands the sockets on which a node serves pods and their clients to the agent's next binary,
+//! during an upgrade.
 //!
-//! A socket that stays open queues connections and datagrams while no agent runs, so clients wait instead of being refused. The
-//! sockets pass through `exec` as with systemd's socket activation. They belong to the process, so this state is global.
+//! A socket that stays open queues connections and datagrams while no agent runs, so clients wait
+//! instead of being refused. The sockets pass through `exec` as with systemd's socket activation.
+//! They belong to the process, so this state is global.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -45,7 +47,8 @@ struct State {
 
 static STATE: LazyLock<State> = LazyLock::new(State::default);
 
-/// Takes the sockets that the previous binary has passed on. Call this once, at the start of the process.
+/// Takes the sockets that the previous binary has passed on. Call this once, at the start of the
+/// process.
 pub fn inherit() {
     let mut passed = ListenFd::from_env();
     for idx in 0..passed.len() {
@@ -75,7 +78,8 @@ pub fn claim_datagrams(is_wanted: impl Fn(SocketAddr) -> bool) -> Option<UdpSock
     UdpSocket::from_std(socket).ok()
 }
 
-/// Records that the node's network is configured. Inherited sockets that nothing claims soon afterwards are closed.
+/// Records that the node's network is configured. Inherited sockets that nothing claims soon
+/// afterwards are closed.
 pub fn set_serving() {
     if !STATE.is_serving.swap(true, Ordering::Relaxed) {
         spawn(TaskKind::Network, async {
@@ -184,7 +188,8 @@ impl Sockets {
         Self(all.filter_map(|it| it.try_clone_to_owned().ok()).collect())
     }
 
-    /// Lets the sockets survive `exec`, which must follow. Returns the environment with which [`inherit`] finds them.
+    /// Lets the sockets survive `exec`, which must follow. Returns the environment with which
+    /// [`inherit`] finds them.
     pub fn export(&self) -> io::Result<[(&'static str, String); 2]> {
         let descriptors = std::fs::read_dir("/proc/self/fd")?.flatten();
         let numbers = descriptors.filter_map(|it| it.file_name().to_str()?.parse::<RawFd>().ok());

@@ -1,7 +1,8 @@
-//! The client side of joining: exchanges a join token for a certificate or, for a replica, for the cluster's keys.
+//! The client side of joining: exchanges a join token for a certificate or, for a replica, for the
+//! cluster's keys.
 //!
-//! The server's certificate chain is checked against the digest in the token during the TLS handshake, before the secret is
-//! sent, so a man in the middle learns nothing.
+//! The server's certificate chain is checked against the digest in the token during the TLS
+//! handshake, before the secret is sent, so a man in the middle learns nothing.
 
 mod pinned;
 mod rejoin;
@@ -93,7 +94,8 @@ impl Machine {
         }
     }
 
-    /// Gets a certificate for `key_pem` or a new key, and saves it. Returns the endpoints of all replicas.
+    /// Gets a certificate for `key_pem` or a new key, and saves it. Returns the endpoints of all
+    /// replicas.
     async fn join(
         &self,
         dir: &Path,
@@ -153,7 +155,8 @@ fn used_token(dir: &Path) -> Option<String> {
     files::read(&dir.join(USED_TOKEN)).ok()
 }
 
-/// During a rotation, the bundle has two authorities, and the token pins the one that servers present.
+/// During a rotation, the bundle has two authorities, and the token pins the one that servers
+/// present.
 fn check_authority(ca_pem: &str, token: &Token, endpoint: &str) -> Result<()> {
     let is_pinned =
         |ca| kontiki_pki::digest_of_pem(ca).is_ok_and(|digest| digest == token.ca_digest);
@@ -163,7 +166,8 @@ fn check_authority(ca_pem: &str, token: &Token, endpoint: &str) -> Result<()> {
     Ok(())
 }
 
-/// Joins as a replica. Writes the cluster's keys and settings; the caller stores the id and the members from the response.
+/// Joins as a replica. Writes the cluster's keys and settings; the caller stores the id and the
+/// members from the response.
 pub async fn server(config: &ServerConfig, join: &JoinConfig) -> Result<JoinServerResponse> {
     let text = join.token()?;
     let token = Token::parse(&text)?;

@@ -1,7 +1,8 @@
 //! Joins again when the certificate of a node or gateway can no longer be renewed.
 //!
-//! A certificate that is out of date is replaced with any valid token. One that the cluster refuses is only replaced with a
-//! token that this machine has not used yet. Otherwise, two machines with one name would take it from each other.
+//! A certificate that is out of date is replaced with any valid token. One that the cluster refuses
+//! is only replaced with a token that this machine has not used yet. Otherwise, two machines with
+//! one name would take it from each other.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,8 @@ use crate::renewal::{CertificateFiles, Credentials};
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Delay after a transient failure.
 const RETRY: Duration = Duration::from_secs(5);
-/// Delay before a rejected token is tried again. Replicas block an address after 20 wrong tokens in a minute.
+/// Delay before a rejected token is tried again. Replicas block an address after 20 wrong tokens in
+/// a minute.
 const RETRY_REJECTED: Duration = Duration::from_secs(60);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(45);
 
@@ -65,7 +67,8 @@ impl Rejoin {
         }
     }
 
-    /// Joins again if that is necessary and possible. Returns whether the files have been replaced. Failures are logged.
+    /// Joins again if that is necessary and possible. Returns whether the files have been replaced.
+    /// Failures are logged.
     pub async fn if_needed(&mut self, cert_files: &CertificateFiles) -> bool {
         let text = self.join.token().ok();
         if text == self.checked && self.retry_at.is_some_and(|at| Instant::now() < at) {
@@ -110,7 +113,8 @@ impl Rejoin {
 
         if let Err(problem) = dates {
             tracing::info!("joining again, because the certificate {problem}");
-            // Keep the key: by it, replicas recognize the node even while its Node object still looks alive.
+            // Keep the key: by it, replicas recognize the node even while its Node object still
+            // looks alive.
             if matches!(self.machine, Machine::Node { .. }) && current.name == desired.name {
                 let key_pem = Some(credentials.pair.key_pem.as_str());
                 let joining = self.machine.join(&cert_files.dir, &self.join, key_pem);
@@ -140,7 +144,8 @@ impl Rejoin {
         Ok(true)
     }
 
-    /// Whether the cluster accepts the certificate; `None` if no replica answers, which includes a failed handshake.
+    /// Whether the cluster accepts the certificate; `None` if no replica answers, which includes a
+    /// failed handshake.
     async fn is_accepted(&self, credentials: &Credentials) -> Option<bool> {
         let channel = grpc::replica(&self.join.endpoint, &credentials.ca_pem, &credentials.pair);
         let mut client = JoinServiceClient::new(channel.await.ok()?);
@@ -152,7 +157,8 @@ impl Rejoin {
     }
 }
 
-/// Whether the authority that a token pins has signed a certificate. If not, this machine has missed a rotation.
+/// Whether the authority that a token pins has signed a certificate. If not, this machine has
+/// missed a rotation.
 fn is_issued_by(cert_der: &[u8], ca_pem: &str, token: &Token) -> bool {
     kontiki_pki::each_pem(ca_pem).any(|ca| {
         kontiki_pki::digest_of_pem(ca).is_ok_and(|digest| digest == token.ca_digest)

@@ -1,5 +1,6 @@
-//! Renews the certificates of machines that hold no authority's key: before they expire, and when the cluster rotates its
-//! authorities. The private key is kept, so that only one file has to be replaced.
+//! Renews the certificates of machines that hold no authority's key: before they expire, and when
+//! the cluster rotates its authorities. The private key is kept, so that only one file has to be
+//! replaced.
 
 mod gateway;
 
@@ -25,8 +26,8 @@ use crate::Rejoin;
 /// How often a certificate is checked.
 const CHECK_PERIOD: Duration = Duration::from_secs(6 * 3600);
 const RETRY: Duration = Duration::from_secs(2);
-/// Nodes request new certificates after a random delay up to this one, because they all learn of new authorities at the same
-/// time.
+/// Nodes request new certificates after a random delay up to this one, because they all learn of
+/// new authorities at the same time.
 const JITTER_MS: u64 = 2000;
 
 /// A connection to the replicas that can renew a certificate.
@@ -62,9 +63,10 @@ impl CertificateFiles {
         Ok(Some(Credentials { pair, ca_pem }))
     }
 
-    /// Fetches the CA bundle, renews the certificate if it expires soon or is not from the signing authority, and activates both
-    /// with `apply`. Only then does it report the new bundle to the cluster, which may take the next step of a rotation at once.
-    /// Returns the current credentials and the replicas' endpoints.
+    /// Fetches the CA bundle, renews the certificate if it expires soon or is not from the signing
+    /// authority, and activates both with `apply`. Only then does it report the new bundle to the
+    /// cluster, which may take the next step of a rotation at once. Returns the current credentials
+    /// and the replicas' endpoints.
     pub async fn follow(
         &self,
         signer: &impl Signer,
@@ -81,7 +83,8 @@ impl CertificateFiles {
             .map_err(|error| self.explain(&credentials, error))?;
         let has_new_bundle = response.ca_pem != credentials.ca_pem;
         if has_new_bundle {
-            // The server has authenticated with a certificate of an authority that is already trusted.
+            // The server has authenticated with a certificate of an authority that is already
+            // trusted.
             ensure!(
                 kontiki_pki::first_der(&response.ca_pem).is_ok(),
                 "the response contains no certificate authority"
@@ -113,7 +116,8 @@ impl CertificateFiles {
         Ok(())
     }
 
-    /// Explains a failure that is caused by the certificate's dates, which the TLS error does not reveal.
+    /// Explains a failure that is caused by the certificate's dates, which the TLS error does not
+    /// reveal.
     fn explain(&self, credentials: &Credentials, error: anyhow::Error) -> anyhow::Error {
         let Err(problem) = kontiki_pki::check_dates(&credentials.pair.cert_pem) else {
             return error;

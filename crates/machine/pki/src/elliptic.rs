@@ -1,9 +1,11 @@
 //! Converts ECDSA P-256 private keys between PKCS#8 and SEC1.
 //!
-//! Kontiki uses `PRIVATE KEY` (PKCS#8) internally. Java clients (fabric8, and so Spark and Jenkins) assume that this is an RSA
-//! key and fail, so kubeconfigs contain `EC PRIVATE KEY` (SEC1, RFC 5915), like those that Go programs write.
+//! Kontiki uses `PRIVATE KEY` (PKCS#8) internally. Java clients (fabric8, and so Spark and Jenkins)
+//! assume that this is an RSA key and fail, so kubeconfigs contain `EC PRIVATE KEY` (SEC1, RFC
+//! 5915), like those that Go programs write.
 //!
-//! Each encoding is recognized by its fixed bytes around the key. Any other key is passed through unchanged.
+//! Each encoding is recognized by its fixed bytes around the key. Any other key is passed through
+//! unchanged.
 
 use super::first_der;
 use super::sign::der;
@@ -11,7 +13,8 @@ use super::sign::der;
 const SECRET_BYTES: usize = 32;
 const POINT_BYTES: usize = 65;
 
-/// The fixed bytes of an encoding: `head` precedes the private scalar, and `middle` separates it from the public point.
+/// The fixed bytes of an encoding: `head` precedes the private scalar, and `middle` separates it
+/// from the public point.
 struct Encoding {
     label: &'static str,
     head: &'static [u8],

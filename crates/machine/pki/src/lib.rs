@@ -1,11 +1,13 @@
-//! The cluster's public key infrastructure: three certificate authorities, the certificates that they sign, the key of
-//! ServiceAccount tokens, join tokens, and the steps of a rotation.
+//! The cluster's public key infrastructure: three certificate authorities, the certificates that
+//! they sign, the key of ServiceAccount tokens, join tokens, and the steps of a rotation.
 //!
-//! The *API* authority signs the server certificate of the API, and the certificates of users and nodes. The *peer* authority
-//! only signs replicas for the Raft port, so that no node or user can connect to it. The *front proxy* authority signs the
-//! certificates with which replicas authenticate to aggregated API servers, which trust them to name the user of a request.
-//! Keys are ECDSA P-256. Files have mode 0600, in a directory with mode 0700. Leaf certificates are valid for 90 days (like
-//! those of Docker Swarm), and are renewed by the holder of the authority's key when a third of that remains.
+//! The *API* authority signs the server certificate of the API, and the certificates of users and
+//! nodes. The *peer* authority only signs replicas for the Raft port, so that no node or user can
+//! connect to it. The *front proxy* authority signs the certificates with which replicas
+//! authenticate to aggregated API servers, which trust them to name the user of a request. Keys are
+//! ECDSA P-256. Files have mode 0600, in a directory with mode 0700. Leaf certificates are valid
+//! for 90 days (like those of Docker Swarm), and are renewed by the holder of the authority's key
+//! when a third of that remains.
 
 pub mod elliptic;
 mod identity;
@@ -48,8 +50,8 @@ pub const PEER_ORGANISATION: &str = "kontiki:peer";
 /// Server name that replicas present to one another.
 pub const PEER_SERVER_NAME: &str = "kontiki-peer";
 
-/// Common name of the API authority. No leaf certificate may have the same one: OpenSSL considers a certificate as self-signed
-/// if its subject equals its issuer, and rejects it.
+/// Common name of the API authority. No leaf certificate may have the same one: OpenSSL considers a
+/// certificate as self-signed if its subject equals its issuer, and rejects it.
 pub const API_CA_NAME: &str = "kontiki-ca";
 /// Common name of the peer authority.
 pub const PEER_CA_NAME: &str = "kontiki-peer-ca";
@@ -94,7 +96,8 @@ pub struct Subject {
     pub server: bool,
     /// Valid as a client.
     pub client: bool,
-    /// The revision of the store at which the certificate is issued. A later revocation of the name voids it.
+    /// The revision of the store at which the certificate is issued. A later revocation of the name
+    /// voids it.
     pub revision: u64,
 }
 
@@ -252,8 +255,8 @@ impl Authority {
         digest_of_pem(&self.pair.cert_pem)
     }
 
-    /// Issues a certificate for a new key. A server certificate is followed by the authority's, so that a joining machine can
-    /// check the digest in its token.
+    /// Issues a certificate for a new key. A server certificate is followed by the authority's, so
+    /// that a joining machine can check the digest in its token.
     pub fn issue(&self, subject: &Subject) -> Result<CertKeyPair> {
         let (start, end) = validity::leaf_period();
         self.issue_between(subject, start, end)
@@ -273,7 +276,8 @@ impl Authority {
         Ok(CertKeyPair { cert_pem: self.chain(subject, &cert.pem()), key_pem: key.serialize_pem() })
     }
 
-    /// Signs the public key of a PKCS#10 request as `subject`; names that the request asks for are ignored.
+    /// Signs the public key of a PKCS#10 request as `subject`; names that the request asks for are
+    /// ignored.
     pub fn sign_request(&self, csr_pem: &str, subject: &Subject) -> Result<String> {
         let mut request = CertificateSigningRequestParams::from_pem(csr_pem)
             .context("the certificate request is malformed")?;
@@ -290,12 +294,14 @@ impl Authority {
         }
     }
 
-    /// Reads `NAME.crt` and `NAME.key`. Issues new ones if they are missing, expire soon, have other hosts or another issuer.
+    /// Reads `NAME.crt` and `NAME.key`. Issues new ones if they are missing, expire soon, have
+    /// other hosts or another issuer.
     pub fn ensure(&self, dir: &Path, name: &str, subject: &Subject) -> Result<CertKeyPair> {
         self.ensure_unless(is_due, dir, name, subject)
     }
 
-    /// Like `ensure`, but accepts any trusted issuer, because the clients of a server may not know the newest authority yet.
+    /// Like `ensure`, but accepts any trusted issuer, because the clients of a server may not know
+    /// the newest authority yet.
     pub fn ensure_served(&self, dir: &Path, name: &str, subject: &Subject) -> Result<CertKeyPair> {
         self.ensure_unless(is_outdated, dir, name, subject)
     }
@@ -308,7 +314,8 @@ impl Authority {
         subject: &Subject,
     ) -> Result<CertKeyPair> {
         let is_valid = |pair: &CertKeyPair| {
-            // A join token pins the authority's certificate in the chain, which changes when it is signed again.
+            // A join token pins the authority's certificate in the chain, which changes when it is
+            // signed again.
             let mut chain = each_pem(&pair.cert_pem).skip(1);
             let has_current_chain = chain.all(|ca| self.cert_pem().contains(ca.trim()));
             anyhow::Ok(
@@ -323,7 +330,8 @@ impl Authority {
         if let Some(pair) = old.as_ref().filter(|it| is_valid(it).unwrap_or(false)) {
             return Ok(pair.clone());
         }
-        // The successor of a certificate that was issued after a revocation must not fall under that revocation.
+        // The successor of a certificate that was issued after a revocation must not fall under
+        // that revocation.
         let inherited = old.and_then(|old| issued_revision(&first_der(&old.cert_pem).ok()?));
         let revision = subject.revision.max(inherited.unwrap_or(0));
         let pair = self.issue(&subject.clone().issued_at(revision))?;
@@ -360,8 +368,8 @@ fn address(octets: &[u8]) -> Option<IpAddr> {
     }
 }
 
-/// Whether a PEM certificate has to be renewed: because it expires soon or is not valid yet, or because the first of these
-/// authorities has not signed it.
+/// Whether a PEM certificate has to be renewed: because it expires soon or is not valid yet, or
+/// because the first of these authorities has not signed it.
 pub fn is_due(cert_pem: &str, ca_pem: &str) -> Result<bool> {
     let der = first_der(cert_pem)?;
     let (_, cert) = x509_parser::parse_x509_certificate(&der)?;
@@ -370,7 +378,8 @@ pub fn is_due(cert_pem: &str, ca_pem: &str) -> Result<bool> {
         || cert.validity().not_after.to_datetime() - now() <= RENEW_BEFORE)
 }
 
-/// Whether a server certificate in PEM must be replaced: it expires soon, or none of these authorities has signed it.
+/// Whether a server certificate in PEM must be replaced: it expires soon, or none of these
+/// authorities has signed it.
 pub fn is_outdated(cert_pem: &str, ca_pem: &str) -> Result<bool> {
     for authority in each_pem(ca_pem) {
         if !is_due(cert_pem, authority)? {
@@ -395,7 +404,8 @@ pub fn expires_unix_s(cert_pem: &str) -> Result<i64> {
     Ok(cert.validity().not_after.timestamp())
 }
 
-/// The revision at which a certificate in DER was issued; `None` if its serial number does not record one.
+/// The revision at which a certificate in DER was issued; `None` if its serial number does not
+/// record one.
 pub fn issued_revision(der: &[u8]) -> Option<u64> {
     let (_, cert) = x509_parser::parse_x509_certificate(der).ok()?;
     revision_of_serial(cert.raw_serial())
@@ -464,7 +474,8 @@ impl CertKeyPair {
 /// The file of the key that signs ServiceAccount tokens.
 pub const TOKEN_KEY: &str = "sa.key";
 
-/// Reads or generates the key that signs ServiceAccount tokens. Like the authorities, it is shared by all replicas.
+/// Reads or generates the key that signs ServiceAccount tokens. Like the authorities, it is shared
+/// by all replicas.
 pub fn token_key(dir: &Path) -> Result<String> {
     let path = dir.join(TOKEN_KEY);
     if path.exists() {

@@ -16,7 +16,8 @@ pub fn certificate_request() -> Result<(String, String)> {
     Ok((key_pem, csr_pem))
 }
 
-/// A request for an existing key. Machines keep their key when they renew, so a crash cannot leave a mismatched pair.
+/// A request for an existing key. Machines keep their key when they renew, so a crash cannot leave
+/// a mismatched pair.
 pub fn request_for(key_pem: &str) -> Result<String> {
     request_for_hosts(key_pem, &[])
 }
@@ -52,7 +53,8 @@ impl Request {
 }
 
 impl CertKeyPair {
-    /// Whether the certificate is for the key. A crash between the writes of the two files can leave a pair for which it is not.
+    /// Whether the certificate is for the key. A crash between the writes of the two files can
+    /// leave a pair for which it is not.
     pub fn is_consistent(&self) -> bool {
         let check = || {
             let der = first_der(&self.cert_pem)?;

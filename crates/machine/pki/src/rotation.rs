@@ -7,12 +7,15 @@
 //! sign      new, old     new     every machine gets a new certificate
 //! retire    new          new     a machine that did not has to join again
 //! ```
-//! The key of ServiceAccount tokens is replaced in the same steps. The key directory only holds the one that signs.
+//! The key of ServiceAccount tokens is replaced in the same steps. The key directory only holds the
+//! one that signs.
 //!
-//! Server certificates stay with the old authority until it is retired, because users and running pods learn the new one last.
+//! Server certificates stay with the old authority until it is retired, because users and running
+//! pods learn the new one last.
 //!
-//! The latest step is a setting in the replicated state, to which each replica syncs its key directory, even after downtime. The
-//! setting contains private keys, as the key directories and snapshots do; the API does not expose it.
+//! The latest step is a setting in the replicated state, to which each replica syncs its key
+//! directory, even after downtime. The setting contains private keys, as the key directories and
+//! snapshots do; the API does not expose it.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +26,8 @@ use crate::{
     API_CA_NAME, Authority, CertKeyPair, FRONT_PROXY_CA_NAME, PEER_CA_NAME, TOKEN_KEY, first_pem,
 };
 
-/// The entry of `Rotation::files` with the token key that is being replaced. Replicas do not write it to their key folders.
+/// The entry of `Rotation::files` with the token key that is being replaced. Replicas do not write
+/// it to their key folders.
 const OLD_TOKEN_KEY: &str = "sa-old.key";
 /// The file stem and the common name of each authority.
 const AUTHORITIES: [(&str, &str); 3] =
@@ -118,7 +122,8 @@ impl Rotation {
         }
     }
 
-    /// Signs the authorities in `files` again with valid dates. Machines adopt the result like the last step of a rotation.
+    /// Signs the authorities in `files` again with valid dates. Machines adopt the result like the
+    /// last step of a rotation.
     pub fn redate(last: Option<&Self>, mut files: BTreeMap<String, String>) -> Result<Self> {
         ensure!(
             last.is_none_or(|last| last.step == Step::Retire),

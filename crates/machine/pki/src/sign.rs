@@ -1,8 +1,9 @@
-//! Signs CertificateSigningRequests with the key of the API authority. Subject, names and public key come from the request,
-//! everything else from the signer (upstream's `PermissiveSigningPolicy`).
+//! Signs CertificateSigningRequests with the key of the API authority. Subject, names and public
+//! key come from the request, everything else from the signer (upstream's
+//! `PermissiveSigningPolicy`).
 //!
-//! The DER is written by hand, because rcgen supports neither several organizations nor multi-valued RDNs, which Go clients
-//! write for a user in two groups.
+//! The DER is written by hand, because rcgen supports neither several organizations nor
+//! multi-valued RDNs, which Go clients write for a user in two groups.
 
 pub(super) mod der;
 

@@ -1,5 +1,5 @@
-//! Join tokens: `K1.DIGEST.ID.SECRET`, with the version of the format, the SHA-256 of the API authority's certificate, and the
-//! token's id and secret.
+//! Join tokens: `K1.DIGEST.ID.SECRET`, with the version of the format, the SHA-256 of the API
+//! authority's certificate, and the token's id and secret.
 
 use anyhow::{Result, bail};
 use kontiki_base::random::{Random as _, SystemRandom};

@@ -1,7 +1,9 @@
-//! The dates in certificates, chosen and checked so that a wrong clock does as little harm as possible.
+//! The dates in certificates, chosen and checked so that a wrong clock does as little harm as
+//! possible.
 //!
-//! Nothing relies on the start of a certificate for security: a revocation compares revisions. So certificates start long
-//! before they are issued, and remain usable after a clock that was ahead is corrected.
+//! Nothing relies on the start of a certificate for security: a revocation compares revisions. So
+//! certificates start long before they are issued, and remain usable after a clock that was ahead
+//! is corrected.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use kontiki_base::clock::{SharedClock, SystemClock};
@@ -14,7 +16,8 @@ use super::{Authority, CertKeyPair, first_der};
 pub(super) const LEAF_LIFETIME: Duration = Duration::days(90);
 /// A leaf certificate is renewed when less than this remains.
 pub(super) const RENEW_BEFORE: Duration = Duration::days(30);
-/// How long before its issuance a leaf certificate starts. Apple's clients refuse servers with more than 825 days in total.
+/// How long before its issuance a leaf certificate starts. Apple's clients refuse servers with more
+/// than 825 days in total.
 const BACKDATE: Duration = Duration::days(365);
 const CA_LIFETIME: Duration = Duration::days(3650);
 /// 2026-01-01. A clock that shows an earlier time is certainly wrong.
@@ -43,7 +46,8 @@ pub(super) fn authority_period() -> (OffsetDateTime, OffsetDateTime) {
     (epoch, now().max(epoch + EARLIEST_NOW) + CA_LIFETIME)
 }
 
-/// Fails if a PEM certificate has expired or is not valid yet. The message continues a sentence about the certificate.
+/// Fails if a PEM certificate has expired or is not valid yet. The message continues a sentence
+/// about the certificate.
 pub fn check_dates(cert_pem: &str) -> Result<()> {
     let der = first_der(cert_pem)?;
     let (_, cert) = parse_x509_certificate(&der)?;
@@ -60,7 +64,8 @@ pub fn check_dates(cert_pem: &str) -> Result<()> {
     bail!("{problem} (this machine's clock shows {})", date(now))
 }
 
-/// Explains a kubeconfig's certificate that is out of date, which the server would only answer with a TLS alert.
+/// Explains a kubeconfig's certificate that is out of date, which the server would only answer with
+/// a TLS alert.
 pub fn check_kubeconfig_dates(cert_pem: &str) -> Result<()> {
     match check_dates(cert_pem) {
         Err(problem) if super::expires_unix_s(cert_pem).is_ok() => bail!(
@@ -77,8 +82,8 @@ pub fn date(unix_s: i64) -> String {
 }
 
 impl Authority {
-    /// The same authority with a certificate that is valid now, and at least as long as before. Name and key stay, so all
-    /// certificates that it has signed remain valid.
+    /// The same authority with a certificate that is valid now, and at least as long as before.
+    /// Name and key stay, so all certificates that it has signed remain valid.
     pub fn redated(&self) -> Result<CertKeyPair> {
         let old_der = first_der(&self.pair.cert_pem)?;
         let (_, old) = parse_x509_certificate(&old_der)?;
@@ -100,7 +105,8 @@ impl Authority {
     }
 }
 
-/// Detects steps of the wall clock: corrections, and the end of a suspension. Timers do not notice them.
+/// Detects steps of the wall clock: corrections, and the end of a suspension. Timers do not notice
+/// them.
 pub struct ClockSteps {
     clock: SharedClock,
     offset_ms: i128,

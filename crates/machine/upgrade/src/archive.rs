@@ -17,7 +17,8 @@ const TAR_MAGIC_OFFSET: usize = 257;
 /// The size limit of an unpacked archive.
 const MAX_ARCHIVE_BYTES: u64 = 2 * MAX_BINARY_BYTES;
 
-/// Unpacks the program named `kontiki` into a temporary file. Returns `None` if `path` is not a .tar or .tar.gz archive.
+/// Unpacks the program named `kontiki` into a temporary file. Returns `None` if `path` is not a
+/// .tar or .tar.gz archive.
 pub fn unpack(path: &Path) -> Result<Option<NamedTempFile>, Error> {
     let mut file = BufReader::new(File::open(path).map_err(cannot("read", path))?);
     let start = file.fill_buf().map_err(cannot("read", path))?;

@@ -84,7 +84,8 @@ impl Build {
     }
 }
 
-/// Orders versions such as `1.2.3-rc.1 (commit)` as semantic versions. One that is invalid comes before all others.
+/// Orders versions such as `1.2.3-rc.1 (commit)` as semantic versions. One that is invalid comes
+/// before all others.
 fn precedence(version: &str) -> Option<Version> {
     Version::parse_lenient(version.split([' ', '+']).next()?).ok()
 }

@@ -1,6 +1,7 @@
 //! The stream over which an agent or a gateway gets the requests of an upgrade from a replica.
 //!
-//! It is separate from an agent's tunnels, because those are open to everyone who may use `nodes/proxy`.
+//! It is separate from an agent's tunnels, because those are open to everyone who may use
+//! `nodes/proxy`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,8 @@ const OUTDATED_PAUSE: Duration = Duration::from_secs(30);
 /// The interval between HTTP/2 pings, and the time-out for their responses.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
-/// Serves requests until the future is dropped. `is_ready` says whether the process serves its own clients.
+/// Serves requests until the future is dropped. `is_ready` says whether the process serves its own
+/// clients.
 pub async fn serve_requests(
     replicas: Arc<ReplicaPicker>,
     certificate: CertificateFiles,

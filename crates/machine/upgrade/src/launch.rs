@@ -1,4 +1,5 @@
-//! The first step of a replica, agent or gateway: finds out which binary is to run, and in which role.
+//! The first step of a replica, agent or gateway: finds out which binary is to run, and in which
+//! role.
 
 use std::io::{self, ErrorKind};
 use std::os::unix::process::CommandExt as _;
@@ -58,7 +59,8 @@ impl Role {
     }
 }
 
-/// Whether this process must exit as soon as it has checked its config, because the real one is still running.
+/// Whether this process must exit as soon as it has checked its config, because the real one is
+/// still running.
 pub fn is_rehearsal() -> bool {
     Role::of_this_process() == Some(Role::Rehearsal)
 }

@@ -1,5 +1,5 @@
-//! The side of `kontiki upgrade` that runs in every replica, agent and gateway: it receives a binary, tries it, and keeps it or
-//! goes back.
+//! The side of `kontiki upgrade` that runs in every replica, agent and gateway: it receives a
+//! binary, tries it, and keeps it or goes back.
 //!
 //! ```text
 //!  old binary ──exec──▶ old binary as supervisor ──────────────exec──▶ new binary, if the trial was confirmed
@@ -11,7 +11,8 @@
 //! directory, and the installed one starts them ([`launch`]), so processes that share an installed
 //! binary are upgraded one by one, and a package's files are never changed.
 //!
-//! Not here: the order of machines and the checks of the cluster (the command), and authorization (`kontiki-grpc`).
+//! Not here: the order of machines and the checks of the cluster (the command), and authorization
+//! (`kontiki-grpc`).
 
 #[macro_use]
 extern crate kontiki_io;
@@ -36,7 +37,8 @@ pub use upgrader::Upgrader;
 pub const MAX_BINARY_BYTES: u64 = 1 << 30;
 /// The size limit of the part of a binary that one request carries.
 pub const PART_BYTES: usize = 1 << 20;
-/// The disk space that must be left after a binary has been received. With less, a replica would soon refuse writes.
+/// The disk space that must be left after a binary has been received. With less, a replica would
+/// soon refuse writes.
 pub const RESERVED_BYTES: u64 = 256 << 20;
 /// The maximum duration of a trial, in seconds.
 pub const MAX_TRIAL_S: u32 = 2 * 3600;

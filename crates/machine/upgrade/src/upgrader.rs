@@ -75,7 +75,8 @@ impl Upgrader {
         CURRENT.get().cloned()
     }
 
-    /// Runs `work`, which must end on SIGTERM. If an upgrade ends it, the process becomes the next binary.
+    /// Runs `work`, which must end on SIGTERM. If an upgrade ends it, the process becomes the next
+    /// binary.
     pub async fn run<E: From<Error>>(
         self,
         work: impl Future<Output = Result<(), E>>,

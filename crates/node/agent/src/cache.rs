@@ -1,4 +1,5 @@
-//! The cache of the objects that the control plane has assigned to this node, and of its static pods.
+//! The cache of the objects that the control plane has assigned to this node, and of its static
+//! pods.
 //!
 //! Kept in memory only: secrets do not touch the disk here.
 
@@ -127,7 +128,8 @@ impl ObjectCache {
             });
             let key = (resource, change.namespace, change.name);
             if change.object_json.is_empty() {
-                // Compare the uid, because the object may already have been replaced by another with the same name.
+                // Compare the uid, because the object may already have been replaced by another
+                // with the same name.
                 if objects
                     .get(&key)
                     .is_some_and(|stored| change.uid.is_empty() || stored.uid == change.uid)
@@ -154,7 +156,8 @@ impl ObjectCache {
             .collect()
     }
 
-    /// The pods that should run on this node, by uid: the assigned ones except for mirror pods, and the static ones.
+    /// The pods that should run on this node, by uid: the assigned ones except for mirror pods, and
+    /// the static ones.
     pub fn desired_pods(&self) -> BTreeMap<String, Arc<Pod>> {
         let mut pods = self.pods();
         pods.retain(|_, pod| static_pod_uid(pod).is_none());

@@ -7,11 +7,12 @@
 //!  └─ besteffort/pod<UID>   the class has the least weight
 //! ```
 //!
-//! The engine creates a container's cgroup below that of its pod. Workers wait for a pod's limits to be raised, because the kernel
-//! checks a container's limits against them. Lowering and removing are left to [`Cgroups::run`].
+//! The engine creates a container's cgroup below that of its pod. Workers wait for a pod's limits
+//! to be raised, because the kernel checks a container's limits against them. Lowering and removing
+//! are left to [`Cgroups::run`].
 //!
-//! Containers are never moved, so those of an older agent stay where the engine has put them. An agent that cannot reach the
-//! engine's cgroups runs its pods that way too.
+//! Containers are never moved, so those of an older agent stay where the engine has put them. An
+//! agent that cannot reach the engine's cgroups runs its pods that way too.
 
 mod hierarchy;
 mod limits;
@@ -44,7 +45,8 @@ use crate::pod::PodExt as _;
 const PERIOD: Duration = Duration::from_secs(5);
 /// The number of periods after which the engine is asked for its cgroup driver again.
 const DETECT_EVERY: u32 = 12;
-/// How often a cleanup tries to remove the cgroups, which stay busy for a moment after their last process has ended.
+/// How often a cleanup tries to remove the cgroups, which stay busy for a moment after their last
+/// process has ended.
 const REMOVE_ATTEMPTS: u32 = 50;
 const REMOVE_PAUSE: Duration = Duration::from_millis(100);
 
@@ -75,7 +77,8 @@ pub struct Cgroups {
     pressure: Arc<NodePressure>,
     host: Host,
     state: Mutex<State>,
-    /// Held while cgroups are changed, so that none is removed between its creation and its first container.
+    /// Held while cgroups are changed, so that none is removed between its creation and its first
+    /// container.
     changing: tokio::sync::Mutex<()>,
     changed: Notify,
 }
@@ -158,8 +161,8 @@ impl Cgroups {
         self.raise(pod, false).await.map(drop)
     }
 
-    /// Raises the limits of a pod's cgroup to those of its spec, and lowers none. Returns the engine's name for the cgroup, or
-    /// `None` if the pod has none.
+    /// Raises the limits of a pod's cgroup to those of its spec, and lowers none. Returns the
+    /// engine's name for the cgroup, or `None` if the pod has none.
     async fn raise(&self, pod: &Arc<Pod>, may_create: bool) -> Result<Option<String>, Error> {
         if !self.node.writes_files {
             return Ok(None);
@@ -185,7 +188,8 @@ impl Cgroups {
         Ok(Some(tree.parent_name(&group)))
     }
 
-    /// Notes the current spec of a pod. `may_lower` says whether all of its running containers have the resources of that spec.
+    /// Notes the current spec of a pod. `may_lower` says whether all of its running containers have
+    /// the resources of that spec.
     pub fn update(&self, pod: &Arc<Pod>, may_lower: bool) {
         if self.node.writes_files {
             self.record_spec(pod, Some(may_lower));
@@ -346,7 +350,8 @@ impl Cgroups {
         }
     }
 
-    /// Measures the memory that is left for pods, and restores `memory.oom.group`, which systemd clears when it is reloaded.
+    /// Measures the memory that is left for pods, and restores `memory.oom.group`, which systemd
+    /// clears when it is reloaded.
     fn check(&self) {
         let tree = self.tree();
         let free = tree.as_ref().and_then(|tree| {
@@ -359,8 +364,9 @@ impl Cgroups {
         }
     }
 
-    /// Lowers limits after resizes, updates the weights of the classes, and removes the cgroups of pods that are gone. The lock is
-    /// taken for one cgroup at a time, so that starting pods do not wait for all of this.
+    /// Lowers limits after resizes, updates the weights of the classes, and removes the cgroups of
+    /// pods that are gone. The lock is taken for one cgroup at a time, so that starting pods do not
+    /// wait for all of this.
     async fn reconcile(&self) {
         let Some(tree) = self.tree() else {
             return;
@@ -375,7 +381,8 @@ impl Cgroups {
         };
         for orphan in tree.pods().difference(&in_use()) {
             let _guard = self.changing.lock().await;
-            // After a restart of the agent, running pods are unknown until they are assigned again. Their cgroups are populated.
+            // After a restart of the agent, running pods are unknown until they are assigned again.
+            // Their cgroups are populated.
             if in_use().contains(orphan) || tree.is_populated(orphan) {
                 continue;
             }
@@ -390,7 +397,8 @@ impl Cgroups {
         }
     }
 
-    /// Gives the cgroup of a pod exactly the limits of its spec, once its containers are within them.
+    /// Gives the cgroup of a pod exactly the limits of its spec, once its containers are within
+    /// them.
     async fn apply_exact_limits(&self, tree: &Tree, pod_uid: &str) {
         let _guard = self.changing.lock().await;
         let due = {
@@ -416,7 +424,8 @@ impl Cgroups {
         }
     }
 
-    /// Removes all cgroups of this node, after its containers. Those of other agents and of a kubelet stay.
+    /// Removes all cgroups of this node, after its containers. Those of other agents and of a
+    /// kubelet stay.
     pub async fn remove_all(&self) -> Result<(), Error> {
         if !self.node.writes_files {
             return Ok(());

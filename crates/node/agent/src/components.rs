@@ -41,7 +41,8 @@ use crate::volumes::backup::BackupJobs;
 use crate::volumes::tokens::TokenManager;
 use crate::{hollow, machine, node_address};
 
-/// Builds a component from clones of the named variables, or of the named fields of `self`. State that it owns follows a `;`.
+/// Builds a component from clones of the named variables, or of the named fields of `self`. State
+/// that it owns follows a `;`.
 macro_rules! wire {
     ($component:ident: $from:ident => $($field:ident),*) => { $component { $($field: $from.$field.clone()),* } };
     ($component:ident: $($shared:ident),* $(; $($owned:ident: $value:expr),*)?) => {
@@ -49,7 +50,8 @@ macro_rules! wire {
     };
 }
 
-/// The result of the wiring, for the entry points of the crate and for tests. No component refers to it.
+/// The result of the wiring, for the entry points of the crate and for tests. No component refers
+/// to it.
 pub struct Components {
     pub node: Arc<NodeInfo>,
     pub runtime: Arc<dyn Runtime>,
@@ -89,7 +91,8 @@ impl Components {
         Self::new(node, runtime, pod_network, csi::ROOT.into(), log_dir)
     }
 
-    /// `kubelet_dir` holds the sockets and mounts of CSI drivers, and `log_dir` the links for log collectors.
+    /// `kubelet_dir` holds the sockets and mounts of CSI drivers, and `log_dir` the links for log
+    /// collectors.
     pub fn new(
         node: NodeInfo,
         runtime: Arc<dyn Runtime>,
@@ -219,7 +222,8 @@ pub async fn node_info(
     })
 }
 
-/// The resources of the node that pods can use: its capacity, minus what is reserved for the system, minus what must stay free.
+/// The resources of the node that pods can use: its capacity, minus what is reserved for the
+/// system, minus what must stay free.
 fn allocatable(capacity: Capacity, config: &AgentConfig, hollow: bool) -> Capacity {
     let least = |part: Threshold, size: u64| if hollow { 0 } else { part.resolve(size) };
     let (reserved, thresholds) = (config.reserved, config.thresholds);

@@ -35,12 +35,14 @@ pub struct AgentConfig {
     pub capacity: Option<Capacity>,
     pub reserved: Capacity,
     pub static_pods: Option<StaticPodConfig>,
-    /// How long pods get to terminate when the machine shuts down. 0 disables graceful node shutdown.
+    /// How long pods get to terminate when the machine shuts down. 0 disables graceful node
+    /// shutdown.
     pub shutdown_grace_s: u64,
     pub thresholds: Thresholds,
     /// Sysctls that pods may set in addition to the safe ones. A trailing `*` matches any suffix.
     pub unsafe_sysctls: Vec<String>,
-    /// The `resolv.conf` for pods and the node's DNS server, if it is not the machine's. The empty path means none.
+    /// The `resolv.conf` for pods and the node's DNS server, if it is not the machine's. The empty
+    /// path means none.
     pub resolv_conf: Option<PathBuf>,
     pub credential_sources: crate::CredentialSources,
     /// The proxy for Ingresses and Gateways. `None` disables it.

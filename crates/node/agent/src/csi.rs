@@ -1,11 +1,12 @@
 //! CSI volumes: the node side of the kubelet's `pkg/volume/csi`.
 //!
-//! Drivers run as pods and register with a socket in `plugins_registry`. Their manifests contain the paths of a kubelet's
-//! directories, so the same ones are used here. Every published volume is recorded beside its mount, so that a restarted agent
-//! can unpublish it.
+//! Drivers run as pods and register with a socket in `plugins_registry`. Their manifests contain
+//! the paths of a kubelet's directories, so the same ones are used here. Every published volume is
+//! recorded beside its mount, so that a restarted agent can unpublish it.
 //!
-//! This file tracks registered drivers and published volumes; `publish` mounts the volumes of a pod. When to provision, attach
-//! and expand a volume is decided by the driver's sidecars or by the control plane (see `control`).
+//! This file tracks registered drivers and published volumes; `publish` mounts the volumes of a
+//! pod. When to provision, attach and expand a volume is decided by the driver's sidecars or by the
+//! control plane (see `control`).
 
 pub mod control;
 pub(crate) mod messages;
@@ -88,7 +89,8 @@ pub struct CsiDrivers {
 /// The on-disk record of a published volume, with everything that is needed to unpublish it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct VolumeRecord {
-    /// The node that the volume belongs to, because several agents of a machine can share the directory.
+    /// The node that the volume belongs to, because several agents of a machine can share the
+    /// directory.
     #[serde(default)]
     owner: String,
     driver: String,
@@ -121,8 +123,8 @@ impl CsiDrivers {
         &self.root
     }
 
-    /// Serializes mounting and unmounting a volume. Otherwise, one pod could start to use a volume while another one unmounts
-    /// it.
+    /// Serializes mounting and unmounting a volume. Otherwise, one pod could start to use a volume
+    /// while another one unmounts it.
     async fn lock_volume(&self, record: &VolumeRecord) -> OwnedMutexGuard<()> {
         let lock = {
             let mut volume_locks = self.volume_locks.lock();
@@ -209,7 +211,8 @@ pub fn pods(node: &NodeInfo, csi: &CsiDrivers) -> BTreeSet<String> {
     own.filter_map(|(dir, _)| uid(&dir)).map(|uid| uid.to_string_lossy().into_owned()).collect()
 }
 
-/// Unmounts all staged and published volumes of this node without calling their drivers, when the node is removed for good.
+/// Unmounts all staged and published volumes of this node without calling their drivers, when the
+/// node is removed for good.
 pub fn forget_all(node: &NodeInfo, csi: &CsiDrivers) -> std::io::Result<()> {
     for uid in pods(node, csi) {
         for (_, record) in csi.records(&uid) {
@@ -256,7 +259,8 @@ pub async fn unpublish(drivers: &CsiDrivers, pod_uid: &str) -> Result<(), Error>
         removed.map_err(with_path(&dir))?;
         drivers.changed.notify_one();
     }
-    // The parent directory of all pods is kept: drivers have mounted it, and would not see a new one.
+    // The parent directory of all pods is kept: drivers have mounted it, and would not see a new
+    // one.
     let (pods, mut dir) = (drivers.root.join("pods"), drivers.dir(pod_uid));
     while dir != pods && fs::remove_dir(&dir).is_ok() {
         dir.pop();

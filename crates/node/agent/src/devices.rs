@@ -1,8 +1,9 @@
-//! Dynamic resource allocation (DRA): drivers prepare the devices of a pod's ResourceClaims before its first container starts,
-//! and unprepare them before the pod is reported as terminated (upstream `pkg/kubelet/cm/dra`).
+//! Dynamic resource allocation (DRA): drivers prepare the devices of a pod's ResourceClaims before
+//! its first container starts, and unprepare them before the pod is reported as terminated
+//! (upstream `pkg/kubelet/cm/dra`).
 //!
-//! Prepared devices are recorded in the pod's directory, so that they survive a restart of the agent. Containers get them by
-//! their Container Device Interface (CDI) names.
+//! Prepared devices are recorded in the pod's directory, so that they survive a restart of the
+//! agent. Containers get them by their Container Device Interface (CDI) names.
 //!
 //! Device plugins, the older way to provide devices, are in `plugins`.
 //!
@@ -113,7 +114,8 @@ pub async fn prepare(
     for part in &prepared {
         devices.require(&part.driver)?;
     }
-    // Recorded before the drivers are called, so that a preparation that was interrupted is reverted too.
+    // Recorded before the drivers are called, so that a preparation that was interrupted is
+    // reverted too.
     write(node, pod.uid(), &prepared)?;
     for part in &mut prepared {
         part.devices = devices.prepare(part).await?;
@@ -180,7 +182,8 @@ impl PreparedDevice {
     }
 }
 
-/// Frees the devices that a pod has from device plugins, and unprepares those of its claims that no other pod uses.
+/// Frees the devices that a pod has from device plugins, and unprepares those of its claims that no
+/// other pod uses.
 pub async fn unprepare(node: &NodeInfo, devices: &DraDrivers, pod_uid: &str) -> Result<(), Error> {
     if !node.writes_files {
         return Ok(());

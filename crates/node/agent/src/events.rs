@@ -1,7 +1,7 @@
 //! Records Events about pods and the node.
 //!
-//! An event that repeats within ten minutes is only sent when its count reaches a power of two, so that a crash loop does not
-//! fill the store.
+//! An event that repeats within ten minutes is only sent when its count reaches a power of two, so
+//! that a crash loop does not fill the store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -154,7 +154,8 @@ impl EventRecorder {
     }
 }
 
-/// The `fieldPath` of a container, such as `spec.containers{web}`. `None` for other names, such as that of an image volume.
+/// The `fieldPath` of a container, such as `spec.containers{web}`. `None` for other names, such as
+/// that of an image volume.
 fn field_path(pod: &Pod, container: &str) -> Option<String> {
     let spec = pod.spec.as_ref()?;
     let mut inits = spec.init_containers.iter().flatten();

@@ -1,5 +1,5 @@
-//! Hollow nodes, for scale tests and for sizing a cluster: real sessions and pod workers, but with a simulated container engine
-//! and network.
+//! Hollow nodes, for scale tests and for sizing a cluster: real sessions and pod workers, but with
+//! a simulated container engine and network.
 
 mod unconnected;
 
@@ -58,8 +58,8 @@ impl Host {
         &self.cluster_id
     }
 
-    /// Returns a connection to a server with capacity for another session. `connect` creates a connection, which must reconnect
-    /// automatically.
+    /// Returns a connection to a server with capacity for another session. `connect` creates a
+    /// connection, which must reconnect automatically.
     pub(crate) fn join<E>(
         self: &Arc<Self>,
         server: &str,
@@ -132,10 +132,12 @@ pub fn config(
     }
 }
 
-/// A node's address in 100.64.0.0/10. The nodes of a process get consecutive addresses, starting at a hash of its name. Names
-/// that differ only in their last digit end up tens of thousands of addresses apart.
+/// A node's address in 100.64.0.0/10. The nodes of a process get consecutive addresses, starting at
+/// a hash of its name. Names that differ only in their last digit end up tens of thousands of
+/// addresses apart.
 fn address(host_name: &str, idx: u32) -> Ipv4Addr {
-    // Multiplying by 2^32 divided by the golden ratio spreads neighbouring values evenly over the upper bits.
+    // Multiplying by 2^32 divided by the golden ratio spreads neighbouring values evenly over the
+    // upper bits.
     let mix =
         |hash: u32, byte: u8| (hash.rotate_left(5) ^ u32::from(byte)).wrapping_mul(0x9e37_79b9);
     let first = host_name.bytes().fold(0, mix) >> (32 - NODE_BITS);
@@ -149,8 +151,8 @@ fn ipv6_address(address: Ipv4Addr) -> Ipv6Addr {
     Ipv6Addr::new(0xfd00, 0x6440, 0, 0, 0, 0, a << 8 | b, c << 8 | d)
 }
 
-/// The pod CIDR of a hollow node: a /24 in the unused range 240.0.0.0/4. The cluster CIDR is left to real nodes, because the
-/// usual 10.244.0.0/16 has room for only 256 nodes.
+/// The pod CIDR of a hollow node: a /24 in the unused range 240.0.0.0/4. The cluster CIDR is left
+/// to real nodes, because the usual 10.244.0.0/16 has room for only 256 nodes.
 pub fn pods(node_ip: Ipv4Addr) -> Cidr {
     let network = 0xf000_0000 | (u32::from(node_ip) & NODES_MASK) << 8;
     Cidr::new(Ipv4Addr::from(network), 24)

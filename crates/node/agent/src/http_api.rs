@@ -1,5 +1,5 @@
-//! Serves the HTTP paths of a kubelet that clients reach through the node proxy. Exec and attach, which also belong to a
-//! kubelet's port, go through the API instead.
+//! Serves the HTTP paths of a kubelet that clients reach through the node proxy. Exec and attach,
+//! which also belong to a kubelet's port, go through the API instead.
 
 mod drivers;
 mod images;
@@ -84,7 +84,8 @@ impl HttpApi {
             }
             "/stats/summary" | "/metrics/resource" | "/metrics/cadvisor" => {
                 let mut usage = self.sampler.take(&self.node, &*self.runtime).await;
-                // Upstream's parameter. The API asks this way, for `kubectl top` and HorizontalPodAutoscalers.
+                // Upstream's parameter. The API asks this way, for `kubectl top` and
+                // HorizontalPodAutoscalers.
                 let is_short = request.uri().query() == Some("only_cpu_and_memory=true");
                 if let Ok(usage) = &mut usage
                     && !is_short

@@ -1,4 +1,5 @@
-//! Provides the images of containers: pull policy, credentials, back-off, and a single download per missing image.
+//! Provides the images of containers: pull policy, credentials, back-off, and a single download per
+//! missing image.
 
 pub mod credentials;
 pub mod gc;
@@ -27,7 +28,8 @@ use crate::pod::PodExt as _;
 
 const INITIAL_BACKOFF_MS: u64 = 10_000;
 const MAX_BACKOFF_MS: u64 = 300_000;
-/// During a pull back-off, the agent checks at this interval whether the image has been built or loaded locally.
+/// During a pull back-off, the agent checks at this interval whether the image has been built or
+/// loaded locally.
 const RECHECK_MS: u64 = 10_000;
 
 /// Pulls images, and decides which pods may use them.
@@ -202,8 +204,9 @@ impl ImageRequest<'_> {
         events.warning(self.pod, container, reason, message);
     }
 
-    /// Pulls the image. If that fails, falls back to a preloaded image: one that was built or loaded locally may not be in any
-    /// registry, and an image without a tag has the pull policy `Always` by default.
+    /// Pulls the image. If that fails, falls back to a preloaded image: one that was built or
+    /// loaded locally may not be in any registry, and an image without a tag has the pull policy
+    /// `Always` by default.
     async fn pull_or_use(&self, local: Option<Image>) -> Result<Image, ImageError> {
         let (images, pod, reference) = (self.images, self.pod, self.reference);
         let is_here = local.is_some();
@@ -218,7 +221,8 @@ impl ImageRequest<'_> {
             Err(error) => {
                 let reason = format!("failed to pull image \"{reference}\": {error}");
                 if preloaded.is_some() && error.is_stall() {
-                    // The pod's next containers and restarts should not wait for the registry again.
+                    // The pod's next containers and restarts should not wait for the registry
+                    // again.
                     let now_ms = images.node.monotonic_ms();
                     images.pulls.failed(pod.uid(), reference, now_ms, &reason);
                 }
@@ -264,8 +268,9 @@ impl ImageRequest<'_> {
         Ok(image)
     }
 
-    /// Pulls a missing image, one pod at a time. Unless its policy is `Always`, a pod that had to wait uses the result of the
-    /// previous pull if its own credentials allow that. Also returns the duration of the pull.
+    /// Pulls a missing image, one pod at a time. Unless its policy is `Always`, a pod that had to
+    /// wait uses the result of the previous pull if its own credentials allow that. Also returns
+    /// the duration of the pull.
     async fn pull_in_turn(&self, auths: &[RegistryAuth]) -> Result<(Image, Duration), PullError> {
         let (images, reference) = (self.images, self.reference);
         let lock = images.pulls.pull_lock(reference);

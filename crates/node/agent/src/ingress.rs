@@ -1,9 +1,9 @@
-//! Supplies the node's proxy for Ingresses and Gateways with routes, certificates, and the endpoints of the Services that the
-//! routes refer to.
+//! Supplies the node's proxy for Ingresses and Gateways with routes, certificates, and the
+//! endpoints of the Services that the routes refer to.
 //!
-//! The proxy's ports are only open while there are routes. If a port is already in use, the node starts anyway, reports that in
-//! a condition, and tries again. If several nodes run on one machine, one of them serves, and another one takes over when it
-//! stops.
+//! The proxy's ports are only open while there are routes. If a port is already in use, the node
+//! starts anyway, reports that in a condition, and tries again. If several nodes run on one
+//! machine, one of them serves, and another one takes over when it stops.
 
 mod default_certificate;
 mod endpoints;

@@ -1,4 +1,5 @@
-//! The kubelet's root directory, parts of which the pods of CSI drivers and device plugins mount from the host.
+//! The kubelet's root directory, parts of which the pods of CSI drivers and device plugins mount
+//! from the host.
 //!
 //! All agents of a machine share the directory, possibly with a kubelet. Empty files in `.kontiki`
 //! record which agents use it and which directories and mounts they have added, so that the last
@@ -23,7 +24,8 @@ const DIRS: [&str; 4] = ["pods", "plugins", PLUGINS_REGISTRY, DEVICE_PLUGINS];
 const RECORDS: &str = ".kontiki";
 const MOUNTED: &str = "mounted";
 
-/// A short name for an agent that is unique on its machine, and safe in the names of files and units.
+/// A short name for an agent that is unique on its machine, and safe in the names of files and
+/// units.
 pub fn owner_id(node: &NodeInfo) -> String {
     let digest = Sha256::digest(format!("{}/{}", node.cluster_id, node.name));
     hex::encode(&digest[..6])
@@ -76,8 +78,9 @@ pub fn leave(root: &Path, node: &NodeInfo) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes the directory a shared mount if one of a container's `mounts` needs that. A CSI driver's mounts only reach the host
-/// through a shared mount, and the engine refuses any other. systemd shares all mounts, but other init systems do not.
+/// Makes the directory a shared mount if one of a container's `mounts` needs that. A CSI driver's
+/// mounts only reach the host through a shared mount, and the engine refuses any other. systemd
+/// shares all mounts, but other init systems do not.
 pub fn share_for(root: &Path, mounts: &[Mount]) -> Result<(), PathError> {
     static SHARING: Mutex<()> = Mutex::new(());
     let propagates =
@@ -103,7 +106,8 @@ pub fn share_for(root: &Path, mounts: &[Mount]) -> Result<(), PathError> {
     mount(none, &dir, none, flags, none).map_err(|errno| failed(errno.into()))
 }
 
-/// The mount point that contains a directory, and whether it is shared, from a `mountinfo` table (`proc(5)`).
+/// The mount point that contains a directory, and whether it is shared, from a `mountinfo` table
+/// (`proc(5)`).
 fn containing_mount<'a>(table: &'a str, dir: &Path) -> Option<(&'a Path, bool)> {
     let mounts = table.lines().filter_map(|line| {
         let mut fields = line.split(' ').skip(4).take_while(|field| *field != "-");

@@ -1,12 +1,14 @@
-//! The agent, which makes a machine a node. It opens one stream to any server, learns which pods belong on this node, and makes
-//! the container engine and the network match.
+//! The agent, which makes a machine a node. It opens one stream to any server, learns which pods
+//! belong on this node, and makes the container engine and the network match.
 //!
-//! The agent listens only on behalf of pods: for DNS, for health checks of load balancers, for Ingresses and Gateways (ports 80
-//! and 443 by default), and for Service ports on 127.0.0.1. On disk it keeps the cluster's id and members, the record of pulled
-//! images, CNI results, prepared devices, and volumes. Everything else about running pods is in the labels of their containers.
+//! The agent listens only on behalf of pods: for DNS, for health checks of load balancers, for
+//! Ingresses and Gateways (ports 80 and 443 by default), and for Service ports on 127.0.0.1. On
+//! disk it keeps the cluster's id and members, the record of pulled images, CNI results, prepared
+//! devices, and volumes. Everything else about running pods is in the labels of their containers.
 //! It never stops a container because the control plane is unreachable.
 //!
-//! `components` builds the parts and connects them. The store, consensus and scheduling are not in this crate.
+//! `components` builds the parts and connects them. The store, consensus and scheduling are not in
+//! this crate.
 
 mod cache;
 mod cgroups;
@@ -148,7 +150,8 @@ impl Agent {
             // The proxy has no backends left on this node, so the agent does not wait for it.
             () = halted => ingress.abort(),
         }
-        // Let the proxy finish its requests. This cannot be an error: a panic would have ended the process.
+        // Let the proxy finish its requests. This cannot be an error: a panic would have ended the
+        // process.
         drop(ingress.await);
         Ok(())
     }
@@ -175,7 +178,8 @@ impl Agent {
     }
 }
 
-/// Starts the tasks that follow the machine's addresses and probe the pod network. A hollow node has neither.
+/// Starts the tasks that follow the machine's addresses and probe the pod network. A hollow node
+/// has neither.
 fn watch_host(
     config: &AgentConfig,
     agent: &Components,

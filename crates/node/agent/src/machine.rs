@@ -40,14 +40,15 @@ pub fn cpu_ns() -> u64 {
     let first = text.lines().next().unwrap_or_default();
     let ticks: Vec<u64> =
         first.split_whitespace().skip(1).filter_map(|ticks| ticks.parse().ok()).collect();
-    // The columns are user, nice, system, idle, iowait, irq, softirq and steal. Guest time is included in the first two.
+    // The columns are user, nice, system, idle, iowait, irq, softirq and steal. Guest time is
+    // included in the first two.
     let busy = [0, 1, 2, 5, 6].iter().filter_map(|idx| ticks.get(*idx));
     busy.sum::<u64>().saturating_mul(TICK_NS)
 }
 
-/// Whether this process, and therefore probably also the container engine, may protect processes from the kernel's OOM killer.
-/// Lowering a score requires `CAP_SYS_RESOURCE`, which is often missing in containers and some virtual machines. A missing
-/// capability is logged once.
+/// Whether this process, and therefore probably also the container engine, may protect processes
+/// from the kernel's OOM killer. Lowering a score requires `CAP_SYS_RESOURCE`, which is often
+/// missing in containers and some virtual machines. A missing capability is logged once.
 pub fn may_protect_processes() -> bool {
     static MAY: LazyLock<bool> = LazyLock::new(|| {
         /// Number of the capability (`capability.h`).
@@ -79,7 +80,8 @@ pub fn disk(path: &Path) -> (u64, u64) {
     })
 }
 
-/// The total and the free number of files (inodes) of the file system with this path; 0 if it has no limit.
+/// The total and the free number of files (inodes) of the file system with this path; 0 if it has
+/// no limit.
 pub fn files(path: &Path) -> (u64, u64) {
     stat_file_system(path).map_or((0, 0), |stat| (stat.files(), stat.files_available()))
 }

@@ -1,4 +1,5 @@
-//! Keeps the node's routes, Services and NetworkPolicies in line with what the control plane has assigned.
+//! Keeps the node's routes, Services and NetworkPolicies in line with what the control plane has
+//! assigned.
 //!
 //! `services` translates the objects, and `kontiki-network` programs the kernel.
 
@@ -29,11 +30,13 @@ use crate::node::{ClusterSettings, NodeInfo};
 /// Changes that arrive within this time are applied together.
 const DEBOUNCE: Duration = Duration::from_millis(20);
 const RETRY: Duration = Duration::from_secs(5);
-/// Interval at which the whole configuration is reapplied, because other programs may remove our rules.
+/// Interval at which the whole configuration is reapplied, because other programs may remove our
+/// rules.
 const RESYNC_PERIOD: Duration = Duration::from_secs(60);
 /// Interval at which the network is asked whether the machine's links or firewalls have changed.
 const POLL_PERIOD: Duration = Duration::from_secs(5);
-/// Interval at which Services and NetworkPolicies are applied while a configuration is still running.
+/// Interval at which Services and NetworkPolicies are applied while a configuration is still
+/// running.
 const INTERIM_PERIOD: Duration = Duration::from_secs(1);
 /// Interval at which the event of a lasting warning is repeated, so that it does not expire.
 const WARNING_PERIOD: Duration = Duration::from_secs(1800);
@@ -51,7 +54,8 @@ pub struct NetworkManager {
     nodes: Mutex<Nodes>,
     /// Notified when something that is not an assigned object has changed.
     refreshed: Notify,
-    /// Held while NetworkPolicies are evaluated and applied, so that an older result never overwrites a newer one.
+    /// Held while NetworkPolicies are evaluated and applied, so that an older result never
+    /// overwrites a newer one.
     policy_lock: tokio::sync::Mutex<()>,
 }
 
@@ -168,7 +172,8 @@ impl NetworkSyncer {
     }
 
     async fn sync(&mut self) {
-        // A new node's addresses arrive right after its first assignment, so their absence is only reported if it lasts.
+        // A new node's addresses arrive right after its first assignment, so their absence is only
+        // reported if it lasts.
         if self.without_addresses().is_some_and(|since| since.elapsed() >= RETRY)
             && self.network.error.borrow().is_none()
         {
@@ -182,7 +187,8 @@ impl NetworkSyncer {
             }
             () = sleep_until(self.polled + POLL_PERIOD) => false,
         };
-        // Check even while changes keep arriving, because they would all fail if a link or rule is missing.
+        // Check even while changes keep arriving, because they would all fail if a link or rule is
+        // missing.
         self.check().await;
         if !has_changed {
             return;
@@ -240,10 +246,12 @@ impl NetworkSyncer {
         self.checked = Instant::now();
     }
 
-    /// Applies pending changes, and retries what failed before. A failure of one part does not stop the others.
+    /// Applies pending changes, and retries what failed before. A failure of one part does not stop
+    /// the others.
     async fn apply(&mut self) -> Result<()> {
         let delta = self.network.cache.take_network_delta();
-        // The first configuration replaces the rules of the previous agent, so Services and policies must be known by then.
+        // The first configuration replaces the rules of the previous agent, so Services and
+        // policies must be known by then.
         let served = self.serve(delta).await;
         let is_due = std::mem::take(&mut self.have_nodes_changed) || !self.is_synced;
         let configured =
@@ -257,12 +265,14 @@ impl NetworkSyncer {
             self.assigned = Some(Instant::now());
         }
         self.have_nodes_changed |= delta.nodes;
-        // The network remembers policies that it cannot apply yet, and applies them with the next ones.
+        // The network remembers policies that it cannot apply yet, and applies them with the next
+        // ones.
         let isolated = if delta.isolation { self.network.apply_policies().await } else { Ok(()) };
         self.apply_services(delta).await.and(isolated)
     }
 
-    /// Keeps Services and policies current during a configuration, which can wait minutes for the machine's firewall.
+    /// Keeps Services and policies current during a configuration, which can wait minutes for the
+    /// machine's firewall.
     async fn serve_during(&mut self, configuration: BoxFuture<'_, Result<()>>) -> Result<()> {
         let done = Notify::new();
         let configuring = async {

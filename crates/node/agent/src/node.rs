@@ -66,7 +66,8 @@ pub struct NodeInfo {
     /// Hard eviction thresholds for memory and disk.
     pub thresholds: Thresholds,
     pub unsafe_sysctls: Vec<String>,
-    /// The `resolv.conf` for pods and the node's DNS server, if it is not the machine's. The empty path means none.
+    /// The `resolv.conf` for pods and the node's DNS server, if it is not the machine's. The empty
+    /// path means none.
     pub resolv_conf: Option<PathBuf>,
     pub credential_sources: crate::CredentialSources,
     pub clock: SharedClock,

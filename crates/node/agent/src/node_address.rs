@@ -20,7 +20,8 @@ const PERIOD: Duration = Duration::from_secs(3);
 /// publish it.
 const NO_ADDRESS: Ipv4Addr = Ipv4Addr::LOCALHOST;
 
-/// The addresses with which the agent starts. Fails if the configured interface has none, because its name may be wrong.
+/// The addresses with which the agent starts. Fails if the configured interface has none, because
+/// its name may be wrong.
 pub async fn initial(config: &AgentConfig) -> Result<NodeAddresses, Error> {
     let mut detector = AddressDetector::new(config.node_interface.clone());
     if config.node_ip.is_none() || config.node_ipv6.is_none() {

@@ -1,5 +1,5 @@
-//! Detects memory pressure and disk pressure. A condition persists for a while after its cause is gone, so that evicted pods do
-//! not come back at once.
+//! Detects memory pressure and disk pressure. A condition persists for a while after its cause is
+//! gone, so that evicted pods do not come back at once.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +13,8 @@ use crate::machine;
 use crate::node::NodeInfo;
 use crate::pod::{PodExt as _, is_critical, qos_class};
 
-/// How long a condition remains after its cause has disappeared (kubelet's `evictionPressureTransitionPeriod`).
+/// How long a condition remains after its cause has disappeared (kubelet's
+/// `evictionPressureTransitionPeriod`).
 const TRANSITION_MS: u64 = 300_000;
 
 /// The kubelet's `nodefs.inodesFree` threshold.
@@ -49,8 +50,8 @@ impl NodePressure {
         *self.free_pod_memory.lock() = bytes;
     }
 
-    /// The free memory of the machine, or what is left of the pods' common limit if that is less (the kubelet's
-    /// `memory.available` and `allocatableMemory.available`).
+    /// The free memory of the machine, or what is left of the pods' common limit if that is less
+    /// (the kubelet's `memory.available` and `allocatableMemory.available`).
     pub fn memory(&self, thresholds: Thresholds) -> ResourceLevel {
         let for_pods = self.free_pod_memory.lock().unwrap_or(u64::MAX);
         ResourceLevel {
@@ -70,7 +71,8 @@ impl NodePressure {
         is_recent(&self.disk_ms, now_ms)
     }
 
-    /// The condition for which a new pod is rejected, if any. Memory pressure only affects pods that request no memory.
+    /// The condition for which a new pod is rejected, if any. Memory pressure only affects pods
+    /// that request no memory.
     pub fn blocking_condition(&self, pod: &Pod, now_ms: u64) -> Option<&'static str> {
         if is_critical(pod) {
             return None;
@@ -109,8 +111,8 @@ impl ResourceLevel {
     }
 }
 
-/// The first of space and inodes, on the data directory's and the engine's disks, that is below its threshold. If none is, the
-/// space of the data directory.
+/// The first of space and inodes, on the data directory's and the engine's disks, that is below its
+/// threshold. If none is, the space of the data directory.
 pub fn storage(node: &NodeInfo, pressure: &NodePressure) -> ResourceLevel {
     let dirs = [node.data_dir.clone(), pressure.engine_dir()];
     let dirs = dirs.iter().filter(|it| !it.as_os_str().is_empty());

@@ -31,8 +31,9 @@ use crate::{machine, node_pressure};
 
 /// Interval between health checks.
 const PERIOD: Duration = Duration::from_secs(10);
-/// If the engine takes longer to answer, it counts as down. This is well below the time after which the control plane considers
-/// a silent node lost, since nothing is reported before the engine has answered.
+/// If the engine takes longer to answer, it counts as down. This is well below the time after which
+/// the control plane considers a silent node lost, since nothing is reported before the engine has
+/// answered.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Images are listed only at every sixth check, because they seldom change.
 const IMAGES_EVERY: u64 = 6;

@@ -19,14 +19,15 @@ pub trait PodExt {
     fn container(&self, name: &str) -> Option<&Container>;
     /// Like `container`, but also finds ephemeral containers.
     fn any_container(&self, name: &str) -> Option<Container>;
-    /// The volumes that a container mounts. Nothing is prepared for the others, and nothing waits for them (upstream
-    /// `GetPodVolumeNames`).
+    /// The volumes that a container mounts. Nothing is prepared for the others, and nothing waits
+    /// for them (upstream `GetPodVolumeNames`).
     fn used_volumes(&self) -> Vec<&Volume>;
     fn on_host_network(&self) -> bool;
     fn fs_group(&self) -> Option<i64>;
     /// `Always`, `OnFailure` or `Never`.
     fn restart_policy(&self) -> &str;
-    /// Seconds between SIGTERM and SIGKILL: the grace period of the deletion, or else that of the spec.
+    /// Seconds between SIGTERM and SIGKILL: the grace period of the deletion, or else that of the
+    /// spec.
     fn grace_seconds(&self) -> u64;
 }
 
@@ -158,12 +159,14 @@ pub fn has_critical_priority(pod: &Pod) -> bool {
     pod.spec().priority.unwrap_or(0) >= CRITICAL_PRIORITY
 }
 
-/// Whether a pod is exempt from eviction (upstream `IsCriticalPod`). Static pods are, because nothing would recreate them.
+/// Whether a pod is exempt from eviction (upstream `IsCriticalPod`). Static pods are, because
+/// nothing would recreate them.
 pub fn is_critical(pod: &Pod) -> bool {
     has_critical_priority(pod) || is_static(pod)
 }
 
-/// Whether a volume is read-only for containers: those whose files the agent writes, and claims that are marked as such.
+/// Whether a volume is read-only for containers: those whose files the agent writes, and claims
+/// that are marked as such.
 pub fn is_read_only_volume(volume: &Volume) -> bool {
     match &volume.persistent_volume_claim {
         Some(claim) => claim.read_only == Some(true),

@@ -1,5 +1,5 @@
-//! Manages the pods of the node: runs a worker for each assigned pod, stops pods that are no longer assigned, and removes
-//! containers that belong to no pod.
+//! Manages the pods of the node: runs a worker for each assigned pod, stops pods that are no longer
+//! assigned, and removes containers that belong to no pod.
 
 pub(crate) mod admission;
 pub(crate) mod eviction;
@@ -104,7 +104,8 @@ impl PodManager {
                     entry.mailbox.removed();
                 }
             }
-            // A finished worker is kept while its pod is assigned, so that the pod does not start again.
+            // A finished worker is kept while its pod is assigned, so that the pod does not start
+            // again.
             workers.retain(|uid, entry| {
                 let is_gone = !desired.contains_key(uid) && entry.task.is_finished();
                 if is_gone {
@@ -112,7 +113,8 @@ impl PodManager {
                 }
                 !is_gone
             });
-            // If there is not enough capacity for all pods, those that have started have precedence, and then older ones.
+            // If there is not enough capacity for all pods, those that have started have
+            // precedence, and then older ones.
             let mut desired: Vec<_> = desired.into_iter().collect();
             desired.sort_by_cached_key(|(uid, pod)| {
                 let has_started = workers.contains_key(uid)
@@ -125,7 +127,8 @@ impl PodManager {
                 self.assign(&mut workers, uid, pod);
             }
             for mirror_pod in self.deps.cache.pods().into_values() {
-                // The mirror pod of a static pod may have been created just now, or may have an outdated status.
+                // The mirror pod of a static pod may have been created just now, or may have an
+                // outdated status.
                 let entry =
                     self.deps.cache.mirrored_uid(&mirror_pod).and_then(|uid| workers.get(uid));
                 if let Some(entry) = entry {
@@ -140,7 +143,8 @@ impl PodManager {
     }
 
     fn assign(&self, workers: &mut BTreeMap<String, WorkerHandle>, uid: String, pod: Arc<Pod>) {
-        // A static pod whose manifest was removed and restored has the same uid. It starts again after it has terminated.
+        // A static pod whose manifest was removed and restored has the same uid. It starts again
+        // after it has terminated.
         let has_ended = |entry: &WorkerHandle| entry.was_removed && entry.task.is_finished();
         if workers.get(&uid).is_some_and(has_ended) {
             workers.remove(&uid);
@@ -189,7 +193,8 @@ impl PodManager {
         entry
     }
 
-    /// Preempts other pods if a critical pod lacks only resources (upstream `CriticalPodAdmissionHandler`).
+    /// Preempts other pods if a critical pod lacks only resources (upstream
+    /// `CriticalPodAdmissionHandler`).
     fn preempt_for(&self, workers: &mut BTreeMap<String, WorkerHandle>, pod: &Pod) {
         let shortfalls = self.deps.admitter.insufficient_for_critical(pod);
         if shortfalls.is_empty() {
@@ -225,7 +230,8 @@ impl PodManager {
         let mailbox = Arc::new(Mailbox::default());
         let deps = Arc::clone(&self.deps);
         let mut worker = Box::new(Worker::new(deps.clone(), mailbox.clone(), pod.clone()));
-        // A critical pod may have been admitted with the resources of pods that are still terminating.
+        // A critical pod may have been admitted with the resources of pods that are still
+        // terminating.
         let is_admitted = matches!(admission, Admission::Checked(Ok(())));
         let must_wait = is_admitted && is_critical(&pod) && is_new(&pod);
         if let Admission::Checked(Err(rejection)) = admission {
@@ -278,7 +284,8 @@ impl PodManager {
         }
     }
 
-    /// Removes this node's containers that belong to no assigned pod. Must only be called after a complete assignment.
+    /// Removes this node's containers that belong to no assigned pod. Must only be called after a
+    /// complete assignment.
     pub async fn sweep(&self) -> Result<(), RuntimeError> {
         let selector = self.deps.node.label_selector();
         for container in self.deps.runtime.list(selector).await? {
@@ -289,8 +296,8 @@ impl PodManager {
             }
         }
         if self.deps.node.writes_files {
-            // Pods without containers are included, because volumes and devices may be the only remains of a pod whose
-            // termination was interrupted.
+            // Pods without containers are included, because volumes and devices may be the only
+            // remains of a pod whose termination was interrupted.
             let pods = csi::pods(&self.deps.node, &self.deps.volumes.csi).into_iter();
             for uid in pods.chain(devices::pods(&self.deps.node)) {
                 self.remove_orphan(&uid, &BTreeMap::new());
@@ -318,7 +325,8 @@ impl PodManager {
         workers.insert(uid.to_owned(), entry);
     }
 
-    /// Releases the CNI resources of pods that are gone, in case a plugin failed or the agent stopped during their teardown.
+    /// Releases the CNI resources of pods that are gone, in case a plugin failed or the agent
+    /// stopped during their teardown.
     fn release_orphan_networks(&self) {
         let workers = self.workers.lock();
         for uid in self.deps.network.pod_network.held() {
@@ -346,7 +354,8 @@ impl PodManager {
         }
     }
 
-    /// Removes the checkpoints of pods that were deleted while no agent ran, or just as their worker finished.
+    /// Removes the checkpoints of pods that were deleted while no agent ran, or just as their
+    /// worker finished.
     fn remove_stale_checkpoints(&self) {
         let workers = self.workers.lock();
         let has_ended = |entry: &WorkerHandle| entry.was_removed && entry.task.is_finished();
@@ -421,8 +430,8 @@ fn pod_from_labels(uid: &str, container_labels: &BTreeMap<String, String>) -> Po
     }
 }
 
-/// Removes all containers and pod directories of a node. Checkpoints stay with the data directory, so that nothing runs twice if
-/// the node starts again.
+/// Removes all containers and pod directories of a node. Checkpoints stay with the data directory,
+/// so that nothing runs twice if the node starts again.
 pub async fn remove_everything(deps: &WorkerDeps, grace: Grace) -> Result<(), RuntimeError> {
     // The containers are recorded first, so that a job that exits with 0 on its stop signal does
     // not count as completed.

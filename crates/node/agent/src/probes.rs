@@ -114,7 +114,8 @@ pub struct ProbeTarget {
     /// In Unix milliseconds.
     pub started_ms: u64,
     pub pod_ip: String,
-    /// Whether the container was ready before the agent restarted, so that the restart does not take it out of service.
+    /// Whether the container was ready before the agent restarted, so that the restart does not
+    /// take it out of service.
     pub was_ready: bool,
 }
 
@@ -191,8 +192,9 @@ fn report(target: &ProbeTarget, kind: ProbeKind, outcome: Result<Option<String>,
 
 /// The time between the start of a container and its first probe.
 ///
-/// Upstream's probes tick from the moment the pod is added, long before its process runs. So probes that can kill a container
-/// first run at the next tick, and only readiness is probed at once, and again on each sync while the pod starts.
+/// Upstream's probes tick from the moment the pod is added, long before its process runs. So probes
+/// that can kill a container first run at the next tick, and only readiness is probed at once, and
+/// again on each sync while the pod starts.
 fn first_check(kind: ProbeKind, delay: Duration, period: Duration) -> Duration {
     match kind {
         ProbeKind::Liveness => delay.max(period),

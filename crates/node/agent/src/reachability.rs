@@ -1,4 +1,5 @@
-//! Probes the pod network to a sample of other nodes, and reports broken paths as a node condition and an event.
+//! Probes the pod network to a sample of other nodes, and reports broken paths as a node condition
+//! and an event.
 //!
 //! `kontiki-network` sends the probes, and `verdict` turns their results into the condition. No
 //! node is tainted: a node cannot tell whether it or its peer is at fault, and evictions would not
@@ -151,7 +152,8 @@ fn ensure_unused(cache: &ObjectCache, address: Ipv4Addr) -> Result<(), Error> {
     Ok(())
 }
 
-/// Chooses peers by rendezvous hashing. So each node has a sample of its own, which hardly changes when others come and go.
+/// Chooses peers by rendezvous hashing. So each node has a sample of its own, which hardly changes
+/// when others come and go.
 fn sample(cache: &ObjectCache, own: &str, path_to: impl Fn(Cidr) -> Option<Path>) -> Sample {
     let nodes = cache.list_json(resources::NODES).into_iter();
     let mut nodes: Vec<_> = nodes.filter(|((_, name), _)| name != own).collect();

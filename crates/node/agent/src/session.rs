@@ -1,4 +1,5 @@
-//! The session with the control plane: a stream to one server. If it breaks, the agent connects to the next one.
+//! The session with the control plane: a stream to one server. If it breaks, the agent connects to
+//! the next one.
 //!
 //! ```text
 //!  connect ─▶ Hello ─▶ Welcome ─▶ complete assignment ─▶ differences …
@@ -46,11 +47,11 @@ use crate::task::{AbortOnDrop, stopped};
 use crate::volumes::tokens::TokenManager;
 
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
-/// Statuses and events that arrive within this time are sent together. A pod's status is sent at once if no other was sent
-/// within this time, because users are waiting for it.
+/// Statuses and events that arrive within this time are sent together. A pod's status is sent at
+/// once if no other was sent within this time, because users are waiting for it.
 const COALESCE: Duration = Duration::from_millis(75);
-/// Timeout for the `Welcome` of a server that has accepted the stream. It is long because thousands of agents may be queued; a
-/// server that cannot serve them says so much sooner.
+/// Timeout for the `Welcome` of a server that has accepted the stream. It is long because thousands
+/// of agents may be queued; a server that cannot serve them says so much sooner.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Asks a server for the cluster's id. Returns `None` if the agent is stopped before that succeeds.

@@ -1,7 +1,8 @@
 //! Resource usage of containers and of the machine, measured on request.
 //!
-//! A rate is the difference of two measurements. The latest one is kept for the next request. The first request after a long
-//! time has to wait for a second measurement, and requests at about the same time share one.
+//! A rate is the difference of two measurements. The latest one is kept for the next request. The
+//! first request after a long time has to wait for a second measurement, and requests at about the
+//! same time share one.
 
 pub(crate) mod disks;
 pub(crate) mod metrics;
@@ -133,7 +134,8 @@ fn compare(before: &Usage, usage: &mut Usage) {
     let existing: BTreeMap<&str, CpuMemoryUsage> =
         before.containers.iter().map(|container| (container.id.as_str(), container.used)).collect();
     for container in &mut usage.containers {
-        // A container without a previous sample gets its average since it started, over at least a second.
+        // A container without a previous sample gets its average since it started, over at least a
+        // second.
         let before = existing.get(container.id.as_str()).copied().unwrap_or(CpuMemoryUsage {
             at_ms: container.started_ms.min(container.used.at_ms.saturating_sub(1000)),
             ..CpuMemoryUsage::default()

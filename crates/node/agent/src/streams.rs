@@ -1,8 +1,8 @@
-//! Tunnels: streams for logs, commands, port-forwarding and HTTP. The agent opens one whenever a server asks for it in the
-//! session, so the agent itself does not have to listen on a port.
+//! Tunnels: streams for logs, commands, port-forwarding and HTTP. The agent opens one whenever a
+//! server asks for it in the session, so the agent itself does not have to listen on a port.
 //!
-//! Each tunnel has its own connection to the server. So if a client stops reading, only its own tunnel has to wait, and no
-//! heartbeat.
+//! Each tunnel has its own connection to the server. So if a client stops reading, only its own
+//! tunnel has to wait, and no heartbeat.
 
 mod containers;
 mod http;
@@ -43,7 +43,8 @@ pub struct StreamServer {
 }
 
 impl StreamServer {
-    /// Serves one tunnel to its end. If no new connection to the server is possible, that of the session is used.
+    /// Serves one tunnel to its end. If no new connection to the server is possible, that of the
+    /// session is used.
     pub async fn serve(self: Arc<Self>, config: AgentConfig, session: Channel, open: OpenTunnel) {
         let (context, node_name) = (open.traceparent.clone(), self.node.name.clone());
         let serving = self.serve_one(config, session, open);
@@ -75,8 +76,8 @@ impl StreamServer {
         let outbound = Outbound::new(sender.clone());
         let serving = async {
             self.dispatch(open.request, &mut inbound, outbound).await;
-            // Wait until the server has read everything and closes the stream. Dropping it earlier would discard the last
-            // messages.
+            // Wait until the server has read everything and closes the stream. Dropping it earlier
+            // would discard the last messages.
             while let Some(Ok(_)) = inbound.next().await {}
         };
         // The server closes its side when the client has disconnected.

@@ -1,4 +1,5 @@
-//! The volumes of pods. Each volume type has its own module; most are directories in the agent's data directory.
+//! The volumes of pods. Each volume type has its own module; most are directories in the agent's
+//! data directory.
 
 pub(crate) mod atomic_writer;
 pub(crate) mod backup;
@@ -71,7 +72,8 @@ impl VolumeManager {
         Ok(sources.any(|(_, it)| it.cluster_trust_bundle.is_some() || it.pod_certificate.is_some()))
     }
 
-    /// Creates or updates all volumes that a pod uses, even if one of them fails. Returns the first error.
+    /// Creates or updates all volumes that a pod uses, even if one of them fails. Returns the first
+    /// error.
     pub async fn ensure(&self, pod: &Pod, addresses: &PodAddresses) -> Result<(), VolumeError> {
         let mut all = Ok(());
         let mut projection = Projection::new(self, pod, addresses);

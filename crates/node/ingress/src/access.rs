@@ -1,4 +1,5 @@
-//! Decides whether a request may reach a pod: rate limits, source ranges, basic and external authentication.
+//! Decides whether a request may reach a pod: rate limits, source ranges, basic and external
+//! authentication.
 //!
 //! A request must satisfy the policy of its rule and those of its guards (see `MatchedRule`). Any
 //! failed check refuses the request.

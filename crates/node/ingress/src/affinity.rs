@@ -1,4 +1,5 @@
-//! Cookie affinity. The cookie is a digest of the pod's address, so all nodes understand it without sharing any state.
+//! Cookie affinity. The cookie is a digest of the pod's address, so all nodes understand it without
+//! sharing any state.
 
 use std::net::SocketAddr;
 use std::time::{Duration, UNIX_EPOCH};

@@ -1,4 +1,5 @@
-//! The bodies of requests and responses on their way through the proxy, with limits on their size and on silence.
+//! The bodies of requests and responses on their way through the proxy, with limits on their size
+//! and on silence.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Cross-origin resource sharing, as ingress-nginx does it: the proxy answers every `OPTIONS` request of an allowed origin.
+//! Cross-origin resource sharing, as ingress-nginx does it: the proxy answers every `OPTIONS`
+//! request of an allowed origin.
 
 use http::header::{self, HeaderMap, HeaderValue};
 use http::request::Parts;

@@ -1,4 +1,5 @@
-//! Handles one request: finds its rule, enforces the policy, applies the filters, and hands the request to `upstream`.
+//! Handles one request: finds its rule, enforces the policy, applies the filters, and hands the
+//! request to `upstream`.
 //!
 //! The steps run in the same order as in nginx, so that redirects and CORS preflights need no
 //! credentials.
@@ -132,7 +133,8 @@ async fn forward(
 ) -> Result<Response<Body>, Response<Body>> {
     let policy = matched.policy.as_deref();
     redirects::check(proxy, &head, matched)?;
-    // This comes before anything adds headers, which the client could otherwise remove by naming them in `Connection`.
+    // This comes before anything adds headers, which the client could otherwise remove by naming
+    // them in `Connection`.
     remove_hop_by_hop_headers(&mut head.parts.headers);
     head.origin.set_forwarded_headers(&mut head.parts.headers);
     if policy.is_some_and(|policy| policy.has_nginx_headers) {
@@ -219,7 +221,8 @@ fn validate(request: &Request<Incoming>) -> Result<Authority, Response<Body>> {
     Ok(authority)
 }
 
-/// Prepares a pod's response for the client's connection. If the pod switches protocols, starts a tunnel between the two.
+/// Prepares a pod's response for the client's connection. If the pod switches protocols, starts a
+/// tunnel between the two.
 fn adapt_response(
     mut response: Response<Incoming>,
     client_side: Option<OnUpgrade>,
@@ -249,9 +252,10 @@ fn authority(request: &Request<Incoming>) -> Option<Authority> {
     request.uri().authority().cloned().or_else(from_header)
 }
 
-/// Whether a path has no `.` or `..` segments. `/public/../admin` would match the route for `/public`, but the pod might serve
-/// `/admin`. Clients normally resolve such segments themselves. Servers differ in how they split a path, so encoded
-/// separators, backslashes and `;` parameters are all taken into account.
+/// Whether a path has no `.` or `..` segments. `/public/../admin` would match the route for
+/// `/public`, but the pod might serve `/admin`. Clients normally resolve such segments themselves.
+/// Servers differ in how they split a path, so encoded separators, backslashes and `;` parameters
+/// are all taken into account.
 fn has_no_dot_segments(path: &str) -> bool {
     let path =
         path.to_ascii_lowercase().replace("%2e", ".").replace("%2f", "/").replace("%5c", "/");
@@ -287,7 +291,8 @@ fn set_nginx_headers(head: &mut Head) {
         let id = format!("{:016x}{:016x}", SystemRandom.bits(), SystemRandom.bits());
         set_header(headers, "x-request-id", &id);
     }
-    // CGI turns this header into `HTTP_PROXY`, which the application's own HTTP client would obey (httpoxy).
+    // CGI turns this header into `HTTP_PROXY`, which the application's own HTTP client would obey
+    // (httpoxy).
     headers.remove("proxy");
 }
 
@@ -300,7 +305,8 @@ fn rewrite(head: &mut Head, matched: &MatchedRule, policy: &Policy) -> Result<()
     if let Some(target) = variables.rewritten_url() {
         let slash = if target.starts_with('/') { "" } else { "/" };
         let uri = format!("{slash}{target}").parse::<PathAndQuery>().ok();
-        // With `/static(.*)` and the target `/public/$1`, the path `/static../admin` would leave `/public`.
+        // With `/static(.*)` and the target `/public/$1`, the path `/static../admin` would leave
+        // `/public`.
         let uri = uri.filter(|uri| has_no_dot_segments(uri.path()));
         head.parts.uri = uri.ok_or_else(|| invalid("the rewritten path is invalid"))?.into();
     }

@@ -1,12 +1,14 @@
-//! The HTTP proxy of a node: accepts requests for Ingresses and HTTPRoutes and forwards them to pods.
+//! The HTTP proxy of a node: accepts requests for Ingresses and HTTPRoutes and forwards them to
+//! pods.
 //!
 //! ```text
 //!  client ─▶ listener (port 80, 443) ─▶ TLS by SNI ─▶ table: host, path ─▶ policy ─▶ filters ─▶ a ready endpoint
 //! ```
-//! Routes, endpoints and certificates are each swapped atomically. A request uses the ones that are current when it arrives,
-//! and open connections are not affected.
+//! Routes, endpoints and certificates are each swapped atomically. A request uses the ones that are
+//! current when it arrives, and open connections are not affected.
 //!
-//! This crate does not read Kubernetes objects (`kontiki-routes` does), and does not decide which nodes serve which routes.
+//! This crate does not read Kubernetes objects (`kontiki-routes` does), and does not decide which
+//! nodes serve which routes.
 
 mod access;
 mod affinity;
@@ -75,15 +77,16 @@ impl Proxy {
         self.0.table.store(Arc::new(table));
     }
 
-    /// Replaces the endpoints for future requests. Idle connections to removed endpoints are closed.
+    /// Replaces the endpoints for future requests. Idle connections to removed endpoints are
+    /// closed.
     pub fn set_backends(&self, backends: Backends) {
         let backends = Arc::new(backends);
         self.0.backends.store(Arc::clone(&backends));
         self.0.pool.retain(&backends);
     }
 
-    /// Replaces the certificates, by the names of their Secrets. If one is invalid, a warning is logged and the previous one
-    /// remains in use.
+    /// Replaces the certificates, by the names of their Secrets. If one is invalid, a warning is
+    /// logged and the previous one remains in use.
     pub fn set_certificates(&self, certificates: BTreeMap<String, Certificate>) {
         self.0.certificates.set(certificates);
     }

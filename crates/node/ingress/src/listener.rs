@@ -1,4 +1,5 @@
-//! A port of the node: accepts connections, with TLS, HTTP/1.1 and HTTP/2, and shuts down gracefully.
+//! A port of the node: accepts connections, with TLS, HTTP/1.1 and HTTP/2, and shuts down
+//! gracefully.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -21,20 +22,23 @@ use tokio_rustls::TlsAcceptor;
 use crate::origin::Client;
 use crate::{Proxy, forward, tls};
 
-/// The timeout for an idle client connection, and for reading a request's headers (like nginx's `keepalive_timeout`).
+/// The timeout for an idle client connection, and for reading a request's headers (like nginx's
+/// `keepalive_timeout`).
 const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// How long shutdown waits for requests in flight.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 /// How long shutdown waits for the first requests of new connections. Clients retry a request if an
 /// idle connection closes, but not if a new one does.
 const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
-/// The pause after an accept error such as running out of file descriptors, so that the loop does not spin.
+/// The pause after an accept error such as running out of file descriptors, so that the loop does
+/// not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum size of a request's headers.
 const MAX_HEADER_BYTES: usize = 64 * 1024;
 /// Idle HTTP/2 connections are pinged at this interval, and closed if they do not respond.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
-/// Maximum number of streams that a peer may reset before they are accepted (rapid reset, CVE-2023-44487).
+/// Maximum number of streams that a peer may reset before they are accepted (rapid reset,
+/// CVE-2023-44487).
 const MAX_PENDING_RESETS: usize = 64;
 
 /// Serves a port until `shutdown` completes, then waits for requests in flight.

@@ -1,4 +1,5 @@
-//! Determines where a request comes from. Anyone can send `X-Forwarded-*` headers, so they only count from trusted proxies.
+//! Determines where a request comes from. Anyone can send `X-Forwarded-*` headers, so they only
+//! count from trusted proxies.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -73,7 +74,8 @@ impl Origin {
         if self.is_https { "https" } else { "http" }
     }
 
-    /// Sets the `X-Forwarded-*` and `X-Real-IP` headers, and overwrites those that the request came with.
+    /// Sets the `X-Forwarded-*` and `X-Real-IP` headers, and overwrites those that the request came
+    /// with.
     pub fn set_forwarded_headers(&self, headers: &mut HeaderMap) {
         set_header(headers, "x-forwarded-for", &self.forwarded_for);
         set_header(headers, "x-real-ip", &self.address.to_string());

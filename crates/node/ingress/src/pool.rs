@@ -1,7 +1,8 @@
 //! A pool of connections to pods.
 //!
-//! hyper-util's client does not fit: it pools connections by the request's host instead of the pod's address, does not return
-//! unsent requests, and cannot close its connections to a pod that has terminated.
+//! hyper-util's client does not fit: it pools connections by the request's host instead of the
+//! pod's address, does not return unsent requests, and cannot close its connections to a pod that
+//! has terminated.
 
 use std::collections::HashMap;
 use std::io;
@@ -25,8 +26,8 @@ use tokio_rustls::TlsConnector;
 use crate::balance::Backends;
 use crate::body::SharedBody;
 
-/// How long an idle connection is pooled. It is shorter than the timeout of any common server (Node.js: 5 s), so that a request
-/// is rarely sent on a connection that the server is closing.
+/// How long an idle connection is pooled. It is shorter than the timeout of any common server
+/// (Node.js: 5 s), so that a request is rarely sent on a connection that the server is closing.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 const MAX_IDLE_PER_ENDPOINT: usize = 64;
 
@@ -92,7 +93,8 @@ impl ConnectionPool {
         let was_pooled = pooled.is_some();
         let sender = match pooled {
             Some(sender) => sender,
-            // Boxed, because the state of a TLS handshake would enlarge the future of every request.
+            // Boxed, because the state of a TLS handshake would enlarge the future of every
+            // request.
             None => match tokio::time::timeout(timeout, Box::pin(open(&target))).await {
                 Ok(opened) => opened.map_err(|error| unsent(&error))?,
                 Err(_) => return Err(unsent(&"connecting timed out")),
@@ -131,7 +133,8 @@ impl ConnectionPool {
         None
     }
 
-    /// Pools a connection once its response has been read completely, and closes it after `IDLE_TIMEOUT`.
+    /// Pools a connection once its response has been read completely, and closes it after
+    /// `IDLE_TIMEOUT`.
     fn release(&self, target: Target, mut sender: http1::SendRequest<SharedBody>) {
         let idle = Arc::clone(&self.idle);
         spawn(TaskKind::Connection, async move {
@@ -159,7 +162,8 @@ impl ConnectionPool {
         });
     }
 
-    /// Closes pooled connections to endpoints that are not in `backends`. Requests in flight are not affected.
+    /// Closes pooled connections to endpoints that are not in `backends`. Requests in flight are
+    /// not affected.
     pub fn retain(&self, backends: &Backends) {
         let current = backends.addresses();
         self.idle.lock().retain(|target, _| current.contains(&target.address));
@@ -167,7 +171,8 @@ impl ConnectionPool {
     }
 }
 
-/// Like ingress-nginx, the proxy does not verify certificates: those of pods are usually self-signed.
+/// Like ingress-nginx, the proxy does not verify certificates: those of pods are usually
+/// self-signed.
 fn connector(protocol: &[u8]) -> TlsConnector {
     let mut config = insecure_client_config().expect("ring supports TLS 1.2 and 1.3");
     config.alpn_protocols = vec![protocol.to_vec()];

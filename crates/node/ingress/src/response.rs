@@ -18,7 +18,8 @@ pub fn respond(status: StatusCode, text: &str) -> Response<Body> {
     response
 }
 
-/// A redirect, or an error if the request has put something into `location` that a header cannot contain.
+/// A redirect, or an error if the request has put something into `location` that a header cannot
+/// contain.
 pub fn redirect_to(status: StatusCode, location: &str) -> Response<Body> {
     let Ok(location) = header::HeaderValue::from_str(location) else {
         return respond(StatusCode::BAD_REQUEST, "the URL to redirect to is invalid");

@@ -28,7 +28,8 @@ async fn listen() -> (TcpListener, SocketAddr) {
     (listener, address)
 }
 
-/// Starts a server that describes each request in its response, adds a trailer, and echoes bytes after an upgrade.
+/// Starts a server that describes each request in its response, adds a trailer, and echoes bytes
+/// after an upgrade.
 async fn pod() -> SocketAddr {
     let (listener, address) = listen().await;
     spawn(TaskKind::Listener, async move {
@@ -92,7 +93,8 @@ fn backend(service: &str) -> Backend {
     }
 }
 
-/// Starts a proxy that routes `NAME.io` to the Service `NAME`. Returns it with its HTTP and HTTPS addresses.
+/// Starts a proxy that routes `NAME.io` to the Service `NAME`. Returns it with its HTTP and HTTPS
+/// addresses.
 async fn proxy(services: Vec<(&str, Vec<SocketAddr>, bool)>) -> (Proxy, SocketAddr, SocketAddr) {
     let proxy = Proxy::default();
     let rules = services.iter().map(|(name, ..)| Rule {

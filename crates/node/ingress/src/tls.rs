@@ -85,8 +85,8 @@ impl std::fmt::Debug for Certificates {
 }
 
 impl ResolvesServerCert for Certificates {
-    /// Returning `None` aborts the handshake, so without a default certificate, a client that asks for an unknown host
-    /// sees none at all.
+    /// Returning `None` aborts the handshake, so without a default certificate, a client that asks
+    /// for an unknown host sees none at all.
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let name = hello.server_name().unwrap_or_default().to_ascii_lowercase();
         self.find(&name)

@@ -1,5 +1,5 @@
-//! Upgraded connections, mainly WebSockets: copies bytes in both directions until either side closes, or both
-//! have been silent for too long.
+//! Upgraded connections, mainly WebSockets: copies bytes in both directions until either side
+//! closes, or both have been silent for too long.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use tokio_util::io::InspectReader;
 
 use crate::access::Permit;
 
-/// The protocol to which a request wants to upgrade. Upgrades to another version of HTTP are ignored, because the requests
-/// within would bypass routes and filters.
+/// The protocol to which a request wants to upgrade. Upgrades to another version of HTTP are
+/// ignored, because the requests within would bypass routes and filters.
 pub fn requested_protocol(headers: &HeaderMap) -> Option<HeaderValue> {
     let is_upgrade = headers
         .get_all(header::CONNECTION)
@@ -30,7 +30,8 @@ pub fn requested_protocol(headers: &HeaderMap) -> Option<HeaderValue> {
     headers.get(header::UPGRADE).filter(|protocol| is_upgrade && !is_http(protocol)).cloned()
 }
 
-/// Connects the client to the pod after the pod has accepted the upgrade. The permits are held until the tunnel ends.
+/// Connects the client to the pod after the pod has accepted the upgrade. The permits are held
+/// until the tunnel ends.
 pub fn join<B>(
     client: OnUpgrade,
     response: &mut Response<B>,

@@ -1,10 +1,11 @@
 //! Sends a request to one of several endpoints, and waits for the response's headers.
 //!
-//! A request is only retried on another endpoint if none of it was sent. The one exception is from RFC 9110, 9.2.2: a safe
-//! request without a body is retried if a pooled connection turns out to be closed.
+//! A request is only retried on another endpoint if none of it was sent. The one exception is from
+//! RFC 9110, 9.2.2: a safe request without a body is retried if a pooled connection turns out to be
+//! closed.
 //!
-//! Time-outs limit silence, so a transfer may take any time. Only the `timeouts` of an HTTPRoute are a deadline, as the Gateway
-//! API specifies.
+//! Time-outs limit silence, so a transfer may take any time. Only the `timeouts` of an HTTPRoute
+//! are a deadline, as the Gateway API specifies.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -27,7 +28,8 @@ use crate::response::{Body, respond};
 
 /// The default time-out for connecting, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The default limit for silence (like nginx's `proxy_read_timeout`, `proxy_send_timeout` and `client_body_timeout`).
+/// The default limit for silence (like nginx's `proxy_read_timeout`, `proxy_send_timeout` and
+/// `client_body_timeout`).
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of endpoints that one request is tried on.
 const MAX_ATTEMPTS: usize = 3;
@@ -108,7 +110,8 @@ impl<'a> Upstream<'a> {
     }
 }
 
-/// Tries endpoints until one responds, and returns its response and address. The error is the proxy's own response.
+/// Tries endpoints until one responds, and returns its response and address. The error is the
+/// proxy's own response.
 pub async fn send(
     proxy: &Proxy,
     upstream: &Upstream<'_>,
@@ -210,7 +213,8 @@ fn request(
     Request::from_parts(parts, body)
 }
 
-/// HTTP/2 may split cookies over several headers, but HTTP/1.1 requires a single one (RFC 9113, 8.2.3).
+/// HTTP/2 may split cookies over several headers, but HTTP/1.1 requires a single one (RFC 9113,
+/// 8.2.3).
 fn join_cookies(headers: &mut HeaderMap) {
     let cookies: Vec<&[u8]> =
         headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();

@@ -49,8 +49,8 @@ impl Variables<'_> {
         text
     }
 
-    /// The result of the policy's rewrite target, if it applies. As in nginx, the request's query is appended unless the target
-    /// ends with `?`.
+    /// The result of the policy's rewrite target, if it applies. As in nginx, the request's query
+    /// is appended unless the target ends with `?`.
     pub fn rewritten_url(&self) -> Option<String> {
         self.matched.captures.as_ref()?;
         let target = self.matched.policy.as_ref()?.rewrite_target.as_deref()?;
@@ -65,7 +65,8 @@ impl Variables<'_> {
         Some(url)
     }
 
-    /// Values that are not part of a URL yet are encoded, so that they cannot add a query or a parameter.
+    /// Values that are not part of a URL yet are encoded, so that they cannot add a query or a
+    /// parameter.
     fn value(&self, variable: Variable<'_>, encoding: &'static AsciiSet) -> Cow<'_, str> {
         let Head { parts, origin, host, .. } = self.head;
         let request_uri = parts.uri.path_and_query().map_or("/", PathAndQuery::as_str);

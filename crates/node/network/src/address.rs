@@ -1,4 +1,5 @@
-//! The differences between the two address families in one place, and their names for the kernel and in the API.
+//! The differences between the two address families in one place, and their names for the kernel
+//! and in the API.
 
 use std::fmt::{self, Debug, Display};
 use std::hash::Hash;

@@ -2,8 +2,8 @@
 //! translates to a free port at the address of its bridge. Port 53 is never used, because that
 //! would keep another DNS server on the machine from binding it at all addresses, as most do.
 //!
-//! Each node answers its own pods from the Services that it already knows, so no DNS pod is needed. Only queries for external
-//! names leave the node, to the machine's resolvers.
+//! Each node answers its own pods from the Services that it already knows, so no DNS pod is needed.
+//! Only queries for external names leave the node, to the machine's resolvers.
 
 mod cache;
 mod exchange;
@@ -108,7 +108,8 @@ async fn serve_datagrams(socket: UdpSocket, responder: Arc<Responder>) {
         let received = kontiki_handover::next_client(socket.recv_from(&mut buffer)).await;
         let ((length, client), busy) = match received {
             Ok(received) => received,
-            // This may be the error of an earlier answer that could not be delivered, which does not affect the next query.
+            // This may be the error of an earlier answer that could not be delivered, which does
+            // not affect the next query.
             Err(error) => {
                 tracing::debug!(%error, "a DNS client disconnected");
                 continue;
@@ -167,7 +168,8 @@ async fn serve_streams(listener: Listener, responder: Arc<Responder>) {
     }
 }
 
-/// Answers the queries of a connection in the order in which they finish, so that a slow one holds up no other (RFC 7766).
+/// Answers the queries of a connection in the order in which they finish, so that a slow one holds
+/// up no other (RFC 7766).
 async fn serve_stream(stream: TcpStream, responder: &Responder) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let (reader, mut writer) = stream.into_split();
@@ -203,7 +205,8 @@ impl Responder {
         response.fit(u16::MAX.into())
     }
 
-    /// Answers from the cluster's zone alone. `None` if the query needs the upstream resolvers or follows an alias.
+    /// Answers from the cluster's zone alone. `None` if the query needs the upstream resolvers or
+    /// follows an alias.
     fn answer_locally(&self, request: &Request) -> Option<Message> {
         let Request { message, query, .. } = request;
         let answer = self.zone.answer(query)?;

@@ -1,4 +1,5 @@
-//! Serves `healthCheckNodePort`, on which load balancers check whether a Service has endpoints on this node.
+//! Serves `healthCheckNodePort`, on which load balancers check whether a Service has endpoints on
+//! this node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};

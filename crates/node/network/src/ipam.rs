@@ -1,7 +1,8 @@
 //! Allocates the addresses of a node's pods.
 //!
-//! Nothing is stored here: a pod's address is a label of its pause container, and a restarted agent adopts the addresses that it
-//! finds. Allocation is round-robin, so that a released address is reused as late as possible.
+//! Nothing is stored here: a pod's address is a label of its pause container, and a restarted agent
+//! adopts the addresses that it finds. Allocation is round-robin, so that a released address is
+//! reused as late as possible.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -57,7 +58,8 @@ impl Ipam {
             return Ok(*address);
         }
         let cidr = self.cidr.ok_or(Error::NotConfigured)?;
-        // The last address is the broadcast address, and the one before it answers probes (`linux::probe`).
+        // The last address is the broadcast address, and the one before it answers probes
+        // (`linux::probe`).
         let (first, last) = (GATEWAY_OFFSET + 1, cidr.size().saturating_sub(2));
         let n_offsets = last.saturating_sub(first);
         for step in 0..n_offsets {
@@ -82,8 +84,9 @@ impl Ipam {
         self.by_pod.values().copied()
     }
 
-    /// Records the address of a pod that already runs. The search for free addresses continues after it, so that a restart does
-    /// not immediately reuse addresses of pods that have just ended.
+    /// Records the address of a pod that already runs. The search for free addresses continues
+    /// after it, so that a restart does not immediately reuse addresses of pods that have just
+    /// ended.
     pub fn adopt(&mut self, pod_uid: &str, address: Ipv4Addr) {
         self.by_pod.insert(pod_uid.to_owned(), address);
         self.continue_after(address);

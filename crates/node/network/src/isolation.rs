@@ -3,9 +3,9 @@
 //! chain first returns if the peer does not match, and then accepts the rule's ports, so its size
 //! is the sum of peers and ports, not their product.
 //!
-//! The rules apply after the translation of service addresses, and only to packets that open a connection, so existing
-//! connections are not interrupted. A pod can always be reached from its own node, and can always reach itself and the node's
-//! DNS.
+//! The rules apply after the translation of service addresses, and only to packets that open a
+//! connection, so existing connections are not interrupted. A pod can always be reached from its
+//! own node, and can always reach itself and the node's DNS.
 
 mod ranges;
 #[cfg(test)]
@@ -24,9 +24,11 @@ use crate::{Address, Protocol, Warning, short_hash};
 
 /// The maximum number of addresses and ports that one policy may put into the kernel.
 const MAX_ENTRIES: usize = 500_000;
-/// The number of entries that a rule counts as, because its chain costs the kernel much more than an address.
+/// The number of entries that a rule counts as, because its chain costs the kernel much more than
+/// an address.
 const ENTRIES_PER_RULE: usize = 32;
-/// Lists of up to this length are written without a set. The kernel's time for creating a set grows with the number of sets.
+/// Lists of up to this length are written without a set. The kernel's time for creating a set grows
+/// with the number of sets.
 const MAX_INLINE: usize = 16;
 
 #[derive(Debug, Clone, PartialEq)]

@@ -1,12 +1,13 @@
-//! The network of a node: addresses of pods, their links to the node's bridge, routes to other nodes, services in the kernel,
-//! and DNS.
+//! The network of a node: addresses of pods, their links to the node's bridge, routes to other
+//! nodes, services in the kernel, and DNS.
 //!
-//! Each pod has a /32 and sends everything to the bridge's address, even for pods on the same node. So the kernel routes and
-//! translates all pod traffic, and nothing depends on bridge netfilter. Nodes on other machines are reached through VXLAN,
-//! through WireGuard, or by a route, as `paths` decides for each pair.
+//! Each pod has a /32 and sends everything to the bridge's address, even for pods on the same node.
+//! So the kernel routes and translates all pod traffic, and nothing depends on bridge netfilter.
+//! Nodes on other machines are reached through VXLAN, through WireGuard, or by a route, as `paths`
+//! decides for each pair.
 //!
-//! IPv6 is only supported in addition to IPv4. It is a separate plane with the same code. A pod has the same offset in its
-//! node's prefix in both families, so only one of them has to be allocated.
+//! IPv6 is only supported in addition to IPv4. It is a separate plane with the same code. A pod has
+//! the same offset in its node's prefix in both families, so only one of them has to be allocated.
 //!
 //! This crate knows no Kubernetes objects. The agent translates them.
 
@@ -130,7 +131,8 @@ pub struct Peer {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostPort {
-    /// The `hostIP`. `None` means all addresses of the node, but of the loopback range only 127.0.0.1.
+    /// The `hostIP`. `None` means all addresses of the node, but of the loopback range only
+    /// 127.0.0.1.
     pub ip: Option<IpAddr>,
     pub protocol: Protocol,
     pub port: u16,
@@ -157,7 +159,8 @@ pub struct PodAttachment {
 pub trait PodNetwork: Send + Sync + 'static {
     /// Sets up the bridge, routes and rules. It is idempotent, and called again after every change.
     fn configure(&self, network: NodeNetwork) -> BoxFuture<'_, Result<()>>;
-    /// Allocates an address for a pod, or returns its existing one. `None` if CNI plugins choose the address in `attach`.
+    /// Allocates an address for a pod, or returns its existing one. `None` if CNI plugins choose
+    /// the address in `attach`.
     fn allocate(&self, pod_uid: &str) -> Result<Option<Ipv4Addr>>;
     /// The IPv6 address that corresponds to a pod's IPv4 address, on a dual-stack node.
     fn ipv6_address(&self, address: Ipv4Addr) -> Option<Ipv6Addr>;
@@ -168,14 +171,15 @@ pub trait PodNetwork: Send + Sync + 'static {
     fn adopt_host_ports(&self, _pod_uid: &str, _ports: Vec<HostPort>) {}
     /// Releases a pod's address, host ports and CNI resources.
     fn release(&self, pod_uid: &str);
-    /// The uids of the pods that hold CNI resources. If `release` has failed to free them, it has to be called again.
+    /// The uids of the pods that hold CNI resources. If `release` has failed to free them, it has
+    /// to be called again.
     fn held(&self) -> BTreeSet<String>;
     /// Connects a pod and returns its address. It is idempotent.
     fn attach<'a>(&'a self, port: &'a PodAttachment) -> BoxFuture<'a, Result<Ipv4Addr>>;
     /// Connects to a port on the loopback interface of the pod that a process belongs to.
     fn dial_within(&self, pid: u32, port: u16) -> BoxFuture<'_, Result<TcpStream>>;
-    /// Applies changes of Services to the kernel's rules and to DNS, for both address families. With `complete`, all other
-    /// Services are removed.
+    /// Applies changes of Services to the kernel's rules and to DNS, for both address families.
+    /// With `complete`, all other Services are removed.
     fn apply_services(
         &self,
         complete: bool,
@@ -195,7 +199,8 @@ pub trait PodNetwork: Send + Sync + 'static {
     fn announcement(&self) -> Option<Announcement> {
         None
     }
-    /// The IPv4 path to the peer with this pod CIDR; `None` if the network does not connect nodes, or has not done so yet.
+    /// The IPv4 path to the peer with this pod CIDR; `None` if the network does not connect nodes,
+    /// or has not done so yet.
     fn path_to(&self, _pod_cidr: Cidr) -> Option<Path> {
         None
     }
@@ -208,15 +213,15 @@ pub trait PodNetwork: Send + Sync + 'static {
     fn warnings(&self) -> Vec<Warning> {
         Vec::new()
     }
-    /// Whether the machine's links, firewalls or listening ports have changed since the last configuration. It is cheap enough
-    /// to be polled.
+    /// Whether the machine's links, firewalls or listening ports have changed since the last
+    /// configuration. It is cheap enough to be polled.
     fn is_outdated(&self) -> BoxFuture<'_, bool> {
         Box::pin(std::future::ready(false))
     }
 }
 
-/// A hash of eight hexadecimal digits, which makes the names of a node's links and tables unique: two agents on one machine
-/// must not use the same ones.
+/// A hash of eight hexadecimal digits, which makes the names of a node's links and tables unique:
+/// two agents on one machine must not use the same ones.
 pub fn node_hash(cluster_id: &str, node_name: &str) -> String {
     short_hash(&format!("{cluster_id}/{node_name}"), 8)
 }

@@ -1,7 +1,8 @@
-//! The implementation for the Linux kernel: rtnetlink for links, addresses and routes, nftables for services.
+//! The implementation for the Linux kernel: rtnetlink for links, addresses and routes, nftables for
+//! services.
 //!
-//! All names contain the node's hash, so that agents on one machine do not conflict, and cleanup removes exactly what this agent
-//! has created.
+//! All names contain the node's hash, so that agents on one machine do not conflict, and cleanup
+//! removes exactly what this agent has created.
 
 mod bridge_filter;
 pub mod cni;
@@ -90,8 +91,8 @@ pub struct Linux {
 }
 
 impl Linux {
-    /// The network of a node; the kernel is untouched until it is prepared or configured. Without `mtu`, the MTU of pods
-    /// follows the machine's links.
+    /// The network of a node; the kernel is untouched until it is prepared or configured. Without
+    /// `mtu`, the MTU of pods follows the machine's links.
     pub fn new(
         cluster_id: &str,
         node_name: &str,
@@ -133,7 +134,8 @@ impl Linux {
         self
     }
 
-    /// Records changes of firewalld's permanent configuration in this directory, so that another process can undo them.
+    /// Records changes of firewalld's permanent configuration in this directory, so that another
+    /// process can undo them.
     pub fn with_data_dir(self, data_dir: &Path) -> Self {
         Self { firewall: Firewall::new(data_dir), ..self }
     }
@@ -165,7 +167,8 @@ impl Linux {
     async fn configure_inner(&self, mut network: NodeNetwork) -> Result<()> {
         programs::set_sysctl("net/ipv4/ip_forward", "1")?;
         if self.plugins.is_some() {
-            // IPv6 is not supported with CNI plugins, which would have to assign those addresses too.
+            // IPv6 is not supported with CNI plugins, which would have to assign those addresses
+            // too.
             network.ipv6 = None;
         }
         host::align_local_peers(&mut network, &host::bridge_addresses());
@@ -476,7 +479,8 @@ async fn inspect_machine(network: &NodeNetwork) -> Result<(Uplinks, Fingerprint)
     Ok((uplinks, Fingerprint::take()))
 }
 
-/// Opens a netlink connection in the caller's network namespace. It closes when the handle is dropped.
+/// Opens a netlink connection in the caller's network namespace. It closes when the handle is
+/// dropped.
 fn connect() -> Result<rtnetlink::Handle> {
     let (connection, handle, _) =
         rtnetlink::new_connection().map_err(|error| kernel("open netlink", &error))?;

@@ -1,8 +1,10 @@
-//! Opens the ports of Services at 127.0.0.1, where people look for what runs on their own machine, as with Docker.
+//! Opens the ports of Services at 127.0.0.1, where people look for what runs on their own machine,
+//! as with Docker.
 //!
-//! nftables rules are not used for this. They would take the port from a program that listens there, and could only reach pods
-//! on other machines if the links to those accepted packets for loopback addresses (CVE-2020-8558). Instead, a listener forwards
-//! connections to the NodePort, whose rules choose the pod. Only TCP is supported.
+//! nftables rules are not used for this. They would take the port from a program that listens
+//! there, and could only reach pods on other machines if the links to those accepted packets for
+//! loopback addresses (CVE-2020-8558). Instead, a listener forwards connections to the NodePort,
+//! whose rules choose the pod. Only TCP is supported.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,7 +25,8 @@ use crate::{HostPort, container};
 
 /// The maximum number of connections per port, and the listen backlog.
 const CONNECTIONS: u32 = 1024;
-/// Pause after an accept error such as running out of file descriptors, so that the loop does not spin.
+/// Pause after an accept error such as running out of file descriptors, so that the loop does not
+/// spin.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The forwarded ports, by number.
@@ -38,7 +41,8 @@ struct Forwarder {
 }
 
 impl Localhost {
-    /// Opens and closes listeners to match the catalog. They forward to NodePorts and host ports at the address `node`.
+    /// Opens and closes listeners to match the catalog. They forward to NodePorts and host ports at
+    /// the address `node`.
     pub fn follow(&mut self, node: Ipv4Addr, catalog: &Catalog, host_ports: &[u16]) {
         let mut desired = published(catalog);
         desired.extend(host_ports.iter().map(|port| (*port, *port)));
@@ -86,8 +90,8 @@ impl Drop for Localhost {
     }
 }
 
-/// The ports of Services with endpoints, and the NodePort that each leads to: NodePorts themselves, and the ports of Services
-/// that a load balancer has granted.
+/// The ports of Services with endpoints, and the NodePort that each leads to: NodePorts themselves,
+/// and the ports of Services that a load balancer has granted.
 fn published(catalog: &Catalog) -> BTreeMap<u16, u16> {
     let mut ports = BTreeMap::new();
     for service in catalog.all() {

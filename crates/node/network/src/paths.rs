@@ -11,7 +11,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::{Deserialize, Serialize};
 
-/// Linux's default port, from before the official one was assigned. Firewall rules of clouds for pod networks usually allow it.
+/// Linux's default port, from before the official one was assigned. Firewall rules of clouds for
+/// pod networks usually allow it.
 pub(crate) const VXLAN_PORT: u16 = 8472;
 /// VXLAN IDs have 24 bits.
 const MAX_VXLAN_ID: u32 = 0xff_ffff;
@@ -46,7 +47,8 @@ impl FromStr for Backend {
     }
 }
 
-/// What a node publishes about its end of the pod network. Unknown fields are ignored, so that later versions can add some.
+/// What a node publishes about its end of the pod network. Unknown fields are ignored, so that
+/// later versions can add some.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Announcement {
     pub backend: Backend,
@@ -81,7 +83,8 @@ impl fmt::Display for Announcement {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct VxlanEnd {
-    /// The ID with which the node receives. It is the cluster's, unless another node on the machine has taken that.
+    /// The ID with which the node receives. It is the cluster's, unless another node on the machine
+    /// has taken that.
     pub id: u32,
 }
 

@@ -1,4 +1,5 @@
-//! Reads `resolv.conf`, for the node's DNS server and for the files of pods. The rules are the kubelet's.
+//! Reads `resolv.conf`, for the node's DNS server and for the files of pods. The rules are the
+//! kubelet's.
 
 use std::io::{self, Read as _};
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};
@@ -32,7 +33,8 @@ pub struct ResolvConf {
 }
 
 impl ResolvConf {
-    /// Reads a file. The empty path stands for an empty file, as with the kubelet's `--resolv-conf=""`.
+    /// Reads a file. The empty path stands for an empty file, as with the kubelet's
+    /// `--resolv-conf=""`.
     pub fn read(path: &Path) -> Result<Self, Error> {
         if path.as_os_str().is_empty() {
             return Ok(Self::default());
@@ -113,7 +115,8 @@ pub fn server_ip(server: &str) -> Option<IpAddr> {
     }
 }
 
-/// Reads a file whose comments may be in any encoding. A pipe does not block, and an endless file is an error.
+/// Reads a file whose comments may be in any encoding. A pipe does not block, and an endless file
+/// is an error.
 fn read_text(path: &Path) -> io::Result<String> {
     let mut options = std::fs::OpenOptions::new();
     options.read(true).custom_flags(nix::libc::O_NONBLOCK);

@@ -1,8 +1,9 @@
 //! The services that a node implements.
 //!
-//! `catalog` contains all services, for both rules and DNS. `frame` is the part of the nftables rules that all services share,
-//! `rules` translates a service into elements of its maps, and `table` computes the smallest `nft` transaction from the current
-//! to the desired state. `ownership` settles conflicts over external addresses, and `flows` finds the tracked flows that
+//! `catalog` contains all services, for both rules and DNS. `frame` is the part of the nftables
+//! rules that all services share, `rules` translates a service into elements of its maps, and
+//! `table` computes the smallest `nft` transaction from the current to the desired state.
+//! `ownership` settles conflicts over external addresses, and `flows` finds the tracked flows that
 //! contradict the rules. All of this is pure; `linux` applies it.
 
 mod affinity;
@@ -71,7 +72,8 @@ pub struct Endpoint<A = Ipv4Addr> {
     pub serving: bool,
     pub terminating: bool,
     pub local: bool,
-    /// Whether topology hints select it for this node. True for all endpoints if hints are not used.
+    /// Whether topology hints select it for this node. True for all endpoints if hints are not
+    /// used.
     pub near: bool,
 }
 
@@ -118,7 +120,8 @@ pub struct Service<A = Ipv4Addr> {
     pub target: Target<A>,
     /// The addresses in `status.loadBalancer.ingress`.
     pub ingress_ips: Vec<A>,
-    /// The ports that the status grants at these addresses. `None` if it lists none, which grants all.
+    /// The ports that the status grants at these addresses. `None` if it lists none, which grants
+    /// all.
     pub ingress_ports: Option<BTreeSet<(Protocol, u16)>>,
     /// `loadBalancerSourceRanges`. Empty means that all clients are allowed.
     pub ingress_sources: Vec<Cidr<A>>,
@@ -142,7 +145,8 @@ impl<A: Address> Service<A> {
         self.ingress_ips.iter().chain(&self.external_ips).copied()
     }
 
-    /// Whether the load balancer serves a port. Users can change the spec's ports at any time, but not those in the status.
+    /// Whether the load balancer serves a port. Users can change the spec's ports at any time, but
+    /// not those in the status.
     pub fn is_granted(&self, port: &Port<A>) -> bool {
         let granted = self.ingress_ports.as_ref();
         !self.ingress_ips.is_empty()
@@ -157,8 +161,9 @@ impl<A: Address> Service<A> {
 }
 
 impl<A: Address> Port<A> {
-    /// The endpoints that receive traffic: ready ones that are intended for this node or, if there are none, terminating ones
-    /// that still serve (KEP-1669). With `local_only`, only those on this node count.
+    /// The endpoints that receive traffic: ready ones that are intended for this node or, if there
+    /// are none, terminating ones that still serve (KEP-1669). With `local_only`, only those on
+    /// this node count.
     pub fn usable(&self, local_only: bool) -> Vec<&Endpoint<A>> {
         let candidates = || self.endpoints.iter().filter(|endpoint| !local_only || endpoint.local);
         let ready: Vec<_> = candidates()

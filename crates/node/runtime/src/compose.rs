@@ -46,10 +46,12 @@ pub struct PodOptions {
     /// A host name that `spec.hostname` does not allow.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
-    /// Names of the pod's own address in `/etc/hosts`. They resolve before the cluster has learned that address.
+    /// Names of the pod's own address in `/etc/hosts`. They resolve before the cluster has learned
+    /// that address.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub own_names: BTreeSet<String>,
-    /// Entries of `/etc/hosts` that `spec.hostAliases` does not allow: a name, and an address or [`HOST_GATEWAY`].
+    /// Entries of `/etc/hosts` that `spec.hostAliases` does not allow: a name, and an address or
+    /// [`HOST_GATEWAY`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<(String, String)>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -75,16 +77,19 @@ pub struct ContainerOptions {
     pub no_entrypoint: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_signal: Option<String>,
-    /// Soft and hard limits, out of [`ULIMITS`]; -1 for none. They are capped at the agent's own hard limits, and `nofile` at
-    /// the default of containers, unless the container has `SYS_RESOURCE`, or `IPC_LOCK` for `memlock`.
+    /// Soft and hard limits, out of [`ULIMITS`]; -1 for none. They are capped at the agent's own
+    /// hard limits, and `nofile` at the default of containers, unless the container has
+    /// `SYS_RESOURCE`, or `IPC_LOCK` for `memlock`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub ulimits: BTreeMap<String, (i64, i64)>,
-    /// The paths of mounts whose volumes, while they are empty, get the files that the image has there.
+    /// The paths of mounts whose volumes, while they are empty, get the files that the image has
+    /// there.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fill: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<HostDevice>,
-    /// Changes to the image's health check, which decides the readiness of a container that has no readiness probe.
+    /// Changes to the image's health check, which decides the readiness of a container that has no
+    /// readiness probe.
     #[serde(skip_serializing_if = "HealthCheck::is_empty")]
     pub health_check: HealthCheck,
 }
@@ -114,7 +119,8 @@ impl HealthCheck {
         *self == Self::default()
     }
 
-    /// The command of Docker's `test`; `None` if that is inherited. `shell` is the image's `SHELL`, if it has one.
+    /// The command of Docker's `test`; `None` if that is inherited. `shell` is the image's `SHELL`,
+    /// if it has one.
     pub fn command_of(test: &[String], shell: &[String]) -> Option<Vec<String>> {
         let (kind, words) = test.split_first()?;
         Some(match kind.as_str() {
@@ -135,8 +141,9 @@ impl HealthCheck {
         }
     }
 
-    /// The check as a Kubernetes probe, if it has a command. It needs no start period, because a container is not ready until
-    /// its probe first succeeds. `escape` has to keep `$(NAME)` in a word from being expanded.
+    /// The check as a Kubernetes probe, if it has a command. It needs no start period, because a
+    /// container is not ready until its probe first succeeds. `escape` has to keep `$(NAME)` in a
+    /// word from being expanded.
     pub fn probe(&self, escape: fn(&str) -> String) -> Option<Value> {
         let command = self.command.as_ref().filter(|words| !words.is_empty())?;
         let command = Vec::from_iter(command.iter().map(|word| escape(word)));

@@ -1,8 +1,9 @@
 //! Docker Engine through bollard.
 //!
-//! The connection is made on first use. bollard leaves the API version out of its paths, so an engine always answers in its
-//! newest version, even after an upgrade. Ordinary calls have a short timeout, pulls a long one, and streams practically none,
-//! so that a slow stream never starves a kill. Event streams are not resumed: when one ends, the caller lists containers again.
+//! The connection is made on first use. bollard leaves the API version out of its paths, so an
+//! engine always answers in its newest version, even after an upgrade. Ordinary calls have a short
+//! timeout, pulls a long one, and streams practically none, so that a slow stream never starves a
+//! kill. Event streams are not resumed: when one ends, the caller lists containers again.
 
 mod convert;
 mod create;
@@ -59,7 +60,8 @@ pub struct Docker {
 }
 
 impl Docker {
-    /// An engine at `host`, the path or URL of a Unix socket. It is not contacted before the first call.
+    /// An engine at `host`, the path or URL of a Unix socket. It is not contacted before the first
+    /// call.
     pub fn new(host: &str) -> Self {
         Self {
             socket: host.trim_start_matches("unix://").to_owned(),
@@ -69,7 +71,8 @@ impl Docker {
         }
     }
 
-    /// Sets the limit of open files of new containers, if one is given. With 0, they inherit the engine's.
+    /// Sets the limit of open files of new containers, if one is given. With 0, they inherit the
+    /// engine's.
     #[must_use]
     pub fn with_open_files(mut self, limit: Option<u64>) -> Self {
         self.defaults = Defaults::detect(limit);

@@ -1,7 +1,7 @@
 //! A runtime in memory: for unit tests of the agent and for hollow nodes.
 //!
-//! Containers "run" until they are killed, exit after a scripted time, or are stopped by a test. Every image is present, unless
-//! a test makes it absent or the engine simulates latency.
+//! Containers "run" until they are killed, exit after a scripted time, or are stopped by a test.
+//! Every image is present, unless a test makes it absent or the engine simulates latency.
 
 mod images;
 mod latency;
@@ -34,7 +34,8 @@ use crate::{
     Archive, AttachSpec, Error, ExecSpec, Fill, Output, Result, Runtime, Size, Streams, labels,
 };
 
-/// Decides how long a container runs before it exits, and with which code. `None` means that it does not exit.
+/// Decides how long a container runs before it exits, and with which code. `None` means that it
+/// does not exit.
 pub type Script = fn(&ContainerSpec) -> Option<(Duration, i32)>;
 
 /// Is called synchronously for every event of a container.
@@ -106,7 +107,8 @@ impl Fake {
         Self::with_pace(clock, script, Latency::default())
     }
 
-    /// An empty engine with simulated latency. Unless that is zero, it has to pull images before it has them.
+    /// An empty engine with simulated latency. Unless that is zero, it has to pull images before it
+    /// has them.
     pub fn with_pace(clock: SharedClock, script: Script, latency: Latency) -> Self {
         Self(Arc::new(Inner {
             clock,
@@ -356,7 +358,8 @@ impl Runtime for Fake {
     }
 
     fn start<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<()>> {
-        // The task that ends a scripted container needs the executor, so it must not start before the first poll.
+        // The task that ends a scripted container needs the executor, so it must not start before
+        // the first poll.
         let started = async move {
             self.0.latency.step().await;
             self.start_now(id)

@@ -1,6 +1,8 @@
-//! Images that Kontiki builds itself from embedded static binaries, so that it never needs to pull any for its own purposes.
+//! Images that Kontiki builds itself from embedded static binaries, so that it never needs to pull
+//! any for its own purposes.
 //!
-//! An image is an archive for `docker load`. It contains no timestamps or host names, so it gets the same id on every node.
+//! An image is an archive for `docker load`. It contains no timestamps or host names, so it gets
+//! the same id on every node.
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -9,7 +11,8 @@ use sha2::{Digest, Sha256};
 
 use crate::Archive;
 
-/// Reference of the pause image. Nodes only load an image that they do not have, so each change of the program takes a new tag.
+/// Reference of the pause image. Nodes only load an image that they do not have, so each change of
+/// the program takes a new tag.
 pub const PAUSE_IMAGE: &str = "kontiki/pause:2";
 /// The references of earlier versions, which may still be on nodes that were upgraded.
 pub const OLD_PAUSE_IMAGES: &[&str] = &["kontiki/pause:1"];

@@ -1,4 +1,5 @@
-//! Labels of all containers that Kontiki creates. After a restart, the agent recognises its containers by them.
+//! Labels of all containers that Kontiki creates. After a restart, the agent recognises its
+//! containers by them.
 
 pub const CLUSTER: &str = "kontiki.cluster";
 pub const NODE: &str = "kontiki.node";
@@ -9,7 +10,8 @@ pub const POD_NAME: &str = "kontiki.pod-name";
 pub const CONTAINER: &str = "kontiki.container";
 /// How often the container had been started before: 0 for the first.
 pub const ATTEMPT: &str = "kontiki.attempt";
-/// The id of the pause container whose namespaces the container has joined; absent on containers of older agents.
+/// The id of the pause container whose namespaces the container has joined; absent on containers of
+/// older agents.
 pub const SANDBOX: &str = "kontiki.sandbox";
 /// The pod's address, on the pause container; absent for pods on the host's network.
 pub const POD_IP: &str = "kontiki.pod-ip";
@@ -17,7 +19,8 @@ pub const POD_IP: &str = "kontiki.pod-ip";
 pub const IMAGE: &str = "kontiki.image";
 /// The image's digest in its registry (`repository@sha256:...`); absent if it was not pulled.
 pub const DIGEST: &str = "kontiki.image-digest";
-/// The termination grace period in seconds, so that it also applies if the pod's spec is no longer known.
+/// The termination grace period in seconds, so that it also applies if the pod's spec is no longer
+/// known.
 pub const GRACE: &str = "kontiki.grace-seconds";
 pub const MESSAGE_PATH: &str = "kontiki.termination-message-path";
 /// Present if the container's requested recursive read-only mounts were applied.

@@ -1,5 +1,5 @@
-//! The container runtime: a trait that the agent uses, its implementation for Docker Engine, and an in-memory fake for tests
-//! and hollow nodes.
+//! The container runtime: a trait that the agent uses, its implementation for Docker Engine, and an
+//! in-memory fake for tests and hollow nodes.
 //!
 //! This crate knows containers, images and labels. Pods are the agent's concern.
 
@@ -47,7 +47,8 @@ pub type Result<T> = std::result::Result<T, Error>;
 /// A stream of an image archive (`docker save`).
 pub type Archive = BoxStream<'static, std::io::Result<Bytes>>;
 
-/// A container engine. Every call is idempotent or fails with `Conflict` or `NotFound`, so it is safe to retry.
+/// A container engine. Every call is idempotent or fails with `Conflict` or `NotFound`, so it is
+/// safe to retry.
 pub trait Runtime: Send + Sync + 'static {
     fn info(&self) -> BoxFuture<'_, Result<Info>>;
     /// Containers that carry all of `labels`, whatever their state.
@@ -61,8 +62,8 @@ pub trait Runtime: Send + Sync + 'static {
     ) -> BoxFuture<'a, BTreeMap<String, (i64, i64)>> {
         Box::pin(std::future::ready(spec.ulimits.clone()))
     }
-    /// Copies a directory of an image, with its owner and mode, into an empty directory of the machine. No pod may be able to
-    /// change that directory.
+    /// Copies a directory of an image, with its owner and mode, into an empty directory of the
+    /// machine. No pod may be able to change that directory.
     fn fill<'a>(&'a self, fill: &'a Fill) -> BoxFuture<'a, Result<()>>;
     /// Starts a created container; a running one stays as it is.
     fn start<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<()>>;
@@ -76,11 +77,12 @@ pub trait Runtime: Send + Sync + 'static {
     fn kill<'a>(&'a self, id: &'a str, signal: &'a str) -> BoxFuture<'a, Result<()>>;
     /// Removes a container, killing it first when it runs; an absent one is not an error.
     fn remove<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<()>>;
-    /// Runs a command inside a running container and waits for its end. Dropping the future kills the command and the processes
-    /// that it has started.
+    /// Runs a command inside a running container and waits for its end. Dropping the future kills
+    /// the command and the processes that it has started.
     fn exec<'a>(&'a self, id: &'a str, argv: &'a [String]) -> BoxFuture<'a, Result<ExecResult>>;
-    /// Like [`Self::exec`], for a command that is repeated and harmless. Its processes are killed children first, so that no
-    /// zombies pile up, at the price that a script continues for a moment.
+    /// Like [`Self::exec`], for a command that is repeated and harmless. Its processes are killed
+    /// children first, so that no zombies pile up, at the price that a script continues for a
+    /// moment.
     fn probe<'a>(&'a self, id: &'a str, argv: &'a [String]) -> BoxFuture<'a, Result<ExecResult>> {
         self.exec(id, argv)
     }
@@ -91,7 +93,8 @@ pub trait Runtime: Send + Sync + 'static {
     fn exec_resize<'a>(&'a self, exec: &'a str, size: Size) -> BoxFuture<'a, Result<()>>;
     /// The exit code of a command; none while it runs.
     fn exec_code<'a>(&'a self, exec: &'a str) -> BoxFuture<'a, Result<Option<i32>>>;
-    /// Attaches to the streams of a running container's main process. Earlier output is not repeated.
+    /// Attaches to the streams of a running container's main process. Earlier output is not
+    /// repeated.
     fn attach<'a>(&'a self, id: &'a str, spec: &'a AttachSpec) -> BoxFuture<'a, Result<Streams>>;
     fn resize<'a>(&'a self, id: &'a str, size: Size) -> BoxFuture<'a, Result<()>>;
     /// The resource usage of a running container.
@@ -104,8 +107,8 @@ pub trait Runtime: Send + Sync + 'static {
         id: &'a str,
         options: &'a LogOptions,
     ) -> BoxFuture<'a, Result<BoxStream<'static, Result<Bytes>>>>;
-    /// Events of the containers with all of `labels`. The stream ends when the engine is lost; the caller then has to list
-    /// again.
+    /// Events of the containers with all of `labels`. The stream ends when the engine is lost; the
+    /// caller then has to list again.
     fn events(
         &self,
         labels: Vec<(&'static str, String)>,
@@ -113,8 +116,8 @@ pub trait Runtime: Send + Sync + 'static {
     /// A local image; `None` when it is not here.
     fn image<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Result<Option<Image>>>;
     fn images(&self) -> BoxFuture<'_, Result<Vec<Image>>>;
-    /// The directories of an image's layers on this machine, the topmost first; `None` if the engine can mount images itself,
-    /// as described by `ContainerSpec::images`.
+    /// The directories of an image's layers on this machine, the topmost first; `None` if the
+    /// engine can mount images itself, as described by `ContainerSpec::images`.
     fn layers<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<Vec<PathBuf>>>>;
     fn pull<'a>(
         &'a self,

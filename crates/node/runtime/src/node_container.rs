@@ -1,5 +1,5 @@
-//! What "the host" means for pods if their agent runs in a node container: the host's network is that of a container, and some
-//! host paths stand for folders of the user's machine.
+//! What "the host" means for pods if their agent runs in a node container: the host's network is
+//! that of a container, and some host paths stand for folders of the user's machine.
 //!
 //! A process runs in at most one container, so the container is a global setting.
 

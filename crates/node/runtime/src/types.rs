@@ -64,8 +64,8 @@ pub enum RecursiveReadOnly {
     Disabled,
     /// Submounts are read-only if the engine supports that.
     IfPossible,
-    /// Submounts are read-only, or the container does not start. Engines before Docker 25 ignore this (see
-    /// `Info::recursive_read_only`).
+    /// Submounts are read-only, or the container does not start. Engines before Docker 25 ignore
+    /// this (see `Info::recursive_read_only`).
     Enabled,
 }
 
@@ -123,7 +123,8 @@ pub struct ContainerSpec {
     pub cdi_devices: Vec<String>,
     /// Annotations for the OCI runtime. Engines before Docker 24 ignore them.
     pub annotations: BTreeMap<String, String>,
-    /// A path with the `cgroupfs` driver, a slice with the `systemd` driver; empty for the engine's default.
+    /// A path with the `cgroupfs` driver, a slice with the `systemd` driver; empty for the engine's
+    /// default.
     pub cgroup_parent: String,
     /// `Private` starts with only a loopback interface, and the agent connects it.
     pub network: Namespace,
@@ -142,7 +143,8 @@ pub struct ContainerSpec {
     pub seccomp: Seccomp,
     /// AppArmor profile; empty for the engine's default.
     pub apparmor: String,
-    /// Parts of the SELinux label, such as `level:s0:c1,c2`; empty for the label of the container whose namespaces it joins.
+    /// Parts of the SELinux label, such as `level:s0:c1,c2`; empty for the label of the container
+    /// whose namespaces it joins.
     pub selinux: Vec<String>,
     /// The targets of the mounts whose files get the container's SELinux label.
     pub relabel: BTreeSet<String>,

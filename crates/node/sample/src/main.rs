@@ -1,14 +1,18 @@
-//! The sample server that walkthroughs and tests deploy. It responds with its pod's name, and drains connections on SIGTERM.
+//! The sample server that walkthroughs and tests deploy. It responds with its pod's name, and
+//! drains connections on SIGTERM.
 //!
-//! It must stay a single file that only uses the standard library, because the build script of `kontiki-runtime` compiles it
-//! with plain rustc into a static binary for the `kontiki-sample` images. It is not a general-purpose web server.
+//! It must stay a single file that only uses the standard library, because the build script of
+//! `kontiki-runtime` compiles it with plain rustc into a static binary for the `kontiki-sample`
+//! images. It is not a general-purpose web server.
 //!
-//! - Without arguments, it serves `GET /` (`{"pod":...,"version":...}`) and `GET /healthz` on `$PORT` (default 8080).
+//! - Without arguments, it serves `GET /` (`{"pod":...,"version":...}`) and `GET /healthz` on
+//!   `$PORT` (default 8080).
 //! - `--once [WORDS...]` prints one line and exits with 0, for Jobs.
 //! - `--exit CODE [SECONDS]` exits with a code after a delay, for restart tests.
 //! - `--line MIB` prints one line of that many MiB and exits with 1, for tests of huge log lines.
 //! - `--echo` copies stdin to stdout, for stream tests.
-//! - `--get HOST:PORT[/PATH]` fetches a page and prints its body, to test connectivity from inside a pod.
+//! - `--get HOST:PORT[/PATH]` fetches a page and prints its body, to test connectivity from inside
+//!   a pod.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -19,7 +23,8 @@ use std::time::Duration;
 /// Maximum number of concurrent connections. Further ones wait in the listener's backlog.
 const MAX_CONNECTIONS: usize = 64;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long connections are still accepted after SIGTERM, so that every proxy can remove the endpoint first.
+/// How long connections are still accepted after SIGTERM, so that every proxy can remove the
+/// endpoint first.
 const DRAIN_DELAY: Duration = Duration::from_millis(1500);
 const MAX_HEADER_BYTES: u64 = 16 * 1024;
 
@@ -132,7 +137,8 @@ fn serve_connection(stream: &TcpStream, page: &str) -> std::io::Result<()> {
     }
 }
 
-/// Whether the client expects the connection to close after the response. That is the default in HTTP/1.0.
+/// Whether the client expects the connection to close after the response. That is the default in
+/// HTTP/1.0.
 fn wants_close(head: &str) -> bool {
     let is_http_1_0 = head.lines().next().is_some_and(|line| line.ends_with("http/1.0"));
     head.contains("connection: close") || (is_http_1_0 && !head.contains("connection: keep-alive"))
@@ -184,13 +190,15 @@ mod termination {
         fn sigwait(set: *const c_void, signal: *mut c_int) -> c_int;
     }
 
-    /// Blocks SIGTERM and SIGINT, and starts a thread that waits for them and then calls `handler`. Must be called before any
-    /// other thread starts, because threads inherit the signal mask. PID 1 of a container has no default action for SIGTERM,
-    /// so without this the signal would be ignored.
+    /// Blocks SIGTERM and SIGINT, and starts a thread that waits for them and then calls `handler`.
+    /// Must be called before any other thread starts, because threads inherit the signal mask. PID
+    /// 1 of a container has no default action for SIGTERM, so without this the signal would be
+    /// ignored.
     pub fn on_sigterm(handler: impl FnOnce() + Send + 'static) {
         // A sigset_t has 128 bytes on Linux with glibc and with musl.
         let mut set = [0u64; 16];
-        // SAFETY: `set` is a live, aligned buffer of a sigset_t's size; the calls only read or write within it.
+        // SAFETY: `set` is a live, aligned buffer of a sigset_t's size; the calls only read or
+        // write within it.
         unsafe {
             let pointer = set.as_mut_ptr().cast::<c_void>();
             sigemptyset(pointer);

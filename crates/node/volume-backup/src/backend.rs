@@ -14,7 +14,8 @@ use tokio::runtime::Handle;
 
 use crate::files::{File, Files};
 
-/// Blobs are too small for a request each, so whole packs are read, and this many bytes of them are kept.
+/// Blobs are too small for a request each, so whole packs are read, and this many bytes of them are
+/// kept.
 const CACHED_PACK_BYTES: usize = 64 << 20;
 
 /// The first error of a job. `rustic_core` skips files that it cannot read and saves a snapshot
@@ -51,7 +52,8 @@ pub(crate) struct Backend {
     failure: Failure,
     /// The most recently used pack comes last.
     packs: Mutex<VecDeque<(Id, Bytes)>>,
-    /// Set while `rustic_core` archives a volume, so that the snapshot can be checked before it is saved.
+    /// Set while `rustic_core` archives a volume, so that the snapshot can be checked before it is
+    /// saved.
     pub(crate) discards_snapshots: AtomicBool,
     /// The id of the snapshot that was saved last, which `rustic_core` does not return.
     pub(crate) saved_snapshot: Mutex<Id>,
@@ -69,7 +71,8 @@ impl Backend {
         }
     }
 
-    /// Runs an operation as a task, because `Handle::block_on` would panic when the runtime shuts down.
+    /// Runs an operation as a task, because `Handle::block_on` would panic when the runtime shuts
+    /// down.
     fn call<T, F>(&self, operation: impl FnOnce(Arc<dyn Files>) -> F) -> RusticResult<T>
     where
         T: Send + 'static,

@@ -5,8 +5,8 @@
 //!                                                                                           │ tunnel
 //! replica:                              folder or S3 ◀─ files::StoredFiles ◀─ protocol::serve
 //! ```
-//! A node gets the password of one repository, and reaches its files only through the replica that asked for the job. So it
-//! needs neither the destination's credentials nor a route to it.
+//! A node gets the password of one repository, and reaches its files only through the replica that
+//! asked for the job. So it needs neither the destination's credentials nor a route to it.
 
 pub mod api;
 mod backend;
@@ -24,8 +24,8 @@ pub use files::{Files, StoredFiles};
 pub use password::Password;
 pub use repository::{Backup, BackupOptions, Claim, Repository};
 
-/// Runs the blocking calls of a [`Repository`] on a thread of their own. Unlike tokio's blocking pool, that thread does not delay
-/// the exit of the process.
+/// Runs the blocking calls of a [`Repository`] on a thread of their own. Unlike tokio's blocking
+/// pool, that thread does not delay the exit of the process.
 pub async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
 ) -> anyhow::Result<T> {

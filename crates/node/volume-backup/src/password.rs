@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 pub struct Password(String);
 
 impl Password {
-    /// The password of the repository at `path`. It reveals neither the cluster's secret nor other passwords.
+    /// The password of the repository at `path`. It reveals neither the cluster's secret nor other
+    /// passwords.
     pub fn derive(cluster_secret: &str, path: &str) -> Self {
         Self(hex::encode(derive(cluster_secret, path)))
     }
@@ -40,7 +41,8 @@ fn derive(secret: &str, label: &str) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// The values are those of `openssl dgst -sha256 -hmac`. If they change, existing backups cannot be opened.
+    /// The values are those of `openssl dgst -sha256 -hmac`. If they change, existing backups
+    /// cannot be opened.
     #[test]
     fn derived_keys_never_change() {
         let password = Password::derive("secret", "volumes/a/shop/db");

@@ -166,8 +166,8 @@ impl RemoteFiles {
         Ok((job, Self(Mutex::new(Some(Box::new(connection))))))
     }
 
-    /// Runs a job to its end, and reports its outcome. If the replica goes away meanwhile, the job is cancelled through `failure`
-    /// instead of being dropped, so that it can clean up.
+    /// Runs a job to its end, and reports its outcome. If the replica goes away meanwhile, the job
+    /// is cancelled through `failure` instead of being dropped, so that it can clean up.
     pub async fn run(&self, failure: &Failure, job: impl Future<Output = Outcome>) -> Result<()> {
         let (running, mut ended) = oneshot::channel::<()>();
         let job = async {

@@ -21,8 +21,8 @@ use crate::files::Files;
 use crate::password::Password;
 use crate::source::{ROOT, Source};
 
-/// Databases overwrite scattered pages of 4 to 16 KiB. With restic's chunks of about 1 MiB, a change of 1% of the pages would
-/// store most of the volume again.
+/// Databases overwrite scattered pages of 4 to 16 KiB. With restic's chunks of about 1 MiB, a
+/// change of 1% of the pages would store most of the volume again.
 const MIN_CHUNK_BYTES: usize = 16 << 10;
 const MAX_CHUNK_BYTES: usize = 1 << 20;
 /// A backup takes some hundred bytes of memory for each chunk, so a volume that would have more
@@ -55,7 +55,8 @@ pub struct Claim {
 #[serde(rename_all = "camelCase", default)]
 pub struct Backup {
     pub id: String,
-    /// Orders the backups of a repository, whatever the nodes' clocks said. It is 0 if another program took the backup.
+    /// Orders the backups of a repository, whatever the nodes' clocks said. It is 0 if another
+    /// program took the backup.
     pub number: u64,
     pub unix_ms: u64,
     /// The full id of the cluster that took it.
@@ -260,7 +261,8 @@ struct Details {
 }
 
 fn describe(id: SnapshotId, snapshot: &SnapshotFile) -> Backup {
-    // A snapshot that restic has written or rewritten has no details. It can be restored, and retention leaves it alone.
+    // A snapshot that restic has written or rewritten has no details. It can be restored, and
+    // retention leaves it alone.
     let details: Details = (snapshot.description.as_deref())
         .and_then(|text| serde_json::from_str(text).ok())
         .unwrap_or_default();

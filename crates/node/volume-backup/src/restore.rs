@@ -1,8 +1,8 @@
-//! Writes a snapshot to a new directory: first all entries, then the contents in the order of their packs, then owners, modes and
-//! times.
+//! Writes a snapshot to a new directory: first all entries, then the contents in the order of their
+//! packs, then owners, modes and times.
 //!
-//! `rustic_core`'s own restore panics if a read fails, only logs a failure to set an owner, and trusts the names in the snapshot,
-//! which another node may have written.
+//! `rustic_core`'s own restore panics if a read fails, only logs a failure to set an owner, and
+//! trusts the names in the snapshot, which another node may have written.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -156,7 +156,8 @@ impl Restorer<'_> {
         Ok(File::create_new(path)?.set_len(file_offset)?)
     }
 
-    /// Refuses a restore that would certainly fill the disk. Equal chunks count once, because they may be holes.
+    /// Refuses a restore that would certainly fill the disk. Equal chunks count once, because they
+    /// may be holes.
     fn check_space(&self, target: &Path) -> Result<()> {
         let distinct = self.chunks.chunk_by(|a, b| a.id == b.id);
         let needed: u64 = distinct.map(|equal| u64::from(equal[0].length)).sum();
@@ -202,7 +203,8 @@ impl Created {
             for attribute in attributes.filter(|it| is_kept_attribute(&it.name)) {
                 let value = attribute.value.as_deref().unwrap_or(&[]);
                 match rustix::fs::lsetxattr(path, &attribute.name, value, XattrFlags::empty()) {
-                    // As under Docker, a file system that has no such attributes gets the file without them.
+                    // As under Docker, a file system that has no such attributes gets the file
+                    // without them.
                     Err(Errno::NOTSUP) => {}
                     written => written?,
                 }

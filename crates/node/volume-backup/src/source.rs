@@ -1,7 +1,8 @@
 //! Reads a volume that pods may change meanwhile.
 //!
-//! Each step opens one name in an open directory and follows no symbolic link, so a pod cannot make the agent read a file outside
-//! of the volume. `rustic_core`'s own reader works with paths, and gives no such guarantee.
+//! Each step opens one name in an open directory and follows no symbolic link, so a pod cannot make
+//! the agent read a file outside of the volume. `rustic_core`'s own reader works with paths, and
+//! gives no such guarantee.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
@@ -36,15 +37,17 @@ pub(crate) const MAX_VOLUME_BYTES: u64 = 4 << 40;
 const MAX_PATH_BYTES: usize = 3500;
 /// The kernel's limit for the value of an extended attribute, and for the list of their names.
 const MAX_ATTRIBUTE_BYTES: usize = 64 << 10;
-/// The extended attributes that are kept. Others, such as SELinux labels, describe where a file is stored.
+/// The extended attributes that are kept. Others, such as SELinux labels, describe where a file is
+/// stored.
 const KEPT_ATTRIBUTES: [&str; 3] = ["user.", "security.capability", "system.posix_acl_"];
-/// A file that has changed this recently can change again and keep its times: within one tick of the clock, or through a memory
-/// mapping whose pages have not been written back yet.
+/// A file that has changed this recently can change again and keep its times: within one tick of
+/// the clock, or through a memory mapping whose pages have not been written back yet.
 const UNSETTLED_S: i64 = 60;
 /// The last second of the year 9998. Later times do not fit into restic's format.
 const MAX_UNIX_S: i64 = 253_370_764_799;
 
-/// The setuid, setgid and sticky bits of a mode, and the same bits in Go's `FileMode`, which restic stores.
+/// The setuid, setgid and sticky bits of a mode, and the same bits in Go's `FileMode`, which restic
+/// stores.
 pub(crate) const SPECIAL_BITS: [(u32, u32); 3] =
     [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
 const GO_DIRECTORY: u32 = 1 << 31;
@@ -62,7 +65,8 @@ pub(crate) struct Source {
     failure: Failure,
 }
 
-/// A summary of a directory's metadata. Two summaries are equal if nothing has changed between them.
+/// A summary of a directory's metadata. Two summaries are equal if nothing has changed between
+/// them.
 #[derive(PartialEq, Eq)]
 pub(crate) struct Survey {
     pub(crate) size_bytes: u64,
@@ -277,7 +281,8 @@ impl Found {
     }
 }
 
-/// The bytes of a regular file, up to the size at which it was found. The file is only opened if it is read.
+/// The bytes of a regular file, up to the size at which it was found. The file is only opened if it
+/// is read.
 pub(crate) struct Content {
     found: Found,
     opened: Option<io::Take<File>>,

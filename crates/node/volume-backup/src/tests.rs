@@ -103,7 +103,8 @@ fn noise(n_bytes: usize) -> Vec<u8> {
     bytes
 }
 
-/// The names, types, modes, owners, times, link counts, targets and checksums of everything in a directory.
+/// The names, types, modes, owners, times, link counts, targets and checksums of everything in a
+/// directory.
 fn listing(dir: &Path) -> String {
     let script = r"find . -printf '%p %y %m %U %G %T@ %n %l\n' -type f -exec cksum {} \; | sort";
     let output = Command::new("sh").args(["-c", script]).current_dir(dir).output();
@@ -149,7 +150,8 @@ fn kontiki_and_restic_restore_contents_and_metadata() {
     assert_eq!(listing(&target.join("volume")), listing(&volume));
 }
 
-/// With `KONTIKI_VOLUME_MIB=1024` and `--no-capture`, this prints the figures of `docs/volume-backups.md`.
+/// With `KONTIKI_VOLUME_MIB=1024` and `--no-capture`, this prints the figures of
+/// `docs/volume-backups.md`.
 #[test]
 fn changing_one_percent_stores_less_than_five_percent() {
     let size_mib = std::env::var("KONTIKI_VOLUME_MIB").map_or(16, |text| text.parse().unwrap());

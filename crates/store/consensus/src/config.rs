@@ -15,7 +15,8 @@ pub struct Config {
     pub replica_id: ReplicaId,
     /// Name for operators, usually the host's.
     pub name: String,
-    /// The initial members, if this replica is one of several that found a cluster (see `replica_ids`).
+    /// The initial members, if this replica is one of several that found a cluster (see
+    /// `replica_ids`).
     pub founders: Vec<Member>,
     /// Holds the log, the state and snapshots. It is created with mode 0700.
     pub data_dir: PathBuf,
@@ -52,13 +53,14 @@ impl std::fmt::Debug for PeerTls {
 pub struct Timing {
     /// The interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// A follower that hears nothing from the leader for `election_max` (the leader's lease) becomes a candidate after a
-    /// further random time between `election_min` and `election_max`.
+    /// A follower that hears nothing from the leader for `election_max` (the leader's lease)
+    /// becomes a candidate after a further random time between `election_min` and `election_max`.
     pub election_min: Duration,
-    /// The leader's lease, during which no voter supports another candidate, and the upper bound of that random time.
+    /// The leader's lease, during which no voter supports another candidate, and the upper bound of
+    /// that random time.
     pub election_max: Duration,
-    /// If syncing the log takes longer than this, the process exits, so that a replica with a stalled disk does not stay
-    /// leader.
+    /// If syncing the log takes longer than this, the process exits, so that a replica with a
+    /// stalled disk does not stay leader.
     pub stalled_sync: Duration,
 }
 
@@ -78,8 +80,8 @@ impl Default for Timing {
 pub struct Retention {
     /// Entries between two snapshots.
     pub snapshot_entries: u64,
-    /// Entries that are kept although a snapshot covers them, so that lagging followers need no snapshot. Fewer are kept if
-    /// they are large.
+    /// Entries that are kept although a snapshot covers them, so that lagging followers need no
+    /// snapshot. Fewer are kept if they are large.
     pub keep_entries: u64,
 }
 

@@ -71,11 +71,11 @@ pub struct Consensus {
 }
 
 impl Consensus {
-    /// Opens storage, replays the log and listens for other replicas. If this replica is a founder of a new cluster, this waits
-    /// for the other founders.
+    /// Opens storage, replays the log and listens for other replicas. If this replica is a founder
+    /// of a new cluster, this waits for the other founders.
     ///
-    /// Returns a boxed future because the crate that awaits an async function compiles it, here with all of Raft. The binary is
-    /// optimised for size, this crate for speed.
+    /// Returns a boxed future because the crate that awaits an async function compiles it, here
+    /// with all of Raft. The binary is optimised for size, this crate for speed.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(Self::open(config))
     }
@@ -113,7 +113,8 @@ impl Consensus {
         Self::start_with_disk(config, transport, disk).await
     }
 
-    /// Like `start_with`, but on the given disk instead of the data directory. The simulation uses this.
+    /// Like `start_with`, but on the given disk instead of the data directory. The simulation uses
+    /// this.
     pub async fn start_with_disk(
         config: Config,
         transport: Arc<dyn Transport>,
@@ -138,7 +139,8 @@ impl Consensus {
         self.peer_address
     }
 
-    /// Transfers leadership if this replica is the leader, stops Raft, and flushes and closes storage.
+    /// Transfers leadership if this replica is the leader, stops Raft, and flushes and closes
+    /// storage.
     pub async fn shutdown(&self) {
         start::stop(&self.replica).await;
     }
@@ -169,7 +171,8 @@ impl Consensus {
         self.replica.raft.is_initialized().await.unwrap_or(false)
     }
 
-    /// Commits a proposal, and returns once this replica has applied it. The proposal's `id` is assigned here.
+    /// Commits a proposal, and returns once this replica has applied it. The proposal's `id` is
+    /// assigned here.
     pub async fn propose(
         &self,
         proposal: Proposal,
@@ -222,7 +225,8 @@ impl Consensus {
         membership::change(&self.replica, Change::AddLearner(member)).await.map(|_| ())
     }
 
-    /// Promotes a learner to voter. Fails unless it has caught up, and it and all running voters can reach each other.
+    /// Promotes a learner to voter. Fails unless it has caught up, and it and all running voters
+    /// can reach each other.
     pub async fn promote(&self, id: ReplicaId) -> Result<(), MembershipError> {
         membership::change(&self.replica, Change::Promote(id)).await.map(|_| ())
     }
@@ -232,7 +236,8 @@ impl Consensus {
         membership::change(&self.replica, Change::Remove(id)).await.map(|_| ())
     }
 
-    /// Transfers leadership to `to`, or else to any voter that is up to date and has free disk space. Returns the new leader.
+    /// Transfers leadership to `to`, or else to any voter that is up to date and has free disk
+    /// space. Returns the new leader.
     pub async fn transfer_leader(
         &self,
         to: Option<ReplicaId>,
@@ -240,7 +245,8 @@ impl Consensus {
         membership::change(&self.replica, Change::Transfer(to)).await
     }
 
-    /// Checks that `candidate` and each of `others` can connect to each other. None of them has to be a member.
+    /// Checks that `candidate` and each of `others` can connect to each other. None of them has to
+    /// be a member.
     pub async fn check_connections(
         &self,
         candidate: &Peer,
@@ -249,7 +255,8 @@ impl Consensus {
         checks::connections(&self.replica, candidate, others).await
     }
 
-    /// Free space on a member's disk; `None` if the member does not respond, or its version does not report it.
+    /// Free space on a member's disk; `None` if the member does not respond, or its version does
+    /// not report it.
     pub async fn free_bytes(&self, id: ReplicaId) -> Option<u64> {
         probe::member(&self.replica, id).await.ok()??.free_bytes
     }
@@ -259,7 +266,8 @@ impl Consensus {
         self.addresses.is_reachable_at(&self.replica, endpoint).await
     }
 
-    /// Announces this replica's endpoints to the cluster, and returns once the membership records them.
+    /// Announces this replica's endpoints to the cluster, and returns once the membership records
+    /// them.
     pub async fn announce_addresses(&self, peer: &str, api: &str) -> Result<(), MoveError> {
         self.addresses.announce(&self.replica, peer, api).await
     }
@@ -319,8 +327,8 @@ impl Consensus {
         self.replica.transport.call(&peer, method, payload).await
     }
 
-    /// Starts a rotation of the encryption keys on all replicas and returns its number. A replica deletes its old keys once
-    /// nothing on its disk needs them.
+    /// Starts a rotation of the encryption keys on all replicas and returns its number. A replica
+    /// deletes its old keys once nothing on its disk needs them.
     pub async fn rotate_keys(&self) -> Result<u64, ProposeError> {
         self.read_barrier().await.map_err(|_| ProposeError::NoLeader)?;
         encryption::rotate(&self.replica).await
@@ -341,8 +349,9 @@ impl Consensus {
         let _ = self.replica.raft.trigger().snapshot().await;
     }
 
-    /// Streams an archive for `snapshot save`: a consistent checkpoint of the state, the given `keys`, and this replica's keyring.
-    /// The archive contains every write that was acknowledged before the call, even if this replica lags. Fails without a quorum.
+    /// Streams an archive for `snapshot save`: a consistent checkpoint of the state, the given
+    /// `keys`, and this replica's keyring. The archive contains every write that was acknowledged
+    /// before the call, even if this replica lags. Fails without a quorum.
     pub async fn save_snapshot(
         &self,
         now_unix_ms: u64,
@@ -353,7 +362,8 @@ impl Consensus {
         let machine = self.replica.machine.clone();
         let built = tokio::task::spawn_blocking(move || machine.archive()).await;
         let snapshot = built.map_err(|error| refused(&error))?.map_err(|error| refused(&error))?;
-        // Exported after the snapshot was built: while the snapshot exists, none of the keys that it needs is deleted.
+        // Exported after the snapshot was built: while the snapshot exists, none of the keys that
+        // it needs is deleted.
         let keyring = self.replica.machine.encryptor.export();
         keys.insert(KEYRING_FILE.to_owned(), keyring);
         let pieces = archive::encode(&snapshot, self.cluster_id(), now_unix_ms, keys);

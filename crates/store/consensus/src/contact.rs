@@ -1,7 +1,8 @@
 //! Monitors whether this replica is in contact with a leader that has a quorum.
 //!
-//! Raft's own state does not say so: with pre-vote, a follower that is cut off keeps the leader it knew last. So the replica asks
-//! for a read index once a second, and checks that its state keeps moving towards that index.
+//! Raft's own state does not say so: with pre-vote, a follower that is cut off keeps the leader it
+//! knew last. So the replica asks for a read index once a second, and checks that its state keeps
+//! moving towards that index.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,8 @@ use crate::replica::Replica;
 use crate::{Consensus, reads, start};
 
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
-/// How long a check may fail before the contact counts as lost. It is well above the time of an election.
+/// How long a check may fail before the contact counts as lost. It is well above the time of an
+/// election.
 const LOST_AFTER: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -57,8 +59,9 @@ async fn monitor(replica: Arc<Replica>, contact: watch::Sender<Contact>) {
     }
 }
 
-/// Returns once a leader has confirmed its quorum and this replica has caught up with it. If the replica is serving already, any
-/// progress beyond `reached` is enough: dropping its clients because it lags under load would only add load to the others.
+/// Returns once a leader has confirmed its quorum and this replica has caught up with it. If the
+/// replica is serving already, any progress beyond `reached` is enough: dropping its clients
+/// because it lags under load would only add load to the others.
 async fn confirm(replica: &Replica, reached: Option<u64>) {
     let mut leadership = replica.leadership.subscribe();
     loop {

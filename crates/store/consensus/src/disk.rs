@@ -1,7 +1,8 @@
-//! A replica's disk as traits. In production it is `kontiki-storage` (`files`); the simulation has its own.
+//! A replica's disk as traits. In production it is `kontiki-storage` (`files`); the simulation has
+//! its own.
 //!
-//! The traits only mirror `kontiki-storage`. Decisions about when to flush, purge or replace a snapshot stay in this crate,
-//! where the simulation tests them.
+//! The traits only mirror `kontiki-storage`. Decisions about when to flush, purge or replace a
+//! snapshot stay in this crate, where the simulation tests them.
 
 pub(crate) mod files;
 
@@ -27,12 +28,14 @@ pub struct Disk {
     pub(crate) store: Store,
     pub(crate) snapshot: Option<Snapshot>,
     pub(crate) encryptor: Encryptor,
-    /// The databases behind `log` and `state`, whose records a key rotation rewrites. `None` if the disk is not encrypted.
+    /// The databases behind `log` and `state`, whose records a key rotation rewrites. `None` if the
+    /// disk is not encrypted.
     pub(crate) files: Option<Files>,
 }
 
 impl Disk {
-    /// A disk without encryption at rest. `store` holds the objects of `state`, and `snapshot` is the newest one in it.
+    /// A disk without encryption at rest. `store` holds the objects of `state`, and `snapshot` is
+    /// the newest one in it.
     pub fn new(
         log: Arc<dyn LogStorage>,
         state: Arc<dyn StateStorage>,
@@ -44,7 +47,8 @@ impl Disk {
     }
 }
 
-/// Raft's log and vote. Readers see a change immediately. Changes become durable in order, and each then calls its `done`.
+/// Raft's log and vote. Readers see a change immediately. Changes become durable in order, and each
+/// then calls its `done`.
 pub trait LogStorage: Send + Sync + 'static {
     fn purged(&self) -> Option<LogId>;
     /// The last entry, or the last purged one if the log is empty.
@@ -57,7 +61,8 @@ pub trait LogStorage: Send + Sync + 'static {
     /// Duration of the current sync, if one is running.
     fn sync_running_for(&self) -> Option<Duration>;
     fn save_vote(&self, vote: Vote, done: Done);
-    /// Records the committed index. After a crash it may be outdated, but it never names a missing entry.
+    /// Records the committed index. After a crash it may be outdated, but it never names a missing
+    /// entry.
     fn save_committed(&self, committed: Option<LogId>);
     /// Appends entries directly after the last one.
     fn append(&self, entries: Vec<Entry>, done: Done);
@@ -73,7 +78,8 @@ pub trait LogStorage: Send + Sync + 'static {
 pub trait StateStorage: Send + Sync + 'static {
     /// The position of the state, including changes that are not flushed yet.
     fn meta(&self) -> Meta;
-    /// Records the changes of log entries and the new position. They are durable after the next flush.
+    /// Records the changes of log entries and the new position. They are durable after the next
+    /// flush.
     fn apply(&self, applied: &[Applied], meta: Meta);
     /// Makes all applied changes durable, atomically.
     fn flush(&self);
@@ -83,20 +89,22 @@ pub trait StateStorage: Send + Sync + 'static {
     fn build_snapshot(&self, previous: Option<&Snapshot>) -> Result<Snapshot, Error>;
     /// Prepares to store the snapshot of another replica.
     fn receive_snapshot(&self, manifest: Manifest) -> Result<Box<dyn SnapshotReceiver>, Error>;
-    /// Replaces the state by a snapshot, durably and atomically. Returns the new position and objects.
+    /// Replaces the state by a snapshot, durably and atomically. Returns the new position and
+    /// objects.
     fn install_snapshot(&self, snapshot: &Snapshot) -> io::Result<(Meta, Vec<Object>)>;
     /// Flushes and closes the state. Later changes are ignored.
     fn close(&self);
 }
 
-/// A complete snapshot on disk. It is deleted when the last clone is dropped, unless `keep` was called.
+/// A complete snapshot on disk. It is deleted when the last clone is dropped, unless `keep` was
+/// called.
 pub type Snapshot = Arc<dyn StoredSnapshot>;
 
 /// A part of a snapshot's file: its name, an offset and the bytes there.
 pub type FilePart = Result<(String, u64, Vec<u8>), Error>;
 
-/// The contents of a snapshot's files in order. A named type, because the compiler cannot prove that a future is `Send` if it
-/// maps over a bare trait object.
+/// The contents of a snapshot's files in order. A named type, because the compiler cannot prove
+/// that a future is `Send` if it maps over a bare trait object.
 pub struct Chunks(pub Box<dyn Iterator<Item = FilePart> + Send>);
 
 impl Iterator for Chunks {

@@ -1,10 +1,11 @@
-//! Manages encryption at rest on this replica: rotates keys when the cluster asks for it, and re-encrypts records on disk until
-//! all of them match the configuration.
+//! Manages encryption at rest on this replica: rotates keys when the cluster asks for it, and
+//! re-encrypts records on disk until all of them match the configuration.
 //!
-//! A key rotation is requested through a number in the replicated state. A replica whose key belongs to an earlier rotation
-//! makes a new key. So a rotation only needs a quorum, and a replica that was down rotates when it returns. Everything else is
-//! local: rewrite the state, rewrite the log, replace the snapshot, delete the old keys. The work can be interrupted at any
-//! point: the keyring records that it is unfinished, and the next start begins it again.
+//! A key rotation is requested through a number in the replicated state. A replica whose key
+//! belongs to an earlier rotation makes a new key. So a rotation only needs a quorum, and a replica
+//! that was down rotates when it returns. Everything else is local: rewrite the state, rewrite the
+//! log, replace the snapshot, delete the old keys. The work can be interrupted at any point: the
+//! keyring records that it is unfinished, and the next start begins it again.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -68,8 +69,8 @@ pub(crate) async fn run(replica: Arc<Replica>, files: Files) {
     }
 }
 
-/// Rewrites every record on disk that is not encrypted as configured. If new such records appear meanwhile, the next pass
-/// handles them.
+/// Rewrites every record on disk that is not encrypted as configured. If new such records appear
+/// meanwhile, the next pass handles them.
 async fn migrate(replica: &Replica, files: &Files) -> Result<(), Error> {
     let encryptor = files.dir.encryptor();
     let epoch = encryptor.epoch();
@@ -115,8 +116,8 @@ async fn replace_snapshot(replica: &Replica, files: &Files) -> Result<(), Error>
     }
 }
 
-/// Runs work on the blocking pool, which only cancels it when the runtime shuts down. The caller is about to be dropped then,
-/// and must not panic, because that would abort the process.
+/// Runs work on the blocking pool, which only cancels it when the runtime shuts down. The caller is
+/// about to be dropped then, and must not panic, because that would abort the process.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {

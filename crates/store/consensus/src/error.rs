@@ -58,7 +58,8 @@ pub enum FormatError {
 /// A replica could not announce its addresses to the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, serde::Serialize, serde::Deserialize)]
 pub enum MoveError {
-    /// The replica runs on a copy of a data directory. It takes no further part in the cluster, and must not retry.
+    /// The replica runs on a copy of a data directory. It takes no further part in the cluster, and
+    /// must not retry.
     #[error("{0}")]
     Copy(String),
     /// A later attempt may succeed.

@@ -1,7 +1,8 @@
 //! How replicas agree on a newer data format.
 //!
 //! 1. The leader asks all members, learners included, for the newest format that they offer.
-//! 2. If all offer a newer one, each records it in its data directory, which no older version opens from then on.
+//! 2. If all offer a newer one, each records it in its data directory, which no older version opens
+//!    from then on.
 //! 3. Once all have done so, the leader commits the format to the state. Only then may proposals
 //!    use the new format.
 //!
@@ -56,8 +57,8 @@ impl Consensus {
         disk_format(&self.replica)
     }
 
-    /// On the leader, moves the cluster to the newest format that all members offer, and returns it. Fails unless that is newer
-    /// than the current one.
+    /// On the leader, moves the cluster to the newest format that all members offer, and returns
+    /// it. Fails unless that is newer than the current one.
     pub async fn raise_format(&self) -> Result<Format, FormatError> {
         let replica = &*self.replica;
         // Ask once without the lock, so that waiting for a member that is down does not block

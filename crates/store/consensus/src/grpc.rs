@@ -1,7 +1,8 @@
 //! The production transport: gRPC over mutual TLS on the peer port.
 //!
-//! Both sides present certificates of the replicas' own CA, which contain their ids (`tls`), and every call names the cluster.
-//! There are two connections to each replica, so that Raft's short messages do not wait behind snapshots.
+//! Both sides present certificates of the replicas' own CA, which contain their ids (`tls`), and
+//! every call names the cluster. There are two connections to each replica, so that Raft's short
+//! messages do not wait behind snapshots.
 
 mod client;
 mod exchange;

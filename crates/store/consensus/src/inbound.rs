@@ -89,8 +89,9 @@ impl Inbound for Arc<Replica> {
     }
 }
 
-/// Omits responses that repeat the previous one. The leader may announce a commit by a message without entries.
-/// Processing a response to that would cost the leader as much as a response to entries, and carry no new information.
+/// Omits responses that repeat the previous one. The leader may announce a commit by a message
+/// without entries. Processing a response to that would cost the leader as much as a response to
+/// entries, and carry no new information.
 fn skip_repeats<E>(
     responses: impl Stream<Item = Result<StreamAppendResult<TypeConfig>, E>>,
 ) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, E>> {
@@ -104,7 +105,8 @@ fn skip_repeats<E>(
     })
 }
 
-/// An initial member with an empty disk must not vote or respond until it is certain that it is new (see `replica_ids`).
+/// An initial member with an empty disk must not vote or respond until it is certain that it is new
+/// (see `replica_ids`).
 fn check_admitted(replica: &Replica) -> Result<(), TransportError> {
     if replica.admitted.load(Ordering::Acquire) {
         Ok(())
@@ -155,8 +157,8 @@ async fn handle_request(replica: &Arc<Replica>, from: ReplicaId, request: Reques
     }
 }
 
-/// Writes the chunks of a snapshot to disk and verifies them, one by one and as a whole. The files are deleted again unless the
-/// snapshot is installed.
+/// Writes the chunks of a snapshot to disk and verifies them, one by one and as a whole. The files
+/// are deleted again unless the snapshot is installed.
 async fn receive(
     replica: &Replica,
     manifest: Manifest,

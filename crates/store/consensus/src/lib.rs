@@ -1,8 +1,9 @@
-//! Consensus between the replicas, on top of openraft: takes proposals, applies committed commands in the same order on every
-//! replica, and provides linearizable reads, membership changes and calls between replicas. No other crate uses openraft.
+//! Consensus between the replicas, on top of openraft: takes proposals, applies committed commands
+//! in the same order on every replica, and provides linearizable reads, membership changes and
+//! calls between replicas. No other crate uses openraft.
 //!
-//! Not here: what a command means (`kontiki-state`), how bytes reach the disk (`kontiki-storage`), users, objects and HTTP
-//! (`kontiki-apiserver`).
+//! Not here: what a command means (`kontiki-state`), how bytes reach the disk (`kontiki-storage`),
+//! users, objects and HTTP (`kontiki-apiserver`).
 
 mod config;
 mod consensus;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use kontiki_base::limits;
 use kontiki_storage::Done;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
-/// Also asserts what Raft's safety requires of the log. openraft has validated the messages of peers by then, so a failure
-/// is a bug.
+/// Also asserts what Raft's safety requires of the log. openraft has validated the messages of
+/// peers by then, so a failure is a bug.
 use openraft::{LogState, OptionalSend};
 use tokio::sync::oneshot;
 

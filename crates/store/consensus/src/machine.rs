@@ -1,5 +1,5 @@
-//! The state machine behind openraft: applies commands to the store in memory, passes the changes to the database on disk, and
-//! reports results to the callers that wait for them.
+//! The state machine behind openraft: applies commands to the store in memory, passes the changes
+//! to the database on disk, and reports results to the callers that wait for them.
 
 use std::collections::HashMap;
 use std::io;
@@ -34,12 +34,13 @@ pub(crate) struct Progress {
     /// The term of the last applied entry.
     pub term: Term,
     pub revision: Revision,
-    /// The number of installed snapshots. Installing one skips entries, so their results are never seen.
+    /// The number of installed snapshots. Installing one skips entries, so their results are never
+    /// seen.
     pub installs: u64,
 }
 
-/// The part of `Progress` that seldom changes. Waiting proposals and the leadership task watch this, as watching `Progress`
-/// would wake them for every entry.
+/// The part of `Progress` that seldom changes. Waiting proposals and the leadership task watch
+/// this, as watching `Progress` would wake them for every entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct TermProgress {
     pub term: Term,
@@ -94,7 +95,8 @@ pub(crate) struct Shared {
     /// The size of all commands that were applied since the start, without compression.
     pub applied_bytes: Arc<AtomicU64>,
     current: Arc<Mutex<Option<Snapshot>>>,
-    /// Held while a snapshot is built and installed, so that a later snapshot always has the later state.
+    /// Held while a snapshot is built and installed, so that a later snapshot always has the later
+    /// state.
     building: Arc<Mutex<()>>,
 }
 
@@ -111,7 +113,8 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Opens the stored state machine. Takes the snapshot out of `disk`, because a snapshot that is held is never deleted.
+    /// Opens the stored state machine. Takes the snapshot out of `disk`, because a snapshot that is
+    /// held is never deleted.
     pub(crate) fn open(disk: &mut Disk) -> io::Result<(Self, Shared)> {
         let meta = disk.state.meta();
         let shared = Shared {
@@ -149,7 +152,8 @@ impl Machine {
         }
     }
 
-    /// Applies one entry to the store in memory. Returns the changes, and the ids of proposals that callers may be waiting for.
+    /// Applies one entry to the store in memory. Returns the changes, and the ids of proposals that
+    /// callers may be waiting for.
     fn apply_entry(
         &mut self,
         id: LogId,
@@ -279,8 +283,8 @@ impl Shared {
         self.progress.send_replace(now);
     }
 
-    /// Replaces the state on disk and in memory by a received snapshot, which from now on is also the one sent to other
-    /// replicas. Returns the position of the new state.
+    /// Replaces the state on disk and in memory by a received snapshot, which from now on is also
+    /// the one sent to other replicas. Returns the position of the new state.
     fn install(&self, snapshot: &Snapshot) -> io::Result<Meta> {
         let (meta, objects) = self.state.install_snapshot(snapshot)?;
         self.make_current(snapshot);

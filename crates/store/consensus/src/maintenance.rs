@@ -1,5 +1,5 @@
-//! Background tasks of a replica: publishing leadership, flushing the state, triggering snapshots, checking invariants,
-//! monitoring the disk, and aborting if Raft fails.
+//! Background tasks of a replica: publishing leadership, flushing the state, triggering snapshots,
+//! checking invariants, monitoring the disk, and aborting if Raft fails.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,16 +17,18 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use crate::replica::Replica;
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// The state is flushed once this many entries, or `FLUSH_BYTES` of expanded commands, are only in memory and in the log.
+/// The state is flushed once this many entries, or `FLUSH_BYTES` of expanded commands, are only in
+/// memory and in the log.
 const FLUSH_ENTRIES: u64 = 10_000;
 const FLUSH_BYTES: u64 = 32 << 20;
 /// A snapshot is made after this many bytes of log, even if they are few entries.
 const SNAPSHOT_BYTES: u64 = 256 << 20;
-/// Log entries are deleted once this many newer snapshots exist, however few entries remain. They must not be deleted sooner,
-/// because a follower that is receiving a snapshot needs the entries after it.
+/// Log entries are deleted once this many newer snapshots exist, however few entries remain. They
+/// must not be deleted sooner, because a follower that is receiving a snapshot needs the entries
+/// after it.
 const LOG_RETENTION_SNAPSHOTS: usize = 4;
-/// A disk counts as nearly full when less than this is free, and until twice as much is. Its replica then hands leadership over
-/// if it can, and otherwise rejects writes.
+/// A disk counts as nearly full when less than this is free, and until twice as much is. Its
+/// replica then hands leadership over if it can, and otherwise rejects writes.
 pub(crate) const DISK_RESERVE_BYTES: u64 = 128 << 20;
 /// A sync of the log that takes longer than this is logged, at most once per
 /// `SLOW_SYNC_LOG_PERIOD`.
@@ -85,8 +87,8 @@ pub(crate) async fn housekeeping(replica: Arc<Replica>) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut flushed_bytes, mut snapshot_bytes) = (0, 0);
     let mut snapshots = VecDeque::new();
-    // A start after a crash may purge the log beyond the last snapshot. As a leader, this replica would send that snapshot to a
-    // follower again and again, and never the entries in between.
+    // A start after a crash may purge the log beyond the last snapshot. As a leader, this replica
+    // would send that snapshot to a follower again and again, and never the entries in between.
     if replica.log.purged() > replica.machine.last_in_snapshot() {
         let _ = replica.raft.trigger().snapshot().await;
     }
@@ -117,8 +119,9 @@ pub(crate) async fn housekeeping(replica: Arc<Replica>) {
 
 /// Asserts that purged, snapshot, applied <= committed <= last log entry.
 ///
-/// The first three have no fixed order in the metrics: a snapshot may be reported before its entries are reported as applied,
-/// and a start after a crash may purge the log beyond the last snapshot.
+/// The first three have no fixed order in the metrics: a snapshot may be reported before its
+/// entries are reported as applied, and a start after a crash may purge the log beyond the last
+/// snapshot.
 fn assert_log_positions(replica: &Replica) {
     let metrics = replica.raft.data_metrics().borrow_watched().clone();
     let positions = [
@@ -172,11 +175,11 @@ fn check_disk(replica: &Replica) {
     }
 }
 
-/// If Raft stops by itself, it has hit a storage error or a bug. The process then aborts instead of continuing with possibly
-/// wrong data.
+/// If Raft stops by itself, it has hit a storage error or a bug. The process then aborts instead of
+/// continuing with possibly wrong data.
 pub(crate) async fn abort_on_failure(replica: Arc<Replica>) {
-    // These metrics change seldom, and the channel closes when Raft stops. The full metrics, which contain the reason, change
-    // all the time.
+    // These metrics change seldom, and the channel closes when Raft stops. The full metrics, which
+    // contain the reason, change all the time.
     let mut server = replica.raft.server_metrics();
     while server.changed().await.is_ok() {}
     let state = replica.raft.metrics().borrow_watched().running_state.clone();
@@ -185,7 +188,8 @@ pub(crate) async fn abort_on_failure(replica: Arc<Replica>) {
     if *replica.stopping.borrow() || matches!(error, Fatal::Stopped) {
         return;
     }
-    // A runtime that shuts down drops Raft's task, which looks like a panic from here. By then it no longer runs new tasks.
+    // A runtime that shuts down drops Raft's task, which looks like a panic from here. By then it
+    // no longer runs new tasks.
     if spawn(TaskKind::Housekeeping, async {}).await.is_err() {
         return;
     }

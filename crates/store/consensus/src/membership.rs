@@ -52,7 +52,8 @@ impl Change {
 
 type Reply = Result<ReplicaId, MembershipError>;
 
-/// Applies a change on the leader, forwarding it if necessary. Returns the id of the leader afterwards.
+/// Applies a change on the leader, forwarding it if necessary. Returns the id of the leader
+/// afterwards.
 pub(crate) async fn change(replica: &Replica, change: Change) -> Reply {
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     loop {
@@ -75,7 +76,8 @@ async fn forward(replica: &Replica, leader: ReplicaId, change: &Change) -> Reply
     let Some(peer) = replica.peer(leader) else {
         return Err(MembershipError::NoLeader);
     };
-    // A leader that does not support probes is of a version that applies changes unchecked, so check here.
+    // A leader that does not support probes is of a version that applies changes unchecked, so
+    // check here.
     if matches!(change, Change::Promote(_) | Change::Remove(_))
         && matches!(probe::member(replica, leader).await, Ok(None))
     {
@@ -116,19 +118,21 @@ pub(crate) async fn change_as_leader(replica: &Replica, change: &Change) -> Repl
     timeout(limit, work).await.map_err(|_| timed_out())?
 }
 
-/// Takes the lock that allows one change at a time, and waits until the previous change is committed.
+/// Takes the lock that allows one change at a time, and waits until the previous change is
+/// committed.
 pub(crate) async fn begin_change(replica: &Replica) -> Result<MutexGuard<'_, ()>, MembershipError> {
     let lock = replica.membership_change.try_lock().map_err(|_| MembershipError::InProgress)?;
     wait_membership_committed(replica).await?;
-    // A removed leader stays leader for a moment. openraft would panic on a membership change then, so leave it to the successor.
+    // A removed leader stays leader for a moment. openraft would panic on a membership change then,
+    // so leave it to the successor.
     if !replica.nodes().contains_key(&replica.config.replica_id) {
         return Err(MembershipError::NoLeader);
     }
     Ok(lock)
 }
 
-/// Waits until the current membership is committed. A new leader may still have to finish its predecessor's last change, and
-/// only one change at a time is allowed.
+/// Waits until the current membership is committed. A new leader may still have to finish its
+/// predecessor's last change, and only one change at a time is allowed.
 async fn wait_membership_committed(replica: &Replica) -> Result<(), MembershipError> {
     let mut metrics = replica.raft.data_metrics();
     loop {
@@ -166,8 +170,8 @@ async fn add_learner(replica: &Replica, member: &Member) -> Result<(), Membershi
     set_node(replica, member.id, node).await
 }
 
-/// Waits until a learner has caught up. A learner that does not answer is not waited for: it may be started later, and it
-/// cannot be promoted until then.
+/// Waits until a learner has caught up. A learner that does not answer is not waited for: it may be
+/// started later, and it cannot be promoted until then.
 async fn await_learner(replica: &Replica, id: ReplicaId) -> Result<(), MembershipError> {
     let unreachable = async {
         while probe::member(replica, id).await.is_ok() {

@@ -40,7 +40,8 @@ use crate::types::{self, PeerNode, TypeConfig, Vote};
 type RpcError = RPCError<TypeConfig>;
 type Responses<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>;
 
-/// Time-out for sending a snapshot: this long, plus a second for every `SNAPSHOT_BYTES_PER_SECOND` of its size.
+/// Time-out for sending a snapshot: this long, plus a second for every `SNAPSHOT_BYTES_PER_SECOND`
+/// of its size.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 1 << 20;
 /// Pause before replication to an unreachable peer is tried again. Heartbeats continue meanwhile.
@@ -86,7 +87,8 @@ pub(crate) struct PeerClient {
 }
 
 impl PeerClient {
-    /// The peer at its current address. openraft keeps its links when the address of a member changes.
+    /// The peer at its current address. openraft keeps its links when the address of a member
+    /// changes.
     fn peer(&self) -> Peer {
         let id = self.peer.id;
         let current = self.network.metrics.get().and_then(|metrics| {
@@ -148,8 +150,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             .boxed();
         Box::pin(async move {
             let responses = self.network.transport.append_stream(&self.peer(), requests).await;
-            // openraft immediately reopens a broken stream. Without this pause, an unreachable peer would keep one of the
-            // leader's cores busy.
+            // openraft immediately reopens a broken stream. Without this pause, an unreachable peer
+            // would keep one of the leader's cores busy.
             let mut responses = match responses {
                 Ok(responses) => responses,
                 Err(error) => {

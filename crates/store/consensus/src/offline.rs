@@ -1,4 +1,5 @@
-//! Operations on a data directory while no replica uses it: restoring an archive, and recovering from the loss of a quorum.
+//! Operations on a data directory while no replica uses it: restoring an archive, and recovering
+//! from the loss of a quorum.
 
 mod salvage;
 
@@ -19,14 +20,15 @@ use crate::types::{self, Membership, Payload, PeerNode};
 /// Bytes of log that a recovery reads at a time.
 const REPLAY_BYTES: usize = 16 << 20;
 
-/// Added to the revision by a restore, so that no client ever sees revisions go backwards; clients' caches would otherwise
-/// ignore all changes until the old revision is reached again. This covers more than three years of 10,000 writes per second
-/// between archive and restore. After eight thousand restores, revisions would leave the range of integers that JSON numbers
-/// represent exactly.
+/// Added to the revision by a restore, so that no client ever sees revisions go backwards; clients'
+/// caches would otherwise ignore all changes until the old revision is reached again. This covers
+/// more than three years of 10,000 writes per second between archive and restore. After eight
+/// thousand restores, revisions would leave the range of integers that JSON numbers represent
+/// exactly.
 pub const REVISION_STEP: u64 = 1 << 40;
 
-/// Restores an archive into an empty directory, as the data directory of a new cluster's only replica. Returns the archive's
-/// summary and its key files.
+/// Restores an archive into an empty directory, as the data directory of a new cluster's only
+/// replica. Returns the archive's summary and its key files.
 pub fn restore(
     from: &Path,
     data_dir: &Path,
@@ -41,7 +43,8 @@ pub fn restore(
     archive::restore(from, data_dir, &restore, membership)
 }
 
-/// What a stopped replica has on disk. After the loss of a quorum, operators use this to choose the replica to recover from.
+/// What a stopped replica has on disk. After the loss of a quorum, operators use this to choose the
+/// replica to recover from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiskSummary {
     pub cluster_id: String,
@@ -50,7 +53,8 @@ pub struct DiskSummary {
     pub term: u64,
     /// The last entry of the log.
     pub last: LogId,
-    /// The last index known to be committed. It is saved lazily, so later entries may be committed too.
+    /// The last index known to be committed. It is saved lazily, so later entries may be committed
+    /// too.
     pub committed_index: u64,
     /// The revision after applying the whole log.
     pub revision: Revision,
@@ -58,7 +62,8 @@ pub struct DiskSummary {
     pub n_objects: usize,
     /// The last membership in the log.
     pub members: Vec<Member>,
-    /// If the log was salvaged, why it could not be read completely. Acknowledged writes after `last` are then lost.
+    /// If the log was salvaged, why it could not be read completely. Acknowledged writes after
+    /// `last` are then lost.
     pub log_damage: Option<String>,
 }
 
@@ -70,7 +75,8 @@ pub enum OnDamage {
     Salvage,
 }
 
-/// A stopped replica after applying its whole log, including entries that may not have been committed.
+/// A stopped replica after applying its whole log, including entries that may not have been
+/// committed.
 struct Replayed {
     encryptor: Encryptor,
     summary: DiskSummary,
@@ -98,9 +104,10 @@ pub fn inspect_with(
     replay(data_dir, encryption, on_damage).map(|replay| replay.summary)
 }
 
-/// Recovers from the permanent loss of a quorum: creates a single-voter cluster in the empty directory `to`, from the data of one
-/// stopped replica, whose directory is not changed. Entries that only the lost replicas had are gone, and all entries of this one
-/// take effect, acknowledged or not. The cluster gets a new id, so that old replicas are rejected if they come back.
+/// Recovers from the permanent loss of a quorum: creates a single-voter cluster in the empty
+/// directory `to`, from the data of one stopped replica, whose directory is not changed. Entries
+/// that only the lost replicas had are gone, and all entries of this one take effect, acknowledged
+/// or not. The cluster gets a new id, so that old replicas are rejected if they come back.
 pub fn recover(
     data_dir: &Path,
     encryption: &EncryptionConfig,
@@ -151,7 +158,8 @@ fn replay(
         path: data_dir.to_owned(),
         reason: reason.to_string(),
     };
-    // Open the state first: its lock detects a running replica, which must not be mistaken for a damaged log.
+    // Open the state first: its lock detects a running replica, which must not be mistaken for a
+    // damaged log.
     let stored = StateStore::open(&dir)?;
     let (meta, objects) = (stored.meta(), stored.objects()?);
     stored.close();

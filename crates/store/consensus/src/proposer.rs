@@ -1,8 +1,9 @@
-//! Collects proposals in lanes, groups them into batches and writes these to the log. Every replica has lanes, but only the
-//! leader empties them.
+//! Collects proposals in lanes, groups them into batches and writes these to the log. Every replica
+//! has lanes, but only the leader empties them.
 //!
-//! A proposal is bound to the term in which it was accepted: it enters the log in that term or never. So a replica that has
-//! applied an entry of a later term without seeing the proposal knows that it can safely propose it again (see `replica`).
+//! A proposal is bound to the term in which it was accepted: it enters the log in that term or
+//! never. So a replica that has applied an entry of a later term without seeing the proposal knows
+//! that it can safely propose it again (see `replica`).
 
 pub(crate) mod forward;
 pub(crate) mod pacer;
@@ -36,14 +37,16 @@ use crate::types::{EntryData, Raft};
 const BATCHES_IN_FLIGHT: usize = 2;
 /// Most proposals in one batch.
 const BATCH_PROPOSALS: usize = 4096;
-/// Largest batch in bytes. A batch is full at `ENTRY_SOFT_BYTES`, but its last proposal may exceed that.
+/// Largest batch in bytes. A batch is full at `ENTRY_SOFT_BYTES`, but its last proposal may exceed
+/// that.
 pub(crate) const BATCH_BYTES: usize = limits::ENTRY_SOFT_BYTES + limits::PROPOSAL_BYTES;
 /// Each lane's share of a batch in eighths, while other lanes have proposals too.
 const SHARES: [usize; 3] = [5, 2, 1];
 /// How long a client should wait before it retries a full lane.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// The outcome of submitting a proposal to the log. It is sent between replicas, so only append variants.
+/// The outcome of submitting a proposal to the log. It is sent between replicas, so only append
+/// variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Outcome {
     /// Committed, and applied by the leader.
@@ -59,7 +62,8 @@ pub(crate) enum Outcome {
     DiskFull,
 }
 
-/// An encoded proposal. It keeps the resources that it names, so that its batch need not be decoded to be compressed.
+/// An encoded proposal. It keeps the resources that it names, so that its batch need not be decoded
+/// to be compressed.
 #[derive(Clone)]
 pub(crate) struct EncodedProposal {
     bytes: Bytes,
@@ -71,7 +75,8 @@ impl EncodedProposal {
         Self { bytes: proposal.encode().into(), resources: proposal.resources() }
     }
 
-    /// Checks the bytes of a forwarded proposal, because every replica must be able to read what enters the log.
+    /// Checks the bytes of a forwarded proposal, because every replica must be able to read what
+    /// enters the log.
     fn check(bytes: Bytes) -> Result<Self, DecodeError> {
         let resources = Proposal::decode(&bytes)?.resources();
         Ok(Self { bytes, resources })
@@ -140,7 +145,8 @@ impl Lanes {
         backlog(&self.lanes.lock())
     }
 
-    /// Takes the next batch: first each lane's share, then whatever else fits, in order of priority.
+    /// Takes the next batch: first each lane's share, then whatever else fits, in order of
+    /// priority.
     fn take(&self) -> Vec<Item> {
         let mut lanes = self.lanes.lock();
         let (mut batch, mut bytes) = (Vec::new(), 0);
@@ -167,13 +173,15 @@ fn backlog(lanes: &[Queue; 3]) -> Backlog {
 impl Queue {
     fn take(&mut self, batch: &mut Vec<Item>, bytes: &mut usize, limit: usize) {
         while *bytes < limit && batch.len() < BATCH_PROPOSALS {
-            // Each lane may exceed its share by one proposal, but all lanes together may exceed the size of a batch only once.
+            // Each lane may exceed its share by one proposal, but all lanes together may exceed the
+            // size of a batch only once.
             let fits = |item: &mut Item| *bytes + item.proposal.bytes.len() <= BATCH_BYTES;
             let Some(item) = self.items.pop_front_if(fits) else {
                 return;
             };
             self.bytes -= item.proposal.bytes.len();
-            // The caller has stopped waiting, and the proposal was never in the log, so it can be dropped.
+            // The caller has stopped waiting, and the proposal was never in the log, so it can be
+            // dropped.
             if item.outcome.is_closed() {
                 continue;
             }
@@ -183,8 +191,9 @@ impl Queue {
     }
 }
 
-/// Writes proposals from the lanes to the log and reports their outcomes. All of this happens in one task: starting another
-/// task for each batch would delay Raft's own task, which is about to run.
+/// Writes proposals from the lanes to the log and reports their outcomes. All of this happens in
+/// one task: starting another task for each batch would delay Raft's own task, which is about to
+/// run.
 pub(crate) async fn run(lanes: Arc<Lanes>, raft: Raft, machine: machine::Shared) {
     // Each batch yields the number of its writes.
     let mut in_flight = FuturesUnordered::<BoxFuture<'static, usize>>::new();
@@ -223,7 +232,8 @@ async fn wait(pace: Pace) {
     }
 }
 
-/// Passes a batch to Raft. The returned future reports the outcome to everyone who waits for a proposal in it.
+/// Passes a batch to Raft. The returned future reports the outcome to everyone who waits for a
+/// proposal in it.
 async fn submit(
     raft: &Raft,
     machine: &machine::Shared,

@@ -1,5 +1,5 @@
-//! Linearizable reads. All readers that are waiting when a ReadIndex round begins share that round, and rounds grow with the
-//! load as batches of writes do.
+//! Linearizable reads. All readers that are waiting when a ReadIndex round begins share that round,
+//! and rounds grow with the load as batches of writes do.
 
 mod confirm;
 pub(crate) mod queue;
@@ -25,7 +25,8 @@ use crate::types;
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(200));
 
-/// Serves readers, round by round. After a failed round, the next one also serves readers that have arrived meanwhile.
+/// Serves readers, round by round. After a failed round, the next one also serves readers that have
+/// arrived meanwhile.
 pub(crate) async fn run(replica: Arc<Replica>, mut queue: queue::Receiver) {
     let (mut readers, mut backoff, mut poller) = (Vec::new(), RETRY, Poller::default());
     while queue.fill(&mut readers).await.is_some() {
@@ -46,7 +47,8 @@ pub(crate) async fn run(replica: Arc<Replica>, mut queue: queue::Receiver) {
     }
 }
 
-/// Runs one ReadIndex round, and returns the index below which the log must be applied; `None` if no leader confirms one.
+/// Runs one ReadIndex round, and returns the index below which the log must be applied; `None` if
+/// no leader confirms one.
 async fn round(replica: &Replica, poller: &mut Poller) -> Option<u64> {
     // The term must be read after the readers have arrived. It comes from the log, which records a
     // vote before any other replica learns of it.

@@ -1,4 +1,5 @@
-//! The parts of a replica, and the loop that retries a proposal until its outcome is certain or time is up.
+//! The parts of a replica, and the loop that retries a proposal until its outcome is certain or
+//! time is up.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -99,8 +100,8 @@ impl Replica {
         let _ = timeout(delay, new_leader).await;
     }
 
-    /// Tries to commit a proposal through one leader. If this returns `Retry`, the proposal is not in the log and never will
-    /// be.
+    /// Tries to commit a proposal through one leader. If this returns `Retry`, the proposal is not
+    /// in the log and never will be.
     async fn attempt(
         &self,
         (term, leader): (Term, ReplicaId),
@@ -136,8 +137,9 @@ impl Replica {
                     if changed.is_err() || now.installs != installs {
                         return Attempt::Fail(ProposeError::Unknown);
                     }
-                    // Results are sent before the term progress changes, so check for them once more. If an entry of a later
-                    // term was applied and our results are still missing, our proposal is not in the log and never will be.
+                    // Results are sent before the term progress changes, so check for them once
+                    // more. If an entry of a later term was applied and our results are still
+                    // missing, our proposal is not in the log and never will be.
                     if now.term > term {
                         return match waiter.receiver.try_recv() {
                             Ok(results) => Attempt::Results(results),

@@ -35,8 +35,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// A running replica and the queue of its readers.
 type Started = (Arc<Replica>, reads::queue::Sender);
 
-/// Starts Raft on an opened disk, and the replica's tasks. The future is boxed, because otherwise every crate that awaits it
-/// would compile all of Raft again.
+/// Starts Raft on an opened disk, and the replica's tasks. The future is boxed, because otherwise
+/// every crate that awaits it would compile all of Raft again.
 pub(crate) fn replica(
     config: Config,
     transport: Arc<dyn Transport>,
@@ -89,7 +89,8 @@ async fn start(
         round_trips,
         leadership: watch::Sender::new(Leadership::default()),
         calls: RwLock::new(HashMap::new()),
-        // Random, so that ids of different replicas, and of one replica before and after a restart, do not collide.
+        // Random, so that ids of different replicas, and of one replica before and after a restart,
+        // do not collide.
         next_id: AtomicU64::new(ThreadRandom.bits()),
         stopping: watch::Sender::new(false),
         disk_full: AtomicBool::new(false),
@@ -131,7 +132,8 @@ fn start_tasks(
     spawn(TaskKind::Housekeeping, maintenance::abort_on_failure(handle()));
 }
 
-/// Runs a task until the replica stops, and then drops it together with its reference to the replica.
+/// Runs a task until the replica stops, and then drops it together with its reference to the
+/// replica.
 pub(crate) fn until_stopped(
     replica: &Replica,
     kind: TaskKind,
@@ -147,7 +149,8 @@ pub(crate) fn until_stopped(
     });
 }
 
-/// Hands leadership over, stops Raft and closes storage. Everything that was acknowledged is on disk already.
+/// Hands leadership over, stops Raft and closes storage. Everything that was acknowledged is on
+/// disk already.
 pub(crate) async fn stop(replica: &Replica) {
     if *replica.stopping.borrow() {
         return;
@@ -160,7 +163,8 @@ pub(crate) async fn stop(replica: &Replica) {
     let _ = timeout(STOP_TIMEOUT, replica.raft.shutdown()).await;
     replica.log.close();
     replica.machine.state.close();
-    // No new snapshot can be started now, but a running builder would still rename and delete directories.
+    // No new snapshot can be started now, but a running builder would still rename and delete
+    // directories.
     replica.machine.wait_for_builder();
     replica.calls.write().clear();
 }
@@ -177,8 +181,8 @@ fn raft_config(config: &Config) -> Result<openraft::Config, StartError> {
         // `lease_release` stops the heartbeats of a leader without a quorum.
         quorum_loss_probe_interval: None,
         enable_pre_vote: Some(true),
-        // A restarted leader must be elected again. If it continued in its old term, it could reuse log ids, and its read index
-        // would miss entries that it acknowledged before the restart.
+        // A restarted leader must be elected again. If it continued in its old term, it could reuse
+        // log ids, and its read index would miss entries that it acknowledged before the restart.
         enable_leader_restore: Some(false),
         // Followers receive entries while the leader syncs them.
         broadcast_submitted_on_append: Some(true),

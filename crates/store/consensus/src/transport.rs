@@ -1,7 +1,9 @@
-//! The network between replicas as a trait. In production it is gRPC; the simulation and some tests implement it in memory.
+//! The network between replicas as a trait. In production it is gRPC; the simulation and some tests
+//! implement it in memory.
 //!
-//! Payloads are opaque. A transport delivers a message at most once, and messages of a stream in order. It must only report
-//! `TransportError::NotSent` if the request was definitely not sent, because proposals are retried in that case.
+//! Payloads are opaque. A transport delivers a message at most once, and messages of a stream in
+//! order. It must only report `TransportError::NotSent` if the request was definitely not sent,
+//! because proposals are retried in that case.
 
 use std::time::Duration;
 
@@ -82,7 +84,8 @@ pub trait Transport: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>>;
 
-    /// Opens a stream for replication. Answers arrive in the order of requests. Messages without entries may stay unanswered.
+    /// Opens a stream for replication. Answers arrive in the order of requests. Messages without
+    /// entries may stay unanswered.
     fn append_stream(
         &self,
         to: &Peer,
@@ -99,8 +102,8 @@ pub trait Transport: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>>;
 
-    /// Whether a peer's address refuses connections, which means that its process has exited. Returns false for slow or
-    /// unreachable peers, and whenever in doubt.
+    /// Whether a peer's address refuses connections, which means that its process has exited.
+    /// Returns false for slow or unreachable peers, and whenever in doubt.
     fn has_exited(&self, to: &Peer) -> BoxFuture<'static, bool>;
 
     /// Calls a method that the peer has registered with `Consensus::handle_calls`.

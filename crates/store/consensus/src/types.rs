@@ -1,7 +1,7 @@
 //! openraft's type parameters, and translation between its types and storage's.
 //!
-//! Leader ids are openraft's standard ones, which allow at most one leader per term. So the term alone is enough to fence
-//! writes of a former leader.
+//! Leader ids are openraft's standard ones, which allow at most one leader per term. So the term
+//! alone is enough to fence writes of a former leader.
 
 use std::collections::BTreeSet;
 use std::{fmt, io};
@@ -36,8 +36,9 @@ pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
 type LeaderId = alias::LeaderIdOf<TypeConfig>;
 pub(crate) type Payload = EntryPayload<EntryData, ReplicaId, PeerNode>;
 
-/// An encoded `kontiki_state::Command`, stored as part of its encoded payload. The log, the messages to followers and the state
-/// machine all share these bytes, because a command may be large.
+/// An encoded `kontiki_state::Command`, stored as part of its encoded payload. The log, the
+/// messages to followers and the state machine all share these bytes, because a command may be
+/// large.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct EntryData {
     /// An encoded `Payload::Normal`: the header, followed by the command.
@@ -45,7 +46,8 @@ pub(crate) struct EntryData {
     header_bytes: usize,
 }
 
-/// The encoded tag of `Payload::Normal`. Its header consists of this tag and the length of the command.
+/// The encoded tag of `Payload::Normal`. Its header consists of this tag and the length of the
+/// command.
 const NORMAL: u32 = 1;
 /// The longest possible header: 1 byte for the tag, and up to 10 for the length.
 const HEADER_BYTES: usize = 11;
@@ -158,7 +160,8 @@ enum Borrowed<'a> {
     Membership,
 }
 
-/// Decodes the payload at the beginning of `rest`, which must be a part of `bytes`. A command shares those bytes.
+/// Decodes the payload at the beginning of `rest`, which must be a part of `bytes`. A command
+/// shares those bytes.
 fn payload(bytes: &Bytes, rest: &mut &[u8]) -> io::Result<Payload> {
     let from_here = *rest;
     if let Borrowed::Normal(command) = next(rest)? {
@@ -189,10 +192,12 @@ pub(crate) fn append_request(message: &Bytes) -> io::Result<AppendEntriesRequest
     Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
 }
 
-/// Upper bound of the encoded size of a request without its entries, and of an entry without its payload.
+/// Upper bound of the encoded size of a request without its entries, and of an entry without its
+/// payload.
 const IDS_BYTES: usize = 80;
 
-/// Encodes a request into a buffer of sufficient size, so that the commands are not copied again while the buffer grows.
+/// Encodes a request into a buffer of sufficient size, so that the commands are not copied again
+/// while the buffer grows.
 pub(crate) fn encode_append(request: &AppendEntriesRequest<TypeConfig>) -> Vec<u8> {
     let commands = request.entries.iter().map(|entry| match &entry.payload {
         Payload::Normal(data) => data.payload.len(),
@@ -234,8 +239,8 @@ pub(crate) fn members(stored: &Membership) -> Vec<Member> {
     membership.nodes().map(member).collect()
 }
 
-/// Encodes with postcard, for messages between replicas and for storage. The format depends on the order of fields, also in
-/// openraft's types. `golden` fails if an update of openraft changes it.
+/// Encodes with postcard, for messages between replicas and for storage. The format depends on the
+/// order of fields, also in openraft's types. `golden` fails if an update of openraft changes it.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     encode_onto(value, Vec::new())
 }

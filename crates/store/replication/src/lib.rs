@@ -1,5 +1,5 @@
-//! The interfaces through which the control plane uses replication. `kontiki-consensus` implements them with Raft; tests
-//! implement them in memory, and so need no RocksDB.
+//! The interfaces through which the control plane uses replication. `kontiki-consensus` implements
+//! them with Raft; tests implement them in memory, and so need no RocksDB.
 
 mod peers;
 mod store;

@@ -1,4 +1,5 @@
-//! Cluster membership, leadership, and calls between replicas. Dispatchers use calls for heartbeats and tunnels.
+//! Cluster membership, leadership, and calls between replicas. Dispatchers use calls for heartbeats
+//! and tunnels.
 
 use std::sync::Arc;
 
@@ -17,7 +18,8 @@ pub trait Peers: Send + Sync + 'static {
     /// The id of this replica.
     fn id(&self) -> ReplicaId;
 
-    /// The part of the cluster's id that survives restores and recoveries. Nodes identify the cluster by it.
+    /// The part of the cluster's id that survives restores and recoveries. Nodes identify the
+    /// cluster by it.
     fn lineage(&self) -> String;
 
     /// Identifies the store's history: revisions of two replicas are only comparable if this id is

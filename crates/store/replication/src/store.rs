@@ -51,10 +51,12 @@ pub enum ProposeError {
     /// The request timed out or the leader was lost. The proposal may or may not be applied.
     #[error("outcome unknown")]
     Unknown,
-    /// The proposal exceeds the size limit. It was definitely not accepted, and a retry would fail too.
+    /// The proposal exceeds the size limit. It was definitely not accepted, and a retry would fail
+    /// too.
     #[error("proposal too large")]
     TooLarge,
-    /// The leader's disk is nearly full. The proposal was definitely not accepted; an operator must free space.
+    /// The leader's disk is nearly full. The proposal was definitely not accepted; an operator must
+    /// free space.
     #[error("the leader's disk is nearly full")]
     DiskFull,
     /// This replica is shutting down. The proposal was definitely not accepted.

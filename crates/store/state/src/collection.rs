@@ -14,7 +14,8 @@ use crate::object::Entry;
 use crate::tree::{Path, PathRef};
 use crate::{Object, Snapshot};
 
-/// The objects of one resource at one revision. Unlike a snapshot, it keeps no objects of other resources in memory.
+/// The objects of one resource at one revision. Unlike a snapshot, it keeps no objects of other
+/// resources in memory.
 ///
 /// Borrowing an Event from a collection keeps the Event unpacked, which takes more memory. The
 /// methods that clone avoid that.
@@ -47,8 +48,9 @@ impl Collection {
         Some(entry.object(path))
     }
 
-    /// The objects that differ in `new`, by namespace and name. Collections of one store share all other nodes of their trees,
-    /// which are skipped, so the cost follows the number of differences.
+    /// The objects that differ in `new`, by namespace and name. Collections of one store share all
+    /// other nodes of their trees, which are skipped, so the cost follows the number of
+    /// differences.
     pub fn diff<'a>(&'a self, new: &'a Self) -> impl Iterator<Item = Difference<'a>> {
         self.0.diff(&new.0).map(|item| {
             let (old, new) = old_and_new(item, Entry::borrow_object);

@@ -1,8 +1,8 @@
-//! The format of log entries. An entry knows nothing about Kubernetes kinds: an operation consists of a key, a precondition and
-//! bytes.
+//! The format of log entries. An entry knows nothing about Kubernetes kinds: an operation consists
+//! of a key, a precondition and bytes.
 //!
-//! Entries are persisted and sent between replicas, so variants and fields may only be appended. `tests/golden/state-*.bin`
-//! contains entries that must stay readable forever.
+//! Entries are persisted and sent between replicas, so variants and fields may only be appended.
+//! `tests/golden/state-*.bin` contains entries that must stay readable forever.
 
 mod compressed;
 
@@ -45,7 +45,8 @@ impl Precondition {
 /// An operation on one object. Persisted: only append variants.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
-    /// Adds an object. If an object with the same uid exists already, this is a retry, and it succeeds.
+    /// Adds an object. If an object with the same uid exists already, this is a retry, and it
+    /// succeeds.
     Create {
         key: Key,
         header: Header,
@@ -64,7 +65,8 @@ pub enum Op {
         key: Key,
         pre: Precondition,
     },
-    /// Writes nothing, but makes the transaction fail unless the object exists and meets the conditions.
+    /// Writes nothing, but makes the transaction fail unless the object exists and meets the
+    /// conditions.
     Check {
         key: Key,
         pre: Precondition,
@@ -99,7 +101,8 @@ impl Op {
         matches!(self, Op::Create { .. } | Op::Update { .. } | Op::Delete { .. })
     }
 
-    /// Upper bound of the encoded size. This must include every string whose length clients control.
+    /// Upper bound of the encoded size. This must include every string whose length clients
+    /// control.
     pub fn size_bytes(&self) -> usize {
         let key = self.key();
         let key_bytes = key.resource.len() + key.namespace.len() + key.name.len() + 64;
@@ -120,8 +123,8 @@ impl Op {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
     pub ops: Vec<Op>,
-    /// Whether this is a transaction: all operations are applied, or none. Each is then checked against the state before the
-    /// transaction, and no two may write the same key.
+    /// Whether this is a transaction: all operations are applied, or none. Each is then checked
+    /// against the state before the transaction, and no two may write the same key.
     pub atomic: bool,
     /// If set, the proposal is rejected in any other term.
     pub fence: Option<Term>,
@@ -209,13 +212,14 @@ impl Proposal {
 pub enum Command {
     /// Proposals that are applied independently, in order.
     Batch { proposals: Vec<Proposal> },
-    /// Deletes events below a revision. Only older versions write this: the number of events is limited anyway.
+    /// Deletes events below a revision. Only older versions write this: the number of events is
+    /// limited anyway.
     Compact {
         /// The first revision that stays readable.
         below: Revision,
     },
-    /// Sets a cluster-wide setting, which is stored as the object `CONFIGURATION/name`. Only older versions write this; settings
-    /// are otherwise written by ordinary operations.
+    /// Sets a cluster-wide setting, which is stored as the object `CONFIGURATION/name`. Only older
+    /// versions write this; settings are otherwise written by ordinary operations.
     Configure {
         name: Arc<str>,
         /// JSON.
@@ -247,7 +251,8 @@ impl Command {
         wire::encode(self, self.size_bytes())
     }
 
-    /// Encodes a batch of proposals that are encoded already. The result begins with `prefix_bytes` bytes for the caller to fill.
+    /// Encodes a batch of proposals that are encoded already. The result begins with `prefix_bytes`
+    /// bytes for the caller to fill.
     pub fn encode_batch(proposals: &[Bytes], prefix_bytes: usize) -> Vec<u8> {
         let size_bytes = proposals.iter().map(Bytes::len).sum();
         // The tag of `Batch`, and the number of proposals.
@@ -259,14 +264,14 @@ impl Command {
         out
     }
 
-    /// Decodes an entry, which may be compressed. The limits of proposals are not checked: what was committed must be applied,
-    /// even if this version would not accept it.
+    /// Decodes an entry, which may be compressed. The limits of proposals are not checked: what was
+    /// committed must be applied, even if this version would not accept it.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         Self::decode_with(bytes, &mut Vec::new())
     }
 
-    /// Like `decode`, but expands a compressed entry in a buffer that the caller reuses. Page faults in fresh memory would take
-    /// longer than expanding does.
+    /// Like `decode`, but expands a compressed entry in a buffer that the caller reuses. Page
+    /// faults in fresh memory would take longer than expanding does.
     pub fn decode_with(bytes: &[u8], buffer: &mut Vec<u8>) -> Result<Self, DecodeError> {
         match bytes.split_first() {
             Some((&compressed::VERSION, body)) => wire::decode(compressed::expand(body, buffer)?),

@@ -1,7 +1,8 @@
 //! The selectable fields of a header, packed to save memory.
 //!
-//! All objects of a kind have the same field names, so they share one list of them. An object's own values are in one string.
-//! This only affects memory: fields are encoded as a list of names and values.
+//! All objects of a kind have the same field names, so they share one list of them. An object's own
+//! values are in one string. This only affects memory: fields are encoded as a list of names and
+//! values.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,11 +11,11 @@ use parking_lot::Mutex;
 use serde::ser::SerializeSeq as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Capacity of the pool of name lists, of which a kind has one or a few. When it is full, it is emptied, and later objects
-/// share a new copy.
+/// Capacity of the pool of name lists, of which a kind has one or a few. When it is full, it is
+/// emptied, and later objects share a new copy.
 const MAX_NAME_LISTS: usize = 256;
-/// A length is written in this base, lowest digit first, and the base is added to every digit but the last. Each digit is
-/// therefore an ASCII character.
+/// A length is written in this base, lowest digit first, and the base is added to every digit but
+/// the last. Each digit is therefore an ASCII character.
 const BASE: u8 = 64;
 
 /// The names and values of selectable fields, in the order in which they were added.

@@ -1,5 +1,5 @@
-//! The data formats, and the one that a cluster has agreed on. Nothing of a format is proposed before [`Snapshot::format`] has
-//! reached it, which happens once all replicas can read it.
+//! The data formats, and the one that a cluster has agreed on. Nothing of a format is proposed
+//! before [`Snapshot::format`] has reached it, which happens once all replicas can read it.
 //!
 //! | format | adds |
 //! |---|---|
@@ -52,8 +52,8 @@ pub fn agreement(snapshot: &Snapshot, format: Format) -> Proposal {
         Some(setting) => {
             vec![Op::Update { key, pre: Precondition::revision(setting.revision), header, bytes }]
         }
-        // Versions that only know format 1 do not look at the setting, but cannot decode an object with a creator. So they
-        // refuse to restore any archive that contains it.
+        // Versions that only know format 1 do not look at the setting, but cannot decode an object
+        // with a creator. So they refuse to restore any archive that contains it.
         None => {
             let attribution = Attribution {
                 key: key.clone(),

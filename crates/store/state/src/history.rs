@@ -1,13 +1,16 @@
-//! The history of changes: who updated or deleted an object, when, and what it contained before and after.
+//! The history of changes: who updated or deleted an object, when, and what it contained before and
+//! after.
 //!
-//! A write is recorded if its proposal has an [`Attribution`] for it. The contents come from the state, so the log only grows by
-//! a name and a time. A creation gets no record: its user is kept in the object itself, as [`Object::creator`].
+//! A write is recorded if its proposal has an [`Attribution`] for it. The contents come from the
+//! state, so the log only grows by a name and a time. A creation gets no record: its user is kept
+//! in the object itself, as [`Object::creator`].
 //!
-//! Each [`Change`] is stored as an object of the changed resource, in a namespace that no client can name. So it is persisted,
-//! sent in snapshots, archived and encrypted exactly like the object that it describes. It takes no revision, causes no event,
-//! and appears in no list.
+//! Each [`Change`] is stored as an object of the changed resource, in a namespace that no client
+//! can name. So it is persisted, sent in snapshots, archived and encrypted exactly like the object
+//! that it describes. It takes no revision, causes no event, and appears in no list.
 //!
-//! All replicas must keep the same changes. The limits below and the rules in `ledger` are therefore part of the data format.
+//! All replicas must keep the same changes. The limits below and the rules in `ledger` are
+//! therefore part of the data format.
 
 mod ledger;
 
@@ -82,7 +85,8 @@ pub struct Change {
     record: Arc<Object>,
 }
 
-/// The content of a record. Its header is empty, its revision is that of the change, and its creator is the change's user.
+/// The content of a record. Its header is empty, its revision is that of the change, and its
+/// creator is the change's user.
 #[derive(Serialize, Deserialize)]
 struct Body {
     unix_ms: u64,

@@ -1,4 +1,5 @@
-//! Subscriptions to changes, indexed so that an event costs nothing for subscribers that are not interested in it.
+//! Subscriptions to changes, indexed so that an event costs nothing for subscribers that are not
+//! interested in it.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -19,7 +20,8 @@ pub struct Interest {
     pub namespace: Option<Arc<str>>,
     /// A name, which only has an effect together with a namespace.
     pub name: Option<Arc<str>>,
-    /// A value of an indexed field, such as (`spec.nodeName`, `n1`). Fields without an index are ignored.
+    /// A value of an indexed field, such as (`spec.nodeName`, `n1`). Fields without an index are
+    /// ignored.
     pub field: Option<(Arc<str>, Arc<str>)>,
 }
 
@@ -29,7 +31,8 @@ impl Interest {
         Self { resource: Some(resource.into()), ..Self::default() }
     }
 
-    /// The narrowest slot that receives everything of interest. It may receive more, so subscribers have to filter.
+    /// The narrowest slot that receives everything of interest. It may receive more, so subscribers
+    /// have to filter.
     fn slot(&self) -> Slot {
         let Some(resource) = self.resource.clone() else {
             return Slot::All;
@@ -63,7 +66,8 @@ pub type Waker = Arc<dyn Fn() + Send + Sync>;
 
 /// A subscriber for watches. Unlike a `Waker`, it also learns from which revision to read.
 pub trait Listener: Send + Sync {
-    /// There is an event of interest after the given revision. Earlier events were announced by earlier calls.
+    /// There is an event of interest after the given revision. Earlier events were announced by
+    /// earlier calls.
     fn notify(&self, after: Revision);
     /// Runs a fan-out, which includes this listener, in a separate task.
     fn spawn_fan_out(&self, fan_out: FanOut);
@@ -84,21 +88,23 @@ impl Subscribers {
     }
 }
 
-/// From this many watches in a slot, `apply` no longer notifies each of them itself, but hands them to a `FanOut`.
+/// From this many watches in a slot, `apply` no longer notifies each of them itself, but hands them
+/// to a `FanOut`.
 const FAN_OUT_THRESHOLD: usize = 64;
 
 #[derive(Default)]
 struct Watches {
     /// Sorted by id.
     listeners: Vec<(u64, Arc<dyn Listener>)>,
-    /// Whether a `FanOut` is notifying these listeners. Until it has finished, it also handles all new events.
+    /// Whether a `FanOut` is notifying these listeners. Until it has finished, it also handles all
+    /// new events.
     is_fanning_out: bool,
     /// The fan-out still has to announce the events after this revision.
     pending_after: Option<Revision>,
 }
 
-/// Notifies many watches of the same objects. It works in batches, so that other tasks can run in between, and one notification
-/// covers all events that have been applied meanwhile.
+/// Notifies many watches of the same objects. It works in batches, so that other tasks can run in
+/// between, and one notification covers all events that have been applied meanwhile.
 pub struct FanOut {
     watches: Arc<Mutex<Watches>>,
     /// This round announces events after this revision.
@@ -108,8 +114,8 @@ pub struct FanOut {
 }
 
 impl FanOut {
-    /// Begins a round for all new events. Returns false if there are none; the fan-out has then finished, and the next event
-    /// creates another.
+    /// Begins a round for all new events. Returns false if there are none; the fan-out has then
+    /// finished, and the next event creates another.
     pub fn begin_round(&mut self) -> bool {
         let mut watches = self.watches.lock();
         let pending_after = watches.pending_after.take();
@@ -197,7 +203,8 @@ struct Table {
 #[derive(Default)]
 pub(crate) struct Interests {
     table: RwLock<Table>,
-    /// All subscribers have been notified of all events up to this revision, except for those in a fan-out.
+    /// All subscribers have been notified of all events up to this revision, except for those in a
+    /// fan-out.
     notified: AtomicU64,
 }
 
@@ -235,7 +242,8 @@ impl Interests {
         Subscription { interests: Arc::clone(self), slot, id, watches }
     }
 
-    /// Notifies each subscriber that is interested in any of these events, once. There are no other events up to `revision`.
+    /// Notifies each subscriber that is interested in any of these events, once. There are no other
+    /// events up to `revision`.
     pub(crate) fn wake(&self, events: &[Event], revision: Revision) {
         if let Some(first) = events.first() {
             let after = first.revision.saturating_sub(1);
@@ -244,8 +252,8 @@ impl Interests {
         self.notified.store(revision, Ordering::Release);
     }
 
-    /// Notifies all subscribers, because the whole state was replaced. Each watch notices by its position that it has missed
-    /// events.
+    /// Notifies all subscribers, because the whole state was replaced. Each watch notices by its
+    /// position that it has missed events.
     pub(crate) fn wake_all(&self) {
         let mut all = Recipients::default();
         let table = self.table.read();
@@ -275,7 +283,8 @@ impl Interests {
         for event in events {
             let (key, object) = (&event.object.key, &*event.object);
             let (resource, namespace) = (&key.resource, &key.namespace);
-            // Once for all events, because thousands of clients may watch a namespace in which thousands of objects change.
+            // Once for all events, because thousands of clients may watch a namespace in which
+            // thousands of objects change.
             if last.replace((resource, namespace)) != Some((resource, namespace)) {
                 if seen.insert((resource, None)) {
                     add_slot(&Slot::Resource(resource.clone()));
@@ -316,10 +325,11 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// The subscriber has been notified of all events up to this revision. Returns 0 if that is unknown because notifications
-    /// are still running.
+    /// The subscriber has been notified of all events up to this revision. Returns 0 if that is
+    /// unknown because notifications are still running.
     pub fn notified(&self) -> Revision {
-        // Read first: if a fan-out has not announced this revision yet, its flag is still set below.
+        // Read first: if a fan-out has not announced this revision yet, its flag is still set
+        // below.
         let notified = self.interests.notified.load(Ordering::Acquire);
         let watches = self.watches.as_ref();
         if watches.is_some_and(|watches| watches.lock().is_fanning_out) { 0 } else { notified }

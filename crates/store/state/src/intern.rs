@@ -1,7 +1,8 @@
-//! Shares equal strings and lists of labels in memory: a million pods contain the same few thousand namespaces, label keys and node names.
+//! Shares equal strings and lists of labels in memory: a million pods contain the same few thousand
+//! namespaces, label keys and node names.
 //!
-//! There is one pool per process, and strings are looked up in it when they are decoded. This only affects memory: nothing that
-//! leaves the state machine depends on which strings are shared.
+//! There is one pool per process, and strings are looked up in it when they are decoded. This only
+//! affects memory: nothing that leaves the state machine depends on which strings are shared.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::BuildHasher as _;
@@ -22,7 +23,8 @@ const MAX_LENGTH: usize = 256;
 /// The maximum number of label lists in the pool. Equal lists mostly arrive together, so all lists
 /// are dropped when the limit is reached.
 const MAX_LISTS: usize = 1 << 12;
-/// Lists that take more memory than this are not shared, because the pool may keep them after their objects are gone.
+/// Lists that take more memory than this are not shared, because the pool may keep them after their
+/// objects are gone.
 const MAX_LIST_BYTES: usize = 4 << 10;
 
 #[derive(Default)]

@@ -49,7 +49,8 @@ impl fmt::Debug for Key {
 /// Keys and values of labels. The pods of one owner and the revisions of one object share them.
 pub type Labels = Arc<[(Arc<str>, Arc<str>)]>;
 
-/// The parts of an object that selectors, indexes and the garbage collector need. Persisted: fields may only be appended.
+/// The parts of an object that selectors, indexes and the garbage collector need. Persisted: fields
+/// may only be appended.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     /// `metadata.uid`.

@@ -1,8 +1,9 @@
 //! The index of a resource's objects by their labels.
 //!
-//! The pods of one owner have equal labels. So the index has two levels, from a label to the groups of objects with equal labels,
-//! and from a group to its objects, and most objects take one entry however many labels they have. Labels and groups are
-//! represented by 64-bit hashes that include the namespace. Every result is checked against the object itself.
+//! The pods of one owner have equal labels. So the index has two levels, from a label to the groups
+//! of objects with equal labels, and from a group to its objects, and most objects take one entry
+//! however many labels they have. Labels and groups are represented by 64-bit hashes that include
+//! the namespace. Every result is checked against the object itself.
 
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::sync::Arc;
@@ -85,7 +86,8 @@ impl LabelIndex {
         let Some(member) = Member::of(object) else {
             return;
         };
-        // A group has entries for all of its labels or for none. A lookup, unlike a range of members, does not allocate.
+        // A group has entries for all of its labels or for none. A lookup, unlike a range of
+        // members, does not allocate.
         let mut entries = label_hashes(object).map(|label| (label, member.group)).peekable();
         if entries.peek().is_some_and(|first| !self.groups.contains(first)) {
             self.groups.extend(entries);
@@ -138,7 +140,8 @@ impl LabelIndex {
         }
     }
 
-    /// The sorted names of the objects that have all labels. `None` if there are no labels, or more than `max` names.
+    /// The sorted names of the objects that have all labels. `None` if there are no labels, or more
+    /// than `max` names.
     fn find(&self, namespace: &str, labels: &[(&str, &str)], max: usize) -> Option<Vec<&str>> {
         let labels: Vec<LabelHash> =
             labels.iter().map(|(key, value)| label_hash(namespace, key, value)).collect();

@@ -1,16 +1,18 @@
-//! The replicated state machine: stores objects as bytes, assigns revisions, checks preconditions, and keeps indexes and recent
-//! events.
+//! The replicated state machine: stores objects as bytes, assigns revisions, checks preconditions,
+//! and keeps indexes and recent events.
 //!
-//! `State::apply` is a pure function of the state and a log entry, so all replicas reach exactly the same state. Times, uids
-//! and generated names are therefore part of the entry. An entry passes through the modules in this order: `command` (its
-//! format) → `machine` (applies it) → `tree` and `snapshot` (copy-on-write objects and indexes) → `ring` (recent events for
-//! watches) → `store` (the handle through which the rest of a replica reads and watches). `relay` holds the recent events of a
-//! store in another process. `history` keeps the changes that users made, `format` says what all replicas can read, and
-//! `quota` decides whether there is room for a write.
+//! `State::apply` is a pure function of the state and a log entry, so all replicas reach exactly
+//! the same state. Times, uids and generated names are therefore part of the entry. An entry passes
+//! through the modules in this order: `command` (its format) → `machine` (applies it) → `tree` and
+//! `snapshot` (copy-on-write objects and indexes) → `ring` (recent events for watches) → `store`
+//! (the handle through which the rest of a replica reads and watches). `relay` holds the recent
+//! events of a store in another process. `history` keeps the changes that users made, `format` says
+//! what all replicas can read, and `quota` decides whether there is room for a write.
 //!
 //! Where resources are treated differently, this crate follows the `StoragePolicy` of their id.
 //!
-//! Not here: tokio, a clock, randomness, disk, Kubernetes kinds, and objects stored as `serde_json::Value`.
+//! Not here: tokio, a clock, randomness, disk, Kubernetes kinds, and objects stored as
+//! `serde_json::Value`.
 
 mod collection;
 pub mod command;

@@ -1,7 +1,7 @@
 //! Applies log entries to the state, as a pure function of both.
 //!
-//! All operations of a transaction are checked before the first is applied, so a failed transaction has changed nothing, and
-//! there is nothing to roll back. Each write gets the next revision.
+//! All operations of a transaction are checked before the first is applied, so a failed transaction
+//! has changed nothing, and there is nothing to roll back. Each write gets the next revision.
 
 mod evaluate;
 
@@ -44,9 +44,11 @@ pub struct StatePosition {
 /// The effects of an entry.
 #[derive(Debug, Default)]
 pub struct Applied {
-    /// The results of each proposal, by operation. Empty for `Compact`; a single one for `Configure`.
+    /// The results of each proposal, by operation. Empty for `Compact`; a single one for
+    /// `Configure`.
     pub results: Vec<Vec<OpResult>>,
-    /// Objects to store: the latest revision of each object that was written and still exists, and new records of the history.
+    /// Objects to store: the latest revision of each object that was written and still exists, and
+    /// new records of the history.
     pub puts: Vec<Arc<Object>>,
     /// Keys to delete: objects and records that no longer exist.
     pub deletes: Vec<Key>,
@@ -66,7 +68,8 @@ impl State {
         Self::default()
     }
 
-    /// Builds a state from stored objects, including the records of the history. There are no events before its revision.
+    /// Builds a state from stored objects, including the records of the history. There are no
+    /// events before its revision.
     pub fn load(
         position: StatePosition,
         objects: impl IntoIterator<Item = Object>,
@@ -103,8 +106,8 @@ impl State {
         Ok(state)
     }
 
-    /// Applies the entry at `index` of `term`. Entries must arrive in order, but indexes may be skipped: Raft's own entries do
-    /// not get here.
+    /// Applies the entry at `index` of `term`. Entries must arrive in order, but indexes may be
+    /// skipped: Raft's own entries do not get here.
     pub fn apply(&mut self, index: LogIndex, term: Term, command: impl Into<Command>) -> Applied {
         assert!(
             index > self.current.index,
@@ -169,7 +172,8 @@ impl State {
         self.current.hash()
     }
 
-    /// Checks all invariants of a state. This reads every object, so it is meant for tests and the simulation.
+    /// Checks all invariants of a state. This reads every object, so it is meant for tests and the
+    /// simulation.
     pub fn validate(&self) -> Result<(), String> {
         self.current.validate()?;
         self.rings.validate(self.current.revision)

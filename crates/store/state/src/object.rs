@@ -1,9 +1,9 @@
-//! A stored object: canonical JSON without `resourceVersion`, a header, and the revisions of its creation and of its last
-//! change.
+//! A stored object: canonical JSON without `resourceVersion`, a header, and the revisions of its
+//! creation and of its last change.
 //!
-//! To answer a read, the revision is inserted into the stored bytes, without decoding and encoding them. Typed values are
-//! decoded on first use, shared by all readers, and kept for the most recently read objects. Similar objects share most of their
-//! bytes in memory (`content`).
+//! To answer a read, the revision is inserted into the stored bytes, without decoding and encoding
+//! them. Typed values are decoded on first use, shared by all readers, and kept for the most
+//! recently read objects. Similar objects share most of their bytes in memory (`content`).
 
 mod content;
 mod delta;
@@ -43,7 +43,8 @@ pub struct Object {
     pub created: Revision,
     /// Metadata that is available without decoding the bytes.
     pub header: Header,
-    /// The user who created the object, until a change of it is recorded in the history, which then keeps the name.
+    /// The user who created the object, until a change of it is recorded in the history, which then
+    /// keeps the name.
     pub creator: Option<Arc<str>>,
     content: Content,
     /// CRC-32 of key, header and bytes.
@@ -93,8 +94,8 @@ struct Stored {
 struct Creator(#[serde(deserialize_with = "strings::interned")] Arc<str>);
 
 impl Object {
-    /// An object that is only needed for a moment, such as a converted one. `bytes` are canonical JSON without
-    /// `resourceVersion`.
+    /// An object that is only needed for a moment, such as a converted one. `bytes` are canonical
+    /// JSON without `resourceVersion`.
     pub fn new(
         key: Key,
         revision: Revision,
@@ -220,8 +221,9 @@ impl Object {
         out.extend_from_slice(&bytes[offset..]);
     }
 
-    /// Like `json`, but without managed fields, for callers that do not write the object back. Decoded, the managed fields
-    /// would take more memory than everything else; upstream's informers drop them too.
+    /// Like `json`, but without managed fields, for callers that do not write the object back.
+    /// Decoded, the managed fields would take more memory than everything else; upstream's
+    /// informers drop them too.
     pub fn json_without_managed_fields(&self) -> Bytes {
         let (bytes, mut out) = (self.bytes(), Vec::new());
         self.write_with_revision(&bytes, &mut out);
@@ -260,8 +262,8 @@ impl Object {
         })
     }
 
-    /// A value derived from the object, computed on first use and shared: controllers and the scheduler use this for the fields
-    /// that they need.
+    /// A value derived from the object, computed on first use and shared: controllers and the
+    /// scheduler use this for the fields that they need.
     pub fn project<T: Send + Sync + 'static, E>(
         &self,
         make: impl FnOnce(&Self) -> Result<T, E>,

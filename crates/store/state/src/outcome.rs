@@ -1,5 +1,6 @@
-//! The result of an operation. Each replica computes it itself when it applies the entry. Only the simulation's clients use the
-//! encoded form, which is covered by golden files: variants may only be appended.
+//! The result of an operation. Each replica computes it itself when it applies the entry. Only the
+//! simulation's clients use the encoded form, which is covered by golden files: variants may only
+//! be appended.
 
 use std::sync::Arc;
 
@@ -14,7 +15,8 @@ pub enum OpResult {
     Done {
         /// The object's revision; for a deletion, the revision of the deletion.
         revision: Revision,
-        /// The new or deleted object. It is not encoded, so it is only available on the replica that applied the entry.
+        /// The new or deleted object. It is not encoded, so it is only available on the replica
+        /// that applied the entry.
         #[serde(skip)]
         object: Option<Arc<Object>>,
     },

@@ -1,7 +1,8 @@
-//! The recent events of one resource of a store in another process, and their subscribers, without the objects themselves.
+//! The recent events of one resource of a store in another process, and their subscribers, without
+//! the objects themselves.
 //!
-//! A gateway fills this from a replica and serves its own watchers from it. Events that the replica sends out of order are
-//! ignored.
+//! A gateway fills this from a replica and serves its own watchers from it. Events that the replica
+//! sends out of order are ignored.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -29,7 +30,8 @@ pub trait History: Send + Sync + 'static {
     /// Whether the ring is large and at least a quarter of its events are newer than `revision`. A
     /// client at that revision needs a bookmark, or it may soon be unable to resume.
     fn is_far_behind(&self, resource: &ResourceId, revision: Revision) -> bool;
-    /// Calls `listener` after each change that touches `interest`, until the subscription is dropped.
+    /// Calls `listener` after each change that touches `interest`, until the subscription is
+    /// dropped.
     fn listen(&self, interest: &Interest, listener: Arc<dyn Listener>) -> Subscription;
 }
 
@@ -60,7 +62,8 @@ impl History for Store {
     }
 }
 
-/// The rings of a gateway, which share one budget. As in a store, the largest one loses events if they exceed it.
+/// The rings of a gateway, which share one budget. As in a store, the largest one loses events if
+/// they exceed it.
 #[derive(Clone)]
 pub struct RemoteHistories(Arc<Budget>);
 
@@ -83,7 +86,8 @@ struct Shared {
 struct Received {
     ring: Ring,
     revision: Revision,
-    /// No more events will come. Watches that still read get an error saying that their position is too old.
+    /// No more events will come. Watches that still read get an error saying that their position is
+    /// too old.
     is_closed: bool,
 }
 
@@ -141,7 +145,8 @@ impl Shared {
 }
 
 impl Received {
-    /// Appends a copy of an event. Each object is kept once, and is counted with the last event that refers to it.
+    /// Appends a copy of an event. Each object is kept once, and is counted with the last event
+    /// that refers to it.
     fn push(&mut self, event: &Event) {
         let object = event.object.to_stored();
         let previous = event.previous.as_deref().map(|previous| {
@@ -174,7 +179,8 @@ impl RemoteHistory {
         self.0.interests.wake(&events, revision);
     }
 
-    /// Removes the events that have expired. Call it every `TRIM_INTERVAL`, with the time of a monotonic clock.
+    /// Removes the events that have expired. Call it every `TRIM_INTERVAL`, with the time of a
+    /// monotonic clock.
     pub fn trim(&self, now: Duration) {
         let held = self.0.holds.lowest(now).into_values().min();
         let mut removed = Vec::new();
@@ -295,7 +301,8 @@ mod tests {
         assert!(relay.events_since(PODS, 99, 9).is_err());
     }
 
-    /// Publishes changes of one object of 1 MiB. As in a feed, each event has its own copy of the previous state.
+    /// Publishes changes of one object of 1 MiB. As in a feed, each event has its own copy of the
+    /// previous state.
     fn publish_large(relay: &RemoteHistory, revisions: std::ops::RangeInclusive<Revision>) {
         let object = |revision| {
             let (key, bytes) = (Key::new(PODS, "default", "web"), vec![b' '; MIB]);

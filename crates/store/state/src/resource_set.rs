@@ -55,9 +55,9 @@ impl ResourceSet {
         self.0.iter().any(|member| member.pattern.matches(resource))
     }
 
-    /// Whether a log entry may contain an object that must be encrypted. The name of an object's resource appears literally in
-    /// the entry, even in a compressed one, so no such object is ever missed. An entry may be encrypted unnecessarily if it
-    /// happens to contain these bytes.
+    /// Whether a log entry may contain an object that must be encrypted. The name of an object's
+    /// resource appears literally in the entry, even in a compressed one, so no such object is ever
+    /// missed. An entry may be encrypted unnecessarily if it happens to contain these bytes.
     pub fn may_appear_in(&self, payload: &[u8]) -> bool {
         self.0.iter().any(|member| memmem::find(payload, &member.needle).is_some())
     }

@@ -1,10 +1,12 @@
 //! Recent events for watches: one ring for each resource.
 //!
-//! Events leave a ring when they are old and no list or starting watch holds them (`hold`), and at once when the ring has too many
-//! or all rings together exceed their budget (`set`). This crate has no clock, so the owner of the rings passes the time in.
+//! Events leave a ring when they are old and no list or starting watch holds them (`hold`), and at
+//! once when the ring has too many or all rings together exceed their budget (`set`). This crate
+//! has no clock, so the owner of the rings passes the time in.
 //!
-//! Replicas that have applied the same entries have made the same events, so a watch can resume on another replica. How far back
-//! they keep them may differ. If the events after a watch's position are gone, it gets `TooOld` and has to list again.
+//! Replicas that have applied the same entries have made the same events, so a watch can resume on
+//! another replica. How far back they keep them may differ. If the events after a watch's position
+//! are gone, it gets `TooOld` and has to list again.
 
 mod hold;
 mod set;
@@ -20,14 +22,16 @@ pub(crate) use self::hold::Holds;
 pub(crate) use self::set::Rings;
 use crate::{Object, Revision};
 
-/// Events are kept at least this long, unless the limits of size are reached. kube-apiserver's watch cache aims at the same.
+/// Events are kept at least this long, unless the limits of size are reached. kube-apiserver's
+/// watch cache aims at the same.
 pub const WATCH_HISTORY: Duration = Duration::from_secs(75);
 /// How often the owner of rings should trim them.
 pub const TRIM_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The most events of one resource.
 const MAX_EVENTS: usize = 1 << 18;
-/// Holds have no effect on older events, so that a client that has stopped reading does not keep a ring full.
+/// Holds have no effect on older events, so that a client that has stopped reading does not keep a
+/// ring full.
 const MAX_HELD_AGE: Duration = Duration::from_secs(1800);
 /// The newest events are kept regardless of age, up to this number and this size. That costs
 /// little, and lets the watches of a resource that seldom changes resume after hours.
@@ -40,7 +44,8 @@ const DECODED_AGE: Duration = Duration::from_secs(5);
 /// A smaller ring is not expected to lose events to the budget, which evicts from the largest ring
 /// first.
 const LARGE_RING_BYTES: usize = 1 << 20;
-/// The memory of an event without its objects: its entry, and its allocation with the reference counts.
+/// The memory of an event without its objects: its entry, and its allocation with the reference
+/// counts.
 pub(crate) const EVENT_BYTES: usize = size_of::<Entry>() + size_of::<(usize, usize, Event)>();
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,14 +60,17 @@ pub enum EventKind {
 pub struct Event {
     pub revision: Revision,
     pub kind: EventKind,
-    /// The object after the change; for a deletion, its last content with the revision of the deletion.
+    /// The object after the change; for a deletion, its last content with the revision of the
+    /// deletion.
     pub object: Arc<Object>,
-    /// The previous state of the object. Watches need it to notice when an object enters or leaves their selection.
+    /// The previous state of the object. Watches need it to notice when an object enters or leaves
+    /// their selection.
     pub previous: Option<Arc<Object>>,
 }
 
 impl Event {
-    /// Drops the typed values of the objects that are no longer stored. They can take many times the memory of a delta.
+    /// Drops the typed values of the objects that are no longer stored. They can take many times
+    /// the memory of a delta.
     pub(crate) fn drop_decoded(&self) {
         if let Some(previous) = &self.previous {
             previous.drop_decoded();
@@ -97,7 +105,8 @@ pub(crate) struct Ring {
     size_bytes: usize,
     /// Events up to this revision are not available.
     floor: Revision,
-    /// The times of past trims, each with the newest revision at that time. They tell the age of events.
+    /// The times of past trims, each with the newest revision at that time. They tell the age of
+    /// events.
     marks: VecDeque<(Duration, Revision)>,
     /// `collect_read` has passed the events up to this revision.
     collected: Revision,
@@ -155,7 +164,8 @@ impl Ring {
         Some(Arc::clone(own))
     }
 
-    /// Removes the oldest events until `n_bytes` are freed or the ring is empty. Returns the bytes that were freed.
+    /// Removes the oldest events until `n_bytes` are freed or the ring is empty. Returns the bytes
+    /// that were freed.
     pub(crate) fn free(&mut self, n_bytes: usize) -> usize {
         let before = self.size_bytes;
         while before - self.size_bytes < n_bytes && self.pop().is_some() {}
@@ -169,8 +179,8 @@ impl Ring {
         self.floor = self.floor.max(compacted);
     }
 
-    /// Moves the events that are older than `max_age` to `removed`, except for those after `held` and the reserve. An event's age
-    /// counts from the first trim that sees it.
+    /// Moves the events that are older than `max_age` to `removed`, except for those after `held`
+    /// and the reserve. An event's age counts from the first trim that sees it.
     pub(crate) fn trim(
         &mut self,
         now: Duration,

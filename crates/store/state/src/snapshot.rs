@@ -1,4 +1,5 @@
-//! All objects at one revision. Cloning only copies a few pointers, and readers and the writer never wait for each other.
+//! All objects at one revision. Cloning only copies a few pointers, and readers and the writer
+//! never wait for each other.
 
 mod validate;
 
@@ -24,7 +25,8 @@ pub struct Snapshot {
     pub(crate) compacted: Revision,
     pub(crate) index: LogIndex,
     pub(crate) term: Term,
-    /// Wrapping sum of the hashes of all objects and changes. It does not depend on their order, and every write updates it.
+    /// Wrapping sum of the hashes of all objects and changes. It does not depend on their order,
+    /// and every write updates it.
     pub(crate) digest: u64,
     pub(crate) usage: Usage,
 }
@@ -35,7 +37,8 @@ impl Snapshot {
         self.revision
     }
 
-    /// Events up to and including this revision were deleted by a `Compact` command. A watch from before gets a 410.
+    /// Events up to and including this revision were deleted by a `Compact` command. A watch from
+    /// before gets a 410.
     pub fn compacted(&self) -> Revision {
         self.compacted
     }
@@ -50,7 +53,8 @@ impl Snapshot {
         self.term
     }
 
-    /// A hash of all objects and of the revision. Replicas that have applied the same entries have the same hash.
+    /// A hash of all objects and of the revision. Replicas that have applied the same entries have
+    /// the same hash.
     pub fn hash(&self) -> u64 {
         self.digest ^ self.revision.rotate_left(17) ^ self.compacted.rotate_left(41)
     }
@@ -64,8 +68,8 @@ impl Snapshot {
         self.tree(resource)?.get(namespace, name)
     }
 
-    /// The objects of a resource, sorted by namespace and name: those of one namespace or all, starting after the given
-    /// namespace and name.
+    /// The objects of a resource, sorted by namespace and name: those of one namespace or all,
+    /// starting after the given namespace and name.
     pub fn list<'a>(
         &'a self,
         resource: &ResourceId,
@@ -102,8 +106,8 @@ impl Snapshot {
         self.len() == 0
     }
 
-    /// Objects with a given value of a selectable field. Fields of `INDEXED_FIELDS` are looked up; for others, all objects are
-    /// read.
+    /// Objects with a given value of a selectable field. Fields of `INDEXED_FIELDS` are looked up;
+    /// for others, all objects are read.
     pub fn by_field(&self, resource: &ResourceId, field: &str, value: &str) -> Vec<Arc<Object>> {
         let Some(tree) = self.tree(resource) else {
             return Vec::new();

@@ -1,4 +1,5 @@
-//! The shared handle of a replica's state. Consensus writes through `apply`; everyone else reads and subscribes.
+//! The shared handle of a replica's state. Consensus writes through `apply`; everyone else reads
+//! and subscribes.
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,8 +23,9 @@ pub struct Store(Arc<Shared>);
 
 struct Shared {
     state: RwLock<State>,
-    /// The latest snapshot. It is separate from `state` so that taking a snapshot never waits for `apply`. It is replaced while
-    /// `state` is still locked, so whoever has seen an event also finds its revision here.
+    /// The latest snapshot. It is separate from `state` so that taking a snapshot never waits for
+    /// `apply`. It is replaced while `state` is still locked, so whoever has seen an event also
+    /// finds its revision here.
     published: RwLock<Snapshot>,
     interests: Arc<Interests>,
     holds: Arc<Holds>,
@@ -50,7 +52,8 @@ impl Store {
         }))
     }
 
-    /// Applies an entry and notifies subscribers. Only called by consensus, for one entry at a time.
+    /// Applies an entry and notifies subscribers. Only called by consensus, for one entry at a
+    /// time.
     pub fn apply(&self, index: LogIndex, term: Term, command: impl Into<Command>) -> Applied {
         let mut state = self.0.state.write();
         let applied = state.apply(index, term, command);
@@ -112,8 +115,8 @@ impl Store {
         self.0.state.read().events_since(resource, after, max)
     }
 
-    /// The revision from which to replay as many events of a resource as is safe, at most `max`. This leaves out the oldest ones
-    /// of a large ring, which may be gone before they are read.
+    /// The revision from which to replay as many events of a resource as is safe, at most `max`.
+    /// This leaves out the oldest ones of a large ring, which may be gone before they are read.
     pub fn replay_start(&self, resource: &ResourceId, max: usize) -> Revision {
         self.0.state.read().rings.replay_start(resource, max)
     }
@@ -138,7 +141,8 @@ impl Store {
         self.0.state.read().rings.size_bytes()
     }
 
-    /// Removes the events that have expired. Call it every `TRIM_INTERVAL`, with the time of a monotonic clock.
+    /// Removes the events that have expired. Call it every `TRIM_INTERVAL`, with the time of a
+    /// monotonic clock.
     pub fn trim_events(&self, now: Duration) {
         let (held, objects) = (self.0.holds.lowest(now), self.snapshot());
         let mut state = self.0.state.write();
@@ -155,7 +159,8 @@ impl Store {
         self.0.interests.subscribe(interest, waker)
     }
 
-    /// Notifies `listener` after each apply that touches `interest`, until the subscription is dropped.
+    /// Notifies `listener` after each apply that touches `interest`, until the subscription is
+    /// dropped.
     pub fn listen(&self, interest: &Interest, listener: Arc<dyn Listener>) -> Subscription {
         self.0.interests.listen(interest, listener)
     }

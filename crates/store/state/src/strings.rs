@@ -1,4 +1,5 @@
-//! Decodes strings directly into `Arc<str>`, and shares frequent ones. serde's own implementation allocates and copies twice.
+//! Decodes strings directly into `Arc<str>`, and shares frequent ones. serde's own implementation
+//! allocates and copies twice.
 
 use std::sync::Arc;
 

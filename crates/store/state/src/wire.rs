@@ -1,6 +1,7 @@
 //! The encoding of everything that is persisted or sent: a version byte, followed by postcard.
 //!
-//! Variants and fields may only be appended. Any other change needs a new version byte, and the old decoder must be kept.
+//! Variants and fields may only be appended. Any other change needs a new version byte, and the old
+//! decoder must be kept.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -1,14 +1,15 @@
-//! Archives: a snapshot as a single stream, for `snapshot save`, `restore` and `status`. Archives of the second version also
-//! contain the keys of the cluster's certificate authorities, without which a restored cluster would reject all nodes, users
-//! and tokens, and the keyring for its encrypted records.
+//! Archives: a snapshot as a single stream, for `snapshot save`, `restore` and `status`. Archives
+//! of the second version also contain the keys of the cluster's certificate authorities, without
+//! which a restored cluster would reject all nodes, users and tokens, and the keyring for its
+//! encrypted records.
 //!
 //! ```text
 //! magic · length of header · header · CRC of header
 //! { length · CRC · bytes of the files in the header's order }*
 //! 0 · CRC of all chunk CRCs
 //! ```
-//! Numbers are big-endian u32. Every chunk, every file and the end of the stream have checksums, so a damaged or truncated
-//! archive is always detected.
+//! Numbers are big-endian u32. Every chunk, every file and the end of the stream have checksums, so
+//! a damaged or truncated archive is always detected.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -64,8 +65,8 @@ struct Header {
 pub struct RestoreOptions {
     /// The new cluster and its first replica.
     pub identity: Identity,
-    /// Added to the revision, so that clients never see revisions go backwards, even if they have read later ones than the
-    /// archive contains.
+    /// Added to the revision, so that clients never see revisions go backwards, even if they have
+    /// read later ones than the archive contains.
     pub revision_step: u64,
 }
 
@@ -121,9 +122,10 @@ pub fn header(path: &Path) -> Result<(Summary, Keys), Error> {
     Ok((summary(&header, &manifest), header.keys))
 }
 
-/// Restores an archive into an empty directory, which becomes the data directory of the only replica of a new cluster. Also
-/// returns the archive's keys, without which the replica cannot read encrypted records. `membership` encodes a membership of
-/// this replica alone, effective since the given entry.
+/// Restores an archive into an empty directory, which becomes the data directory of the only
+/// replica of a new cluster. Also returns the archive's keys, without which the replica cannot read
+/// encrypted records. `membership` encodes a membership of this replica alone, effective since the
+/// given entry.
 pub fn restore(
     archive: &Path,
     root: &Path,
@@ -155,8 +157,8 @@ pub fn restore(
     Ok((summary, header.keys))
 }
 
-/// Initializes an empty directory for the only replica of a cluster, with the given objects as its state after the entry
-/// `applied`.
+/// Initializes an empty directory for the only replica of a cluster, with the given objects as its
+/// state after the entry `applied`.
 pub fn init_data_dir(
     dir: &DataDir,
     meta: &Meta,

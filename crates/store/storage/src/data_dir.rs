@@ -173,7 +173,8 @@ impl DataDir {
         parsed.map(Some).ok_or_else(|| Error::damaged(&path, "expected `REPLICA CLUSTER`"))
     }
 
-    /// Writes the identity of a new directory. Fails if it contains a log, which must belong to some replica.
+    /// Writes the identity of a new directory. Fails if it contains a log, which must belong to
+    /// some replica.
     fn claim(&self, identity: &Identity) -> Result<(), Error> {
         if self.log().exists() {
             return Err(Error::damaged(&self.root, "a log without an identity file"));

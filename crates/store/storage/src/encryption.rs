@@ -1,10 +1,13 @@
-//! Encryption at rest: objects of the configured resources are encrypted wherever they reach the disk. In memory they are plain.
+//! Encryption at rest: objects of the configured resources are encrypted wherever they reach the
+//! disk. In memory they are plain.
 //!
-//! Every replica has its own keys, and replicas exchange plain data over mutual TLS. So they need not agree on keys, and each
-//! rotates its keys on its own. Only files are sent encrypted (snapshots and archives), together with the keys that decrypt them.
+//! Every replica has its own keys, and replicas exchange plain data over mutual TLS. So they need
+//! not agree on keys, and each rotates its keys on its own. Only files are sent encrypted
+//! (snapshots and archives), together with the keys that decrypt them.
 //!
-//! `cipher` encrypts single records, `keyring` manages the keys and their file, and `Encryptor` knows which resources must be
-//! encrypted. After a change of the key or the resources, `state::reencrypt` and `log::reencrypt` *migrate* the stale records.
+//! `cipher` encrypts single records, `keyring` manages the keys and their file, and `Encryptor`
+//! knows which resources must be encrypted. After a change of the key or the resources,
+//! `state::reencrypt` and `log::reencrypt` *migrate* the stale records.
 
 mod cipher;
 mod keyring;
@@ -53,7 +56,8 @@ struct Inner {
 struct Ring {
     keys: Keyring,
     is_migrated: bool,
-    /// Counts the events after which the disk may contain stale records: key rotations and received snapshots.
+    /// Counts the events after which the disk may contain stale records: key rotations and received
+    /// snapshots.
     epoch: u64,
     /// Number of snapshots that are being received. They need the keys that came with them.
     n_incoming: usize,
@@ -82,8 +86,8 @@ impl fmt::Debug for Encryptor {
 }
 
 impl Encryptor {
-    /// Reads the keyring. If there is none, a new one is created in memory. Call `save` to write it, once it is clear that no
-    /// data on disk needs the missing one.
+    /// Reads the keyring. If there is none, a new one is created in memory. Call `save` to write
+    /// it, once it is clear that no data on disk needs the missing one.
     pub fn open(config: &EncryptionConfig) -> Result<Self, Error> {
         let path = &config.keyring;
         let keys = match files::read(path)? {
@@ -173,8 +177,9 @@ impl Encryptor {
         })
     }
 
-    /// Prepares for files of another replica by adding the keys that came with them. An empty keyring means that the files are
-    /// not encrypted. While the returned guard exists, no key is deleted.
+    /// Prepares for files of another replica by adding the keys that came with them. An empty
+    /// keyring means that the files are not encrypted. While the returned guard exists, no key is
+    /// deleted.
     pub fn add_incoming_keys(&self, keyring: &[u8]) -> Result<IncomingKeysGuard, Error> {
         let from = Path::new("keys that came with a snapshot");
         if keyring.len() > KEYRING_BYTES {
@@ -191,13 +196,14 @@ impl Encryptor {
         Ok(IncomingKeysGuard(self.clone()))
     }
 
-    /// Changes whenever the disk may have received stale records. Read it before a migration, and pass it to `finish_migration`.
+    /// Changes whenever the disk may have received stale records. Read it before a migration, and
+    /// pass it to `finish_migration`.
     pub fn epoch(&self) -> u64 {
         self.0.ring.read().epoch
     }
 
-    /// Deletes all keys but the current one, once no record needs them. Does nothing and returns false if `epoch` has changed
-    /// since the disk was checked.
+    /// Deletes all keys but the current one, once no record needs them. Does nothing and returns
+    /// false if `epoch` has changed since the disk was checked.
     pub fn finish_migration(&self, epoch: u64) -> Result<bool, Error> {
         let mut ring = self.0.ring.write();
         if ring.epoch != epoch || ring.n_incoming > 0 {
@@ -215,7 +221,8 @@ impl Encryptor {
         self.0.ring.write().is_migrated = false;
     }
 
-    /// Encrypts a record and appends it to `out`. It can only be decrypted with the same associated data, `aad`.
+    /// Encrypts a record and appends it to `out`. It can only be decrypted with the same associated
+    /// data, `aad`.
     pub(crate) fn encrypt(&self, aad: &[u8], plain: &[u8], out: &mut Vec<u8>) {
         let ring = self.0.ring.read();
         ring.keys.current_key().encrypt(&SystemRandom, aad, plain, out);

@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use crate::KeyId;
 
-/// A storage error. Operators see it as a single line, so it says what to do where something can be done.
+/// A storage error. Operators see it as a single line, so it says what to do where something can be
+/// done.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{path}: {error}")]
@@ -27,7 +28,8 @@ pub enum Error {
         key: KeyId,
         keyring: PathBuf,
     },
-    /// Acknowledged entries are missing. If this replica took part, acknowledged writes could be lost.
+    /// Acknowledged entries are missing. If this replica took part, acknowledged writes could be
+    /// lost.
     #[error(
         "{path}: the log ends at {found} but entries up to {acknowledged} were acknowledged; \
          remove this member, empty its data directory and add it again under a new id"
@@ -36,7 +38,8 @@ pub enum Error {
     /// The directory belongs to another replica or cluster.
     #[error("{path} belongs to replica {found}, not to {expected}")]
     OtherOwner { path: PathBuf, found: String, expected: String },
-    /// A newer version has used this directory, and may have written data that this version cannot read.
+    /// A newer version has used this directory, and may have written data that this version cannot
+    /// read.
     #[error(
         "{path} is of format {found}, this build knows up to {known}: \
          run the newer build, or restore a snapshot from before the upgrade"

@@ -86,7 +86,8 @@ pub(crate) fn checksum(path: &Path) -> Result<(u64, u32), Error> {
     }
 }
 
-/// Sets the mode of files to 0600 and of directories to 0700, one level deep. RocksDB creates files according to the umask.
+/// Sets the mode of files to 0600 and of directories to 0700, one level deep. RocksDB creates files
+/// according to the umask.
 pub(crate) fn restrict_permissions(dir: &Path) -> Result<(), Error> {
     fs::set_permissions(dir, fs::Permissions::from_mode(0o700)).map_err(Error::io(dir))?;
     for name in names(dir)? {

@@ -1,5 +1,6 @@
-//! On-disk bytes that must stay readable forever: `tests/golden/storage-*`. Encryption is randomized, so only decoding is
-//! tested. `KONTIKI_GOLDEN=write` writes files that are missing; existing ones are never rewritten.
+//! On-disk bytes that must stay readable forever: `tests/golden/storage-*`. Encryption is
+//! randomized, so only decoding is tested. `KONTIKI_GOLDEN=write` writes files that are missing;
+//! existing ones are never rewritten.
 
 use std::path::{Path, PathBuf};
 

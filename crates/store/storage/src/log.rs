@@ -1,10 +1,12 @@
 //! Raft's log: its entries, the vote and the committed index.
 //!
-//! `append` returns immediately. New entries can be read from memory (`tail`) while a separate thread (`writer`) makes them
-//! durable, in order: it writes everything that is waiting in one batch, syncs once and calls back. Reads look into memory
-//! first, then into RocksDB. Entries that contain sensitive resources are encrypted on disk (`record`). The position of the
-//! last acknowledged entry is also stored in a separate file (`watermark`). If the end of the log is lost, that file shows it,
-//! and the replica refuses to start instead of voting without those entries.
+//! `append` returns immediately. New entries can be read from memory (`tail`) while a separate
+//! thread (`writer`) makes them durable, in order: it writes everything that is waiting in one
+//! batch, syncs once and calls back. Reads look into memory first, then into RocksDB. Entries that
+//! contain sensitive resources are encrypted on disk (`record`). The position of the last
+//! acknowledged entry is also stored in a separate file (`watermark`). If the end of the log is
+//! lost, that file shows it, and the replica refuses to start instead of voting without those
+//! entries.
 
 pub(crate) mod record;
 mod reencrypt;
@@ -52,14 +54,16 @@ struct Shared {
 #[derive(Default)]
 struct Memory {
     tail: Tail,
-    /// Index of the entry that was last appended to an empty log. The log contains nothing below it.
+    /// Index of the entry that was last appended to an empty log. The log contains nothing below
+    /// it.
     begin: u64,
     last: Option<LogId>,
     purged: Option<LogId>,
     vote: Option<Vote>,
     committed: Option<LogId>,
     bytes_appended: u64,
-    /// Number of truncations. A reader uses it to avoid combining entries from before and after one.
+    /// Number of truncations. A reader uses it to avoid combining entries from before and after
+    /// one.
     n_truncations: u64,
 }
 
@@ -121,8 +125,8 @@ impl LogStore {
         self.writer.send(Request::Vote(vote, done));
     }
 
-    /// Records the committed index. It reaches the disk together with the watermark, so after a crash it may be outdated, but
-    /// never too high.
+    /// Records the committed index. It reaches the disk together with the watermark, so after a
+    /// crash it may be outdated, but never too high.
     pub fn save_committed(&self, committed: Option<LogId>) {
         self.shared.memory.lock().committed = committed;
     }
@@ -142,7 +146,8 @@ impl LogStore {
             memory.bytes_appended += entry.payload.len() as u64;
             memory.tail.push(entry.clone());
         }
-        // Sent while holding the lock, so that the thread receives requests in the order in which they changed the memory.
+        // Sent while holding the lock, so that the thread receives requests in the order in which
+        // they changed the memory.
         self.writer.send(Request::Append(entries, done));
     }
 
@@ -170,13 +175,14 @@ impl LogStore {
         self.writer.send(Request::Purge(upto, done));
     }
 
-    /// Reads a range of entries, in order and without gaps. The result is only shorter than the range if the log begins or ends
-    /// within it, or after `max_bytes`.
+    /// Reads a range of entries, in order and without gaps. The result is only shorter than the
+    /// range if the log begins or ends within it, or after `max_bytes`.
     ///
-    /// Entries that are not in memory are on disk. But while we read, entries move from memory to disk, and old ones are
-    /// deleted. So the loop looks into memory again until it has everything, and only reports an entry as missing if it is
-    /// missing twice in a row. After a truncation it starts over, because the old end of a log followed by its new end would be
-    /// a log that never existed.
+    /// Entries that are not in memory are on disk. But while we read, entries move from memory to
+    /// disk, and old ones are deleted. So the loop looks into memory again until it has everything,
+    /// and only reports an entry as missing if it is missing twice in a row. After a truncation it
+    /// starts over, because the old end of a log followed by its new end would be a log that never
+    /// existed.
     pub fn entries(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Entry>, Error> {
         let (mut entries, mut bytes) = (Vec::<Entry>::new(), 0);
         let mut was_missing = false;
@@ -229,7 +235,8 @@ impl LogStore {
         Ok(self.entries(index..index + 1, usize::MAX)?.first().map(|entry| entry.id))
     }
 
-    /// Waits until all previous requests are durable, then closes the files. The callbacks of later requests are never called.
+    /// Waits until all previous requests are durable, then closes the files. The callbacks of later
+    /// requests are never called.
     pub fn close(&self) {
         self.writer.stop();
         // Aborts a running compaction instead of waiting for it.
@@ -267,7 +274,8 @@ impl Shared {
     }
 }
 
-/// Reads the whole log, so that a damaged or missing entry is detected at the start and not during an election.
+/// Reads the whole log, so that a damaged or missing entry is detected at the start and not during
+/// an election.
 fn recover(db: &DB, path: &Path, encryptor: &Encryptor) -> Result<Memory, Error> {
     let get = |key| db.get(key).map_err(Error::database(path));
     let mut memory = Memory {

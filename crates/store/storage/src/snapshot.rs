@@ -1,7 +1,9 @@
-//! Snapshots. Each is a directory with a checkpoint of the state and a manifest with the size and checksum of each file.
+//! Snapshots. Each is a directory with a checkpoint of the state and a manifest with the size and
+//! checksum of each file.
 //!
-//! A snapshot is received into a directory `incoming-*`. Every chunk and every file is checked against the manifest and synced.
-//! Only then is the directory renamed, so a directory with the name of a snapshot is always complete.
+//! A snapshot is received into a directory `incoming-*`. Every chunk and every file is checked
+//! against the manifest and synced. Only then is the directory renamed, so a directory with the
+//! name of a snapshot is always complete.
 
 mod receiver;
 
@@ -79,7 +81,8 @@ impl Manifest {
     }
 }
 
-/// A complete snapshot on disk. The directory is deleted when the last clone is dropped, unless `keep` was called.
+/// A complete snapshot on disk. The directory is deleted when the last clone is dropped, unless
+/// `keep` was called.
 #[derive(Debug, Clone)]
 pub struct SnapshotDir(Arc<SnapshotFiles>);
 
@@ -105,8 +108,8 @@ impl Drop for SnapshotFiles {
 }
 
 impl SnapshotDir {
-    /// Creates a snapshot of the state. `tag` distinguishes snapshots that are built at the same time. Tables that `previous`,
-    /// the previous snapshot, contains too are not read again.
+    /// Creates a snapshot of the state. `tag` distinguishes snapshots that are built at the same
+    /// time. Tables that `previous`, the previous snapshot, contains too are not read again.
     pub fn build(
         dir: &DataDir,
         state: &StateStore,
@@ -210,7 +213,8 @@ impl SnapshotDir {
         })
     }
 
-    /// The manifest's entry of a table, if `path` is a hard link to the same file. Tables never change once they are written.
+    /// The manifest's entry of a table, if `path` is a hard link to the same file. Tables never
+    /// change once they are written.
     fn checksum_if_linked(&self, name: &str, path: &Path) -> Option<FileChecksum> {
         let mut tables = self.manifest().files.iter();
         let table = tables.find(|file| file.name == name && name.ends_with(".sst"))?;
@@ -219,7 +223,8 @@ impl SnapshotDir {
         ((one.dev(), one.ino()) == (other.dev(), other.ino())).then(|| table.clone())
     }
 
-    /// Copies the files for a database that is going to modify them. Tables are only linked, because they never change.
+    /// Copies the files for a database that is going to modify them. Tables are only linked,
+    /// because they never change.
     pub(crate) fn copy_to(&self, to: &Path) -> Result<(), Error> {
         files::make_dir(to)?;
         for file in &self.manifest().files {

@@ -1,10 +1,12 @@
 //! The database of the state: all objects and the position of the state, without a write-ahead log.
 //!
-//! Changes are collected in memory (`pending`), and `flush` writes all of them atomically. So after a crash the disk contains
-//! an older but consistent state, and Raft's log contains the rest. The log must therefore not be purged beyond the last flush.
+//! Changes are collected in memory (`pending`), and `flush` writes all of them atomically. So after
+//! a crash the disk contains an older but consistent state, and Raft's log contains the rest. The
+//! log must therefore not be purged beyond the last flush.
 //!
-//! A received snapshot becomes the next *generation*: a new directory beside the current one, activated by replacing a pointer
-//! file. After a crash, either the old or the new generation is in use.
+//! A received snapshot becomes the next *generation*: a new directory beside the current one,
+//! activated by replacing a pointer file. After a crash, either the old or the new generation is in
+//! use.
 
 mod load;
 mod pending;
@@ -30,7 +32,8 @@ use crate::{DataDir, Encryptor, Error, LogId, SnapshotDir, files, options, range
 
 const META: &[u8] = b"m";
 const POINTER: &str = "current";
-/// The temporary table of a flush, next to the generations. A leftover is deleted at the next start.
+/// The temporary table of a flush, next to the generations. A leftover is deleted at the next
+/// start.
 const TABLE: &str = "table";
 
 /// The metadata that is stored together with the objects.
@@ -64,9 +67,11 @@ struct Inner {
     open: Mutex<Generation>,
     /// The index after the last flushed entry.
     durable: AtomicU64,
-    /// Held by operations that read or rewrite many records while changes continue. Lock it before `flushing`.
+    /// Held by operations that read or rewrite many records while changes continue. Lock it before
+    /// `flushing`.
     working: Mutex<()>,
-    /// Held during a flush, and by everything else that writes records. `apply` does not wait for it. Lock it before `open`.
+    /// Held during a flush, and by everything else that writes records. `apply` does not wait for
+    /// it. Lock it before `open`.
     flushing: Mutex<()>,
 }
 
@@ -167,7 +172,8 @@ impl StateStore {
         self.0.durable.fetch_max(next, Ordering::SeqCst);
     }
 
-    /// Flushes, and locks the current generation. `apply` and `flush` wait until the guards are dropped.
+    /// Flushes, and locks the current generation. `apply` and `flush` wait until the guards are
+    /// dropped.
     fn flushed(&self) -> Result<(MutexGuard<'_, ()>, MutexGuard<'_, Generation>), Error> {
         // Flush most changes before locking, so that `apply` waits only briefly.
         self.flush();
@@ -181,7 +187,8 @@ impl StateStore {
         Ok((flushing, open))
     }
 
-    /// Flushes and closes the database. Later changes are ignored, as after a crash: they are in the log.
+    /// Flushes and closes the database. Later changes are ignored, as after a crash: they are in
+    /// the log.
     pub fn close(&self) {
         self.flush();
         let Some(db) = self.0.open.lock().db.take() else {

@@ -1,7 +1,10 @@
-//! Applies manifests as `kubectl apply` does, optionally only if the cluster is still in the state that a plan was based on.
+//! Applies manifests as `kubectl apply` does, optionally only if the cluster is still in the state
+//! that a plan was based on.
 //!
-//! A new object is created. An existing one gets a patch that sets the manifest's fields, and removes those that only the last applied manifest had. That manifest is recorded in kubectl's annotation, so both tools can manage the same object. A plan sends the same
-//! requests as dry runs.
+//! A new object is created. An existing one gets a patch that sets the manifest's fields, and
+//! removes those that only the last applied manifest had. That manifest is recorded in kubectl's
+//! annotation, so both tools can manage the same object. A plan sends the same requests as dry
+//! runs.
 
 pub(crate) mod last_applied;
 pub(crate) mod messages;
@@ -23,7 +26,8 @@ use self::target::Target;
 
 /// Attempts per object, where concurrent writes cause conflicts.
 const MAX_ATTEMPTS: usize = 20;
-/// How many times one apply polls until the kinds that it has defined are served: ten seconds in all.
+/// How many times one apply polls until the kinds that it has defined are served: ten seconds in
+/// all.
 const MAX_POLLS: usize = 100;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -36,8 +40,9 @@ pub struct Applied {
     pub warnings: Vec<String>,
 }
 
-/// Applies the objects in order and reports each. A rejected object does not stop the others; a server that does not answer does.
-/// With the index of a plan, nothing is applied if the objects or the manifests have changed since.
+/// Applies the objects in order and reports each. A rejected object does not stop the others; a
+/// server that does not answer does. With the index of a plan, nothing is applied if the objects or
+/// the manifests have changed since.
 pub async fn apply(
     objects: &ObjectClient,
     manifests: &[Value],
@@ -99,7 +104,8 @@ impl Applier<'_> {
                 Err(error) => return failed(error),
             };
             let mut request = Request::new(&target.manifest, current.as_ref());
-            // If the manifest's API version is new, the plan read the object in another version, so the two cannot be compared.
+            // If the manifest's API version is new, the plan read the object in another version, so
+            // the two cannot be compared.
             if let Some(planned_state) = planned_state.as_ref().filter(|_| endpoint.is_served) {
                 if current.as_ref().map(planned) != planned_state.as_ref().map(planned) {
                     return failed(anyhow!(
@@ -131,7 +137,8 @@ fn outcome(old: Option<&Value>, new: &Value) -> &'static str {
     }
 }
 
-/// The fields by which two versions of an object are compared: all but the status, server-managed metadata and the last-applied annotation.
+/// The fields by which two versions of an object are compared: all but the status, server-managed
+/// metadata and the last-applied annotation.
 pub(crate) fn content(object: &Value) -> Value {
     let mut content = planned(object);
     last_applied::remove(&mut content);

@@ -1,5 +1,6 @@
-//! Why an object does not work: a pod, a workload, a Service, an Ingress, a claim or a node. Each module finds the [`Cause`]s for
-//! one kind, and follows references to the others, so that the answer names what has to change.
+//! Why an object does not work: a pod, a workload, a Service, an Ingress, a claim or a node. Each
+//! module finds the [`Cause`]s for one kind, and follows references to the others, so that the
+//! answer names what has to change.
 
 mod cause;
 mod claim;
@@ -37,7 +38,8 @@ use crate::placement;
 pub struct Explanation {
     /// The most likely cause comes first. Empty if nothing is wrong.
     pub causes: Vec<Cause>,
-    /// The object's state in one line, followed by a workload's failure conditions; empty for a pod.
+    /// The object's state in one line, followed by a workload's failure conditions; empty for a
+    /// pod.
     pub workload: Vec<String>,
     /// The pod that was asked for, or the pod that stands for a workload's unready pods.
     pub pod: Option<Pod>,
@@ -89,7 +91,8 @@ impl Explanation {
         self.pod.as_ref().map(summary)
     }
 
-    /// The scheduler's verdict on each node, which needs the right to list all nodes and pods; `None` if there is no pod.
+    /// The scheduler's verdict on each node, which needs the right to list all nodes and pods;
+    /// `None` if there is no pod.
     pub async fn report(
         &self,
         objects: &ObjectClient,

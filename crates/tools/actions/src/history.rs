@@ -7,7 +7,8 @@ use kontiki_client::error::with_reason;
 use kontiki_client::history::{ChangeType, History, Limits, ObjectRef};
 use kontiki_client::objects::ObjectClient;
 
-/// Reads a history that has at least one version. `title` names the object in the error if there is none.
+/// Reads a history that has at least one version. `title` names the object in the error if there is
+/// none.
 pub async fn read(objects: &ObjectClient, object_ref: &ObjectRef, title: &str) -> Result<History> {
     read_within(objects, object_ref, title, Limits::default()).await
 }

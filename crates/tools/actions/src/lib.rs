@@ -1,8 +1,9 @@
-//! The actions that the commands and the dashboard share: [`plan`] and [`apply`] manifests, [`explain`] a pod, read an object's [`history`]
-//! and [`undo`] a change.
+//! The actions that the commands and the dashboard share: [`plan`] and [`apply`] manifests,
+//! [`explain`] a pod, read an object's [`history`] and [`undo`] a change.
 //!
-//! All of it uses the public API with the rights of the user, and returns data in which the values of Secrets are hidden, unless a
-//! field holds a whole object. Deliberately absent: flags, printing, files and HTTP.
+//! All of it uses the public API with the rights of the user, and returns data in which the values
+//! of Secrets are hidden, unless a field holds a whole object. Deliberately absent: flags,
+//! printing, files and HTTP.
 
 pub mod apply;
 pub mod explain;

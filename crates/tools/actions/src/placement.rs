@@ -1,5 +1,5 @@
-//! Runs the scheduler on a cluster that is read through its API. So clients can predict where pods are scheduled, with
-//! the rights of the user and against any Kubernetes API server.
+//! Runs the scheduler on a cluster that is read through its API. So clients can predict where pods
+//! are scheduled, with the rights of the user and against any Kubernetes API server.
 
 use std::sync::Arc;
 
@@ -39,8 +39,8 @@ impl Object for ListedObject<'_> {
     }
 }
 
-/// A scheduler that knows all objects that the user may list. Nodes and pods are required; other inaccessible resources only
-/// cause a note.
+/// A scheduler that knows all objects that the user may list. Nodes and pods are required; other
+/// inaccessible resources only cause a note.
 pub async fn scheduler(objects: &ObjectClient, notes: &mut Vec<String>) -> Result<Scheduler> {
     let mut scheduler = Scheduler::default();
     for resource in WATCHED_RESOURCES {

@@ -1,5 +1,5 @@
-//! What applying manifests would change, where new pods would be scheduled, which pods they would preempt, and what a quota would
-//! refuse. It changes nothing.
+//! What applying manifests would change, where new pods would be scheduled, which pods they would
+//! preempt, and what a quota would refuse. It changes nothing.
 //!
 //! ```text
 //! manifests ─▶ dry run of each request of an apply ─▶ differences ─▶ new pods ─▶ quotas ─▶ scheduler
@@ -27,7 +27,8 @@ const MAX_ATTEMPTS: usize = 5;
 
 /// The changes to objects. [`Forecast`] adds their effect on pods.
 pub struct Plan {
-    /// Identifies the state that the plan is based on. An apply can require that this state is unchanged.
+    /// Identifies the state that the plan is based on. An apply can require that this state is
+    /// unchanged.
     pub index: String,
     pub changes: Vec<Change>,
 }

@@ -1,5 +1,6 @@
-//! Restores an earlier version of an object, even of a deleted one. It is an ordinary write through the API: it needs the same
-//! rights, passes admission, fails if somebody else has changed the object in the meantime, and can itself be undone.
+//! Restores an earlier version of an object, even of a deleted one. It is an ordinary write through
+//! the API: it needs the same rights, passes admission, fails if somebody else has changed the
+//! object in the meantime, and can itself be undone.
 
 mod contents;
 mod recreate;
@@ -17,7 +18,8 @@ pub use self::contents::{Content, Contents, RestoreOutcome};
 
 /// The result of [`undo`].
 pub struct Undone {
-    /// `restored`, `recreated` if the object was deleted, or `refilled` if only its contents were missing.
+    /// `restored`, `recreated` if the object was deleted, or `refilled` if only its contents were
+    /// missing.
     pub outcome: &'static str,
     /// The revision of the restored version.
     pub from: u64,
@@ -58,7 +60,8 @@ pub async fn undo(
                 .await
                 .map_err(|it| with_hint(it, object_ref))?;
             notes = recreated.notes;
-            // The name may have been deleted several times, and the contents belong to the restored object.
+            // The name may have been deleted several times, and the contents belong to the restored
+            // object.
             let later = history.versions.iter().filter(|it| it.revision >= from);
             let mut deletions = later.filter(|it| it.change == ChangeType::Deleted);
             ("recreated", recreated.object, deletions.next())
@@ -125,7 +128,9 @@ fn with_hint(error: anyhow::Error, object_ref: &ObjectRef) -> anyhow::Error {
     with_reason(Reason::NotFound, message)
 }
 
-/// The version before the last change by a user, and the content that takes this change back. Later changes by controllers are kept, such as a pod's node or an autoscaler's replicas. If no user has changed the object, it is the previous version.
+/// The version before the last change by a user, and the content that takes this change back. Later
+/// changes by controllers are kept, such as a pod's node or an autoscaler's replicas. If no user
+/// has changed the object, it is the previous version.
 fn before_last_change(versions: &[Version]) -> Result<(&Version, Value)> {
     let [.., previous, current] = versions else {
         bail!("the object has no earlier version");
@@ -143,7 +148,8 @@ fn before_last_change(versions: &[Version]) -> Result<(&Version, Value)> {
     }
 }
 
-/// Sets the fields in which `before` and `after` differ to their values before. A list counts as one field.
+/// Sets the fields in which `before` and `after` differ to their values before. A list counts as
+/// one field.
 fn take_back(current: &mut Value, before: &Value, after: &Value) {
     let is_unchanged_since = current == after;
     let (Some(old), Some(new), Some(fields), false) =

@@ -1,5 +1,5 @@
-//! A realistic cluster under steady rollouts, and its recovery from the loss of the leader. Needs a cluster of `kontiki up`
-//! without nodes.
+//! A realistic cluster under steady rollouts, and its recovery from the loss of the leader. Needs a
+//! cluster of `kontiki up` without nodes.
 //!
 //! The pods start before the Services exist, on nodes that share connections and do not subscribe
 //! to the network feed. Only then do the nodes connect as real ones do, because otherwise every
@@ -166,7 +166,8 @@ impl<'a> Cluster<'a> {
         for (label, row) in set_up {
             results = results.with(label, row);
         }
-        // The figures so far are worth having even if the cluster does not recover, or the clean-up is interrupted.
+        // The figures so far are worth having even if the cluster does not recover, or the clean-up
+        // is interrupted.
         for text in results.lines() {
             progress.print(&text);
         }

@@ -26,8 +26,8 @@ pub fn creates(load: &BenchParams, first: usize) -> Arc<RequestFn> {
 /// The placeholder in a template that `numbered` replaces.
 pub const INDEX_PLACEHOLDER: &str = "NUMBER";
 
-/// Instantiates a serialized template. Objects are not serialized one by one, because the client competes with the servers
-/// for CPU time.
+/// Instantiates a serialized template. Objects are not serialized one by one, because the client
+/// competes with the servers for CPU time.
 pub fn numbered(text: &str, idx: usize) -> Bytes {
     text.replacen(INDEX_PLACEHOLDER, &idx.to_string(), 1).into()
 }

@@ -1,4 +1,5 @@
-//! Counts the Events of pods that reach the store. Comparing them with those that were reported finds drops of any cause.
+//! Counts the Events of pods that reach the store. Comparing them with those that were reported
+//! finds drops of any cause.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,7 +23,8 @@ const STOP_REASON: &str = "Killing";
 const ARRIVAL_TIME: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The Events in the benchmark's namespace, compared with those of `n_pods` starts of one container.
+/// The Events in the benchmark's namespace, compared with those of `n_pods` starts of one
+/// container.
 pub async fn of_starts(load: &BenchParams, n_pods: usize) -> Result<Row> {
     let (api, path) = (ApiClient::new(load.client.config())?, load.path("events"));
     let (n_expected, mut n_before) = (n_pods * START_REASONS.len(), None);
@@ -42,7 +44,8 @@ pub async fn of_starts(load: &BenchParams, n_pods: usize) -> Result<Row> {
     }
 }
 
-/// Adds the Events of starts and stops that are created from now on, in any namespace, to `n_stored`.
+/// Adds the Events of starts and stops that are created from now on, in any namespace, to
+/// `n_stored`.
 pub async fn count_new(client: &Client, n_stored: &Arc<AtomicU64>) -> Result<Task> {
     let list = client.get("/api/v1/events?limit=1").await?.json()?;
     let mut revision = text(&list["metadata"]["resourceVersion"]).to_owned();

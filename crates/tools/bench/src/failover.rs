@@ -1,7 +1,8 @@
 //! Failover time: from the leader's SIGKILL to the first write that its successor acknowledges.
 //!
-//! Needs a cluster of `kontiki up`. A probe writes every 10 ms through the surviving replicas, on connections that were opened
-//! before the kill. The killed replica is restarted before the next round.
+//! Needs a cluster of `kontiki up`. A probe writes every 10 ms through the surviving replicas, on
+//! connections that were opened before the kill. The killed replica is restarted before the next
+//! round.
 
 use std::time::Duration;
 
@@ -85,7 +86,8 @@ impl Cluster {
         self.client_config.at(&loopback(api).to_string())
     }
 
-    /// Restarts stopped replicas, and waits until each acknowledges a write, which shows that it has caught up.
+    /// Restarts stopped replicas, and waits until each acknowledges a write, which shows that it
+    /// has caught up.
     async fn wait_until_healthy(&self, namespace: &str) -> Result<()> {
         for id in self.ids() {
             self.process(id).ensure("server")?;

@@ -31,7 +31,8 @@ const FACTOR: usize = 10;
 const PODS_PER_NODE: usize = 30;
 const POLICIES: usize = 100;
 const SAMPLES: usize = 200;
-/// The pause after each operation. It is longer than the servers' delays for handling several changes together.
+/// The pause after each operation. It is longer than the servers' delays for handling several
+/// changes together.
 const PAUSE: Duration = Duration::from_millis(60);
 /// The pod whose changes are measured.
 const PROBE: &str = "probe";

@@ -1,5 +1,5 @@
-//! The CPU cost of heartbeats on the replicas, and whether nodes stay ready. Uses the nodes of a `kontiki up` cluster;
-//! `kontiki agent --hollow N` adds more.
+//! The CPU cost of heartbeats on the replicas, and whether nodes stay ready. Uses the nodes of a
+//! `kontiki up` cluster; `kontiki agent --hollow N` adds more.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! An HTTP/1.1 client that runs in its caller's task, and only reads the headers that delimit a body. It sends the same requests
-//! as [`kontiki_client::https::Connection`], but needs no task per connection, no channels and no header maps.
+//! An HTTP/1.1 client that runs in its caller's task, and only reads the headers that delimit a
+//! body. It sends the same requests as [`kontiki_client::https::Connection`], but needs no task per
+//! connection, no channels and no header maps.
 
 use std::io::Write as _;
 
@@ -72,7 +73,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Ok(Response { code, body: Bytes::from(body), warnings: Vec::new() })
     }
 
-    /// Sends a request and returns the status code. The caller has to read the body with [`Self::next_data`].
+    /// Sends a request and returns the status code. The caller has to read the body with
+    /// [`Self::next_data`].
     pub async fn request(
         &mut self,
         method: &str,

@@ -1,4 +1,5 @@
-//! Resident memory and CPU time of each process of an idle cluster. Workloads that already run on it are included.
+//! Resident memory and CPU time of each process of an idle cluster. Workloads that already run on
+//! it are included.
 
 use std::time::Duration;
 

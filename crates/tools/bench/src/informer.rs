@@ -1,5 +1,6 @@
-//! Informers of all pods that make the requests of client-go's reflector, in protobuf: a list, then watches that resume from
-//! the last event or bookmark, and another list if the server ends a watch with an error such as 410. They keep no objects.
+//! Informers of all pods that make the requests of client-go's reflector, in protobuf: a list, then
+//! watches that resume from the last event or bookmark, and another list if the server ends a watch
+//! with an error such as 410. They keep no objects.
 
 mod wire;
 
@@ -63,7 +64,8 @@ pub fn start(servers: &[Client], count: usize, counters: &Arc<InformerCounters>)
     (0..count).map(start_one).collect()
 }
 
-/// Sends a GET that asks for protobuf, on a new connection. Returns the status code, and the connection to read the body from.
+/// Sends a GET that asks for protobuf, on a new connection. Returns the status code, and the
+/// connection to read the body from.
 async fn get_protobuf(client: &Client, path: &str) -> Result<(u16, Connection)> {
     let mut connection = Connection::open(client).await?;
     let code = connection.request("GET", path, MEDIA_TYPE, &[]).await?;

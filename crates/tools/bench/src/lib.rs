@@ -1,4 +1,5 @@
-//! The benchmarks of `kontiki bench`, one file each. Most use only the public API, so they run against any Kubernetes API server.
+//! The benchmarks of `kontiki bench`, one file each. Most use only the public API, so they run
+//! against any Kubernetes API server.
 
 // Replaces the printing macros of `std`.
 #[macro_use]

@@ -1,5 +1,5 @@
-//! LIST of a namespace with many pods, in JSON and in protobuf: time to the first byte and to the last. The memory cost shows
-//! in the servers' peak growth.
+//! LIST of a namespace with many pods, in JSON and in protobuf: time to the first byte and to the
+//! last. The memory cost shows in the servers' peak growth.
 
 use std::time::Duration;
 

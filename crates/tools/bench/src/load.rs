@@ -1,4 +1,5 @@
-//! Helpers for request benchmarks: running the requests, creating the objects that they need, and a temporary namespace.
+//! Helpers for request benchmarks: running the requests, creating the objects that they need, and a
+//! temporary namespace.
 
 use std::ops::Range;
 use std::slice;
@@ -24,7 +25,8 @@ const NAMESPACE_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Marks the namespaces and nodes that a benchmark created. No others are ever deleted.
 pub const OWNER_LABEL: &str = "kontiki.io/bench";
-/// Concurrent connections of `fill`. More of them make for larger log entries, which cost less per object.
+/// Concurrent connections of `fill`. More of them make for larger log entries, which cost less per
+/// object.
 const FILL_CONNECTIONS: usize = 256;
 /// Attempts of a request that is not measured, and the time limit of each.
 const ATTEMPTS: usize = 8;
@@ -42,7 +44,8 @@ pub async fn run(load: &BenchParams, request: Arc<RequestFn>) -> Result<Results>
         .with_failure(outcome.first_failure))
 }
 
-/// Creates the objects that a benchmark needs, without measuring. Stops at the first lasting failure.
+/// Creates the objects that a benchmark needs, without measuring. Stops at the first lasting
+/// failure.
 pub async fn fill(load: &BenchParams, range: Range<usize>, request: Arc<RequestFn>) -> Result<()> {
     let next = AtomicUsize::new(range.start);
     let worker = |_| async {
@@ -61,7 +64,8 @@ pub async fn fill(load: &BenchParams, range: Range<usize>, request: Arc<RequestF
     Ok(())
 }
 
-/// Repeats a request while the server is overloaded or unreachable, so that one failure does not end a long benchmark.
+/// Repeats a request while the server is overloaded or unreachable, so that one failure does not
+/// end a long benchmark.
 pub async fn send_with_retries(
     worker: &mut Worker,
     method: &str,

@@ -1,5 +1,6 @@
-//! Resident memory per stored pod on each replica. It measures the growth from half of the pods to all of them, which excludes
-//! the server's fixed overhead. With `--nodes`, the pods are bound and running, which costs more, above all on the leader.
+//! Resident memory per stored pod on each replica. It measures the growth from half of the pods to
+//! all of them, which excludes the server's fixed overhead. With `--nodes`, the pods are bound and
+//! running, which costs more, above all on the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,7 +65,8 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
     Ok(results.with("leader", vec![("bytesPerBoundPod", bytes)]))
 }
 
-/// Waits until the servers have dropped the changes that they keep for watches, which include the pods' earlier versions.
+/// Waits until the servers have dropped the changes that they keep for watches, which include the
+/// pods' earlier versions.
 async fn wait_for_history(load: &BenchParams, n_pods: usize) {
     load.processes.wait_until_quiet().await;
     settle(history(n_pods) + SETTLE_TIME, n_pods).await;

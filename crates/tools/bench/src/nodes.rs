@@ -1,8 +1,8 @@
-//! Node health between two samples: which nodes stayed ready, and which sent no heartbeat. Only changes of timestamps are
-//! compared, so clocks need not agree.
+//! Node health between two samples: which nodes stayed ready, and which sent no heartbeat. Only
+//! changes of timestamps are compared, so clocks need not agree.
 //!
-//! Heartbeats are read from the nodes' Leases. A Kontiki replica keeps them in memory and reports those of its own sessions; the
-//! leader reports all.
+//! Heartbeats are read from the nodes' Leases. A Kontiki replica keeps them in memory and reports
+//! those of its own sessions; the leader reports all.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! The load generator. In a closed loop, each connection has one request in flight, sent as fast as possible or at a fixed
-//! rate. In an open loop, requests do not wait for earlier ones.
+//! The load generator. In a closed loop, each connection has one request in flight, sent as fast as
+//! possible or at a fixed rate. In an open loop, requests do not wait for earlier ones.
 //!
-//! At a fixed rate, latency counts from when a request was due, not from when a connection became free. This avoids
-//! coordinated omission.
+//! At a fixed rate, latency counts from when a request was due, not from when a connection became
+//! free. This avoids coordinated omission.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -105,9 +105,9 @@ pub async fn run_closed_loop(
     Ok(outcome)
 }
 
-/// Sends `count` operations without waiting for earlier ones, with at most `max_in_flight` outstanding. At a fixed rate, the
-/// load only falls behind at that limit. Responses that arrive after the last request was sent are not counted; the returned
-/// future waits for them.
+/// Sends `count` operations without waiting for earlier ones, with at most `max_in_flight`
+/// outstanding. At a fixed rate, the load only falls behind at that limit. Responses that arrive
+/// after the last request was sent are not counted; the returned future waits for them.
 pub async fn run_open_loop(
     connections: &[Http2Connection],
     max_in_flight: usize,

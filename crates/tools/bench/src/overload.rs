@@ -1,8 +1,9 @@
 //! Write throughput and node health when the load exceeds the cluster's capacity.
 //!
-//! The first phase creates pods as fast as possible, to find the capacity. The second offers three times that rate in an open
-//! loop; the run is invalid if the client cannot keep up. Requests come from a ServiceAccount, because administrators are exempt
-//! from flow control. The cluster needs nodes: `kontiki agent --hollow N` adds some.
+//! The first phase creates pods as fast as possible, to find the capacity. The second offers three
+//! times that rate in an open loop; the run is invalid if the client cannot keep up. Requests come
+//! from a ServiceAccount, because administrators are exempt from flow control. The cluster needs
+//! nodes: `kontiki agent --hollow N` adds some.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -21,13 +22,14 @@ use super::report::Results;
 
 /// `--count` is the duration of the overload in seconds.
 pub const BENCH: Bench =
-    // 30 seconds are three heartbeats of each node. Together, the connections have more streams than flow control has seats and
-    // queue slots.
+    // 30 seconds are three heartbeats of each node. Together, the connections have more streams
+    // than flow control has seats and queue slots.
     Bench::new("overload", 30, |load| Box::pin(run_bench(load))).with_connections(200);
 
 /// Writes in the capacity phase, per second of overload.
 const CAPACITY_WRITES: usize = 700;
-/// Requests in flight in the capacity phase: enough to saturate the server, too few to be throttled.
+/// Requests in flight in the capacity phase: enough to saturate the server, too few to be
+/// throttled.
 const CAPACITY_IN_FLIGHT: usize = 256;
 /// The offered load as a multiple of the capacity, unless `--rate` is given.
 const OVERLOAD_FACTOR: f64 = 3.0;

@@ -109,7 +109,8 @@ impl Bench {
         let results = async {
             let attaching = fleet.attach(0..n_nodes, Link::Shared);
             progress.phase("registering nodes", attaching).await?;
-            // The controllers' work for the new nodes, such as removing their taints, is no part of the measurement.
+            // The controllers' work for the new nodes, such as removing their taints, is no part of
+            // the measurement.
             load.processes.wait_until_quiet().await;
             progress.phase("measuring", (self.measure)(load)).await
         };

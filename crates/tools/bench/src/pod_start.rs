@@ -1,5 +1,6 @@
-//! Pod start latency, from the create to `Running` on a watch, compared with the time that the local Docker Engine needs to
-//! start the same two containers. The image must be present. `--connections` is the number of concurrent starts.
+//! Pod start latency, from the create to `Running` on a watch, compared with the time that the
+//! local Docker Engine needs to start the same two containers. The image must be present.
+//! `--connections` is the number of concurrent starts.
 
 use std::collections::BTreeMap;
 use std::iter::zip;

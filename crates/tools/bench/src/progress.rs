@@ -9,7 +9,8 @@ use tokio::time::{Instant, sleep, timeout};
 /// Time between two messages about the same phase.
 const MESSAGE_PERIOD: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// A wait fails if its count does not change for this long. Informers that list at the same time all finish at the end.
+/// A wait fails if its count does not change for this long. Informers that list at the same time
+/// all finish at the end.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Prints the phases of a benchmark to stderr.

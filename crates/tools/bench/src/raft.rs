@@ -1,5 +1,6 @@
-//! Raft commit latency: one client writes small objects sequentially, so each write costs one disk sync, one round trip between
-//! replicas, and the request path. The disk's own sync rate is reported next to it.
+//! Raft commit latency: one client writes small objects sequentially, so each write costs one disk
+//! sync, one round trip between replicas, and the request path. The disk's own sync rate is
+//! reported next to it.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Benchmark reports: results, resource usage per process, their spread over several runs, and the settings.
+//! Benchmark reports: results, resource usage per process, their spread over several runs, and the
+//! settings.
 
 use std::iter;
 use std::time::Duration;
@@ -9,7 +10,8 @@ use serde_json::{Map, Value, json};
 /// Named values that belong together. A name ends with its unit.
 pub type Row = Vec<(&'static str, f64)>;
 
-/// The results of one run. They are created by a `Meter`, so that resource usage is always included.
+/// The results of one run. They are created by a `Meter`, so that resource usage is always
+/// included.
 #[derive(Debug, Default)]
 pub struct Results {
     /// Labelled result rows.

@@ -1,5 +1,5 @@
-//! The time to scale a Deployment from zero to all replicas available, and to roll out an update. The cluster needs nodes:
-//! `--nodes N` simulates some.
+//! The time to scale a Deployment from zero to all replicas available, and to roll out an update.
+//! The cluster needs nodes: `--nodes N` simulates some.
 
 use std::time::Duration;
 

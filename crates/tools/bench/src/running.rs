@@ -1,5 +1,6 @@
-//! The time from a pod's creation to its binding and to `Running`, as seen on a watch. With `--rate` this is the latency at that
-//! load; without, the cluster's throughput. The cluster needs nodes: `--nodes N` simulates some.
+//! The time from a pod's creation to its binding and to `Running`, as seen on a watch. With
+//! `--rate` this is the latency at that load; without, the cluster's throughput. The cluster needs
+//! nodes: `--nodes N` simulates some.
 
 use std::slice;
 use std::sync::Arc;

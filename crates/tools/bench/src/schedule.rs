@@ -1,5 +1,5 @@
-//! Scheduling decisions per second, in process and on one core, for the workloads of upstream's `scheduler_perf` and for
-//! typical Deployment pods.
+//! Scheduling decisions per second, in process and on one core, for the workloads of upstream's
+//! `scheduler_perf` and for typical Deployment pods.
 
 use anyhow::Result;
 use kontiki_scheduler::benchmark::CASES;

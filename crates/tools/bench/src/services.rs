@@ -1,4 +1,5 @@
-//! How fast a node programs Services: 10,000 with five endpoints each at once, and then single endpoint changes.
+//! How fast a node programs Services: 10,000 with five endpoints each at once, and then single
+//! endpoint changes.
 //!
 //! Runs as root in its own network namespace, without a cluster.
 
@@ -37,7 +38,8 @@ pub const BENCH: InProcess = InProcess {
     },
 };
 
-/// Runs on a separate thread, because `unshare` moves the calling thread out of the host's network namespace for good.
+/// Runs on a separate thread, because `unshare` moves the calling thread out of the host's network
+/// namespace for good.
 fn in_network_namespace(n_services: usize) -> Result<(Duration, Vec<Duration>)> {
     let thread = std::thread::spawn(move || {
         unshare(CloneFlags::CLONE_NEWNET).context("a network namespace needs root")?;

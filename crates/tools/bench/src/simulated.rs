@@ -1,5 +1,5 @@
-//! Simulated nodes. They speak the agents' protocol, but have no pod workers and keep none of the objects that they receive, so
-//! that thousands of them can share a few cores with the replicas.
+//! Simulated nodes. They speak the agents' protocol, but have no pod workers and keep none of the
+//! objects that they receive, so that thousands of them can share a few cores with the replicas.
 //!
 //! The hollow nodes of `kontiki agent --hollow` cannot replace them, because their real pod workers
 //! would need over 10 GB of memory for the 150,000 pods of the benchmark `cluster`.
@@ -108,7 +108,8 @@ struct Shared {
     /// `host:port` of each replica.
     endpoints: Vec<String>,
     tls: ClientTlsConfig,
-    /// The connections of [`Link::Shared`], by the indexes of the replica and of the group of nodes.
+    /// The connections of [`Link::Shared`], by the indexes of the replica and of the group of
+    /// nodes.
     channels: Mutex<BTreeMap<(usize, usize), Channel>>,
     behaviour: Mutex<Behaviour>,
     /// The number of sessions that have all their data, by the endpoint of their replica.
@@ -208,7 +209,8 @@ impl Fleet {
         text
     }
 
-    /// Starts these nodes, or reconnects them if they run, and waits until each has a session and all its data.
+    /// Starts these nodes, or reconnects them if they run, and waits until each has a session and
+    /// all its data.
     pub async fn attach(&self, nodes: Range<usize>, link: Link) -> Result<()> {
         let is_real = link == Link::Real;
         self.has_real_links.fetch_or(is_real, Ordering::Relaxed);
@@ -267,7 +269,8 @@ impl Fleet {
         if has_moved { Ok(()) } else { Err(self.not_synced()) }
     }
 
-    /// Removes the namespaces and the nodes, unless they are to be kept. A failure to do so does not discard the results.
+    /// Removes the namespaces and the nodes, unless they are to be kept. A failure to do so does
+    /// not discard the results.
     pub async fn finish(
         &self,
         load: &BenchParams,

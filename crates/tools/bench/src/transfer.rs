@@ -1,7 +1,9 @@
-//! Leadership transfers under write load: the longest gap between acknowledged writes, and whether clients see errors.
+//! Leadership transfers under write load: the longest gap between acknowledged writes, and whether
+//! clients see errors.
 //!
-//! Small writes are sent every few milliseconds, round-robin over the replicas, and leadership is transferred once per second.
-//! The first second has no transfer and serves as the baseline. Works on any Kontiki cluster.
+//! Small writes are sent every few milliseconds, round-robin over the replicas, and leadership is
+//! transferred once per second. The first second has no transfer and serves as the baseline. Works
+//! on any Kontiki cluster.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Pod status updates through REST, the most frequent write of node agents. Each changes the conditions of one pod.
+//! Pod status updates through REST, the most frequent write of node agents. Each changes the
+//! conditions of one pod.
 
 use std::sync::Arc;
 

@@ -130,7 +130,8 @@ impl Processes {
 
     pub fn meter(&self) -> Meter<'_> {
         let sample = |(_, id): (String, i32)| {
-            // Writing 5 resets the peak resident size (proc(5)). Without permission, only growth beyond the old peak shows.
+            // Writing 5 resets the peak resident size (proc(5)). Without permission, only growth
+            // beyond the old peak shows.
             let _ = fs::write(format!("/proc/{id}/clear_refs"), "5");
             Some((id, Usage::read(id)?))
         };
@@ -158,7 +159,8 @@ impl CpuGauge<'_> {
 }
 
 impl Meter<'_> {
-    /// The usage of each process per operation. A process that started during the run is counted from its start.
+    /// The usage of each process per operation. A process that started during the run is counted
+    /// from its start.
     pub fn finish(self, n_operations: usize) -> Results {
         let elapsed = self.started.elapsed();
         let row = |(name, id): (String, i32)| {

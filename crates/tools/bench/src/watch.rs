@@ -1,7 +1,8 @@
 //! Watch latency with many watchers on one kind, at a steady write rate.
 //!
-//! In the first phase, each watcher selects one object by a field selector, as node agents do. In the second, every watcher
-//! receives all events. Latency counts from when a write is sent, which makes different servers comparable.
+//! In the first phase, each watcher selects one object by a field selector, as node agents do. In
+//! the second, every watcher receives all events. Latency counts from when a write is sent, which
+//! makes different servers comparable.
 
 mod follow;
 
@@ -120,7 +121,8 @@ async fn write_all(
     let (path, n_objects) = (load.path("configmaps"), load.connections);
     let (n_events, sending) = (latencies.n_events(), Arc::clone(latencies));
     let request = move |idx: usize| {
-        // Sequence numbers restart in each phase, so the phase is included to make every patch a change.
+        // Sequence numbers restart in each phase, so the phase is included to make every patch a
+        // change.
         let annotations = json!({ SEQUENCE: idx.to_string(), "bench": format!("{scope:?}") });
         let patch = json!({ "metadata": { "annotations": annotations } });
         let path = format!("{path}/bench-{}", idx % n_objects);

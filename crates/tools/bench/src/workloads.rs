@@ -1,5 +1,6 @@
-//! The applications of a realistic cluster: Deployments that differ in size and spec, their Services and NetworkPolicies.
-//! Each object is a function of its index, and the first objects of each kind only refer to the first applications.
+//! The applications of a realistic cluster: Deployments that differ in size and spec, their
+//! Services and NetworkPolicies. Each object is a function of its index, and the first objects of
+//! each kind only refer to the first applications.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -187,7 +188,8 @@ pub fn labels(app: usize) -> Value {
     json!({ "app": name(app), "team": format!("team-{}", app / APPS_PER_TEAM) })
 }
 
-/// Image, variables, port and resources differ among applications. Some have a sidecar, volumes, or spread over zones.
+/// Image, variables, port and resources differ among applications. Some have a sidecar, volumes, or
+/// spread over zones.
 fn pod_spec(app: usize) -> Value {
     let variable = |idx: usize| {
         let value = format!("{:x}", (app * 31 + idx + 1).wrapping_mul(0x9e37_79b9));

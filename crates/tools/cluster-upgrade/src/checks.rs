@@ -40,7 +40,8 @@ pub fn judge(
             "--only {pattern} matches no process: expected replica, gateway, node, or ROLE/NAME as --dry-run lists them"
         );
     }
-    // Processes that share a file system share its space. Linking the binary saves some, but can fail.
+    // Processes that share a file system share its space. Linking the binary saves some, but can
+    // fail.
     let mut claimed = HashMap::new();
     let verdicts = found.iter().map(|found| {
         let verdict = judge_one(found, binaries, permissions);

@@ -1,4 +1,5 @@
-//! The command's calls to a cluster whose replicas are being restarted. After a call finds the cluster unavailable, the next one reconnects.
+//! The command's calls to a cluster whose replicas are being restarted. After a call finds the
+//! cluster unavailable, the next one reconnects.
 
 use std::cell::RefCell;
 use std::fmt;

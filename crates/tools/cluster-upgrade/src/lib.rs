@@ -1,6 +1,7 @@
 //! `kontiki upgrade`: takes all replicas, gateways and nodes to a new binary, one at a time.
 //!
-//! The command keeps no state: each process knows what it runs, so a second run continues where the first one ended.
+//! The command keeps no state: each process knows what it runs, so a second run continues where the
+//! first one ended.
 
 // Replaces the printing macros of `std`.
 #[macro_use]
@@ -32,7 +33,8 @@ use self::rollout::{Rollout, Step};
 use self::survey::Found;
 use self::transfer::Source;
 
-/// How long the cluster is waited for at the start. A killed upgrade may have left its only replica restarting.
+/// How long the cluster is waited for at the start. A killed upgrade may have left its only replica
+/// restarting.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a process is waited for at the end, when only cleaning up is left.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(15);
@@ -43,13 +45,15 @@ pub type SaveSnapshot = for<'a> fn(&'a KubeconfigArgs, &'a Path) -> LocalBoxFutu
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The new binary, or the .tar.gz archive of a release; one for each architecture in the cluster
+    /// The new binary, or the .tar.gz archive of a release; one for each architecture in the
+    /// cluster
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Only check, and show what would be done
     #[arg(long)]
     dry_run: bool,
-    /// Only upgrade these processes: `replica`, `gateway`, `node`, or one such as `node/worker-1`; repeatable
+    /// Only upgrade these processes: `replica`, `gateway`, `node`, or one such as `node/worker-1`;
+    /// repeatable
     #[arg(long, value_name = "ROLE[/NAME]", value_delimiter = ',')]
     only: Vec<String>,
     /// Go on without the processes that are down, too old for this command, or have it turned off
@@ -58,7 +62,8 @@ pub struct Args {
     /// Allow a version that is older than the running one
     #[arg(long)]
     allow_downgrade: bool,
-    /// Allow a version with a new data format; once the upgrade has succeeded, only the snapshot leads back
+    /// Allow a version with a new data format; once the upgrade has succeeded, only the snapshot
+    /// leads back
     #[arg(long, conflicts_with = "no_snapshot")]
     allow_format_change: bool,
     /// File or directory for the snapshot that is saved first
@@ -157,7 +162,8 @@ async fn upgrade(
         println!("All checks have passed. {} would be upgraded.", processes(steps.len()));
         return Ok(());
     };
-    // After a failure the processes keep the binary, so that the next attempt need not send it again.
+    // After a failure the processes keep the binary, so that the next attempt need not send it
+    // again.
     roll_out(args, save, cluster, lock, &steps, &mut progress).await?;
     // An installed binary may also start a process that was left out.
     let is_complete =
@@ -211,7 +217,8 @@ async fn roll_out(
     rollout.run(steps, progress).await
 }
 
-/// The directory of `path` if that is a file with content, which may be the only snapshot from before an interrupted upgrade.
+/// The directory of `path` if that is a file with content, which may be the only snapshot from
+/// before an interrupted upgrade.
 fn snapshot_target(path: &Path) -> &Path {
     if !path.metadata().is_ok_and(|it| it.is_file() && it.len() > 0) {
         return path;
@@ -239,7 +246,9 @@ fn print_plan(found: &[Found], verdicts: &[Verdict]) {
     println!();
 }
 
-/// Lets the processes remove the binaries that they no longer need, and perhaps replace their installed one. The call also lets a replica agree to a new data format, so a replica that was left out does not get it: its own upgrade may have failed.
+/// Lets the processes remove the binaries that they no longer need, and perhaps replace their
+/// installed one. The call also lets a replica agree to a new data format, so a replica that was
+/// left out does not get it: its own upgrade may have failed.
 async fn finish(cluster: &Cluster, found: &[Found], verdicts: &[Verdict], install: bool) {
     let reachable: Vec<&Found> = (found.iter().zip(verdicts))
         .filter(|(_, verdict)| !matches!(verdict, Verdict::LeftOut(_)))

@@ -1,6 +1,7 @@
 //! The Lease that lets only one upgrade of a cluster run at a time.
 //!
-//! It expires when it has not changed for a while, so the clocks of different machines do not matter.
+//! It expires when it has not changed for a while, so the clocks of different machines do not
+//! matter.
 
 use std::path::Path;
 use std::time::Duration;
@@ -138,7 +139,8 @@ fn name(holder: &str) -> String {
     kontiki_io::output::single_line(&name)
 }
 
-/// Whether the holder was a process of this machine that is gone. If this guess is wrong, the holder's upgrade merely stops at its next step.
+/// Whether the holder was a process of this machine that is gone. If this guess is wrong, the
+/// holder's upgrade merely stops at its next step.
 fn has_exited(holder: &str) -> bool {
     host_and_pid(holder).is_some_and(|(host, pid)| {
         host == kontiki_config::host_name() && !Path::new(&format!("/proc/{pid}")).exists()

@@ -1,4 +1,5 @@
-//! Restarts the processes one at a time, each after a health check, and rolls them back if one fails.
+//! Restarts the processes one at a time, each after a health check, and rolls them back if one
+//! fails.
 
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ use super::cluster::{Cluster, Error, POLL, RETRY_TIMEOUT, Target, retry};
 use super::lock::Lock;
 use super::transfer::Source;
 
-/// The time that a new binary has to become ready. A replica may load a large state, and pods wait for a node's DNS meanwhile.
+/// The time that a new binary has to become ready. A replica may load a large state, and pods wait
+/// for a node's DNS meanwhile.
 const REPLICA_TIMEOUT_S: u32 = 120;
 const OTHER_TIMEOUT_S: u32 = 30;
 /// The time that a process may take to stop twice, in addition to those for its starts.
@@ -36,8 +38,8 @@ impl Step<'_> {
         widths.fold(16, usize::max)
     }
 
-    /// Whether the process can be rolled back to the binary that it ran when this command started. Replicas keep their data format until
-    /// the upgrade is finished.
+    /// Whether the process can be rolled back to the binary that it ran when this command started.
+    /// Replicas keep their data format until the upgrade is finished.
     fn is_reversible(&self) -> bool {
         self.before.trial_id.is_empty()
     }
@@ -138,7 +140,8 @@ impl Rollout<'_> {
             self.check_last(last.as_ref()).await?;
             let health = health.map_err(unhealthy)?;
             n_nodes_ready.get_or_insert(health.n_nodes_ready);
-            // The order: a process that a killed command has left on trial, then followers, the leader, gateways and nodes.
+            // The order: a process that a killed command has left on trial, then followers, the
+            // leader, gateways and nodes.
             let rank = |step: &Step| {
                 let is_leader = step.target.is_replica_with_id(health.leader_id);
                 (step.before.trial_id.is_empty(), step.target.role(), is_leader)
@@ -166,7 +169,8 @@ impl Rollout<'_> {
         }
     }
 
-    /// Switches a process to a binary that it has already received. Any response may get lost, so each action follows from the process's status.
+    /// Switches a process to a binary that it has already received. Any response may get lost, so
+    /// each action follows from the process's status.
     async fn switch(
         &self,
         target: &Target,
@@ -193,7 +197,8 @@ impl Rollout<'_> {
             };
             let is_on_trial = !status.trial_id.is_empty();
             let action = if status.sha256 == sha256 && is_on_trial {
-                // This may be the trial of a killed command. If that trial times out, this command begins its own.
+                // This may be the trial of a killed command. If that trial times out, this command
+                // begins its own.
                 let since = *ready_since.get_or_insert_with(Instant::now);
                 let has_settled = since.elapsed().as_secs() >= u64::from(settle_s);
                 has_settled.then(|| Action::Confirm(ConfirmTrial { trial_id: status.trial_id }))
@@ -238,7 +243,8 @@ impl Rollout<'_> {
         is_ready.then_some(status).ok_or_else(|| Error::Unavailable("it is not ready".into()))
     }
 
-    /// Succeeds if the cluster can do without `target` for a moment, and this command still holds the lock.
+    /// Succeeds if the cluster can do without `target` for a moment, and this command still holds
+    /// the lock.
     async fn gate(&self, target: &Target) -> Result<(), Error> {
         let health = self.cluster.health().await?;
         if let Some(problem) = checks::health_problem(&health) {

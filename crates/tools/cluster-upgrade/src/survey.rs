@@ -11,7 +11,8 @@ use tokio::time::{Instant, sleep};
 
 use super::cluster::{CONCURRENT_CALLS, Cluster, Error, RETRY_TIMEOUT, Target, retry};
 
-/// How long processes are waited for that may be restarting or reconnecting. Their longest back-off is 10 s.
+/// How long processes are waited for that may be restarting or reconnecting. Their longest back-off
+/// is 10 s.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(12);
 const PAUSE: Duration = Duration::from_millis(300);
 

@@ -1,4 +1,5 @@
-//! Starts, restarts and removes a project: service by service, waiting for the conditions of `depends_on` in between.
+//! Starts, restarts and removes a project: service by service, waiting for the conditions of
+//! `depends_on` in between.
 
 mod nodes;
 mod remove;
@@ -23,7 +24,8 @@ use crate::ps;
 use crate::service::{Condition, Service};
 use crate::workload::{Record, mounted};
 
-/// Annotation of pods with the versions of their configs and secrets. A mounted file never changes, so a new version needs new pods.
+/// Annotation of pods with the versions of their configs and secrets. A mounted file never changes,
+/// so a new version needs new pods.
 const FILE_VERSIONS: &str = "kontiki.io/compose-files";
 /// Annotation of pods that changes with each restart.
 const RESTARTED: &str = "kontiki.io/compose-restarted";
@@ -162,7 +164,8 @@ async fn apply(cluster: &Cluster, object: &Value, options: &UpOptions) -> Result
     Ok(applied)
 }
 
-/// Whether a Job has to be replaced: it has finished, and `up` restarts exited containers as Compose does, or its template, which is immutable, has changed.
+/// Whether a Job has to be replaced: it has finished, and `up` restarts exited containers as
+/// Compose does, or its template, which is immutable, has changed.
 fn must_run_again(found: &Value, job: &Value) -> bool {
     let hash = |it: &Value| it["metadata"]["annotations"][SPEC_HASH].clone();
     hash(found) != hash(job)
@@ -237,7 +240,8 @@ async fn published(cluster: &Cluster, name: &str, object: &Value) -> Result<Opti
     Ok(None)
 }
 
-/// Gives services new containers, or all services if none is named. With `with_dependents`, services whose `depends_on` has `restart: true` are restarted too.
+/// Gives services new containers, or all services if none is named. With `with_dependents`,
+/// services whose `depends_on` has `restart: true` are restarted too.
 pub async fn restart(
     cluster: &Cluster,
     services: &[String],

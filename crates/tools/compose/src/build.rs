@@ -1,7 +1,8 @@
-//! Services with a `build` section: `docker build` creates their images on this machine, and they are copied to the nodes
-//! without a registry.
+//! Services with a `build` section: `docker build` creates their images on this machine, and they
+//! are copied to the nodes without a registry.
 //!
-//! Pods are annotated with the id of the image, so that a new image with the same name causes a rollout.
+//! Pods are annotated with the id of the image, so that a new image with the same name causes a
+//! rollout.
 
 use std::io::Write as _;
 use std::path::Path;

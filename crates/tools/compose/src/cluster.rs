@@ -14,7 +14,8 @@ use crate::names::{
 };
 use crate::workload::Record;
 
-/// The resources whose objects are named after services. All their objects are listed, to find name conflicts.
+/// The resources whose objects are named after services. All their objects are listed, to find name
+/// conflicts.
 const NAMED_AFTER_SERVICES: [&str; 4] =
     ["deployments.apps", "daemonsets.apps", "jobs.batch", "services"];
 /// The other resources of projects.
@@ -34,8 +35,9 @@ pub struct Existing {
 }
 
 impl Existing {
-    /// Sorts the objects of a namespace. Earlier versions called the project `former_name`, because they ignored
-    /// `COMPOSE_PROJECT_NAME` and kept punctuation; a project that they started keeps its label, and with that its volumes.
+    /// Sorts the objects of a namespace. Earlier versions called the project `former_name`, because
+    /// they ignored `COMPOSE_PROJECT_NAME` and kept punctuation; a project that they started keeps
+    /// its label, and with that its volumes.
     pub fn new(project: &str, former_name: &str, objects: Vec<Value>) -> Self {
         let is_managed = |object: &Value| label_of(object, MANAGED_BY) == MANAGER;
         let managed = objects.iter().filter(|it| is_managed(it));
@@ -180,7 +182,8 @@ impl Cluster {
         Ok(pods)
     }
 
-    /// The warning events of the object with this uid. There are none for a user who may not read events.
+    /// The warning events of the object with this uid. There are none for a user who may not read
+    /// events.
     pub(crate) async fn warnings(&self, uid: &str) -> Vec<Event> {
         let namespace = &self.namespace;
         let path = format!(

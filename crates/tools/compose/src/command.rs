@@ -223,7 +223,8 @@ async fn run_action(args: Args) -> Result<()> {
             options.files.extend(files.file);
             let file = volumes.then(|| crate::load(&options, &Warnings::default()));
             let file = match file.transpose() {
-                // With a project name, no file is needed. An unreadable file is an error, because it may mark volumes as external.
+                // With a project name, no file is needed. An unreadable file is an error, because
+                // it may mark volumes as external.
                 Err(error) if error.is::<NoFile>() => None,
                 file => file?,
             };
@@ -258,7 +259,8 @@ impl ProjectArgs {
         Cluster::open(objects, namespace, name, former_name).await
     }
 
-    /// An empty name counts as none. It would match every project of an earlier version, as those record no name.
+    /// An empty name counts as none. It would match every project of an earlier version, as those
+    /// record no name.
     fn given_name(&self) -> Option<&str> {
         self.project_name.as_deref().filter(|it| !it.is_empty())
     }

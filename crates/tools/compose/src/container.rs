@@ -72,8 +72,8 @@ fn environment(service: &mut Mapping<'_>) -> Result<Vec<Value>> {
     Ok(env)
 }
 
-/// A health check becomes a readiness probe, not a liveness probe, because Compose never restarts an unhealthy container.
-/// Without a `test`, the node makes the probe from the image's.
+/// A health check becomes a readiness probe, not a liveness probe, because Compose never restarts
+/// an unhealthy container. Without a `test`, the node makes the probe from the image's.
 fn health_check(service: &mut Mapping<'_>, container: &mut Container) -> Result<()> {
     let mut keys = service.nested("healthcheck")?;
     let count = |number: i64| (number > 0).then(|| i32::try_from(number).unwrap_or(i32::MAX));
@@ -155,7 +155,8 @@ fn resources(service: &mut Mapping<'_>, deploy: &mut Mapping<'_>) -> Result<Valu
         if limit.is_some_and(|limit| request > Some(limit)) {
             resources.note("reservations", format!("only as much {name} as the limit is reserved"));
         }
-        // Without a request, Kubernetes would reserve the whole limit, and projects would not fit on a node that Docker runs them on.
+        // Without a request, Kubernetes would reserve the whole limit, and projects would not fit
+        // on a node that Docker runs them on.
         if let Some(request) = request.or(limit.map(|_| 0)) {
             let request = request.min(limit.unwrap_or(request));
             fields["requests"][name] = format!("{request}{unit}").into();
@@ -167,8 +168,8 @@ fn resources(service: &mut Mapping<'_>, deploy: &mut Mapping<'_>) -> Result<Valu
     Ok(fields)
 }
 
-/// Declares a port, unless it is declared already: server-side apply identifies ports by number and protocol. Returns whether
-/// the container now has this entry.
+/// Declares a port, unless it is declared already: server-side apply identifies ports by number and
+/// protocol. Returns whether the container now has this entry.
 pub fn declare_port(container: &mut Container, port: Value) -> bool {
     let is_same =
         |it: &&Value| ["containerPort", "protocol"].iter().all(|key| it[key] == port[key]);

@@ -41,7 +41,8 @@ pub struct Options {
 }
 
 impl Options {
-    /// The command to run. The API takes nothing else, so the container's `sh` and `env` set the working directory and the variables.
+    /// The command to run. The API takes nothing else, so the container's `sh` and `env` set the
+    /// working directory and the variables.
     fn words(&self) -> Vec<&str> {
         let mut words = Vec::new();
         if let Some(folder) = &self.workdir {
@@ -132,7 +133,8 @@ async fn receive(mut reader: impl AsyncRead + Unpin, sender: mpsc::Sender<Messag
         let data = match websocket::read(&mut reader).await.context(LOST)? {
             Message::Data(data) => data,
             Message::Ping(data) => {
-                // If the queue is full, the pong is dropped: the queued messages show that the client is alive.
+                // If the queue is full, the pong is dropped: the queued messages show that the
+                // client is alive.
                 let _ = sender.try_send(Message::Pong(data));
                 continue;
             }

@@ -3,7 +3,8 @@
 //! ```text
 //! files ─▶ load (variables, merge, extends) ─▶ convert (services, ports, mounts, ...) ─▶ objects ─▶ server-side apply
 //! ```
-//! Every key that a cluster cannot honour produces a note that names the consequence; none is dropped silently.
+//! Every key that a cluster cannot honour produces a note that names the consequence; none is
+//! dropped silently.
 
 // Replaces the printing macros of `std`.
 #[macro_use]

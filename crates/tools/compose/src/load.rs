@@ -1,11 +1,12 @@
-//! Reads a Compose project as `docker compose` does, into the form that `docker compose config` prints.
+//! Reads a Compose project as `docker compose` does, into the form that `docker compose config`
+//! prints.
 //!
 //! ```text
 //! discover ─▶ for each file: yaml ─▶ interpolate ─▶ include, extends ─▶ merge ─▶ long_form ─▶ schema
 //!          ─▶ defaults, paths ─▶ values of the right type ─▶ profiles ─▶ consistency ─▶ env_file
 //! ```
-//! The order of these steps decides what a file means, so it is Compose's. Messages name keys and lines but quote no
-//! free text, which may be a password.
+//! The order of these steps decides what a file means, so it is Compose's. Messages name keys and
+//! lines but quote no free text, which may be a password.
 
 mod consistency;
 mod defaults;
@@ -45,7 +46,8 @@ type Variables = BTreeMap<String, String>;
 /// The flags of `docker compose` that decide what is read.
 #[derive(Debug, Default, Clone)]
 pub struct Options {
-    /// The Compose files, where `-` is standard input. By default `COMPOSE_FILE`, or the usual names.
+    /// The Compose files, where `-` is standard input. By default `COMPOSE_FILE`, or the usual
+    /// names.
     pub files: Vec<PathBuf>,
     /// The files of variables. By default `COMPOSE_ENV_FILES`, or `.env`.
     pub env_files: Vec<PathBuf>,
@@ -66,16 +68,19 @@ pub struct Options {
 pub struct Loaded {
     /// The name that Compose gives the project.
     pub name: String,
-    /// The name before Compose's rules apply, and regardless of `COMPOSE_PROJECT_NAME`. Kontiki 0.1 named volumes after it.
+    /// The name before Compose's rules apply, and regardless of `COMPOSE_PROJECT_NAME`. Kontiki 0.1
+    /// named volumes after it.
     pub former_name: String,
     /// The folder that paths were relative to.
     pub folder: PathBuf,
-    /// What `docker compose config --format json` prints, except that `$` is not doubled, extensions (`x-`) and `models`
-    /// are kept, `label_file` is gone like `env_file`, and secrets and configs from a variable have its value as their `content`.
+    /// What `docker compose config --format json` prints, except that `$` is not doubled,
+    /// extensions (`x-`) and `models` are kept, `label_file` is gone like `env_file`, and secrets
+    /// and configs from a variable have its value as their `content`.
     pub document: Value,
     /// The services that no active profile enables. Their `env_file` and `label_file` are not read.
     pub disabled: Map<String, Value>,
-    /// All top-level `volumes`, also those that `document` lacks because no enabled service uses them.
+    /// All top-level `volumes`, also those that `document` lacks because no enabled service uses
+    /// them.
     pub volumes: Value,
     /// Variables of the environment and of `.env`.
     pub variables: BTreeMap<String, String>,

@@ -35,7 +35,8 @@ pub struct Options {
     pub index: Option<usize>,
 }
 
-/// Prints the logs of these services, or of all if none is named. Following includes containers that start later.
+/// Prints the logs of these services, or of all if none is named. Following includes containers
+/// that start later.
 pub async fn run(
     cluster: &Cluster,
     api: &ApiClient,

@@ -15,7 +15,8 @@ use crate::units::bytes;
 
 /// Annotation of the claims of anonymous volumes, which do not outlast `down`.
 pub const ANONYMOUS: &str = "kontiki.io/compose-anonymous";
-/// The key that names the service that owns a mount's anonymous volume, after `volumes_from` has been resolved.
+/// The key that names the service that owns a mount's anonymous volume, after `volumes_from` has
+/// been resolved.
 const OWNER: &str = "x-owner";
 
 pub struct Mounts<'a> {
@@ -171,7 +172,8 @@ impl Mounts<'_> {
         Ok(host_path)
     }
 
-    /// The source of an anonymous volume. Compose keeps such a volume when it replaces a container, which needs a claim. Replicas cannot each have a claim, so they get an `emptyDir`.
+    /// The source of an anonymous volume. Compose keeps such a volume when it replaces a container,
+    /// which needs a claim. Replicas cannot each have a claim, so they get an `emptyDir`.
     fn anonymous(&mut self, owner: Option<String>, target: &str) -> Value {
         if !self.pod.is_single && owner.is_none() {
             return json!({"emptyDir": {}});

@@ -12,15 +12,16 @@ use crate::cluster::Existing;
 pub const NAME: &str = "app.kubernetes.io/name";
 /// Label of the project that an object is part of.
 pub const PART_OF: &str = "app.kubernetes.io/part-of";
-/// The label with the tool that has created an object. Charts and operators also set the label above, so an object only belongs
-/// to a project if it has both.
+/// The label with the tool that has created an object. Charts and operators also set the label
+/// above, so an object only belongs to a project if it has both.
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// The value of that label.
 pub const MANAGER: &str = "kontiki-compose";
 /// Annotation with the project's name as Compose spells it. Objects of earlier versions lack it.
 pub const PROJECT: &str = "kontiki.io/compose-project";
 
-/// The suffixes of the Services for ports with a number of their own, and for ports that get any free number.
+/// The suffixes of the Services for ports with a number of their own, and for ports that get any
+/// free number.
 pub const PUBLISHED: &str = "-published";
 pub const EPHEMERAL: &str = "-ephemeral";
 const MAX_LABEL_BYTES: usize = 63;
@@ -47,7 +48,8 @@ pub fn unique_name(text: &str) -> String {
     name(&format!("{start}-{:08x}", hash(text) >> 32))
 }
 
-/// A different DNS label for each key. Of `a-b` and `a_b`, the one that needs no change keeps its name.
+/// A different DNS label for each key. Of `a-b` and `a_b`, the one that needs no change keeps its
+/// name.
 pub fn distinct<'a>(
     keys: impl IntoIterator<Item = &'a String>,
     text_of: impl Fn(&str) -> String,
@@ -95,7 +97,8 @@ impl Names<'_> {
         })
     }
 
-    /// The name of a service's workload and headless Service: the workload's existing name, or else the service's name, unless that is taken in the namespace.
+    /// The name of a service's workload and headless Service: the workload's existing name, or else
+    /// the service's name, unless that is taken in the namespace.
     pub fn workload(&self, service: &str) -> String {
         let label = &self.services[service];
         let is_usable = |name: &str| {

@@ -1,7 +1,7 @@
 //! The names of a service and the names that it can resolve.
 //!
-//! All pods share one network. The networks of a project only decide which names resolve: each node's DNS server reads them from
-//! an annotation of the service's headless Service.
+//! All pods share one network. The networks of a project only decide which names resolve: each
+//! node's DNS server reads them from an annotation of the service's headless Service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,4 +1,5 @@
-//! The pod of a service while it is assembled. Services that use another one's network are further containers of its pod.
+//! The pod of a service while it is assembled. Services that use another one's network are further
+//! containers of its pod.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,8 @@ use serde_json::{Value, json};
 
 use crate::mapping::{Mapping, append};
 
-/// Annotation with those labels of a service whose keys Kubernetes does not allow or reserves, as JSON.
+/// Annotation with those labels of a service whose keys Kubernetes does not allow or reserves, as
+/// JSON.
 const OTHER_LABELS: &str = "kontiki.io/compose-labels";
 
 pub struct Pod {
@@ -82,7 +84,8 @@ impl Pod {
         name
     }
 
-    /// Consumes `labels` and `annotations`. Both become annotations, because Kubernetes restricts the values of labels.
+    /// Consumes `labels` and `annotations`. Both become annotations, because Kubernetes restricts
+    /// the values of labels.
     pub fn take_labels(&mut self, service: &mut Mapping<'_>) -> Result<()> {
         let labels = service.pairs("labels")?;
         let is_for_proxy = |key: &str| key.starts_with("traefik.") || key.starts_with("caddy");

@@ -1,5 +1,6 @@
-//! Published ports. Those for all addresses are in a Service of type LoadBalancer, or of type NodePort if any number will do.
-//! Those for one address, such as 127.0.0.1, are host ports, which no other address or node opens.
+//! Published ports. Those for all addresses are in a Service of type LoadBalancer, or of type
+//! NodePort if any number will do. Those for one address, such as 127.0.0.1, are host ports, which
+//! no other address or node opens.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,11 +14,13 @@ use crate::mapping::Mapping;
 use crate::names::hash;
 use crate::pod::{Container, Pod};
 
-/// Each port of a Service uses up one of the cluster's NodePorts. A service with more ports gets host ports.
+/// Each port of a Service uses up one of the cluster's NodePorts. A service with more ports gets
+/// host ports.
 const MAX_SERVICE_PORTS: usize = 128;
 /// More host ports would exceed the size of an object.
 const MAX_PORTS: usize = 2048;
-/// The numbers for host ports that the file leaves open. Linux does not use them for outgoing connections.
+/// The numbers for host ports that the file leaves open. Linux does not use them for outgoing
+/// connections.
 const FREE_PORTS: RangeInclusive<u16> = 61_000..=65_535;
 
 struct Port {

@@ -67,7 +67,9 @@ pub async fn wait(
     }
 }
 
-/// Waits until a workload's containers have started, as Compose does, but not for an obstacle to go away. Returns warnings: the obstacle, or why a container has failed at once, and how the container differs from what Compose would run.
+/// Waits until a workload's containers have started, as Compose does, but not for an obstacle to go
+/// away. Returns warnings: the obstacle, or why a container has failed at once, and how the
+/// container differs from what Compose would run.
 pub async fn start(
     cluster: &Cluster,
     (name, workload): (&str, &Value),

@@ -23,7 +23,8 @@ pub struct Project {
     pub shared: Vec<Value>,
     /// The services, in the order of their dependencies.
     pub(crate) services: Vec<Service>,
-    /// The labels of the services that are in the file, but are left alone because of profiles or the command line.
+    /// The labels of the services that are in the file, but are left alone because of profiles or
+    /// the command line.
     pub(crate) untouched: BTreeSet<String>,
     /// The kinds and names of objects that have to exist already.
     pub(crate) external: Vec<(&'static str, String)>,
@@ -44,7 +45,8 @@ impl Project {
         Ok(documents.collect::<Result<Vec<_>, _>>()?.join("---\n"))
     }
 
-    /// Leaves out all services but the named ones and, if asked, those that they depend on. No names mean all services.
+    /// Leaves out all services but the named ones and, if asked, those that they depend on. No
+    /// names mean all services.
     pub fn select(&mut self, names: &[String], with_dependencies: bool) {
         if names.is_empty() {
             return;
@@ -156,8 +158,8 @@ fn start_order(services: &mut Value, warnings: &Warnings) -> Result<Vec<String>>
     Ok(order)
 }
 
-/// Sorts converted services, and records their depth. Services that share a pod can depend on others in ways that no order
-/// satisfies.
+/// Sorts converted services, and records their depth. Services that share a pod can depend on
+/// others in ways that no order satisfies.
 fn ordered(mut waiting: Vec<Service>, warnings: &Warnings) -> Vec<Service> {
     let mut ordered: Vec<Service> = Vec::new();
     while !waiting.is_empty() {
@@ -205,8 +207,9 @@ fn note_restarts(services: &[Service], warnings: &Warnings) {
     }
 }
 
-/// A claim stays on the node of its first pod. If a service mounts two claims that other services have put on different nodes,
-/// it can run on neither, so the services that share such claims are kept on one node.
+/// A claim stays on the node of its first pod. If a service mounts two claims that other services
+/// have put on different nodes, it can run on neither, so the services that share such claims are
+/// kept on one node.
 fn keep_together(services: &mut [Service], shared: &[Value], label: &str) {
     const CLAIM: &str = "PersistentVolumeClaim";
     let own: BTreeSet<&str> = shared.iter().filter(|it| it["kind"] == CLAIM).map(name_of).collect();

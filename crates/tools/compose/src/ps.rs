@@ -36,7 +36,8 @@ pub struct Row {
     ports: Vec<String>,
 }
 
-/// The containers of these services, or of all if none is named. Those that have ended for good are only listed with `all`.
+/// The containers of these services, or of all if none is named. Those that have ended for good are
+/// only listed with `all`.
 pub async fn list(cluster: &Cluster, services: &[String], all: bool) -> Result<Vec<Row>> {
     let now_ms = SystemClock::shared().unix_ms();
     let own = cluster
@@ -107,7 +108,8 @@ fn state(replica: &Replica, now_ms: u64) -> (&'static str, String) {
     }
 }
 
-/// Whether the ports of a Service are open on the nodes. The status may still be that of other ports.
+/// Whether the ports of a Service are open on the nodes. The status may still be that of other
+/// ports.
 pub(crate) fn is_open(service: &Service) -> bool {
     let address = external_address(service);
     let is_held = |port: &ServicePort| {

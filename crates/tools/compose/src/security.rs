@@ -1,4 +1,5 @@
-//! What a service is allowed to do: its user, capabilities, profiles, limits, devices, and the namespaces that it shares.
+//! What a service is allowed to do: its user, capabilities, profiles, limits, devices, and the
+//! namespaces that it shares.
 
 use anyhow::Result;
 use kontiki_apimachinery::names::{is_sysctl, unix_id};

@@ -1,6 +1,8 @@
-//! Translates a service into a workload, and into the Services by which other containers and the host reach it.
+//! Translates a service into a workload, and into the Services by which other containers and the
+//! host reach it.
 //!
-//! As in Compose, other services can connect to its names on any port, healthy or not; a headless Service provides that.
+//! As in Compose, other services can connect to its names on any port, healthy or not; a headless
+//! Service provides that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -144,7 +146,8 @@ impl Converter<'_> {
         {
             if !ports.is_empty() {
                 let spec = json!({"type": kind, "ports": Vec::from_iter(ports.into_values())});
-                // An unhealthy pod only stops getting traffic if the service has other pods to take over.
+                // An unhealthy pod only stops getting traffic if the service has other pods to take
+                // over.
                 service.services.push(object(suffix, spec, !workload.rolls(&pod)));
             }
         }

@@ -1,4 +1,5 @@
-//! Tests of the conversion. The golden test converts `tests/compose.yaml`, and compares with `tests/objects.yaml`.
+//! Tests of the conversion. The golden test converts `tests/compose.yaml`, and compares with
+//! `tests/objects.yaml`.
 
 use std::path::{Path, PathBuf};
 

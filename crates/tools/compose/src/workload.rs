@@ -20,7 +20,8 @@ pub const RECORD: &str = "kontiki.io/compose-workload";
 pub struct Record {
     /// The service of each container.
     pub services: BTreeMap<String, String>,
-    /// The length of its longest chain of dependencies. Deeper workloads start later and stop earlier.
+    /// The length of its longest chain of dependencies. Deeper workloads start later and stop
+    /// earlier.
     pub depth: usize,
     /// The services whose restart restarts it too.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -92,7 +93,8 @@ impl Workload {
         self.replicas <= 1 && !self.is_global
     }
 
-    /// Whether old and new pods run side by side in an update. By default, Compose stops a container before it starts the next.
+    /// Whether old and new pods run side by side in an update. By default, Compose stops a
+    /// container before it starts the next.
     pub fn rolls(&self, pod: &Pod) -> bool {
         !pod.is_exclusive && (self.update.is_some() || self.replicas > 1)
     }

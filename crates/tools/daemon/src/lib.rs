@@ -26,13 +26,15 @@ pub struct JoinArgs {
     /// Join token; prefer --token-file, because any local user can read this in the process list
     #[arg(long, requires = "join", conflicts_with = "token_file")]
     token: Option<String>,
-    /// File that holds the join token, for the first start, and to replace a certificate that no longer works
+    /// File that holds the join token, for the first start, and to replace a certificate that no
+    /// longer works
     #[arg(long, requires = "join")]
     token_file: Option<PathBuf>,
 }
 
 impl JoinArgs {
-    /// `None` without `--join`. The token is optional, because a machine that has joined no longer needs it.
+    /// `None` without `--join`. The token is optional, because a machine that has joined no longer
+    /// needs it.
     pub fn config(self) -> Option<JoinConfig> {
         Some(JoinConfig {
             endpoint: self.join?,
@@ -47,16 +49,18 @@ pub fn load_config<T: DeserializeOwned + Default>(path: Option<&Path>) -> Result
     path.map_or_else(|| Ok(T::default()), kontiki_config::load)
 }
 
-/// Prepares a long-running process. It detaches from the terminal if `kontiki up` started it, and raises the limit of open files,
-/// because each connection takes one and shells and systemd default to 1,024.
+/// Prepares a long-running process. It detaches from the terminal if `kontiki up` started it, and
+/// raises the limit of open files, because each connection takes one and shells and systemd default
+/// to 1,024.
 pub fn init() -> Result<()> {
     // After an upgrade, the process has its own session already.
     let is_detached = nix::unistd::getsid(None) == Ok(nix::unistd::getpid());
     if std::env::var_os(DETACHED).is_some() && !is_detached {
         nix::unistd::setsid().context("failed to detach from the terminal")?;
     }
-    // Service managers and logrotate send SIGHUP to ask for a reload, and reloadable files are watched anyway. Tokio's handler
-    // stays for the life of the process. Unlike ignoring the signal, child processes do not inherit it.
+    // Service managers and logrotate send SIGHUP to ask for a reload, and reloadable files are
+    // watched anyway. Tokio's handler stays for the life of the process. Unlike ignoring the
+    // signal, child processes do not inherit it.
     drop(signal(SignalKind::hangup()).context("cannot handle SIGHUP")?);
     let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit)

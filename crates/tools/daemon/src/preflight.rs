@@ -1,7 +1,9 @@
-//! Preflight checks: finds addresses, networks and log filters that cannot work, before a process starts with them.
+//! Preflight checks: finds addresses, networks and log filters that cannot work, before a process
+//! starts with them.
 //!
-//! Some of these settings cannot be changed in a running cluster. So a data directory that has been used without ever passing
-//! the checks only logs its problems and starts anyway. Once its config has passed, problems are errors.
+//! Some of these settings cannot be changed in a running cluster. So a data directory that has been
+//! used without ever passing the checks only logs its problems and starts anyway. Once its config
+//! has passed, problems are errors.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -16,7 +18,8 @@ use kontiki_config::{AgentConfig, GatewayConfig, JoinConfig, ServerConfig};
 use kontiki_io::files;
 use kontiki_telemetry as telemetry;
 
-/// A marker in the data directory: a config has passed the checks, so any later problem is a new mistake.
+/// A marker in the data directory: a config has passed the checks, so any later problem is a new
+/// mistake.
 const CHECKED_MARKER: &str = "config-checked";
 /// Prefix length of the IPv4 network that each node gets.
 const NODE_PREFIX_BITS: u8 = 24;
@@ -55,7 +58,8 @@ pub fn server(config: &ServerConfig) -> Findings {
     let n_before = findings.problems.len();
     findings.networks(config);
     if config.join.is_some() {
-        // A joining replica must use the cluster's networks, even if those would not pass the checks.
+        // A joining replica must use the cluster's networks, even if those would not pass the
+        // checks.
         findings.tolerated = findings.problems.split_off(n_before);
     }
     findings.advertised(config);
@@ -98,7 +102,8 @@ pub fn advertised(config: &ServerConfig) -> Result<()> {
     findings.ensure_valid()
 }
 
-/// Checks the networks of a new local cluster, so that a mistake is found before the cluster's files exist.
+/// Checks the networks of a new local cluster, so that a mistake is found before the cluster's
+/// files exist.
 pub fn networks(cluster_cidr: &str, service_cidr: &str) -> Result<()> {
     let config = ServerConfig {
         cluster_cidr: cluster_cidr.to_owned(),

@@ -1,4 +1,5 @@
-//! Serves the embedded files of the page. They hold nothing about the cluster, so they need no login.
+//! Serves the embedded files of the page. They hold nothing about the cluster, so they need no
+//! login.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;

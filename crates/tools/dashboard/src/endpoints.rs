@@ -1,5 +1,6 @@
-//! Runs the endpoints that correspond to commands. They can list a whole cluster and simulate the scheduler, so each request is
-//! authenticated first, waits for a slot, runs off the threads that serve the API, and has a time limit.
+//! Runs the endpoints that correspond to commands. They can list a whole cluster and simulate the
+//! scheduler, so each request is authenticated first, waits for a slot, runs off the threads that
+//! serve the API, and has a time limit.
 
 mod input;
 mod manifests;
@@ -44,7 +45,8 @@ enum Call {
 }
 
 impl Endpoints {
-    /// `transport` must carry the viewer's credentials. `namespace` replaces the viewer's default one.
+    /// `transport` must carry the viewer's credentials. `namespace` replaces the viewer's default
+    /// one.
     pub async fn serve(
         &self,
         request: Request,

@@ -1,4 +1,5 @@
-//! The endpoint `health`. It makes the gRPC calls of `kontiki status` and `kontiki certificates status`, so it needs the same rights.
+//! The endpoint `health`. It makes the gRPC calls of `kontiki status` and
+//! `kontiki certificates status`, so it needs the same rights.
 
 use std::time::Duration;
 

@@ -1,12 +1,13 @@
-//! The dashboard: the page in `assets/`, and the endpoints that give it the answers of Kontiki's commands.
+//! The dashboard: the page in `assets/`, and the endpoints that give it the answers of Kontiki's
+//! commands.
 //!
 //! ```text
 //! browser ─▶ replica ([`replica`]) ──────────────▶ endpoints ─▶ the replica's own routers, with the browser's credentials
 //!         ─▶ gateway ([`mount_on_gateway`]) ─────▶ a replica
 //!         ─▶ `kontiki dashboard` ([`local`]) ────▶ endpoints ─▶ any replica, with the kubeconfig's credentials
 //! ```
-//! The endpoints have no rights of their own: all that they read or write is a request to the public API. See
-//! `docs/design/dashboard.md`.
+//! The endpoints have no rights of their own: all that they read or write is a request to the
+//! public API. See `docs/design/dashboard.md`.
 
 mod assets;
 mod endpoints;
@@ -42,7 +43,8 @@ pub fn mount_on_gateway(relay: Router, is_enabled: bool) -> Router {
     mount(relay, is_enabled.then(|| any(handle)))
 }
 
-/// Routes the dashboard's paths to a handler or, without one, to an error that says that it is turned off.
+/// Routes the dashboard's paths to a handler or, without one, to an error that says that it is
+/// turned off.
 fn mount(api: Router, handler: Option<MethodRouter>) -> Router {
     let turned_off = || async {
         let message = "the dashboard is turned off on this server; run `kontiki dashboard` instead";

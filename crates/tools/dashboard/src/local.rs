@@ -1,8 +1,10 @@
-//! The server behind `kontiki dashboard`. It serves the page on a loopback port and adds the kubeconfig's credentials to its
-//! requests, so the browser needs neither the cluster's authority nor a client certificate.
+//! The server behind `kontiki dashboard`. It serves the page on a loopback port and adds the
+//! kubeconfig's credentials to its requests, so the browser needs neither the cluster's authority
+//! nor a client certificate.
 //!
-//! Other users of the machine and other web sites can reach the port too. So nothing but the assets is served without the
-//! session's token, which is a header and never a cookie, and requests for another host name or from another origin are refused.
+//! Other users of the machine and other web sites can reach the port too. So nothing but the assets
+//! is served without the session's token, which is a header and never a cookie, and requests for
+//! another host name or from another origin are refused.
 
 mod login;
 mod peer;
@@ -71,7 +73,8 @@ impl Links {
         format!("http://{}{ROOT}#login={}", self.address, *code)
     }
 
-    /// Waits until the current link has been used, and returns its successor; `None` if the dashboard has ended.
+    /// Waits until the current link has been used, and returns its successor; `None` if the
+    /// dashboard has ended.
     pub async fn after_use(&mut self) -> Option<String> {
         self.code.changed().await.ok()?;
         Some(self.current())
@@ -79,8 +82,8 @@ impl Links {
 }
 
 impl LocalDashboard {
-    /// Checks that the cluster accepts the credentials, and binds the port; 0 picks a free one. Only processes of the users in
-    /// `allowed_uids` can log in.
+    /// Checks that the cluster accepts the credentials, and binds the port; 0 picks a free one.
+    /// Only processes of the users in `allowed_uids` can log in.
     pub async fn bind(
         config: ClientConfig,
         namespace: String,
@@ -216,8 +219,8 @@ impl State {
     }
 }
 
-/// Refuses a site whose name resolves to this machine (DNS rebinding), and requests that another origin has started. The port
-/// may differ from the listener's, as it does behind `ssh -L`.
+/// Refuses a site whose name resolves to this machine (DNS rebinding), and requests that another
+/// origin has started. The port may differ from the listener's, as it does behind `ssh -L`.
 fn check_origin(headers: &HeaderMap) -> Result<(), Status> {
     let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let is_loopback = |it: Authority| matches!(it.host(), "127.0.0.1" | "localhost" | "[::1]");

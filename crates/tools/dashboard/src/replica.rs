@@ -1,5 +1,6 @@
-//! The dashboard of a replica. Its endpoints call the replica's own routers with the credentials of the browser's request, so
-//! authentication, authorization, admission, flow control and the audit log apply to each call.
+//! The dashboard of a replica. Its endpoints call the replica's own routers with the credentials of
+//! the browser's request, so authentication, authorization, admission, flow control and the audit
+//! log apply to each call.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -37,7 +38,8 @@ struct Dashboard {
     endpoints: Endpoints,
 }
 
-/// Adds the dashboard to a replica's REST router. `grpc` has the services that report the cluster's health.
+/// Adds the dashboard to a replica's REST router. `grpc` has the services that report the cluster's
+/// health.
 pub fn mount(rest: Router, grpc: Router, is_enabled: bool) -> Router {
     let dashboard =
         Arc::new(Dashboard { rest: rest.clone(), grpc, endpoints: Endpoints::default() });

@@ -1,4 +1,5 @@
-//! Reads JSON requests, and builds responses with the headers that keep browsers from misusing them.
+//! Reads JSON requests, and builds responses with the headers that keep browsers from misusing
+//! them.
 
 use axum::extract::Request;
 use axum::response::Response;

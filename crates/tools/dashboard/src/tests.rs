@@ -56,7 +56,8 @@ impl Page {
         plan
     }
 
-    /// Lets the user without rights do what every user of a real cluster may, and read and write pods in `default`.
+    /// Lets the user without rights do what every user of a real cluster may, and read and write
+    /// pods in `default`.
     async fn grant_pods(&self) {
         let basics = json!([
             {"nonResourceURLs": ["/api", "/apis"], "verbs": ["get"]},

@@ -17,7 +17,8 @@ use crate::status::backup::{BackupStatus, UNENCRYPTED, UNENCRYPTED_REMEDY, is_en
 use crate::status::members::quorum_style;
 use crate::status::store;
 
-/// Renewal begins 30 days before the expiry, so a certificate that expires within this time has missed its renewal.
+/// Renewal begins 30 days before the expiry, so a certificate that expires within this time has
+/// missed its renewal.
 pub const RENEWAL_DUE_S: i64 = 21 * 24 * 60 * 60;
 /// A backup is overdue after this many intervals, as for the alert.
 const OVERDUE_INTERVALS: u64 = 2;

@@ -1,4 +1,5 @@
-//! `kontiki doctor`: checks this machine and the cluster, and says how to fix each problem. It changes nothing.
+//! `kontiki doctor`: checks this machine and the cluster, and says how to fix each problem. It
+//! changes nothing.
 //!
 //! [`status`] is `kontiki status`, which shares its findings about replicas, the store and backups.
 

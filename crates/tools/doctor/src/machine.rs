@@ -1,4 +1,5 @@
-//! The checks of this machine: programs, the Docker Engine, free space and memory, and installed configs.
+//! The checks of this machine: programs, the Docker Engine, free space and memory, and installed
+//! configs.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -114,7 +115,8 @@ fn docker_remedy(error: &anyhow::Error) -> &'static str {
     }
 }
 
-/// The directory of the local cluster, else that of the installed node, else the one that `kontiki up` would use.
+/// The directory of the local cluster, else that of the installed node, else the one that
+/// `kontiki up` would use.
 fn data_dir(local: Option<&Layout>, config_dir: &Path) -> PathBuf {
     if let Some(layout) = local {
         return layout.dir().to_owned();
@@ -166,7 +168,8 @@ fn available_memory() -> Result<u64> {
 }
 
 pub fn default_port(report: &mut Report, config_dir: &Path) {
-    // An installed replica or gateway uses the port itself. Only root may be able to see its config.
+    // An installed replica or gateway uses the port itself. Only root may be able to see its
+    // config.
     let may_exist = |name: &str| config_dir.join(name).try_exists().unwrap_or(true);
     if may_exist("server.toml") || may_exist("gateway.toml") {
         return;
@@ -181,7 +184,8 @@ pub fn default_port(report: &mut Report, config_dir: &Path) {
     }
 }
 
-/// Checks the installed configs as their processes would at the next start. Returns whether this machine is a node.
+/// Checks the installed configs as their processes would at the next start. Returns whether this
+/// machine is a node.
 pub fn configs(report: &mut Report, dir: &Path) -> bool {
     let mut has_agent = false;
     for role in ["server", "agent", "gateway"] {

@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 
 /// The time limit of each check that waits for a server or a program.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// The number of findings of one check that are printed as text. One cause may affect all nodes or pods.
+/// The number of findings of one check that are printed as text. One cause may affect all nodes or
+/// pods.
 const MAX_PRINTED: usize = 5;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]

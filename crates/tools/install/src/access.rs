@@ -20,7 +20,8 @@ use serde_json::Value;
 
 use crate::machine::RoleConfig;
 
-/// How long one request may take. A replica that waits for its peers accepts connections but does not respond.
+/// How long one request may take. A replica that waits for its peers accepts connections but does
+/// not respond.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Limits the time of a request.
@@ -48,7 +49,8 @@ pub async fn send(client: &ApiClient, method: &str, path: &str, body: &Value) ->
     with_timeout(client.send_with(method, path, headers, body.to_string().into())).await
 }
 
-/// The `host:port` at which this machine reaches one of its own listeners. It stays valid when the machine's address changes.
+/// The `host:port` at which this machine reaches one of its own listeners. It stays valid when the
+/// machine's address changes.
 pub fn local_endpoint(mut listen: SocketAddr) -> String {
     if listen.ip().is_unspecified() {
         listen.set_ip(Ipv4Addr::LOCALHOST.into());
@@ -61,7 +63,8 @@ pub fn kubeconfig(replica: &ServerConfig) -> PathBuf {
     replica.data_dir.join(KUBECONFIG)
 }
 
-/// The administrator's access to the replica of this machine, even if its kubeconfig names a shared address.
+/// The administrator's access to the replica of this machine, even if its kubeconfig names a shared
+/// address.
 pub fn admin(replica: &ServerConfig) -> Result<ClientConfig> {
     let pair = CertKeyPair::load(&replica.data_dir.join(PKI), "admin")?
         .context("the replica has not written its keys yet")?;

@@ -1,7 +1,7 @@
 //! `kontiki install`: makes this machine a replica, a node or a gateway, as services of systemd.
 //!
-//! Everything is checked before anything is written. Each later step does nothing if it has been done before, so the command can
-//! be repeated after a failure, and to change settings.
+//! Everything is checked before anything is written. Each later step does nothing if it has been
+//! done before, so the command can be repeated after a failure, and to change settings.
 
 mod checks;
 mod draft;
@@ -52,18 +52,19 @@ pub struct Args {
 enum RoleFlags {
     /// Install a replica and a node; without --join, this creates a cluster
     ///
-    /// The settings are saved in /etc/kontiki. Run the command again to change them. `--token-file -` reads the token from
-    /// standard input.
+    /// The settings are saved in /etc/kontiki. Run the command again to change them.
+    /// `--token-file -` reads the token from standard input.
     Server(ServerFlags),
     /// Install a node; `kontiki token create` prints the whole command
     ///
-    /// The settings are saved in /etc/kontiki. Run the command again to change them. `--token-file -` reads the token from
-    /// standard input. On the machine of a replica, no token is needed.
+    /// The settings are saved in /etc/kontiki. Run the command again to change them.
+    /// `--token-file -` reads the token from standard input. On the machine of a replica, no token
+    /// is needed.
     Agent(AgentFlags),
     /// Install a gateway; `kontiki token create --role gateway` prints the whole command
     ///
-    /// The settings are saved in /etc/kontiki. Run the command again to change them. `--token-file -` reads the token from
-    /// standard input.
+    /// The settings are saved in /etc/kontiki. Run the command again to change them.
+    /// `--token-file -` reads the token from standard input.
     Gateway(gateway::Args),
 }
 
@@ -209,7 +210,8 @@ impl Installer<'_> {
         self.progress.begin("unit");
         let program = std::env::current_exe().context("cannot find this program's file")?;
         let installed = units::install(self.machine, &program)?;
-        // Reload even if nothing was written now, because an earlier run may have been interrupted here.
+        // Reload even if nothing was written now, because an earlier run may have been interrupted
+        // here.
         self.machine.systemd().run(&["daemon-reload"]).await?;
         if installed.starts_other_build {
             self.progress.note(&format!(
@@ -221,7 +223,8 @@ impl Installer<'_> {
         Ok(())
     }
 
-    /// Starts the agent. With the credentials of a replica on this machine, it gets a token that is deleted after its use.
+    /// Starts the agent. With the credentials of a replica on this machine, it gets a token that is
+    /// deleted after its use.
     async fn start_node(
         &mut self,
         node: &Draft<AgentConfig>,

@@ -1,6 +1,7 @@
 //! Gives the user who has installed a replica access to its cluster, through `~/.kube/config`.
 //!
-//! Unlike a local cluster, an installed one is recognized by its certificate authority, because its address can change.
+//! Unlike a local cluster, an installed one is recognized by its certificate authority, because its
+//! address can change.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,14 +17,16 @@ use serde_json::{Value, json};
 use crate::access::digests;
 use crate::machine::remove_file;
 
-/// The name of the cluster and of the context in a replica's kubeconfig, and the start of all names that are given here.
+/// The name of the cluster and of the context in a replica's kubeconfig, and the start of all names
+/// that are given here.
 const NAME: &str = "kontiki";
 /// The name of a user is that of its context with this suffix.
 const USER_SUFFIX: &str = "-admin";
 const CURRENT: &str = "current-context";
 const LISTS: [&str; 3] = ["clusters", "contexts", "users"];
 
-/// Adds the cluster of the replica's kubeconfig `own`, and says so. A failure does not undo the installation.
+/// Adds the cluster of the replica's kubeconfig `own`, and says so. A failure does not undo the
+/// installation.
 pub fn share(own: &Path) {
     let added = read(own).and_then(|config| {
         as_caller(|file| {
@@ -61,7 +64,8 @@ pub fn withdraw(own: &Path) -> Result<()> {
     withdraw_from(&files::default_kubectl_config())
 }
 
-/// Calls `work` with the path of the user's `~/.kube/config`. Under sudo, that is the caller's, with the caller's rights.
+/// Calls `work` with the path of the user's `~/.kube/config`. Under sudo, that is the caller's,
+/// with the caller's rights.
 fn as_caller<T: Send>(work: impl FnOnce(&Path) -> Result<T> + Send) -> Result<T> {
     match Caller::find() {
         Some(caller) => caller.act(|| work(&caller.home.join(".kube/config"))),
@@ -69,7 +73,8 @@ fn as_caller<T: Send>(work: impl FnOnce(&Path) -> Result<T> + Send) -> Result<T>
     }
 }
 
-/// Changes a kubeconfig, and deletes it if no entry is left. Returns `None` if it is a link to `own`, which is not to be changed.
+/// Changes a kubeconfig, and deletes it if no entry is left. Returns `None` if it is a link to
+/// `own`, which is not to be changed.
 fn edit<T>(file: &Path, own: &Path, change: impl FnOnce(&mut Value) -> T) -> Result<Option<T>> {
     // The file is replaced by a rename, so a symbolic link has to be resolved first.
     let real: PathBuf =
@@ -114,7 +119,9 @@ fn entry<'a>(config: &'a Value, list: &str, name: &str) -> &'a Value {
     found.unwrap_or(&Value::Null)
 }
 
-/// Whether the cluster `name` of a user's kubeconfig is the replica's. After a rotation of the authorities, only the address still matches. A loopback address does not count, because local clusters reuse those.
+/// Whether the cluster `name` of a user's kubeconfig is the replica's. After a rotation of the
+/// authorities, only the address still matches. A loopback address does not count, because local
+/// clusters reuse those.
 fn is_own(all: &Value, name: &str, own: &Value) -> bool {
     let theirs = &entry(all, "clusters", name)["cluster"];
     let ours = &entry(own, "clusters", NAME)["cluster"];
@@ -127,7 +134,8 @@ fn is_own(all: &Value, name: &str, own: &Value) -> bool {
         || (theirs["server"] == server && !server.starts_with("https://127."))
 }
 
-/// Adds or refreshes the entries of `own` under the first name that is not another cluster's, makes that the current context, and returns the name.
+/// Adds or refreshes the entries of `own` under the first name that is not another cluster's, makes
+/// that the current context, and returns the name.
 fn add(all: &mut Value, own: &Value) -> String {
     let user_of = |name: &str| format!("{name}{USER_SUFFIX}");
     let is_usable = |name: &str| {

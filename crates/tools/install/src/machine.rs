@@ -204,7 +204,8 @@ impl Machine {
         Systemd::new((!is_real).then(|| self.path("/usr/bin")))
     }
 
-    /// Fails without systemd. Excludes other installations until the returned handle is dropped, by locking an existing directory.
+    /// Fails without systemd. Excludes other installations until the returned handle is dropped, by
+    /// locking an existing directory.
     pub fn lock(&self) -> Result<File> {
         let Ok(dir) = File::open(self.path(SYSTEMD_MARKER)) else {
             bail!(
@@ -248,7 +249,8 @@ impl Machine {
         Ok(self.load()?.map(|config| self.resolve(config)))
     }
 
-    /// Sets the data directory to the path at which the service finds it. Services start in the root directory.
+    /// Sets the data directory to the path at which the service finds it. Services start in the
+    /// root directory.
     pub fn resolve<T: RoleConfig>(&self, mut config: T) -> T {
         if config.data_dir().is_relative() || config.data_dir() == T::default().data_dir() {
             *config.data_dir_mut() = self.path(config.data_dir());

@@ -7,7 +7,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use tokio::process::Command;
 
-/// How long a call may take. Stopping a unit can take as long as its `TimeoutStopSec`, 90 s by default.
+/// How long a call may take. Stopping a unit can take as long as its `TimeoutStopSec`, 90 s by
+/// default.
 const CALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// The number of lines that are read from the end of a unit's journal.
 const JOURNAL_LINES: usize = 10;

@@ -1,7 +1,9 @@
-//! `kontiki uninstall`: takes this machine out of its cluster, and removes what `install` or the manual has put on it.
+//! `kontiki uninstall`: takes this machine out of its cluster, and removes what `install` or the
+//! manual has put on it.
 //!
-//! The command first determines the effect on the cluster, and asks for confirmation. The data of a role is deleted after all other steps for that
-//! role, so the command can be repeated after a failure.
+//! The command first determines the effect on the cluster, and asks for confirmation. The data of a
+//! role is deleted after all other steps for that role, so the command can be repeated after a
+//! failure.
 
 mod files;
 mod node;
@@ -88,7 +90,8 @@ async fn uninstall(args: Args) -> Result<()> {
         let what = args.role.map(|role| format!("The {}", role.name()));
         println!("\n{} is uninstalled.", what.as_deref().unwrap_or("Kontiki"));
     }
-    // The remaining tasks are printed after a failure too, because the next run no longer knows of the services that are gone.
+    // The remaining tasks are printed after a failure too, because the next run no longer knows of
+    // the services that are gone.
     if !left.is_empty() {
         println!("\nLeft to do:");
     }
@@ -98,7 +101,8 @@ async fn uninstall(args: Args) -> Result<()> {
     result
 }
 
-/// The config of a role, if this machine has its config, data or service. Without a file, the service has used the defaults.
+/// The config of a role, if this machine has its config, data or service. Without a file, the
+/// service has used the defaults.
 async fn find<T: RoleConfig>(machine: &Machine) -> Result<Option<T>> {
     let config = machine.load_resolved::<T>();
     if let Some(config) = config.context("cannot find the data without a valid config")? {
@@ -106,7 +110,8 @@ async fn find<T: RoleConfig>(machine: &Machine) -> Result<Option<T>> {
     }
     let config = machine.resolve(T::default());
     let state = machine.systemd().state(&T::ROLE.unit()).await?;
-    // The running unit must use another config. A replica would be mistaken for one that has never joined, and be stopped regardless of the quorum.
+    // The running unit must use another config. A replica would be mistaken for one that has never
+    // joined, and be stopped regardless of the quorum.
     if state.pid.is_some() && !config.data_dir().exists() {
         let (unit, path) = (T::ROLE.unit(), machine.config(T::ROLE));
         bail!(
@@ -153,7 +158,8 @@ impl Plan {
         })
     }
 
-    /// The cluster id from the replica, or else from the node, which only knows the part that a restore does not change.
+    /// The cluster id from the replica, or else from the node, which only knows the part that a
+    /// restore does not change.
     fn cluster_id(&self) -> Option<String> {
         let of_replica = self.replica.as_ref().and_then(|(_, it)| it.cluster_id());
         of_replica.map(str::to_owned).or_else(|| {
@@ -237,7 +243,8 @@ impl Plan {
     }
 }
 
-/// The administrator of `--kubeconfig` or `--context`. A default context is never used, because it may be any cluster's.
+/// The administrator of `--kubeconfig` or `--context`. A default context is never used, because it
+/// may be any cluster's.
 async fn given_admin(flags: &KubeconfigArgs, agent: &AgentConfig) -> Result<Option<ClientConfig>> {
     if flags.to_args().is_empty() || !agent.has_joined() {
         return Ok(None);

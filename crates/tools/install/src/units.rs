@@ -1,4 +1,5 @@
-//! Installs the unit of `cluster-configs/` and the binary that it starts, unless a package or an administrator has done so.
+//! Installs the unit of `cluster-configs/` and the binary that it starts, unless a package or an
+//! administrator has done so.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufRead as _, BufReader, Read};
@@ -38,8 +39,8 @@ pub struct Installed {
     pub starts_other_build: bool,
 }
 
-/// Makes sure that there is a unit that starts a binary. A binary that a unit already starts is never replaced, because that
-/// would upgrade the machine's other services unasked.
+/// Makes sure that there is a unit that starts a binary. A binary that a unit already starts is
+/// never replaced, because that would upgrade the machine's other services unasked.
 pub fn install(machine: &Machine, this_program: &Path) -> Result<Installed> {
     let find = |name: &str| {
         let mut paths = UNIT_DIRS.iter().map(|dir| machine.path(dir).join(name));

@@ -1,4 +1,5 @@
-//! Checks whether a Docker Engine is available before anything is started, so that the user gets one clear message if not.
+//! Checks whether a Docker Engine is available before anything is started, so that the user gets
+//! one clear message if not.
 //!
 //! It makes only two requests, so it does not use the runtime's Docker client.
 
@@ -15,7 +16,8 @@ use tokio::net::UnixStream;
 const TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 
-/// The engine that the `docker` command uses: that of `DOCKER_HOST`, or else of the current context, or else the default one.
+/// The engine that the `docker` command uses: that of `DOCKER_HOST`, or else of the current
+/// context, or else the default one.
 pub fn host() -> String {
     variable("DOCKER_HOST")
         .or_else(|| context_host(&config_dir(), variable("DOCKER_CONTEXT")))
@@ -37,8 +39,8 @@ pub fn read_json(path: &Path) -> Option<Value> {
     serde_json::from_str(&files::read(path).ok()?).ok()
 }
 
-/// The socket of a context, by default the current one. Contexts for other machines do not count: they cannot run a local
-/// cluster.
+/// The socket of a context, by default the current one. Contexts for other machines do not count:
+/// they cannot run a local cluster.
 fn context_host(dir: &Path, name: Option<String>) -> Option<String> {
     let name = match name {
         Some(name) => Value::from(name),
@@ -81,8 +83,9 @@ fn is_denied(error: &anyhow::Error) -> bool {
     error.is_some_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
 }
 
-/// This machine's address on Docker's default bridge: other machines do not route to it, pods of this one reach it.
-/// `None` where that bridge is switched off or is in another network namespace (rootless engines).
+/// This machine's address on Docker's default bridge: other machines do not route to it, pods of
+/// this one reach it. `None` where that bridge is switched off or is in another network namespace
+/// (rootless engines).
 pub async fn bridge_address(host: &str) -> Option<Ipv4Addr> {
     let response = get(host, "/networks/bridge").await.ok()?;
     let (_, body) = response.split_once("\r\n\r\n")?;

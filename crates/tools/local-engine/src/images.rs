@@ -1,4 +1,5 @@
-//! Copies images from the local Docker Engine, or from archives, to a cluster's nodes without a registry.
+//! Copies images from the local Docker Engine, or from archives, to a cluster's nodes without a
+//! registry.
 
 use anyhow::{Context, Result, bail};
 use futures::stream::LocalBoxStream;
@@ -66,7 +67,8 @@ impl LocalImage {
     }
 }
 
-/// Uploads an archive or an image to a node, unless the node already has that image. Returns a line for the user.
+/// Uploads an archive or an image to a node, unless the node already has that image. Returns a line
+/// for the user.
 async fn send(
     client: &ApiClient,
     node: &str,

@@ -1,4 +1,5 @@
-//! The local clusters of a user: the default one in `~/.kontiki`, and named ones in `~/.kontiki-clusters`.
+//! The local clusters of a user: the default one in `~/.kontiki`, and named ones in
+//! `~/.kontiki-clusters`.
 
 use std::fmt;
 use std::os::unix::fs::MetadataExt as _;
@@ -123,7 +124,8 @@ impl State {
         let processes = Process::all(layout);
         let running: Vec<&Process> = processes.iter().filter(|it| it.pid().is_some()).collect();
         let n_nodes = running.iter().filter(|it| it.is_node()).count();
-        // Replicas are not counted, because those that have left the cluster are stopped on purpose.
+        // Replicas are not counted, because those that have left the cluster are stopped on
+        // purpose.
         if running.is_empty() {
             Self::Stopped
         } else if running.len() == processes.len() && n_nodes == settings.nodes as usize {

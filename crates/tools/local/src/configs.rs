@@ -1,6 +1,8 @@
-//! The files of a local cluster: keys, the administrator's kubeconfig, and a configuration file for each process.
+//! The files of a local cluster: keys, the administrator's kubeconfig, and a configuration file for
+//! each process.
 //!
-//! The settings are written last, and nothing is started before. A directory without them contains no complete cluster.
+//! The settings are written last, and nothing is started before. A directory without them contains
+//! no complete cluster.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -38,8 +40,8 @@ pub fn remove_unfinished(layout: &Layout) -> Result<()> {
     Ok(())
 }
 
-/// Writes keys, the kubeconfig, and a configuration file for each process. Existing valid files are kept. `pod_api` is the
-/// address at which pods reach the API.
+/// Writes keys, the kubeconfig, and a configuration file for each process. Existing valid files are
+/// kept. `pod_api` is the address at which pods reach the API.
 pub fn write(
     layout: &Layout,
     settings: &Settings,

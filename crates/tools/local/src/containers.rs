@@ -141,7 +141,8 @@ impl Containers {
 
     /// Removes the containers and the network, and with `purge` also the volume and the image.
     ///
-    /// The nodes must have been cleaned up: while their mounts exist, the volume contains folders that are not the cluster's.
+    /// The nodes must have been cleaned up: while their mounts exist, the volume contains folders
+    /// that are not the cluster's.
     pub async fn remove(&self, purge: bool) -> Result<()> {
         // Containers of pods only remain at this point if their node's data has been deleted.
         for label in [labels::CLUSTER, LABEL] {

@@ -25,7 +25,8 @@ pub struct Delivery {
     pub problem: Option<anyhow::Error>,
 }
 
-/// Adds the cluster to `~/.kube/config`, unless it has no name, or the user has set `KUBECONFIG` and so does not use that file.
+/// Adds the cluster to `~/.kube/config`, unless it has no name, or the user has set `KUBECONFIG`
+/// and so does not use that file.
 pub fn deliver(layout: &Layout) -> Delivery {
     let mut delivery = Delivery { own: layout.kubeconfig(), shared: None, problem: None };
     let has_own_config = std::env::var_os("KUBECONFIG").is_some_and(|paths| !paths.is_empty());
@@ -68,7 +69,8 @@ impl Delivery {
     }
 }
 
-/// The cluster's context, if the user's `~/.kube/config` has it. Under sudo, that is the caller's file.
+/// The cluster's context, if the user's `~/.kube/config` has it. Under sudo, that is the caller's
+/// file.
 pub fn added_context(layout: &Layout) -> Option<String> {
     let context = clusters::context(layout)?;
     let is_in = |home: &Path, own: &Path| shared::contains(&shared_file(home), own, &context);

@@ -32,8 +32,9 @@ impl Layout {
         format!("cannot access {dir}; run this as the user who started the cluster")
     }
 
-    /// Creates the directory and locks it until the returned file is dropped. Concurrent starts would each mistake the other's
-    /// files for the leftovers of an interrupted start. If the file system does not support locks, nothing is locked.
+    /// Creates the directory and locks it until the returned file is dropped. Concurrent starts
+    /// would each mistake the other's files for the leftovers of an interrupted start. If the file
+    /// system does not support locks, nothing is locked.
     pub fn lock(&self) -> Result<File> {
         files::create_private_dir(&self.dir)?;
         let dir = File::open(&self.dir).with_context(|| self.access_error())?;
@@ -46,8 +47,9 @@ impl Layout {
         Ok(dir)
     }
 
-    /// Whether the directory contains the (possibly incomplete) keys of a local cluster and no other files. The directory of a
-    /// replica or a node that was set up manually contains keys too, but also other files.
+    /// Whether the directory contains the (possibly incomplete) keys of a local cluster and no
+    /// other files. The directory of a replica or a node that was set up manually contains keys
+    /// too, but also other files.
     pub fn has_cluster_files(&self) -> bool {
         let all = [
             self.admin_token(),

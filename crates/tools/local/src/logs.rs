@@ -55,7 +55,8 @@ impl Logs {
         names.iter().map(open).collect::<Result<_>>().map(Self)
     }
 
-    /// The oldest unread line and the name of its process; `None` if there is no complete line at the moment.
+    /// The oldest unread line and the name of its process; `None` if there is no complete line at
+    /// the moment.
     pub fn next_line(&mut self) -> Result<Option<(&str, String)>> {
         for log in &mut self.0 {
             let filled = log.fill();

@@ -14,7 +14,8 @@ use kontiki_apimachinery::cluster_network::ClusterNetwork;
 /// The second octets of the candidate networks. The first candidates are the usual defaults.
 const POD_OCTETS: RangeInclusive<u8> = 244..=254;
 const SERVICE_OCTETS: RangeInclusive<u8> = 96..=106;
-/// Shorter prefixes are no real networks, but parts of a default route, such as OpenVPN's 0.0.0.0/1 and 128.0.0.0/1.
+/// Shorter prefixes are no real networks, but parts of a default route, such as OpenVPN's 0.0.0.0/1
+/// and 128.0.0.0/1.
 const MIN_PREFIX_BITS: u8 = 8;
 
 /// The IPv4 networks and addresses that this machine uses.
@@ -57,7 +58,8 @@ impl UsedNetworks {
         Self { routes, addresses }
     }
 
-    /// The pod and the Service network. Those that are given are checked, and the others are chosen.
+    /// The pod and the Service network. Those that are given are checked, and the others are
+    /// chosen.
     pub fn choose(&self, pods: Option<&str>, services: Option<&str>) -> Result<(String, String)> {
         let pods = match pods {
             Some(given) => self.check("--cluster-cidr", given)?,

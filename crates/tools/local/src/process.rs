@@ -1,5 +1,5 @@
-//! The processes of a local cluster: they are started in the background, found again by their pid files, and stopped by their
-//! ids.
+//! The processes of a local cluster: they are started in the background, found again by their pid
+//! files, and stopped by their ids.
 
 use std::fs::{self, OpenOptions};
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -17,7 +17,8 @@ use tokio::signal::unix::SignalKind;
 
 use super::layout::Layout;
 
-/// The beginning of the process name in `/proc/PID/stat`. A downloaded binary may have a longer name, such as `kontiki-0.1.0`.
+/// The beginning of the process name in `/proc/PID/stat`. A downloaded binary may have a longer
+/// name, such as `kontiki-0.1.0`.
 const PROGRAM: &str = "kontiki";
 
 /// Environment variable that tells a server or agent to leave its parent's session.
@@ -115,8 +116,9 @@ impl Process {
         files::write_private(&self.pid_file, format!("{pid}\n").as_bytes())
     }
 
-    /// The pid, if the process is running and the pid has not been reused by another program. A process has no command line while
-    /// it starts or exits, but may hold its ports, so it counts as running until its last thread is gone.
+    /// The pid, if the process is running and the pid has not been reused by another program. A
+    /// process has no command line while it starts or exits, but may hold its ports, so it counts
+    /// as running until its last thread is gone.
     pub fn pid(&self) -> Option<Pid> {
         let pid: i32 = fs::read_to_string(&self.pid_file).ok()?.trim().parse().ok()?;
         let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
@@ -298,7 +300,8 @@ mod tests {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        // `spawn` can return before the kernel has set the command line, so wait for the script's first output.
+        // `spawn` can return before the kernel has set the command line, so wait for the script's
+        // first output.
         child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
         let process = Process::new(&layout, "server-1");
         assert_eq!(process.pid(), None);

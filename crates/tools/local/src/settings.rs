@@ -1,4 +1,5 @@
-//! The settings that a local cluster was created with. They are stored, so that a later `up` starts the same cluster.
+//! The settings that a local cluster was created with. They are stored, so that a later `up` starts
+//! the same cluster.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
@@ -128,7 +129,8 @@ impl Settings {
         Ok(settings)
     }
 
-    /// Adds the IPv6 networks that are missing: unique local addresses (RFC 4193) that are derived from the cluster id.
+    /// Adds the IPv6 networks that are missing: unique local addresses (RFC 4193) that are derived
+    /// from the cluster id.
     pub fn with_ipv6(mut self) -> Self {
         let id = format!("{:0>10}", self.cluster_id);
         let id = id
@@ -196,8 +198,8 @@ pub fn loopback(port: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, port))
 }
 
-/// The range for random ports. It lies below the NodePorts and the ephemeral ports, which could take a replica's port while it
-/// is down.
+/// The range for random ports. It lies below the NodePorts and the ephemeral ports, which could
+/// take a replica's port while it is down.
 const FREE_PORTS: std::ops::Range<u16> = 10_000..30_000;
 /// The number of attempts to find each free port.
 const PORT_TRIES: usize = 1000;

@@ -1,4 +1,5 @@
-//! The user who has started this command with sudo, and access to that user's files with that user's rights.
+//! The user who has started this command with sudo, and access to that user's files with that
+//! user's rights.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;

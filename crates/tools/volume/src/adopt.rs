@@ -1,4 +1,5 @@
-//! `kontiki volume adopt`: creates a PersistentVolume for an orphaned directory, and reserves it for a claim.
+//! `kontiki volume adopt`: creates a PersistentVolume for an orphaned directory, and reserves it
+//! for a claim.
 
 use anyhow::{Context as _, Result, bail};
 use k8s_openapi::api::core::v1::Node;
@@ -10,7 +11,8 @@ use super::claim::{Claim, get};
 pub struct Args {
     #[command(flatten)]
     orphan: Orphan,
-    /// The claim, which is created unless it exists [default: the claim that used the directory last]
+    /// The claim, which is created unless it exists [default: the claim that used the directory
+    /// last]
     #[arg(long, value_name = "NAMESPACE/NAME")]
     claim: Option<String>,
 }

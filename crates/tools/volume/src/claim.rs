@@ -120,7 +120,8 @@ impl Claim {
         node: &Node,
         handle: &str,
     ) -> Result<()> {
-        // The claim comes first and names its volume, so that it gets no other one if this command is interrupted.
+        // The claim comes first and names its volume, so that it gets no other one if this command
+        // is interrupted.
         let claim = self.get_or_create(client, description, handle, "").await?;
         let named = claim_volume_name(&claim);
         let name = if named.is_empty() { handle } else { named };

@@ -78,7 +78,8 @@ impl Inventory {
                 Err(error) => unreachable.push((node, error)),
             }
         }
-        // A volume is created before its directory. Reading directories first keeps a new directory from looking orphaned.
+        // A volume is created before its directory. Reading directories first keeps a new directory
+        // from looking orphaned.
         let mut volumes = Vec::new();
         client
             .list_as("/api/v1/persistentvolumes", |it: PersistentVolume| volumes.push(it))

@@ -8,13 +8,14 @@ use serde_json::json;
 
 use super::{FAULT_DURATION, FaultResult, Testbed};
 
-/// Longer than any lease, TTL or grace period. Clocks only jump back to real time, because before that the replicas'
-/// certificates would not be valid yet.
+/// Longer than any lease, TTL or grace period. Clocks only jump back to real time, because before
+/// that the replicas' certificates would not be valid yet.
 const HOUR: i64 = 3600;
 /// Seconds allowed between reading the replica's clock and ours.
 const TOLERANCE: i64 = 60;
 
-/// The leader's clock jumps ahead; then it jumps back while the others jump ahead; then those jump back too.
+/// The leader's clock jumps ahead; then it jumps back while the others jump ahead; then those jump
+/// back too.
 pub async fn jump(testbed: &mut Testbed) -> FaultResult {
     let replicas = &testbed.replicas;
     let leader = replicas.leader().await;

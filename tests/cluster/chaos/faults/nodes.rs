@@ -10,7 +10,8 @@ use crate::chaos::{node, pods};
 
 /// Longer than an agent's heartbeat timeout.
 const CUT_OFF: Duration = Duration::from_secs(15);
-/// Longest random delay before a fault, so that it hits a different stage of the pod replacements each time.
+/// Longest random delay before a fault, so that it hits a different stage of the pod replacements
+/// each time.
 const MAX_DELAY_MS: u64 = 800;
 
 async fn random_delay() {
@@ -34,7 +35,8 @@ pub async fn kill_agent(testbed: &mut Testbed) -> FaultResult {
     Ok(())
 }
 
-/// Partitions the node from all replicas. Its containers keep running, and its agent reconnects by itself.
+/// Partitions the node from all replicas. Its containers keep running, and its agent reconnects by
+/// itself.
 pub async fn cut_off(testbed: &mut Testbed) -> FaultResult {
     let node = testbed.node.ip();
     let replicas = &testbed.replicas;

@@ -1,5 +1,6 @@
-//! One replica's machine fails, and the cluster must stay available. The fault lasts until all clients have recovered and every
-//! node has sent a heartbeat, and until the clients have recovered again after a restart of the agent and the gateway.
+//! One replica's machine fails, and the cluster must stay available. The fault lasts until all
+//! clients have recovered and every node has sent a heartbeat, and until the clients have recovered
+//! again after a restart of the agent and the gateway.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -48,7 +49,8 @@ outages! {
     renumber => Renumbered,
 }
 
-/// Hits a replica that is both leader and holder of the virtual IP, then the replica that has the node's session.
+/// Hits a replica that is both leader and holder of the virtual IP, then the replica that has the
+/// node's session.
 async fn inject_twice(testbed: &mut Testbed, outage: Outage) -> FaultResult {
     let holder = testbed.replicas.virtual_ip_holder().await;
     testbed.replicas.transfer_leadership(holder).await;

@@ -11,7 +11,8 @@ pub fn has_previous(testbed: &Testbed) -> bool {
     previous_binary().is_some_and(|old| testbed.replicas.program == old || can_roll_back(testbed))
 }
 
-/// A rollback is impossible if the previous build has an older data format, which the replicas leave once all are upgraded.
+/// A rollback is impossible if the previous build has an older data format, which the replicas
+/// leave once all are upgraded.
 fn can_roll_back(testbed: &Testbed) -> bool {
     testbed.first_format.trim() == kontiki_state::format::NEWEST.to_string()
 }
@@ -22,7 +23,8 @@ pub async fn restart(testbed: &mut Testbed) -> FaultResult {
     Ok(())
 }
 
-/// Upgrades from the previous build to the one under test, rolls back if possible, and upgrades again.
+/// Upgrades from the previous build to the one under test, rolls back if possible, and upgrades
+/// again.
 pub async fn upgrade(testbed: &mut Testbed) -> FaultResult {
     let (old, new) = (previous_binary().ok_or("KONTIKI_PREVIOUS is not set")?, kontiki_binary());
     if testbed.replicas.program == old {

@@ -1,4 +1,5 @@
-//! Helpers for the certificate tests: joining nodes and gateways, and sending requests with their credentials.
+//! Helpers for the certificate tests: joining nodes and gateways, and sending requests with their
+//! credentials.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};

@@ -84,7 +84,8 @@ async fn revoked_user_is_rejected_by_every_replica_and_gateway() {
     let error = joins.renew_certificate(renewal).await.unwrap_err();
     assert_eq!(error.code(), Code::Unauthenticated);
 
-    // Access remains through the caller's kubeconfig, its renewal, the replicas' kubeconfigs, and the next `kontiki up`.
+    // Access remains through the caller's kubeconfig, its renewal, the replicas' kubeconfigs, and
+    // the next `kontiki up`.
     let listed = cluster.run_ok(&["certificates", "revocations", "--json"]);
     let listed: Value = serde_json::from_str(&listed).unwrap();
     assert_eq!(listed[0]["kind"], json!("user"));

@@ -1,5 +1,5 @@
-//! A Docker Engine that hangs or runs out of disk: the node reports the problem, its agent stays up, and unrelated pods keep
-//! running.
+//! A Docker Engine that hangs or runs out of disk: the node reports the problem, its agent stays
+//! up, and unrelated pods keep running.
 
 use std::io::Write as _;
 

@@ -1,5 +1,6 @@
-//! Extended resources that DRA drivers provide: a container asks for `example.com/gpu: 1`, and gets a device of the DeviceClass
-//! with that `extendedResourceName`. The scheduler creates one ResourceClaim for all such requests of a pod.
+//! Extended resources that DRA drivers provide: a container asks for `example.com/gpu: 1`, and gets
+//! a device of the DeviceClass with that `extendedResourceName`. The scheduler creates one
+//! ResourceClaim for all such requests of a pod.
 
 use k8s_openapi::api::core::v1::{Pod, PodExtendedResourceClaimStatus};
 

@@ -8,7 +8,8 @@ use crate::field_path::OrEmpty as _;
 pub const NO_EXECUTE: &str = "NoExecute";
 pub const NO_SCHEDULE: &str = "NoSchedule";
 
-/// Whether a rule selects a device, which is given by its driver, pool and name. A rule without a selector selects none.
+/// Whether a rule selects a device, which is given by its driver, pool and name. A rule without a
+/// selector selects none.
 pub fn selects(rule: &DeviceTaintRule, [driver, pool, device]: [&str; 3]) -> bool {
     rule.spec.device_selector.as_ref().is_some_and(|selector| {
         [(&selector.driver, driver), (&selector.pool, pool), (&selector.device, device)]
@@ -32,7 +33,8 @@ pub fn blocks(taint: &DeviceTaint, tolerations: &[DeviceToleration]) -> bool {
         && !tolerations.iter().any(|it| tolerates(it, taint))
 }
 
-/// For how many seconds after a `NoExecute` taint was added pods may keep the device; `None` means forever.
+/// For how many seconds after a `NoExecute` taint was added pods may keep the device; `None` means
+/// forever.
 pub fn tolerated_seconds(taint: &DeviceTaint, tolerations: &[DeviceToleration]) -> Option<u64> {
     let matching = tolerations.iter().filter(|it| tolerates(it, taint));
     let seconds: Option<Vec<i64>> = matching.map(|it| it.toleration_seconds).collect();

@@ -1,11 +1,12 @@
-//! Writes compact JSON, byte for byte as `serde_json` does. Few strings need an escape, so a string is checked eight bytes at a
-//! time and then copied as a whole.
+//! Writes compact JSON, byte for byte as `serde_json` does. Few strings need an escape, so a string
+//! is checked eight bytes at a time and then copied as a whole.
 
 use serde_json::Value;
 
 const INFALLIBLE: &str = "writing JSON to memory cannot fail";
 
-/// Appends a tree. This recurses, so the tree must come from a decoder or a step that limits its depth.
+/// Appends a tree. This recurses, so the tree must come from a decoder or a step that limits its
+/// depth.
 pub fn write_value(out: &mut Vec<u8>, value: &Value) {
     match value {
         Value::String(text) => write_string(out, text),

@@ -207,8 +207,9 @@ fn validate_finalizers(meta: Meta<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// Checks that each finalizer that a built-in object gains is a standard one or has a domain and a path. Custom resources accept
-/// any qualified name, such as `resources-finalizer.argocd.argoproj.io`.
+/// Checks that each finalizer that a built-in object gains is a standard one or has a domain and a
+/// path. Custom resources accept any qualified name, such as
+/// `resources-finalizer.argocd.argoproj.io`.
 pub fn validate_finalizer_domains(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let existing: BTreeSet<&str> =
         (old.into_iter()).flat_map(|old| Meta::new(old).finalizers()).collect();
@@ -227,7 +228,8 @@ fn lacks_domain(finalizer: &str) -> bool {
     !finalizer.contains('/') && !names::is_standard_finalizer(finalizer)
 }
 
-/// Warnings for finalizers that are added to a custom resource and could collide with those of other controllers.
+/// Warnings for finalizers that are added to a custom resource and could collide with those of
+/// other controllers.
 pub fn finalizer_warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     let old_finalizers: BTreeSet<&str> =
         (old.into_iter()).flat_map(|old| Meta::new(old).finalizers()).collect();

@@ -102,7 +102,8 @@ pub fn validate_no_backsteps(errors: &mut Errors, path: Path<'_>, value: &str) {
     }
 }
 
-/// Validates a path within a volume that also must not start with `..`, because the kubelet reserves such names.
+/// Validates a path within a volume that also must not start with `..`, because the kubelet
+/// reserves such names.
 pub fn validate_local_nonreserved_path(errors: &mut Errors, path: Path<'_>, value: &str) {
     validate_local_descending_path(errors, path, value);
     if value.starts_with("..") && !value.starts_with("../") {

@@ -1,7 +1,9 @@
-//! Reads a regular expression in the syntax of Go's `regexp`, and writes it in that of the `regex` crate.
+//! Reads a regular expression in the syntax of Go's `regexp`, and writes it in that of the `regex`
+//! crate.
 //!
-//! The two look alike, but differ in many corners: in Go, `\w` only matches ASCII, `[a&&b]` has three members, and `a{,2}` is
-//! literal text. So nothing is passed through. Every atom is written out with its flags, and every literal is escaped.
+//! The two look alike, but differ in many corners: in Go, `\w` only matches ASCII, `[a&&b]` has
+//! three members, and `a{,2}` is literal text. So nothing is passed through. Every atom is written
+//! out with its flags, and every literal is escaped.
 
 use std::collections::BTreeMap;
 
@@ -477,7 +479,8 @@ fn count(text: &str) -> Option<(u32, &str)> {
     is_number.then(|| (digits.parse().unwrap_or(u32::MAX), rest))
 }
 
-/// The class for a general category or a script. The `regex` crate knows many more properties, and ignores the prefix `is`.
+/// The class for a general category or a script. The `regex` crate knows many more properties, and
+/// ignores the prefix `is`.
 fn unicode_property(name: &str) -> Option<String> {
     if matches!(name, "cs" | "surrogate") {
         return Some(NO_CHARACTER.to_owned());

@@ -55,7 +55,8 @@ impl<'a> Reference<'a> {
     }
 }
 
-/// `Always` for the tag `latest`, written or implied; `IfNotPresent` for everything else, including invalid references.
+/// `Always` for the tag `latest`, written or implied; `IfNotPresent` for everything else, including
+/// invalid references.
 pub fn pull_policy(image: &str) -> &'static str {
     let implied = |image: &Reference<'_>| image.digest.is_none().then_some("latest");
     match Reference::parse(image).and_then(|image| image.tag.or(implied(&image))) {
@@ -89,7 +90,8 @@ fn is_label(label: &str) -> bool {
     has_valid_ends && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
 }
 
-/// A path component: lowercase letters and digits, separated by a dot, one or two underscores, or hyphens.
+/// A path component: lowercase letters and digits, separated by a dot, one or two underscores, or
+/// hyphens.
 fn is_component(text: &str) -> bool {
     let is_alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let separates =

@@ -1,7 +1,7 @@
 //! The resources of pods and nodes, as integers.
 //!
-//! The sum follows `resourcehelper.PodRequests`: containers plus sidecars, or the peak of the init sequence if that is higher.
-//! Pod-level requests override the sum, and the overhead is added.
+//! The sum follows `resourcehelper.PodRequests`: containers plus sidecars, or the peak of the init
+//! sequence if that is higher. Pod-level requests override the sum, and the overhead is added.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use crate::quantity;
 const DEFAULT_CPU_MILLI: i64 = 100;
 /// Memory that scoring assumes for a container without a request, in bytes.
 const DEFAULT_MEMORY: i64 = 200 * 1024 * 1024;
-/// Upper bound of an amount: more than any node has, yet 100 times the sum of thousands of pods does not overflow.
+/// Upper bound of an amount: more than any node has, yet 100 times the sum of thousands of pods
+/// does not overflow.
 const MAX_AMOUNT: i64 = 1 << 50;
 
 type Quantities = BTreeMap<String, Quantity>;
@@ -70,8 +71,8 @@ impl Resources {
         }
     }
 
-    /// Adds the requests of another part of a pod. The sum saturates, because a pod that requests more than `MAX_AMOUNT` cannot
-    /// be scheduled anyway.
+    /// Adds the requests of another part of a pod. The sum saturates, because a pod that requests
+    /// more than `MAX_AMOUNT` cannot be scheduled anyway.
     fn saturating_add(&mut self, more: &Self) {
         self.add(more, 1);
         let amounts = [&mut self.cpu_milli, &mut self.memory, &mut self.ephemeral_storage];
@@ -142,7 +143,8 @@ fn total(pod: &Pod, spec: &PodSpec, defaults: Option<&Resources>) -> Resources {
     total
 }
 
-/// A container's requests. During a resize, this is the maximum of the desired, allocated and actual values.
+/// A container's requests. During a resize, this is the maximum of the desired, allocated and
+/// actual values.
 fn requests(pod: &Pod, container: &Container, defaults: Option<&Resources>) -> Resources {
     let quantities = container.resources.as_ref().and_then(|resources| resources.requests.as_ref());
     let mut resources = Resources::from_quantities(quantities);

@@ -1,8 +1,10 @@
-//! Decides whether a container restarts. Agents act on this, and the validation of pod statuses must allow what they do.
+//! Decides whether a container restarts. Agents act on this, and the validation of pod statuses
+//! must allow what they do.
 
 use k8s_openapi::api::core::v1::Container;
 
-/// Whether a container restarts after `exit_code`, according to its restart rules, its own policy, or else the pod's.
+/// Whether a container restarts after `exit_code`, according to its restart rules, its own policy,
+/// or else the pod's.
 pub fn should_restart(container: &Container, pod_policy: &str, exit_code: i32) -> bool {
     let matches_rule = container
         .restart_policy_rules

@@ -1,7 +1,7 @@
 //! The total resources of a pod (upstream `resourcehelper.PodRequests` and `PodLimits`).
 //!
-//! A total is the peak over the pod's life: containers and sidecars run together, and before them init containers run one at a
-//! time, next to the sidecars that have already started.
+//! A total is the peak over the pod's life: containers and sidecars run together, and before them
+//! init containers run one at a time, next to the sidecars that have already started.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +50,8 @@ pub fn limits(spec: &PodSpec) -> Amounts {
 /// Selects either the requests or the limits.
 type Selector = fn(&ResourceRequirements) -> Option<&BTreeMap<String, RawQuantity>>;
 
-/// The requests or limits of a pod without overhead. Pod-level values override the sum of the containers.
+/// The requests or limits of a pod without overhead. Pod-level values override the sum of the
+/// containers.
 pub fn without_overhead(spec: &PodSpec, select: Selector) -> Amounts {
     let mut total = container_totals(spec, select);
     let pod_level = parse_list(spec.resources.as_ref().and_then(select));

@@ -1,7 +1,8 @@
 //! Decodes a message into the JSON tree that Go would encode for it.
 //!
-//! Fields that are not in the table are skipped. Zero values that Go's JSON omits are omitted here too, so that later steps
-//! (strict checks, defaulting, managed fields) see the same tree as for a JSON body.
+//! Fields that are not in the table are skipped. Zero values that Go's JSON omits are omitted here
+//! too, so that later steps (strict checks, defaulting, managed fields) see the same tree as for a
+//! JSON body.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -13,8 +14,9 @@ use super::wire::{Raw, Reader};
 use super::{Error, special};
 use crate::size::MAX_OBJECTS;
 
-/// Maximum number of values in a tree: as many as the largest JSON body could hold. Protobuf needs fewer bytes per value (one
-/// for a packed number), so the request size alone is not enough of a limit.
+/// Maximum number of values in a tree: as many as the largest JSON body could hold. Protobuf needs
+/// fewer bytes per value (one for a packed number), so the request size alone is not enough of a
+/// limit.
 const MAX_VALUES: usize = REQUEST_BYTES / 2;
 
 /// Decodes one object, and counts its size against the limits.
@@ -26,7 +28,8 @@ pub(super) struct Decoder {
 }
 
 impl Decoder {
-    /// Adds a message's fields to `into`. By the specification, a message that is sent in several parts is merged.
+    /// Adds a message's fields to `into`. By the specification, a message that is sent in several
+    /// parts is merged.
     pub fn message(
         &mut self,
         message: &'static Message,
@@ -136,7 +139,8 @@ impl Decoder {
         Ok(())
     }
 
-    /// Decodes a map entry: a message with the key in field 1 and the value in field 2, both optional.
+    /// Decodes a map entry: a message with the key in field 1 and the value in field 2, both
+    /// optional.
     fn decode_map_entry(
         &mut self,
         field: &'static Field,

@@ -1,8 +1,9 @@
 //! Encodes an object's JSON tree as a message.
 //!
-//! Fields are written in the order of their numbers, like Go does, and only if the tree contains them: for readers, an absent
-//! field and a zero value are the same, and unset pointers must remain unset. `apiVersion` and `kind` are part of the envelope.
-//! Fields that are not in the table have no protobuf encoding.
+//! Fields are written in the order of their numbers, like Go does, and only if the tree contains
+//! them: for readers, an absent field and a zero value are the same, and unset pointers must remain
+//! unset. `apiVersion` and `kind` are part of the envelope. Fields that are not in the table have
+//! no protobuf encoding.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

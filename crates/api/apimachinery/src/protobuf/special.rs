@@ -1,5 +1,5 @@
-//! Messages whose JSON is not an object with their fields: quantities, times, integer-or-string, raw JSON, and the unions in
-//! schemas of custom resources.
+//! Messages whose JSON is not an object with their fields: quantities, times, integer-or-string,
+//! raw JSON, and the unions in schemas of custom resources.
 
 use kontiki_base::limits::NESTING_DEPTH;
 use serde_json::Value;

@@ -1,15 +1,17 @@
 //! The table of messages: the numbers and types of their fields by JSON name.
 //!
-//! The table is a text in the binary. It is indexed at its first use, and each message is parsed when it is first needed, so
-//! that a replica only keeps those that its clients use in memory. A line is a message, a word is a field:
+//! The table is a text in the binary. It is indexed at its first use, and each message is parsed
+//! when it is first needed, so that a replica only keeps those that its clients use in memory. A
+//! line is a message, a word is a field:
 //!
 //! ```text
 //! package apps/v1 io.k8s.api.apps.v1               apiVersion of the kinds, prefix of the definitions
 //! ScaleSpec replicas=1:int32? selector=2.1:{}string
 //! ```
 //!
-//! `2.1` is field 1 of the message in field 2, which Go inlines in JSON. A missing type means string, `[]` a list, and `{}` a map
-//! with string keys. `?` marks a field that Go's JSON includes even if it is zero (a pointer, or no `omitempty`).
+//! `2.1` is field 1 of the message in field 2, which Go inlines in JSON. A missing type means
+//! string, `[]` a list, and `{}` a map with string keys. `?` marks a field that Go's JSON includes
+//! even if it is zero (a pointer, or no `omitempty`).
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -130,8 +132,9 @@ fn find(package: &str, name: &str) -> Option<&'static Message> {
     index.ok().map(|index| &all[index])
 }
 
-/// The fields of a definition, such as `io.k8s.api.core.v1.PodSpec`, that Go's JSON omits if they are zero. This includes all
-/// lists and maps, because Go writes an empty one either as null or not at all.
+/// The fields of a definition, such as `io.k8s.api.core.v1.PodSpec`, that Go's JSON omits if they
+/// are zero. This includes all lists and maps, because Go writes an empty one either as null or not
+/// at all.
 pub fn omitted_when_zero(definition: &str) -> Vec<&'static str> {
     let Some((prefix, name)) = definition.rsplit_once('.') else {
         return Vec::new();
@@ -202,7 +205,8 @@ impl FieldSpec {
     }
 }
 
-/// Parses fields whose paths agree up to `depth`. Those that also agree in the next element form an embedded message.
+/// Parses fields whose paths agree up to `depth`. Those that also agree in the next element form an
+/// embedded message.
 fn parse_fields(package: &'static str, specs: &[FieldSpec], depth: usize) -> Box<[Field]> {
     static NEXT_ID: AtomicUsize = AtomicUsize::new(0);
     let groups = specs.chunk_by(|a, b| a.path[depth] == b.path[depth]);

@@ -1,4 +1,5 @@
-//! Checks the table against the schemas of all kinds, round-trips every message, and decodes malformed input.
+//! Checks the table against the schemas of all kinds, round-trips every message, and decodes
+//! malformed input.
 
 use std::collections::BTreeSet;
 

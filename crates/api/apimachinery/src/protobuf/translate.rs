@@ -6,8 +6,9 @@
 //! these. For declined input, the caller parses a tree and calls `encode`, which is also the only
 //! source of error messages.
 //!
-//! JSON has its members in the order of their names, and a message in the order of their numbers. So fields are encoded as they
-//! come, and rearranged in the output when their message ends. In pods, recently translated values are copied (`recent`).
+//! JSON has its members in the order of their names, and a message in the order of their numbers.
+//! So fields are encoded as they come, and rearranged in the output when their message ends. In
+//! pods, recently translated values are copied (`recent`).
 
 mod recent;
 mod scanner;
@@ -37,8 +38,8 @@ thread_local! {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Declined;
 
-/// Like [`encode`](super::encode()), but faster, for compact JSON such as a stored object. Returns `None` if the JSON is invalid or
-/// unusual; the caller then has to parse it and encode the tree.
+/// Like [`encode`](super::encode()), but faster, for compact JSON such as a stored object. Returns
+/// `None` if the JSON is invalid or unusual; the caller then has to parse it and encode the tree.
 pub fn translate(json: &[u8]) -> Option<Vec<u8>> {
     let json = str::from_utf8(json).ok()?;
     let (api_version, kind) = type_meta(json).ok()?;
@@ -52,8 +53,9 @@ pub fn translate(json: &[u8]) -> Option<Vec<u8>> {
 }
 
 impl Encoder {
-    /// Like [`Self::write_item`], for compact JSON. Returns the number of bytes that it has appended. As with [`translate()`],
-    /// `None` means that the item has to be encoded from a tree; nothing is appended then.
+    /// Like [`Self::write_item`], for compact JSON. Returns the number of bytes that it has
+    /// appended. As with [`translate()`], `None` means that the item has to be encoded from a tree;
+    /// nothing is appended then.
     pub fn translate_item(&self, json: &[u8], out: &mut Vec<u8>) -> Option<usize> {
         let start = out.len();
         translate_root(str::from_utf8(json).ok()?, self.message, LIST_ITEMS, out).ok()?;
@@ -61,7 +63,8 @@ impl Encoder {
     }
 }
 
-/// Appends the whole input as field `number`, or nothing. Returns the number of its members called `apiVersion` or `kind`.
+/// Appends the whole input as field `number`, or nothing. Returns the number of its members called
+/// `apiVersion` or `kind`.
 fn translate_root(
     json: &str,
     message: &'static Message,
@@ -297,7 +300,8 @@ impl EncodedFields {
         Ok(())
     }
 
-    /// Appends a copy of each field, wrapped in its inlined message if it has one. An empty inlined message is omitted.
+    /// Appends a copy of each field, wrapped in its inlined message if it has one. An empty inlined
+    /// message is omitted.
     fn append_in_order(&mut self, fields: &[Field], out: &mut Vec<u8>) {
         for field in fields {
             if self.ranks == 0 {

@@ -1,6 +1,8 @@
-//! Protobuf's wire format: keys, varints, length-delimited fields. It is independent of the messages.
+//! Protobuf's wire format: keys, varints, length-delimited fields. It is independent of the
+//! messages.
 //!
-//! Errors use the wording of Go's generated decoders. Groups, which Kubernetes never writes, are rejected.
+//! Errors use the wording of Go's generated decoders. Groups, which Kubernetes never writes, are
+//! rejected.
 
 use super::Error;
 
@@ -134,7 +136,8 @@ pub(super) trait Writer {
     fn bytes(&mut self, number: u32, bytes: &[u8]);
     /// Writes the key and the length of a length-delimited field.
     fn delimiter(&mut self, number: u32, length: usize);
-    /// Appends a length-delimited field whose content `write` produces. Appends nothing if `write` fails.
+    /// Appends a length-delimited field whose content `write` produces. Appends nothing if `write`
+    /// fails.
     fn try_delimited<E>(
         &mut self,
         number: u32,
@@ -181,7 +184,8 @@ impl Writer for Vec<u8> {
     ) -> Result<(), E> {
         let before = self.len();
         push_varint(self, u64::from(number) << 3 | 2);
-        // Most fields are short, so one byte is reserved for the length. A longer field is moved afterwards.
+        // Most fields are short, so one byte is reserved for the length. A longer field is moved
+        // afterwards.
         let start = self.len();
         self.push(0);
         if let Err(error) = write(self) {

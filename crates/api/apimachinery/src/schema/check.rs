@@ -1,6 +1,8 @@
-//! Checks that Go could decode an object: types, unknown fields, nulls, and the formats of times and quantities.
+//! Checks that Go could decode an object: types, unknown fields, nulls, and the formats of times
+//! and quantities.
 //!
-//! After `check` a value deserializes into its k8s-openapi struct. Not here: rules of values (`Kind::validate`).
+//! After `check` a value deserializes into its k8s-openapi struct. Not here: rules of values
+//! (`Kind::validate`).
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -29,14 +31,15 @@ pub struct Checked {
     pub unknown: Vec<String>,
 }
 
-/// Checks types, and normalizes an object to what Go would write: removes unknown fields, nulls and zero values that Go omits,
-/// formats times and quantities, and adds times that Go always writes. So an object does not change when a client writes it
-/// back.
+/// Checks types, and normalizes an object to what Go would write: removes unknown fields, nulls and
+/// zero values that Go omits, formats times and quantities, and adds times that Go always writes.
+/// So an object does not change when a client writes it back.
 pub fn check(schema: &Schema, value: &mut Value) -> Result<Checked, Error> {
     walk(schema, value, false)
 }
 
-/// Like `check`, but for an applied configuration: nulls and zero values are kept, because they reset existing values.
+/// Like `check`, but for an applied configuration: nulls and zero values are kept, because they
+/// reset existing values.
 pub fn check_applied(schema: &Schema, value: &mut Value) -> Result<Checked, Error> {
     walk(schema, value, true)
 }

@@ -1,6 +1,7 @@
 //! Compiles schemars' JSON schemas to the compact `Schema`.
 //!
-//! The generated tree is dropped afterwards. Structs that several kinds share (`PodSpec`, `ObjectMeta`) are compiled only once.
+//! The generated tree is dropped afterwards. Structs that several kinds share (`PodSpec`,
+//! `ObjectMeta`) are compiled only once.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -181,7 +182,8 @@ impl Compiler<'_> {
     }
 }
 
-/// Whether Go's JSON can omit a zero value of this type. Structs and types with their own marshaler are always written.
+/// Whether Go's JSON can omit a zero value of this type. Structs and types with their own marshaler
+/// are always written.
 fn may_be_omitted(schema: &Schema) -> bool {
     matches!(
         schema,

@@ -1,5 +1,5 @@
-//! The fields of a struct by name. Each step of a write looks up every field of the object, so a lookup compares integers
-//! instead of strings.
+//! The fields of a struct by name. Each step of a write looks up every field of the object, so a
+//! lookup compares integers instead of strings.
 
 use std::collections::BTreeMap;
 use std::ops::Index;

@@ -1,7 +1,9 @@
-//! Upstream's rules for lists and maps, which k8s-openapi omits: `listType`, `listMapKey`, `mapType`, `structType`,
-//! `patchStrategy` and `patchMergeKey` of the Go types (`k8s.io/api` v0.37).
+//! Upstream's rules for lists and maps, which k8s-openapi omits: `listType`, `listMapKey`,
+//! `mapType`, `structType`, `patchStrategy` and `patchMergeKey` of the Go types (`k8s.io/api`
+//! v0.37).
 //!
-//! Only what differs from the default is listed: a list is atomic and replaced, a map or struct is granular and merged.
+//! Only what differs from the default is listed: a list is atomic and replaced, a map or struct is
+//! granular and merged.
 
 use super::Merge;
 
@@ -225,8 +227,9 @@ pub(super) fn is_required_by_older_clients(definition: &str, field: &str) -> boo
     (definition, field) == ("io.k8s.api.discovery.v1.EndpointSlice", "endpoints")
 }
 
-/// Whether upstream's validation or admission tells an empty list or map in this field from an absent one, although Go's JSON
-/// omits it. The field's kind must reject the empty value, or remove it.
+/// Whether upstream's validation or admission tells an empty list or map in this field from an
+/// absent one, although Go's JSON omits it. The field's kind must reject the empty value, or remove
+/// it.
 pub(super) fn keeps_empty(name: &str, field: &str) -> bool {
     match name {
         "HPAScalingRules" => field == "policies",
@@ -236,8 +239,8 @@ pub(super) fn keeps_empty(name: &str, field: &str) -> bool {
     }
 }
 
-/// The keywords of a CustomResourceDefinition's schema that are dropped if they are empty, except at the root of a version with
-/// the status subresource, where they are refused.
+/// The keywords of a CustomResourceDefinition's schema that are dropped if they are empty, except
+/// at the root of a version with the status subresource, where they are refused.
 pub const DROPPED_IF_EMPTY: [&str; 7] = [
     "allOf",
     "anyOf",

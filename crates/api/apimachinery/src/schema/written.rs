@@ -53,7 +53,8 @@ impl Completion {
         );
         let drops_empty = omits_zero
             && match field.schema {
-                // The Rust types always write a required string, such as the name of a LocalObjectReference.
+                // The Rust types always write a required string, such as the name of a
+                // LocalObjectReference.
                 Schema::String => field.required,
                 // A required list stays empty, because the Python client rejects null there.
                 Schema::List(_) | Schema::Map(_) => zero.is_some() && !field.required,
@@ -78,7 +79,8 @@ impl Completion {
     }
 }
 
-/// The recursive schemas of CustomResourceDefinitions are left out: they are large, and have only required fields to add.
+/// The recursive schemas of CustomResourceDefinitions are left out: they are large, and have only
+/// required fields to add.
 fn has_completions(schema: &Schema) -> bool {
     match schema {
         Schema::Object(object) => !object.completions.is_empty(),

@@ -55,7 +55,8 @@ impl FieldSelector {
             .map(|term| term.value.as_str())
     }
 
-    /// The name of the only object that the selector can match. Such a list or watch only needs permission for that object.
+    /// The name of the only object that the selector can match. Such a list or watch only needs
+    /// permission for that object.
     pub fn name(&self) -> Option<&str> {
         let name = self.requires("metadata.name")?;
         names::path_segment(name, false).is_empty().then_some(name)

@@ -1,4 +1,5 @@
-//! Label selectors: `a=b,c in (d,e),!f` and `LabelSelector` objects (upstream `pkg/labels/selector.go`).
+//! Label selectors: `a=b,c in (d,e),!f` and `LabelSelector` objects (upstream
+//! `pkg/labels/selector.go`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

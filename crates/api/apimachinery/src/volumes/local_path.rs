@@ -66,7 +66,8 @@ pub enum LocalVolumeError {
     AccessMode(String),
 }
 
-/// A `Pending` volume on a node, reserved for a claim and named like its directory. It has no reclaim policy yet.
+/// A `Pending` volume on a node, reserved for a claim and named like its directory. It has no
+/// reclaim policy yet.
 pub fn local_volume(
     claim: &PersistentVolumeClaim,
     node: &Node,

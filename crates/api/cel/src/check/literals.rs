@@ -1,4 +1,5 @@
-//! Checks literals: lists, maps and structs, and the patterns, templates, durations and timestamps that functions get as literal strings.
+//! Checks literals: lists, maps and structs, and the patterns, templates, durations and timestamps
+//! that functions get as literal strings.
 
 use std::sync::Arc;
 
@@ -67,7 +68,8 @@ impl Checker<'_> {
         }
     }
 
-    /// Unifies the element types of a list or map literal, which Kubernetes requires to be homogeneous.
+    /// Unifies the element types of a list or map literal, which Kubernetes requires to be
+    /// homogeneous.
     fn unify_element(&mut self, offset: u32, existing: &Type, actual: &Type) -> Type {
         // Upstream also rejects a mix of `dyn` and another type. That check is skipped after an
         // earlier error, because an expression with an error has the type `dyn` too.
@@ -82,7 +84,8 @@ impl Checker<'_> {
         }
     }
 
-    /// Reports a literal argument that would fail at run time, and compiles it if it is a regular expression.
+    /// Reports a literal argument that would fail at run time, and compiles it if it is a regular
+    /// expression.
     pub(super) fn check_literal_argument(&mut self, call: &mut Call) {
         let function = &*call.function;
         let index = usize::from(function == "matches" && call.target.is_none());

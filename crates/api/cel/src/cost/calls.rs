@@ -1,4 +1,5 @@
-//! The estimated cost of function calls, following cel-go's `functionCost` and Kubernetes' `library/cost.go`.
+//! The estimated cost of function calls, following cel-go's `functionCost` and Kubernetes'
+//! `library/cost.go`.
 
 use super::size_bounds::SchemaPosition;
 use super::{Contents, Estimate, Estimator, LIST_COST, Size, total};
@@ -15,7 +16,8 @@ const FORMAT_COMPARISON_COST: u64 = 7;
 const CONTAINS_IP_COST: u64 = 4;
 const CONTAINS_CIDR_COST: u64 = 7;
 
-/// The cost of a call without its operands, and the size of its result if that is known more precisely than from its type.
+/// The cost of a call without its operands, and the size of its result if that is known more
+/// precisely than from its type.
 type CallCost = (u64, Option<Size>);
 
 /// The operands of a call. The receiver of a member call is the first.
@@ -94,7 +96,8 @@ impl<'e> Estimator<'e> {
 fn string_cost(call: &Call, operands: &Operands<'_, '_>) -> Option<CallCost> {
     let (text, second) = (operands.size(0), operands.size(1));
     let (is_member, read) = (call.target.is_some(), text.traversal_cost());
-    // The length of the text times the number of states, which is estimated as a quarter of the pattern's length.
+    // The length of the text times the number of states, which is estimated as a quarter of the
+    // pattern's length.
     let match_cost = || {
         let text = text.plus(Size::exactly(1)).traversal_cost();
         text.saturating_mul(second.cost(0.25))
@@ -108,7 +111,8 @@ fn string_cost(call: &Call, operands: &Operands<'_, '_>) -> Option<CallCost> {
             let n_parts = operands.integer(2).map_or(text.max, i64::cast_unsigned);
             (text.cost(0.2), Some(Size::up_to(n_parts)))
         }
-        // Upstream has no estimate for the global form of `matches`, nor for `isURL`, so they cost 1 for any length.
+        // Upstream has no estimate for the global form of `matches`, nor for `isURL`, so they cost
+        // 1 for any length.
         "matches" if is_member => (match_cost(), None),
         "find" | "findAll" => (match_cost(), Some(Size::up_to(text.max))),
         "contains" => (read.saturating_mul(second.traversal_cost()), None),

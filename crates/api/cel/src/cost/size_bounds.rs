@@ -1,4 +1,5 @@
-//! Size bounds of the values in a schema, and the position of an expression's value within that schema.
+//! Size bounds of the values in a schema, and the position of an expression's value within that
+//! schema.
 
 use std::collections::BTreeMap;
 
@@ -55,8 +56,8 @@ pub(super) enum SchemaPosition<'e> {
 }
 
 impl<'e> SchemaPosition<'e> {
-    /// The position of a child. Upstream treats a child of a computed value like the first variable itself, so an element of
-    /// `self.split('/')` is as long as `self`.
+    /// The position of a child. Upstream treats a child of a computed value like the first variable
+    /// itself, so an element of `self.split('/')` is as long as `self`.
     pub(super) fn step(
         self,
         root: Option<&'e SizeBounds>,

@@ -1,4 +1,5 @@
-//! The macros that iterate (`all`, `exists`, `map`, `filter`): they evaluate their body once for each element.
+//! The macros that iterate (`all`, `exists`, `map`, `filter`): they evaluate their body once for
+//! each element.
 
 use super::{Evaluator, LIST_UNITS, format_key};
 use crate::ast::{Bind, Comprehension, Macro};
@@ -18,7 +19,8 @@ impl<'p, 'a> Evaluator<'p, 'a> {
         result
     }
 
-    /// Upstream evaluates the bound value at its first use, so an error in an unused value is ignored.
+    /// Upstream evaluates the bound value at its first use, so an error in an unused value is
+    /// ignored.
     pub(super) fn bind_variable(&mut self, bind: &'p Bind) -> EvalResult<'a> {
         self.budget.charge(LIST_UNITS)?;
         let value = self.evaluate(&bind.value);

@@ -1,4 +1,5 @@
-//! Kubernetes' authorizer library: `authorizer.group('apps').resource('deployments').check('create').allowed()`.
+//! Kubernetes' authorizer library:
+//! `authorizer.group('apps').resource('deployments').check('create').allowed()`.
 
 use std::sync::Arc;
 

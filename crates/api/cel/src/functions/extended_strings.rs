@@ -1,4 +1,5 @@
-//! cel-go's string library, version 2, and the escaping of keys for JSON patches. Positions count characters, not bytes.
+//! cel-go's string library, version 2, and the escaping of keys for JSON patches. Positions count
+//! characters, not bytes.
 
 use super::overload::{CallContext, Overload, charge_read, global, member, no_such_overload};
 use crate::error::EvalError;

@@ -189,7 +189,8 @@ fn with_case(verb: char, digits: String) -> String {
     if verb == 'X' { digits.to_uppercase() } else { digits }
 }
 
-/// Formats a value for `%s`. Values in lists and maps are written like literals, and entries are sorted by key.
+/// Formats a value for `%s`. Values in lists and maps are written like literals, and entries are
+/// sorted by key.
 fn write_value(
     text: &mut String,
     value: &Value<'_>,

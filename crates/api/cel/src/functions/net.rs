@@ -1,5 +1,5 @@
-//! Kubernetes' libraries for IP addresses and networks. Parsing is strict: no leading zeros, no zones, no IPv4-mapped IPv6
-//! addresses.
+//! Kubernetes' libraries for IP addresses and networks. Parsing is strict: no leading zeros, no
+//! zones, no IPv4-mapped IPv6 addresses.
 
 use std::net::IpAddr;
 

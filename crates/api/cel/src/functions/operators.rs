@@ -151,7 +151,8 @@ pub(super) fn add<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> Eval
     }
 }
 
-/// Concatenates lists. A set only gains new elements; in a keyed list, a new element replaces the one with the same key.
+/// Concatenates lists. A set only gains new elements; in a keyed list, a new element replaces the
+/// one with the same key.
 fn join_lists<'a>(a: &List<'a>, b: &List<'a>, context: &mut CallContext<'_>) -> EvalResult<'a> {
     context.budget.charge((a.len() + b.len()) as u64)?;
     let mut joined: Vec<Value<'a>> = a.iter().collect();

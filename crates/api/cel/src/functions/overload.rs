@@ -15,7 +15,8 @@ pub(super) struct CallContext<'b> {
 
 pub(super) type Implementation = for<'a> fn(&[Value<'a>], &mut CallContext<'_>) -> EvalResult<'a>;
 
-/// One signature of a function, with its implementation. The receiver of a member function is its first parameter.
+/// One signature of a function, with its implementation. The receiver of a member function is its
+/// first parameter.
 pub(crate) struct Overload {
     pub(super) name: &'static str,
     pub(crate) is_member: bool,

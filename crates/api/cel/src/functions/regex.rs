@@ -1,4 +1,5 @@
-//! Regular expressions with RE2's syntax. Matching takes linear time, and the size of compiled expressions is limited.
+//! Regular expressions with RE2's syntax. Matching takes linear time, and the size of compiled
+//! expressions is limited.
 
 use ::regex::Regex;
 use kontiki_apimachinery::pattern::compile;
@@ -10,8 +11,8 @@ use crate::value::{EvalResult, Value};
 /// Largest pattern that is compiled during an evaluation.
 const MAX_PROGRAM_BYTES: usize = 1024 * 1024;
 
-/// A pattern that is compiled during an evaluation costs one unit for this many bytes of its program, if it has more than
-/// `FREE_PROGRAM_BYTES`.
+/// A pattern that is compiled during an evaluation costs one unit for this many bytes of its
+/// program, if it has more than `FREE_PROGRAM_BYTES`.
 const PROGRAM_BYTES_PER_UNIT: usize = 64;
 const FREE_PROGRAM_BYTES: usize = 16 * 1024;
 
@@ -23,7 +24,8 @@ pub(super) fn table() -> Vec<Overload> {
     ]
 }
 
-/// Runs `work` with the compiled pattern, and charges upstream's cost: the length of the text times that of the pattern.
+/// Runs `work` with the compiled pattern, and charges upstream's cost: the length of the text times
+/// that of the pattern.
 pub(super) fn with_regex<T>(
     context: &mut CallContext<'_>,
     text: &str,

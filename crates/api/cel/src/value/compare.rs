@@ -1,5 +1,5 @@
-//! Equality and order. Numbers of different types are compared by value, everything else only with its own type. Every compared
-//! element is charged.
+//! Equality and order. Numbers of different types are compared by value, everything else only with
+//! its own type. Every compared element is charged.
 
 use std::cmp::Ordering;
 
@@ -144,8 +144,8 @@ fn maps_equal(a: &Map<'_>, b: &Map<'_>, budget: &mut Budget) -> Equal {
     Ok(true)
 }
 
-/// Also compares the fields that an expression cannot select, such as preserved unknown ones. Otherwise `self == oldSelf` would
-/// let them change.
+/// Also compares the fields that an expression cannot select, such as preserved unknown ones.
+/// Otherwise `self == oldSelf` would let them change.
 fn objects_equal(a: &Fields, b: &Fields, ty: &ObjectType, budget: &mut Budget) -> Equal {
     if a.len() != b.len() {
         return Ok(false);

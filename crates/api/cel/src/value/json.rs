@@ -14,7 +14,8 @@ impl<'a> Value<'a> {
         Self::from_typed_json(json, &DYN)
     }
 
-    /// Borrows JSON as a value of the type that its schema declares. JSON that does not match the type keeps its own.
+    /// Borrows JSON as a value of the type that its schema declares. JSON that does not match the
+    /// type keeps its own.
     pub fn from_typed_json(json: &'a Json, ty: &'a Type) -> Self {
         match (json, ty) {
             (Json::Null, _) => Self::Null,

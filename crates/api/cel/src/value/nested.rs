@@ -28,8 +28,8 @@ impl<T> Deref for Nested<T> {
 }
 
 impl Value<'_> {
-    /// The nesting depth of the lists, maps and optionals that the expression has created. Borrowed JSON counts as 0, because its
-    /// depth is already limited.
+    /// The nesting depth of the lists, maps and optionals that the expression has created. Borrowed
+    /// JSON counts as 0, because its depth is already limited.
     pub(crate) fn depth(&self) -> usize {
         let (mut value, mut levels) = (self, 0);
         while let Value::Optional(Some(inner)) = value {

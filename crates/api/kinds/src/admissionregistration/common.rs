@@ -1,7 +1,8 @@
-//! Defaults and validation shared by the kinds of `admissionregistration.k8s.io`: match rules, webhooks, policies and
-//! their parameters.
+//! Defaults and validation shared by the kinds of `admissionregistration.k8s.io`: match rules,
+//! webhooks, policies and their parameters.
 //!
-//! Field paths and messages follow upstream's `pkg/apis/admissionregistration/validation`. Nothing here calls a webhook.
+//! Field paths and messages follow upstream's `pkg/apis/admissionregistration/validation`. Nothing
+//! here calls a webhook.
 
 pub(crate) mod client;
 pub(crate) mod defaults;

@@ -1,4 +1,5 @@
-//! MutatingAdmissionPolicy (upstream `ValidateMutatingAdmissionPolicy`). The API server's admission evaluates it.
+//! MutatingAdmissionPolicy (upstream `ValidateMutatingAdmissionPolicy`). The API server's admission
+//! evaluates it.
 
 use k8s_openapi::api::admissionregistration::v1::{
     MutatingAdmissionPolicy, MutatingAdmissionPolicySpec,

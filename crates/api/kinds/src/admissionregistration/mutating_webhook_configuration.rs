@@ -1,4 +1,5 @@
-//! MutatingWebhookConfiguration. Defaults and validation are in `common`, shared with ValidatingWebhookConfiguration.
+//! MutatingWebhookConfiguration. Defaults and validation are in `common`, shared with
+//! ValidatingWebhookConfiguration.
 
 use k8s_openapi::api::admissionregistration::v1::MutatingWebhookConfiguration;
 use kontiki_apimachinery::json::default_if_null;

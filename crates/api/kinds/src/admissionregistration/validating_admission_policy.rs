@@ -1,4 +1,5 @@
-//! ValidatingAdmissionPolicy: defaults and table columns. Validation and type checking are in the submodules.
+//! ValidatingAdmissionPolicy: defaults and table columns. Validation and type checking are in the
+//! submodules.
 
 mod expressions;
 mod type_check;

@@ -1,4 +1,5 @@
-//! ValidatingWebhookConfiguration. Defaults and validation are in `common`, shared with MutatingWebhookConfiguration.
+//! ValidatingWebhookConfiguration. Defaults and validation are in `common`, shared with
+//! MutatingWebhookConfiguration.
 
 use k8s_openapi::api::admissionregistration::v1::ValidatingWebhookConfiguration;
 use kontiki_scheme::kind::{BuiltIn, Hooks, Kind};

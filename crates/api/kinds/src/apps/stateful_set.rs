@@ -108,7 +108,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors.0
 }
 
-/// Rejects invalid claim templates up front, because the client would not see the controller fail to create the claims.
+/// Rejects invalid claim templates up front, because the client would not see the controller fail
+/// to create the claims.
 fn validate_claim_templates(errors: &mut Errors, spec: &StatefulSetSpec) {
     let list_path = SPEC.child("volumeClaimTemplates");
     for (path, template) in list_path.items(spec.volume_claim_templates.or_empty()) {
@@ -189,7 +190,8 @@ fn validate_update_strategy(errors: &mut Errors, spec: &StatefulSetSpec) {
     }
 }
 
-/// Validates the pod template with a volume added for each claim template, since containers mount claims as volumes.
+/// Validates the pod template with a volume added for each claim template, since containers mount
+/// claims as volumes.
 fn validate_template(errors: &mut Errors, spec: &StatefulSetSpec) {
     let path = SPEC.child("template");
     let mut with_claims: PodTemplateSpec = spec.template.clone();

@@ -1,7 +1,7 @@
 //! CertificateSigningRequest: admission, which records the requester, and table columns.
 //!
-//! The spec is immutable. Approval and the issued certificate are written through separate subresources, so that RBAC can grant
-//! them to different users.
+//! The spec is immutable. Approval and the issued certificate are written through separate
+//! subresources, so that RBAC can grant them to different users.
 
 pub mod pem;
 mod validate;
@@ -63,7 +63,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::new::<CertificateSigningRequest>()
 });
 
-/// Records the authenticated requester on create, and sets condition timestamps on status and approval updates.
+/// Records the authenticated requester on create, and sets condition timestamps on status and
+/// approval updates.
 fn admit(
     new: &mut Value,
     old: Option<&Value>,
@@ -100,7 +101,8 @@ fn set_requester(spec: &mut Fields, admission: &AdmissionContext<'_>) {
     }
 }
 
-/// Denies client certificates for the groups `MASTERS` (upstream's CertificateSubjectRestriction plugin) and `GATEWAYS`.
+/// Denies client certificates for the groups `MASTERS` (upstream's CertificateSubjectRestriction
+/// plugin) and `GATEWAYS`.
 fn restrict_subject(request: &Value) -> Result<(), Denied> {
     if text(request, "/spec/signerName") != CLIENT_SIGNER {
         return Ok(());

@@ -1,4 +1,5 @@
-//! PodCertificateRequest (upstream `ValidatePodCertificateRequestCreate`): a node asks a signer for the certificate of a pod.
+//! PodCertificateRequest (upstream `ValidatePodCertificateRequestCreate`): a node asks a signer for
+//! the certificate of a pod.
 //!
 //! The module `status` validates the signer's response.
 

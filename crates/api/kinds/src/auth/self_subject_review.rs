@@ -1,4 +1,5 @@
-//! SelfSubjectReview: returns the requester's identity (upstream `pkg/registry/authentication/selfsubjectreview`).
+//! SelfSubjectReview: returns the requester's identity (upstream
+//! `pkg/registry/authentication/selfsubjectreview`).
 
 use k8s_openapi::api::authentication::v1::SelfSubjectReview;
 use kontiki_scheme::kind::{BuiltIn, Kind, Review};

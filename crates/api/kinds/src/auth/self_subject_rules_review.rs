@@ -1,5 +1,5 @@
-//! SelfSubjectRulesReview: lists the actions that the requester may perform in a namespace (upstream
-//! `pkg/registry/authorization/selfsubjectrulesreview`).
+//! SelfSubjectRulesReview: lists the actions that the requester may perform in a namespace
+//! (upstream `pkg/registry/authorization/selfsubjectrulesreview`).
 
 use k8s_openapi::api::authorization::v1::SelfSubjectRulesReview;
 use kontiki_scheme::kind::{BuiltIn, Kind, Review};

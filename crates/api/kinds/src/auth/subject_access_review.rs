@@ -1,4 +1,5 @@
-//! SubjectAccessReview: checks whether a user may perform an action (upstream `pkg/registry/authorization/subjectaccessreview`).
+//! SubjectAccessReview: checks whether a user may perform an action (upstream
+//! `pkg/registry/authorization/subjectaccessreview`).
 
 use k8s_openapi::api::authorization::v1::SubjectAccessReview;
 use kontiki_apimachinery::field_error::FieldError;

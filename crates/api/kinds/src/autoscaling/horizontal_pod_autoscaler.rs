@@ -1,4 +1,5 @@
-//! HorizontalPodAutoscaler: defaults and table columns. `autoscaling/v2` is the storage version; `v1` converts to and from it.
+//! HorizontalPodAutoscaler: defaults and table columns. `autoscaling/v2` is the storage version;
+//! `v1` converts to and from it.
 
 mod cell;
 pub mod v1;
@@ -59,7 +60,8 @@ fn default(object: &mut Value) {
         let up = ensure_object(behavior, "scaleUp");
         default_if_null(up, "stabilizationWindowSeconds", 0);
         default_scaling_rules(up, scale_up_policies);
-        // The scale-down stabilization window gets no default here: it is a setting of the controller.
+        // The scale-down stabilization window gets no default here: it is a setting of the
+        // controller.
         let scale_down_policies = json!([{"type": "Percent", "value": 100, "periodSeconds": 15}]);
         default_scaling_rules(ensure_object(behavior, "scaleDown"), scale_down_policies);
     }

@@ -1,8 +1,8 @@
 //! Cron schedules of CronJobs: five fields or a descriptor, evaluated in one time zone.
 //!
-//! The grammar and error messages follow robfig/cron, which upstream uses. Fields are expanded to lists of values before croner
-//! computes the next time, so that croner's extensions (`L`, `W`, `#`, seconds, `7`) are not accepted. This module never reads
-//! the clock.
+//! The grammar and error messages follow robfig/cron, which upstream uses. Fields are expanded to
+//! lists of values before croner computes the next time, so that croner's extensions (`L`, `W`,
+//! `#`, seconds, `7`) are not accepted. This module never reads the clock.
 
 use std::str::FromStr;
 
@@ -131,7 +131,8 @@ fn parse_recurrence(schedule: &str) -> Result<Recurrence, String> {
     Ok(Recurrence::Cron(Box::new(cron)))
 }
 
-/// Whether none of the scheduled months has a scheduled day. A schedule that restricts weekdays always fires eventually.
+/// Whether none of the scheduled months has a scheduled day. A schedule that restricts weekdays
+/// always fires eventually.
 fn never_fires(sets: &[u64; 5], any_weekday: bool) -> bool {
     const LENGTHS: [u32; 12] = [31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
     let first_day = sets[2].trailing_zeros();

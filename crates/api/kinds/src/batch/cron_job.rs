@@ -1,4 +1,5 @@
-//! CronJob: defaults, validation and table columns (upstream `pkg/apis/batch`). Schedules are parsed in `cron`.
+//! CronJob: defaults, validation and table columns (upstream `pkg/apis/batch`). Schedules are
+//! parsed in `cron`.
 
 use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec};
 use kontiki_apimachinery::field_error::FieldError;
@@ -18,7 +19,8 @@ use crate::batch::cron::Schedule;
 use crate::pod_spec::{defaults, print, warnings};
 use crate::validation::{SPEC, decode_new};
 
-/// Annotation with the time of the last schedule change. The controller does not catch up on runs from before that time.
+/// Annotation with the time of the last schedule change. The controller does not catch up on runs
+/// from before that time.
 pub const RESCHEDULED_ANNOTATION: &str = "cronjob.kontiki.io/rescheduled";
 /// Leaves room for the 11 characters that are appended to form Job names.
 const MAX_NAME_BYTES: usize = 63 - 11;

@@ -28,7 +28,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::new::<Lease>()
 });
 
-/// Drops the fields of coordinated leader election, whose feature gate is off by default, unless the old Lease had them.
+/// Drops the fields of coordinated leader election, whose feature gate is off by default, unless
+/// the old Lease had them.
 fn drop_coordination(lease: &mut Value, old: Option<&Value>) {
     for field in ["strategy", "preferredHolder"] {
         let was_set = old.is_some_and(|old| !old["spec"][field].is_null());

@@ -1,4 +1,5 @@
-//! PriorityClass (upstream `ValidatePriorityClass`, plugin `Priority`), and the two classes that always exist.
+//! PriorityClass (upstream `ValidatePriorityClass`, plugin `Priority`), and the two classes that
+//! always exist.
 
 use std::sync::Arc;
 

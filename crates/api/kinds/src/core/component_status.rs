@@ -1,5 +1,5 @@
-//! ComponentStatus (upstream `pkg/registry/core/componentstatus`): the health of the control plane's components, determined
-//! when it is read and never stored.
+//! ComponentStatus (upstream `pkg/registry/core/componentstatus`): the health of the control
+//! plane's components, determined when it is read and never stored.
 
 use k8s_openapi::api::core::v1::ComponentStatus;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};

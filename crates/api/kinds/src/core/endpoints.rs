@@ -112,7 +112,8 @@ pub(crate) fn validate_protocol(port: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-/// Joins up to three items for a table cell and counts the rest, or returns `otherwise` if there are none.
+/// Joins up to three items for a table cell and counts the rest, or returns `otherwise` if there
+/// are none.
 pub(crate) fn truncated_list(items: &[String], otherwise: &str) -> String {
     let list = items[..items.len().min(MAX_SHOWN)].join(",");
     match items.len() {

@@ -1,4 +1,5 @@
-//! Event (upstream `pkg/registry/core/event`). The core version is stored; `events_v1` converts to and from `events.k8s.io/v1`.
+//! Event (upstream `pkg/registry/core/event`). The core version is stored; `events_v1` converts to
+//! and from `events.k8s.io/v1`.
 
 pub mod events_v1;
 

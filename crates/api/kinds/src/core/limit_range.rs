@@ -31,7 +31,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::new::<LimitRange>()
 });
 
-/// For containers, `default` falls back to `max`, and `defaultRequest` to `default` and then to `min`.
+/// For containers, `default` falls back to `max`, and `defaultRequest` to `default` and then to
+/// `min`.
 fn default(object: &mut Value) {
     let spec = ensure_object(object_mut(object), "spec");
     for item in items_mut(spec, "limits") {
@@ -173,7 +174,8 @@ fn validate_amounts(errors: &mut Errors, path: &Path<'_>, item: &LimitRangeItem)
 fn validate_order(errors: &mut Errors, path: &Path<'_>, name: &str, bounds: &Bounds) {
     let (min, max, limit) = (("min", bounds.min), ("max", bounds.max), bounds.limit);
     let request = ("default request", bounds.request);
-    // Each row also has whether the error shows the lower or the higher value, and the field to report.
+    // Each row also has whether the error shows the lower or the higher value, and the field to
+    // report.
     for ((low_name, low), (high_name, high), shows_low, field) in [
         (min, max, true, "min"),
         (min, request, false, "defaultRequest"),

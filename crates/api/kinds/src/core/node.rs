@@ -60,7 +60,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::new::<Node>()
 });
 
-/// Dynamic kubelet configuration was removed. Upstream drops its field only after admission, which forbids a node to set it.
+/// Dynamic kubelet configuration was removed. Upstream drops its field only after admission, which
+/// forbids a node to set it.
 fn drop_config_source(object: &mut Value) {
     crate::disabled::remove_from(object, &["spec", "configSource"]);
 }
@@ -91,7 +92,8 @@ fn default(object: &mut Value) {
     }
 }
 
-/// Taints a new node as not ready until its conditions are known (upstream plugin `TaintNodesByCondition`).
+/// Taints a new node as not ready until its conditions are known (upstream plugin
+/// `TaintNodesByCondition`).
 fn admit(
     node: &mut Value,
     old: Option<&Value>,

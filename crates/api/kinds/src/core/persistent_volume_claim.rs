@@ -59,7 +59,8 @@ pub fn set_defaults(claim: &mut Fields) {
     default_if_null(ensure_object(claim, "spec"), "volumeMode", "Filesystem");
 }
 
-/// Assigns the default StorageClass to a new claim that specifies none (upstream plugin `DefaultStorageClass`).
+/// Assigns the default StorageClass to a new claim that specifies none (upstream plugin
+/// `DefaultStorageClass`).
 fn admit(
     claim: &mut Value,
     old: Option<&Value>,
@@ -77,7 +78,8 @@ fn admit(
     Ok(())
 }
 
-/// Denies an expansion unless the claim is bound and its class allows it (upstream plugin `PersistentVolumeClaimResize`).
+/// Denies an expansion unless the claim is bound and its class allows it (upstream plugin
+/// `PersistentVolumeClaimResize`).
 pub fn admit_resize(
     claim: &Value,
     old: &Value,
@@ -133,7 +135,8 @@ fn sync_data_sources(new: &mut Value, old: Option<&Value>) {
     if is_cross_namespace && !had("dataSourceRef") {
         spec.remove("dataSourceRef");
     }
-    // Old clients expect a `dataSource` of any other kind to be dropped. Such sources belong in `dataSourceRef`.
+    // Old clients expect a `dataSource` of any other kind to be dropped. Such sources belong in
+    // `dataSourceRef`.
     let uses_sources =
         is_set(spec.get("dataSourceRef")) || had("dataSource") || had("dataSourceRef");
     if !uses_sources && !spec.get("dataSource").is_some_and(is_legacy_source) {

@@ -1,7 +1,7 @@
 //! Pod: the kind, its columns and its selectable fields.
 //!
-//! Defaults and validation of the pod spec, which templates share, are in `pod_spec`. The submodules hold what is specific to
-//! Pods.
+//! Defaults and validation of the pod spec, which templates share, are in `pod_spec`. The
+//! submodules hold what is specific to Pods.
 
 mod admission;
 mod ephemeral;

@@ -1,4 +1,5 @@
-//! ReplicationController: defaults, validation and table columns (upstream `pkg/apis/core`). Its selector is a map of labels.
+//! ReplicationController: defaults, validation and table columns (upstream `pkg/apis/core`). Its
+//! selector is a map of labels.
 
 use k8s_openapi::api::core::v1::{ReplicationController, ReplicationControllerSpec};
 use kontiki_apimachinery::field_error::FieldError;

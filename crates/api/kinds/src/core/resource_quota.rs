@@ -132,7 +132,8 @@ fn applies(scope: &str, resource: &str) -> bool {
     }
 }
 
-/// Returns a function that counts the quota's resources that a scope does not apply to. Results are cached per scope.
+/// Returns a function that counts the quota's resources that a scope does not apply to. Results are
+/// cached per scope.
 fn unsupported_resource_counter<'a>(spec: &'a ResourceQuotaSpec) -> impl FnMut(&'a str) -> usize {
     let mut counts = BTreeMap::new();
     move |scope| {

@@ -135,7 +135,8 @@ fn json_errors(base64: Option<&str>, key: &str) -> Vec<FieldError> {
     }
 }
 
-/// Rejects changes to `data_fields` and to `immutable` itself once it is set. Shared with ConfigMap.
+/// Rejects changes to `data_fields` and to `immutable` itself once it is set. Shared with
+/// ConfigMap.
 pub(crate) fn immutable_errors(new: &Value, old: &Value, data_fields: &[&str]) -> Vec<FieldError> {
     let is_immutable =
         |object: &Value| object.get("immutable").and_then(Value::as_bool) == Some(true);
@@ -177,13 +178,14 @@ fn fields(object: &Value) -> Vec<(&'static str, String)> {
 /// Shorter values are not redacted: they are hardly secret and would match many messages by chance.
 const MIN_REDACTED_BYTES: usize = 4;
 
-/// The budget for searching errors for a Secret's values. Once it is spent, every value is redacted.
+/// The budget for searching errors for a Secret's values. Once it is spent, every value is
+/// redacted.
 const MAX_SEARCHED_BYTES: usize = 64 << 20;
 /// The minimum cost of one search.
 const MIN_SEARCH_COST_BYTES: usize = 256;
 
-/// Removes a Secret's content from its errors. A JSON patch can copy a value into a field where it is invalid, and the error ends
-/// up in audit logs.
+/// Removes a Secret's content from its errors. A JSON patch can copy a value into a field where it
+/// is invalid, and the error ends up in audit logs.
 fn redact_errors<'a>(object: &Value, errors: &'a [FieldError]) -> Cow<'a, [FieldError]> {
     let encoded: Vec<&str> = object["data"]
         .as_object()

@@ -1,4 +1,5 @@
-//! Service: table columns, and the predicates that the allocation of cluster IPs and node ports depends on.
+//! Service: table columns, and the predicates that the allocation of cluster IPs and node ports
+//! depends on.
 //!
 //! The API server does the allocation and stores the result with the functions here.
 
@@ -60,7 +61,8 @@ const COLUMNS: &[Column] = &[
     Column::wide_text("Selector", "Route service traffic to pods with these labels."),
 ];
 
-/// Whether a Service has a `clusterIP`, which is `None` if it is headless. All types but ExternalName do.
+/// Whether a Service has a `clusterIP`, which is `None` if it is headless. All types but
+/// ExternalName do.
 pub fn needs_cluster_ip(service: &Value) -> bool {
     matches!(text(service, "/spec/type"), "ClusterIP" | "NodePort" | "LoadBalancer")
 }

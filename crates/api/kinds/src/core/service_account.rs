@@ -19,7 +19,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::new::<ServiceAccount>()
 });
 
-/// Reduces each secret reference to its name, since it always refers to the ServiceAccount's namespace.
+/// Reduces each secret reference to its name, since it always refers to the ServiceAccount's
+/// namespace.
 fn keep_secret_names(object: &mut Value) {
     let secrets = object.get_mut("secrets").and_then(Value::as_array_mut);
     for secret in secrets.into_iter().flatten() {

@@ -1,4 +1,5 @@
-//! APIService (upstream `ValidateAPIService`): registers a group version as served locally or by an aggregated API server.
+//! APIService (upstream `ValidateAPIService`): registers a group version as served locally or by an
+//! aggregated API server.
 
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::{APIService, APIServiceSpec};
 use kontiki_apimachinery::field_error::FieldError;

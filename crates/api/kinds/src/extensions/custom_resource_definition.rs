@@ -1,6 +1,8 @@
-//! CustomResourceDefinition (upstream `apiextensions-apiserver/pkg/registry/customresourcedefinition`).
+//! CustomResourceDefinition (upstream
+//! `apiextensions-apiserver/pkg/registry/customresourcedefinition`).
 //!
-//! `kontiki_scheme::custom` turns a definition into a served kind, and a controller sets its conditions.
+//! `kontiki_scheme::custom` turns a definition into a served kind, and a controller sets its
+//! conditions.
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kontiki_apimachinery::field_error::FieldError;
@@ -114,7 +116,8 @@ fn prepare_create(object: &mut Value) {
 }
 
 fn prepare_update(new: &mut Value, old: &Value) {
-    // After this write, objects may be stored in the new storage version, so it joins `storedVersions`.
+    // After this write, objects may be stored in the new storage version, so it joins
+    // `storedVersions`.
     copy_field(new, old, "status");
     let storage = storage_version(new).map(str::to_owned);
     if new["status"].is_object()

@@ -1,4 +1,5 @@
-//! FlowSchema (upstream `ValidateFlowSchema`), and the status validation that it shares with PriorityLevelConfiguration.
+//! FlowSchema (upstream `ValidateFlowSchema`), and the status validation that it shares with
+//! PriorityLevelConfiguration.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! NodeMetrics (upstream `k8s.io/metrics`): the resource usage of a node, determined when it is read and never stored.
+//! NodeMetrics (upstream `k8s.io/metrics`): the resource usage of a node, determined when it is
+//! read and never stored.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! PodMetrics (upstream `k8s.io/metrics`): the resource usage of a pod's containers, determined when it is read and never
-//! stored.
+//! PodMetrics (upstream `k8s.io/metrics`): the resource usage of a pod's containers, determined
+//! when it is read and never stored.
 
 use std::collections::BTreeMap;
 

@@ -58,8 +58,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::new::<Ingress>()
 });
 
-/// Assigns the default IngressClass to a new Ingress without a class. Of several defaults the newest wins, then the first by
-/// name.
+/// Assigns the default IngressClass to a new Ingress without a class. Of several defaults the
+/// newest wins, then the first by name.
 fn admit(
     new: &mut Value,
     old: Option<&Value>,

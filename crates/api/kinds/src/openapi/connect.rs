@@ -1,5 +1,5 @@
-//! The paths of subresources that open connections: exec, attach, port-forward and the proxies. Upstream's documents list them
-//! by method, with their query parameters.
+//! The paths of subresources that open connections: exec, attach, port-forward and the proxies.
+//! Upstream's documents list them by method, with their query parameters.
 
 use kontiki_scheme::kind::{Kind, Subresource};
 use serde_json::{Map, Value, json};

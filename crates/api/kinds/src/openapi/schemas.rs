@@ -155,7 +155,8 @@ impl Components {
 
     pub(super) fn into_schemas(self) -> Value {
         let named = self.0.into_iter().map(|(name, mut schema)| {
-            // Tag embedded kinds of other groups too, because clients look a kind up in any document.
+            // Tag embedded kinds of other groups too, because clients look a kind up in any
+            // document.
             if schema.get(GROUP_VERSION_KIND).is_none()
                 && let Some(kind) = kind_of(&name)
             {
@@ -260,7 +261,8 @@ fn convert_definition(definition: &str, mut schema: Value) -> Value {
     schema
 }
 
-/// Fields that k8s-openapi marks as required although clients may omit them: `metadata`, and `name` in references.
+/// Fields that k8s-openapi marks as required although clients may omit them: `metadata`, and `name`
+/// in references.
 fn is_optional(definition: &str, field: &Value) -> bool {
     match field.as_str() {
         Some("metadata") => definition != "io.k8s.api.core.v1.Event",
@@ -272,7 +274,8 @@ fn is_optional(definition: &str, field: &Value) -> bool {
     }
 }
 
-/// Rewrites references. OpenAPI 3.0 ignores other fields next to a reference, so it is wrapped in `allOf`.
+/// Rewrites references. OpenAPI 3.0 ignores other fields next to a reference, so it is wrapped in
+/// `allOf`.
 fn convert(schema: &mut Value) {
     if let Some(definition) = reference(schema).map(str::to_owned) {
         let description = schema.get("description").cloned();

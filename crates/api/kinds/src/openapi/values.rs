@@ -1,6 +1,8 @@
-//! The possible values of enum fields, which k8s-openapi's schemas omit. `kubectl explain` and editors show them.
+//! The possible values of enum fields, which k8s-openapi's schemas omit. `kubectl explain` and
+//! editors show them.
 //!
-//! Only fields that users write are listed, and none that gains new values over time: client-side validation would reject those.
+//! Only fields that users write are listed, and none that gains new values over time: client-side
+//! validation would reject those.
 
 /// Each set of values with the fields that accept it, as `package.Type.field` below `io.k8s.api`.
 #[rustfmt::skip]

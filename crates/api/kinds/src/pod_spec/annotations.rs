@@ -1,5 +1,5 @@
-//! Pod annotations that the API server interprets: the mirror pod marker, legacy AppArmor and seccomp profiles, legacy
-//! tolerations, and the deletion cost.
+//! Pod annotations that the API server interprets: the mirror pod marker, legacy AppArmor and
+//! seccomp profiles, legacy tolerations, and the deletion cost.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -224,7 +224,8 @@ pub fn parse_app_armor(annotation: &str) -> Option<AppArmorProfile> {
     }
 }
 
-/// Whether a container's AppArmor annotation has no equivalent in the container's or the pod's `appArmorProfile`.
+/// Whether a container's AppArmor annotation has no equivalent in the container's or the pod's
+/// `appArmorProfile`.
 pub fn lacks_field(
     annotation: &str,
     container_profile: Option<&AppArmorProfile>,
@@ -234,7 +235,8 @@ pub fn lacks_field(
         && parse_app_armor(annotation).is_none_or(|annotated| Some(&annotated) != pod_profile)
 }
 
-/// Copies profiles that a new pod only has in annotations into the fields, which are what nodes read.
+/// Copies profiles that a new pod only has in annotations into the fields, which are what nodes
+/// read.
 pub fn copy_app_armor_to_fields(pod: &mut Value) {
     let annotations = find(pod, "/metadata/annotations").and_then(Value::as_object);
     let annotated: BTreeMap<String, String> = annotations

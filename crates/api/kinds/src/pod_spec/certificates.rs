@@ -1,4 +1,5 @@
-//! Validation of the sources of projected volumes that hold certificates: `clusterTrustBundle` and `podCertificate`.
+//! Validation of the sources of projected volumes that hold certificates: `clusterTrustBundle` and
+//! `podCertificate`.
 
 use k8s_openapi::api::core::v1::{
     ClusterTrustBundleProjection, PodCertificateProjection, VolumeProjection,

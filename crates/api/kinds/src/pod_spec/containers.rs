@@ -53,7 +53,8 @@ fn validate_regular_containers(errors: &mut Errors, path: &Path<'_>, pod_context
     validate_host_port_conflicts(errors, path, containers.iter().enumerate());
 }
 
-/// Validates a container's own `restartPolicy` and its `restartPolicyRules` (since Kubernetes 1.34).
+/// Validates a container's own `restartPolicy` and its `restartPolicyRules` (since Kubernetes
+/// 1.34).
 fn validate_restart_policy(errors: &mut Errors, path: &Path<'_>, container: &Container) {
     let policy = container.restart_policy.as_deref();
     let supported = &["Always", "Never", "OnFailure"];

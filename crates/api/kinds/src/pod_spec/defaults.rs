@@ -1,6 +1,7 @@
 //! Defaults of a pod spec, both in pods and in templates (upstream `pkg/apis/core/v1/defaults.go`).
 //!
-//! Defaults that only Pods get are in `core::pod::strategy`, and those of volumes are in `default_volumes`.
+//! Defaults that only Pods get are in `core::pod::strategy`, and those of volumes are in
+//! `default_volumes`.
 
 use kontiki_apimachinery::json::{
     Fields, child_mut, default_if_empty, default_if_null, default_if_zero, ensure_object, is_unset,
@@ -29,8 +30,8 @@ pub fn pod_spec(spec: &mut Fields) {
     for list in CONTAINER_LISTS {
         items_mut(spec, list).for_each(default_container);
     }
-    // Upstream accepts an entry without a name. Go clients omit an empty name when they write a pod back, which must not count as
-    // a change of the immutable spec.
+    // Upstream accepts an entry without a name. Go clients omit an empty name when they write a pod
+    // back, which must not count as a change of the immutable spec.
     for secret in items_mut(spec, "imagePullSecrets") {
         default_if_null(secret, "name", "");
     }
@@ -131,7 +132,8 @@ fn default_http_get(handler: &mut Fields) {
     }
 }
 
-/// Defaults a container's requests to its limits. Only applied to pods, so that templates keep what users wrote.
+/// Defaults a container's requests to its limits. Only applied to pods, so that templates keep what
+/// users wrote.
 pub fn requests_from_limits(container: &mut Fields) {
     let Some(resources) = child_mut(container, "resources") else {
         return;

@@ -1,5 +1,5 @@
-//! Validation that depends on the pod's operating system. Nodes run Linux, so a pod for `windows` never starts, but it is
-//! validated as strictly as upstream does.
+//! Validation that depends on the pod's operating system. Nodes run Linux, so a pod for `windows`
+//! never starts, but it is validated as strictly as upstream does.
 
 use k8s_openapi::api::core::v1::{PodSpec, SecurityContext, WindowsSecurityContextOptions};
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
@@ -120,7 +120,8 @@ fn validate_windows(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
     }
 }
 
-/// If any container is a Windows HostProcess container, all must be, and the pod must use the host network.
+/// If any container is a Windows HostProcess container, all must be, and the pod must use the host
+/// network.
 fn validate_host_process(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
     let pod_level = spec
         .security_context

@@ -264,7 +264,8 @@ pub fn validate_spread(
     }
 }
 
-/// Validates `matchLabelKeys` and `mismatchLabelKeys` of the affinity term or spread constraint at `path`.
+/// Validates `matchLabelKeys` and `mismatchLabelKeys` of the affinity term or spread constraint at
+/// `path`.
 fn validate_label_keys(
     errors: &mut Errors,
     path: &Path<'_>,

@@ -12,7 +12,8 @@ use kontiki_apimachinery::pod::{resources, totals};
 use kontiki_apimachinery::quantity::Quantity;
 use serde_json::{Map, Value};
 
-/// Defaults pod-level requests and hugepage limits from the containers and the pod-level limits, if the pod has any of its own.
+/// Defaults pod-level requests and hugepage limits from the containers and the pod-level limits, if
+/// the pod has any of its own.
 pub fn default(spec: &mut Fields) {
     let is_set = |resources: &Fields, list: &str| {
         let amounts = resources.get(list).and_then(Value::as_object);

@@ -31,7 +31,8 @@ pub const ISCSI_INTERFACE_TOO_LONG: &str = "Total length of <volume name>:<iscsi
                                   iscsi.initiatorName is specified.";
 const HOST_PORT_PAIRS: &str = "must be a host:port pair or multiple pairs separated by commas";
 
-/// Whether `volume:portal`, the name of the iSCSI interface that a custom initiator gets, is too long.
+/// Whether `volume:portal`, the name of the iSCSI interface that a custom initiator gets, is too
+/// long.
 pub fn is_iscsi_interface_too_long(volume: &str, portal: &str) -> bool {
     volume.len() + 1 + portal.len() > 64
 }
@@ -43,7 +44,8 @@ pub fn forbid_extra(errors: &mut Errors, path: &Path<'_>, field: &str) {
     errors.forbidden(path.child(field), "may not specify more than 1 volume type");
 }
 
-/// Validates the source of type `field` of the volume at `volume`. Types that are not listed here are validated elsewhere.
+/// Validates the source of type `field` of the volume at `volume`. Types that are not listed here
+/// are validated elsewhere.
 pub fn validate(errors: &mut Errors, volume: &Path<'_>, field: &str, source: &Value) {
     // Upstream reports this type under its former name.
     let path = &volume.child(if field == "gcePersistentDisk" { "persistentDisk" } else { field });

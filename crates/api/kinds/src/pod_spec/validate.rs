@@ -1,4 +1,5 @@
-//! Validation of a pod spec as a whole, and of a pod template (upstream `ValidatePodSpec`, `ValidatePodTemplateSpec`).
+//! Validation of a pod spec as a whole, and of a pod template (upstream `ValidatePodSpec`,
+//! `ValidatePodTemplateSpec`).
 
 use std::collections::BTreeSet;
 
@@ -23,7 +24,8 @@ pub fn pod_spec(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec, pod: Optio
         errors.required(path.child("terminationGracePeriodSeconds"), "");
     }
     let specified = spec.volumes.or_empty();
-    // The name is copied for each ephemeral volume, so its length is capped. A name that gets truncated is invalid anyway.
+    // The name is copied for each ephemeral volume, so its length is capped. A name that gets
+    // truncated is invalid anyway.
     let name = pod.map(|name| &name[..name.floor_char_boundary(MAX_NAME_BYTES)]);
     let valid_volumes = volumes::validate(errors, &path.child("volumes"), specified, name);
     validate_claims(errors, &path.child("resourceClaims"), spec.resource_claims.or_empty());
@@ -134,7 +136,8 @@ fn validate_claims(errors: &mut Errors, path: &Path<'_>, claims: &[PodResourceCl
     }
 }
 
-/// With `hostNetwork`, `hostPort` must equal `containerPort`. A template may leave it unset, since the pod gets a default.
+/// With `hostNetwork`, `hostPort` must equal `containerPort`. A template may leave it unset, since
+/// the pod gets a default.
 fn validate_host_network_ports(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec, is_pod: bool) {
     if !spec.host_network.unwrap_or_default() {
         return;

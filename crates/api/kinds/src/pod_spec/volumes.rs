@@ -1,6 +1,7 @@
 //! Validation of a pod's volumes.
 //!
-//! Sources that Kontiki's nodes support are validated here. Those that need a vendor's driver are validated in `sources`.
+//! Sources that Kontiki's nodes support are validated here. Those that need a vendor's driver are
+//! validated in `sources`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,8 @@ use crate::validation::validate_template_metadata;
 /// The volumes of a pod by name.
 pub type Volumes<'a> = BTreeMap<&'a str, &'a Volume>;
 
-/// Validates the volumes and returns the valid ones. `pod` is the pod's name, or `None` in a template.
+/// Validates the volumes and returns the valid ones. `pod` is the pod's name, or `None` in a
+/// template.
 pub fn validate<'a>(
     errors: &mut Errors,
     path: &Path<'_>,
@@ -55,7 +57,8 @@ pub fn validate<'a>(
     valid
 }
 
-/// The names of the sources that are set, in the order in which upstream looks for the one to validate.
+/// The names of the sources that are set, in the order in which upstream looks for the one to
+/// validate.
 fn specified_sources(volume: &Volume) -> impl Iterator<Item = &'static str> {
     let all = [
         ("emptyDir", volume.empty_dir.is_some()),
@@ -190,7 +193,8 @@ fn validate_downward_api(errors: &mut Errors, path: &Path<'_>, source: &Downward
     }
 }
 
-/// Validates the claim template of the ephemeral volume `name` of `pod`. `path` is that of the volume.
+/// Validates the claim template of the ephemeral volume `name` of `pod`. `path` is that of the
+/// volume.
 fn validate_ephemeral(
     errors: &mut Errors,
     path: &Path<'_>,

@@ -1,5 +1,5 @@
-//! Upstream's warnings about pods and templates: valid settings that have no effect, or an unexpected one
-//! (`pkg/api/pod/warnings.go`).
+//! Upstream's warnings about pods and templates: valid settings that have no effect, or an
+//! unexpected one (`pkg/api/pod/warnings.go`).
 
 mod paths;
 mod placement;
@@ -24,7 +24,8 @@ use serde_json::Value;
 pub use self::placement::warn_node_selector_term;
 use super::annotations::{APP_ARMOR_PREFIX, Annotations, CONTAINER_SECCOMP, SECCOMP, lacks_field};
 
-/// Stop looking for conflicts after this many bytes of warnings, which is more than a response can carry.
+/// Stop looking for conflicts after this many bytes of warnings, which is more than a response can
+/// carry.
 const MAX_WARNING_BYTES: usize = 16 * 1024;
 
 /// Annotations that were replaced by fields: (name, warning).
@@ -58,8 +59,8 @@ pub const REMOVED_SOURCES: &[(&str, &str)] = &[
     ("rbd", "deprecated in v1.28, non-functional in v1.31+"),
 ];
 
-/// The AppArmor warnings of a new pod. They are computed before `prepare_create` copies the annotations into fields. Updates get
-/// no warnings, because they usually come from controllers.
+/// The AppArmor warnings of a new pod. They are computed before `prepare_create` copies the
+/// annotations into fields. Updates get no warnings, because they usually come from controllers.
 pub fn pod_app_armor(new: &Value, old: Option<&Value>) -> Vec<String> {
     let annotations = find(new, "/metadata/annotations");
     let annotation_map = annotations.and_then(Value::as_object);
@@ -82,7 +83,8 @@ pub fn pod(new: &Value, annotations: &Annotations, spec: &PodSpec) -> Vec<String
     warnings
 }
 
-/// The warnings of a workload whose name becomes the prefix of its pods' names. `path` is that of its pod template.
+/// The warnings of a workload whose name becomes the prefix of its pods' names. `path` is that of
+/// its pod template.
 pub fn workload(new: &Value, old: Option<&Value>, path: &str) -> Vec<String> {
     let mut warnings: Vec<String> = name_warning(new, "Pod names and hostnames")
         .filter(|_| old.is_none())
@@ -105,7 +107,8 @@ fn name_warning(object: &Value, used_in: &str) -> Option<String> {
     })
 }
 
-/// The warnings of the template at `path`, such as `spec.template`. An update that keeps the generation gets none.
+/// The warnings of the template at `path`, such as `spec.template`. An update that keeps the
+/// generation gets none.
 pub fn template(new: &Value, old: Option<&Value>, path: &str) -> Vec<String> {
     let generation = |object: &Value| Meta::new(object).generation();
     if old.is_some_and(|old| generation(old) == generation(new)) {
@@ -174,8 +177,8 @@ fn warn_addresses(warnings: &mut Vec<String>, path: &Path<'_>, spec: &PodSpec) {
     }
 }
 
-/// Whether there are already more warnings than a response can carry. The number of conflicts can be quadratic in the size of a
-/// request.
+/// Whether there are already more warnings than a response can carry. The number of conflicts can
+/// be quadratic in the size of a request.
 fn is_full(warnings: &[String]) -> bool {
     let mut total_bytes = 0;
     warnings.iter().any(|warning| {

@@ -1,4 +1,5 @@
-//! Validation and table rows that workloads share: selectors, pod templates, replica counts and percentages.
+//! Validation and table rows that workloads share: selectors, pod templates, replica counts and
+//! percentages.
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -119,7 +120,8 @@ pub fn validate_collision_count(errors: &mut Errors, new: &Value, old: &Value) {
     }
 }
 
-/// The selector must match the template's labels. A missing selector matches nothing, and a malformed one has its own errors.
+/// The selector must match the template's labels. A missing selector matches nothing, and a
+/// malformed one has its own errors.
 pub fn validate_template_matches(
     errors: &mut Errors,
     path: &Path<'_>,
@@ -135,7 +137,8 @@ pub fn validate_template_matches(
     }
 }
 
-/// Validates the counts of a status. None may be negative, and those in `within_replicas` may not exceed `replicas`.
+/// Validates the counts of a status. None may be negative, and those in `within_replicas` may not
+/// exceed `replicas`.
 pub fn validate_counts(
     errors: &mut Errors,
     object: &Value,
@@ -192,7 +195,8 @@ pub fn fields(object: &Value) -> Vec<(&'static str, String)> {
     vec![("status.replicas", replicas.to_string())]
 }
 
-/// Validates the status of a ReplicaSet or ReplicationController. `others` are further counts that must not be negative.
+/// Validates the status of a ReplicaSet or ReplicationController. `others` are further counts that
+/// must not be negative.
 pub fn validate_status(status: &Value, others: &[&'static str]) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let counted = ["fullyLabeledReplicas", "readyReplicas", "availableReplicas"];

@@ -1,4 +1,5 @@
-//! ClusterRoleBinding (upstream `pkg/registry/rbac/clusterrolebinding`, `ValidateClusterRoleBinding`).
+//! ClusterRoleBinding (upstream `pkg/registry/rbac/clusterrolebinding`,
+//! `ValidateClusterRoleBinding`).
 
 use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
 use kontiki_apimachinery::names;

@@ -1,4 +1,5 @@
-//! Role (upstream `pkg/registry/rbac/role`, `ValidateRole`), and the validation of rules, which ClusterRole uses too.
+//! Role (upstream `pkg/registry/rbac/role`, `ValidateRole`), and the validation of rules, which
+//! ClusterRole uses too.
 
 use k8s_openapi::api::rbac::v1::Role;
 use kontiki_apimachinery::field_error::FieldError;

@@ -1,5 +1,5 @@
-//! RoleBinding (upstream `pkg/registry/rbac/rolebinding`, `ValidateRoleBinding`). ClusterRoleBinding shares its defaults,
-//! validation and table row.
+//! RoleBinding (upstream `pkg/registry/rbac/rolebinding`, `ValidateRoleBinding`).
+//! ClusterRoleBinding shares its defaults, validation and table row.
 
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::rbac::v1::RoleBinding;

@@ -30,7 +30,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     };
     let is_unchanged =
         |field: &str| old.is_some_and(|old| semantic_eq(&new["spec"][field], &old["spec"][field]));
-    // A stored class may have selectors that do not compile. It must still be possible to change and delete it.
+    // A stored class may have selectors that do not compile. It must still be possible to change
+    // and delete it.
     if !is_unchanged("selectors") {
         claim::validate_selectors(&mut errors, &SPEC.child("selectors"), spec.selectors.or_empty());
     }

@@ -1,4 +1,5 @@
-//! DeviceTaintRule (upstream `ValidateDeviceTaintRule`): an administrator's taint on the devices that a selector matches.
+//! DeviceTaintRule (upstream `ValidateDeviceTaintRule`): an administrator's taint on the devices
+//! that a selector matches.
 
 use k8s_openapi::api::resource::v1::{DeviceTaintRule, DeviceTaintRuleSpec};
 use kontiki_apimachinery::field_error::FieldError;

@@ -1,4 +1,5 @@
-//! ResourceClaim (upstream `ValidateResourceClaim`). Its requests and allocations are validated in `common`.
+//! ResourceClaim (upstream `ValidateResourceClaim`). Its requests and allocations are validated in
+//! `common`.
 
 use k8s_openapi::api::resource::v1::{DeviceClaim, ResourceClaim, ResourceClaimStatus};
 use kontiki_apimachinery::field_error::FieldError;
@@ -58,8 +59,8 @@ fn drop_disabled(object: &mut Value) {
     }
 }
 
-/// Admin access is checked when it is requested and when it is allocated. Other updates pass, so that a claim can still be
-/// released after its namespace has lost the label.
+/// Admin access is checked when it is requested and when it is allocated. Other updates pass, so
+/// that a claim can still be released after its namespace has lost the label.
 fn validate_in_cluster(
     new: &Value,
     old: Option<&Value>,
@@ -84,7 +85,8 @@ pub(crate) fn requested_admin_access(spec: &Value) -> Option<String> {
     Some(format!("spec.devices.requests[{idx}].adminAccess"))
 }
 
-/// Forbids a `field` that gains admin access to devices, unless the object's namespace has the label that allows it.
+/// Forbids a `field` that gains admin access to devices, unless the object's namespace has the
+/// label that allows it.
 pub(crate) fn validate_admin_access(
     field: Option<String>,
     object: &Value,
@@ -126,7 +128,8 @@ fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
     else {
         return errors.0;
     };
-    // An empty old status allows every transition. Without the requests, no allocation can refer to one.
+    // An empty old status allows every transition. Without the requests, no allocation can refer to
+    // one.
     let old_status: ResourceClaimStatus = decode_old(old, "/status").unwrap_or_default();
     let devices: DeviceClaim = decode_old(old, "/spec/devices").unwrap_or_default();
     status::validate(

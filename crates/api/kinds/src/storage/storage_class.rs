@@ -1,4 +1,5 @@
-//! StorageClass (upstream `ValidateStorageClass`), and the validation that it shares with VolumeAttributesClass.
+//! StorageClass (upstream `ValidateStorageClass`), and the validation that it shares with
+//! VolumeAttributesClass.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,7 +56,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::new::<StorageClass>()
 });
 
-/// The class for claims that specify none. Of several defaults the newest wins, then the first by name.
+/// The class for claims that specify none. Of several defaults the newest wins, then the first by
+/// name.
 pub(crate) fn default_class(objects: &dyn ObjectReader) -> Option<Arc<Value>> {
     let is_default = |class: &Arc<Value>| {
         Meta::new(class)

@@ -1,5 +1,5 @@
-//! StorageVersionMigration (upstream `ValidateStorageVersionMigration`): asks for all objects of a resource to be stored in its
-//! current storage version.
+//! StorageVersionMigration (upstream `ValidateStorageVersionMigration`): asks for all objects of a
+//! resource to be stored in its current storage version.
 
 use k8s_openapi::api::storagemigration::v1::StorageVersionMigration;
 use kontiki_apimachinery::field_error::FieldError;

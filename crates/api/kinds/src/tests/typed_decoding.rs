@@ -1,4 +1,5 @@
-//! Tests that the Rust type of each kind can decode every object that validation accepts, even one with most fields missing.
+//! Tests that the Rust type of each kind can decode every object that validation accepts, even one
+//! with most fields missing.
 //!
 //! A stored object that cannot be decoded would break every component that lists its kind.
 

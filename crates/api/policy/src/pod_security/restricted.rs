@@ -39,7 +39,8 @@ const fn check(
 
 type CheckResult = Option<Violation>;
 
-/// Windows pods are exempt from some checks, because validation forbids the fields that those require.
+/// Windows pods are exempt from some checks, because validation forbids the fields that those
+/// require.
 fn is_windows(pod: &PodView<'_>) -> bool {
     pod.spec.os.as_ref().is_some_and(|os| os.name == "windows")
 }

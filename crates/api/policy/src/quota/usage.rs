@@ -36,7 +36,8 @@ pub(super) fn pod_usage(pod: &Pod, now_ms: u64) -> Amounts {
     usage
 }
 
-/// Whether a pod still uses resources: it is neither terminated nor stuck in deletion beyond its grace period.
+/// Whether a pod still uses resources: it is neither terminated nor stuck in deletion beyond its
+/// grace period.
 pub fn is_charged(pod: &Pod, now_ms: u64) -> bool {
     if pod.phase().is_terminal() {
         return false;

@@ -1,6 +1,8 @@
-//! Whether the rules that a user holds cover the rules that they want to grant (upstream `validation.Covers`).
+//! Whether the rules that a user holds cover the rules that they want to grant (upstream
+//! `validation.Covers`).
 //!
-//! The granted rules are split into parts of one verb on one resource. A part is missing if no single held rule covers it.
+//! The granted rules are split into parts of one verb on one resource. A part is missing if no
+//! single held rule covers it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +10,8 @@ use k8s_openapi::api::rbac::v1::PolicyRule;
 
 use super::{ALL, list, url_covers};
 
-/// The maximum number of parts into which the rules of a role are split. Further rules must be covered as a whole.
+/// The maximum number of parts into which the rules of a role are split. Further rules must be
+/// covered as a whole.
 const MAX_PARTS: usize = 500_000;
 /// Stop looking for missing parts once they amount to this many bytes.
 const MAX_MISSING_BYTES: usize = 64 * 1024;
@@ -24,7 +27,8 @@ pub fn covers(owned: &[PolicyRule], granted: &[PolicyRule]) -> bool {
     missing(owned, granted).is_empty()
 }
 
-/// The parts of `granted` that `owned` does not cover, merged by resource. A long result is truncated.
+/// The parts of `granted` that `owned` does not cover, merged by resource. A long result is
+/// truncated.
 pub fn missing(owned: &[PolicyRule], granted: &[PolicyRule]) -> Vec<PolicyRule> {
     let (mut missing, mut missing_bytes) = (Vec::new(), 0);
     let mut parts_left = MAX_PARTS;
@@ -48,7 +52,8 @@ pub fn missing(owned: &[PolicyRule], granted: &[PolicyRule]) -> Vec<PolicyRule> 
     compact(missing)
 }
 
-/// The iterations that `parts` takes. An empty list yields no parts, but the lists around it are still walked.
+/// The iterations that `parts` takes. An empty list yields no parts, but the lists around it are
+/// still walked.
 fn count_parts(rule: &PolicyRule) -> usize {
     let lists = [&rule.api_groups, &rule.resources, &rule.resource_names];
     let resource_count =

@@ -97,7 +97,8 @@ fn listener<'a>(
     }
 }
 
-/// The proxies have only two ports, which listeners address as 80 and 443 even if a node binds other numbers.
+/// The proxies have only two ports, which listeners address as 80 and 443 even if a node binds
+/// other numbers.
 fn check_supported(spec: &GatewayListener) -> Option<ConditionReason> {
     match (spec.protocol.as_str(), spec.port) {
         ("HTTP", 80) | ("HTTPS", 443) => None,
@@ -124,7 +125,8 @@ fn check_client_validation(gateway: &Gateway, spec: &GatewayListener) -> Option<
     is_required.then(|| ConditionReason::new("UnsupportedValue", message))
 }
 
-/// Resolves a certificate reference to a Secret's namespace and name, without checking that the Secret exists.
+/// Resolves a certificate reference to a Secret's namespace and name, without checking that the
+/// Secret exists.
 fn secret(
     reference: &ObjectRef,
     own_namespace: &str,

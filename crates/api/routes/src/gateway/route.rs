@@ -38,7 +38,8 @@ pub struct ParentStatus {
 pub fn evaluate(route: &HttpRoute, resolver: &dyn ObjectResolver) -> EvaluatedRoute {
     let namespace = route.metadata.namespace.as_deref().unwrap_or_default();
     let unsupported = route.spec.rules.iter().find_map(unsupported);
-    // An extension may restrict access, so the route's requests must fail instead of reaching another route.
+    // An extension may restrict access, so the route's requests must fail instead of reaching
+    // another route.
     let mut filters = route.spec.rules.iter().flat_map(all_filters);
     let is_closed = filters.any(|filter| filter.kind == "ExtensionRef");
     let refs = route.spec.rules.iter().flat_map(|rule| &rule.backend_refs);

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use super::*;
 use crate::{Filter, PathMatch, Table};
 
-/// A Gateway `gate` in the namespace `infra`. All Services and Secrets exist, except those whose names begin with `no`.
+/// A Gateway `gate` in the namespace `infra`. All Services and Secrets exist, except those whose
+/// names begin with `no`.
 #[derive(Default)]
 struct FakeResolver {
     grant: Option<Value>,

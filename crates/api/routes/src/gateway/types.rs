@@ -1,4 +1,5 @@
-//! The fields of the Gateway API's objects that are used here, with the default values of their schemas.
+//! The fields of the Gateway API's objects that are used here, with the default values of their
+//! schemas.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use serde::Deserialize;

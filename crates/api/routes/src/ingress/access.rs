@@ -1,4 +1,5 @@
-//! The annotations of ingress-nginx that restrict access: source ranges, authentication and rate limits.
+//! The annotations of ingress-nginx that restrict access: source ranges, authentication and rate
+//! limits.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -20,7 +21,8 @@ use crate::{Backend, Host, Port, Problem};
 
 const AUTH_SECRET: &str = "auth-secret";
 const AUTH_URL: &str = "auth-url";
-/// The maximum size of the users' names and hashes. Nodes get a copy for each Ingress that names the Secret.
+/// The maximum size of the users' names and hashes. Nodes get a copy for each Ingress that names
+/// the Secret.
 const MAX_USERS_BYTES: usize = 256 * 1024;
 const DEFAULT_BURST_MULTIPLIER: u32 = 5;
 
@@ -121,7 +123,8 @@ fn basic_auth(
     Some(BasicAuth { realm, users })
 }
 
-/// The users whose hashes can be verified, and the number of other entries. Nothing else of the Secret is sent to nodes.
+/// The users whose hashes can be verified, and the number of other entries. Nothing else of the
+/// Secret is sent to nodes.
 fn users(secret: &Secret, is_map: bool) -> (BTreeMap<String, String>, usize) {
     let data = secret.data.iter().flatten();
     let texts: Vec<_> = data
@@ -254,7 +257,8 @@ fn service(auth: &ExternalAuth, own_namespace: &str) -> Option<Backend> {
     })
 }
 
-/// Adds the parameter that tells the sign-in page where the client wanted to go, unless the URL has it.
+/// Adds the parameter that tells the sign-in page where the client wanted to go, unless the URL has
+/// it.
 fn with_return_url(url: String, parameter: &str) -> String {
     let query = url.split_once('?').map(|(_, query)| query);
     let mut pairs = query.into_iter().flat_map(|query| query.split('&'));

@@ -76,7 +76,8 @@ impl<'a> Annotations<'a> {
         }
     }
 
-    /// Reports the annotations that start with `prefix` and only work together with the one named `required`.
+    /// Reports the annotations that start with `prefix` and only work together with the one named
+    /// `required`.
     pub fn ignore_without(&mut self, prefix: &str, required: &str) {
         let unused = self.unread.extract_if(.., |name, _| name.starts_with(prefix));
         self.problems.extend(unused.map(|(name, _)| {

@@ -1,4 +1,5 @@
-//! Annotations that Kontiki does not implement: decides which of them restrict access, and so close their Ingress.
+//! Annotations that Kontiki does not implement: decides which of them restrict access, and so close
+//! their Ingress.
 //!
 //! There are too many controllers for a complete list, so an annotation is judged by the words in
 //! its name. That also catches misspelled ones. A false positive closes an Ingress and reports why,
@@ -87,7 +88,8 @@ impl Ports {
     }
 }
 
-/// Reviews the annotations of all controllers but ingress-nginx. Only those that select ports are implemented.
+/// Reviews the annotations of all controllers but ingress-nginx. Only those that select ports are
+/// implemented.
 pub fn review(ingress: &Ingress, problems: &mut Vec<Problem>) -> Ports {
     let mut ports = Ports::BOTH;
     for (key, value) in ingress.metadata.annotations.iter().flatten() {
@@ -135,7 +137,8 @@ fn entry_points(names: &str, problems: &mut Vec<Problem>) -> Ports {
 fn is_for_other_controller(key: &str) -> bool {
     let domain = key.split_once('/').map_or(key, |(domain, _)| domain);
     let is_controller = CONTROLLERS.iter().any(|name| domain.contains(name));
-    // Without a slash, only keys in the style of Traefik 1 count, such as `traefik.frontend.auth.basic`.
+    // Without a slash, only keys in the style of Traefik 1 count, such as
+    // `traefik.frontend.auth.basic`.
     is_controller && domain.contains('.') && !key.starts_with(PREFIX)
 }
 

@@ -17,7 +17,8 @@ use crate::policy::{Affinity, Cors, HttpsRedirect, Policy, Redirect, Timeouts};
 use crate::problem::quote;
 use crate::{Filter, Host, PathMatch, Problem, ProblemKind, RedirectFilter, Rule, path};
 
-/// The maximum number of regular expressions in one Ingress. The API server and every node compile each of them.
+/// The maximum number of regular expressions in one Ingress. The API server and every node compile
+/// each of them.
 const MAX_REGEXES: usize = 1000;
 /// The maximum number of regular expressions in one Ingress whose compiled size is out of
 /// proportion to their text.
@@ -121,7 +122,8 @@ pub fn translate(
 fn path_match(path: &HTTPIngressPath, use_regex: bool, rewrite_target: Option<&str>) -> PathMatch {
     let text = path.path.as_deref().filter(|it| !it.is_empty()).unwrap_or("/");
     let is_specific = path.path_type == "ImplementationSpecific";
-    // In ingress-nginx, one Ingress with `use-regex` turns the paths of all others on its host into expressions.
+    // In ingress-nginx, one Ingress with `use-regex` turns the paths of all others on its host into
+    // expressions.
     let looks_like_regex = is_specific && text.contains(['*', '(', '[', '|', '$', '\\']);
     let is_rewritten = rewrite_target.is_some_and(|target| target != text);
     if (use_regex || is_rewritten || looks_like_regex) && !is_acme_challenge(text) {

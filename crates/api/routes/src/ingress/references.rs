@@ -1,4 +1,5 @@
-//! Collects all problems of an Ingress: those of its translation, and those of its class, Services and certificates.
+//! Collects all problems of an Ingress: those of its translation, and those of its class, Services
+//! and certificates.
 
 use k8s_openapi::api::networking::v1::Ingress;
 

@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use super::*;
 use crate::Table;
 
-/// Has the IngressClasses `kontiki` and `traefik` (another controller's), the Service `web`, and the Secrets `users` and `des`.
+/// Has the IngressClasses `kontiki` and `traefik` (another controller's), the Service `web`, and
+/// the Secrets `users` and `des`.
 pub(crate) struct FakeResolver;
 
 fn decode<T: serde::de::DeserializeOwned>(value: Value) -> T {
@@ -37,7 +38,8 @@ impl Resolver for FakeResolver {
     }
 }
 
-/// An Ingress for `a.io`. `annotations` are `KEY=VALUE`, separated by spaces; a key without a domain is one of ingress-nginx.
+/// An Ingress for `a.io`. `annotations` are `KEY=VALUE`, separated by spaces; a key without a
+/// domain is one of ingress-nginx.
 fn ingress(class: &str, path: &str, annotations: &str) -> Ingress {
     let pairs =
         annotations.split(' ').filter_map(|pair| pair.split_once('=')).map(|(key, value)| {

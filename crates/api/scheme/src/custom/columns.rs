@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use super::json_path::{Budget, JsonPath};
 use crate::kind::Column;
 
-/// The work that the cells of one row may take, for each byte of the object. Cells beyond that stay empty.
+/// The work that the cells of one row may take, for each byte of the object. Cells beyond that stay
+/// empty.
 const WORK_PER_BYTE: usize = 32;
 
 #[derive(Debug)]

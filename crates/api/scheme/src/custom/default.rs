@@ -5,8 +5,8 @@ use serde_json::Value;
 
 use super::structural::Structural;
 
-/// Drops nulls of non-nullable fields, then sets the defaults of absent fields, recursively. If the defaults exceed the budget,
-/// the value is not changed.
+/// Drops nulls of non-nullable fields, then sets the defaults of absent fields, recursively. If the
+/// defaults exceed the budget, the value is not changed.
 pub fn apply_defaults(
     schema: &Structural,
     value: &mut Value,
@@ -17,7 +17,8 @@ pub fn apply_defaults(
     Ok(())
 }
 
-/// Charges what `fill` would add, without allocating it. Defaults get defaults too, so they can grow exponentially.
+/// Charges what `fill` would add, without allocating it. Defaults get defaults too, so they can
+/// grow exponentially.
 pub(crate) fn measure(
     schema: &Structural,
     value: &Value,
@@ -109,7 +110,8 @@ fn defaulted(schema: &Structural) -> impl Iterator<Item = (&str, &Structural, &V
     })
 }
 
-/// The default that replaces an item of a list, if the item is a null that its schema does not allow.
+/// The default that replaces an item of a list, if the item is a null that its schema does not
+/// allow.
 fn item_default<'a>(schema: &'a Structural, item: &Value) -> Option<&'a Value> {
     let is_replaced = item.is_null() && !schema.nullable;
     schema.default.as_ref().filter(|_| is_replaced)

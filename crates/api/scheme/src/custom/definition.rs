@@ -20,7 +20,8 @@ pub struct Definition {
     pub uid: Box<str>,
     /// The name of the CRD, which is also the resource id: `crontabs.stable.example.com`.
     pub resource: ResourceId,
-    /// The revision of the CRD. Objects with a later revision were pruned and defaulted by its schemas.
+    /// The revision of the CRD. Objects with a later revision were pruned and defaulted by its
+    /// schemas.
     pub revision: u64,
     pub group: Box<str>,
     pub kind: Box<str>,
@@ -163,7 +164,8 @@ impl Version {
     }
 }
 
-/// The fields that a status update resets: all top-level fields except for status, metadata and the type.
+/// The fields that a status update resets: all top-level fields except for status, metadata and the
+/// type.
 fn status_resets(schema: &Structural) -> FieldSet {
     let paths: Vec<[&str; 1]> = schema
         .properties
@@ -176,7 +178,8 @@ fn status_resets(schema: &Structural) -> FieldSet {
     FieldSet::from_paths(&paths)
 }
 
-/// The warning for a deprecated version: either the definition's own, or one that recommends a newer version.
+/// The warning for a deprecated version: either the definition's own, or one that recommends a
+/// newer version.
 fn deprecation(definition: &Value, version: &Value, group: &str, kind: &str) -> Option<String> {
     if version["deprecated"] != true {
         return None;

@@ -1,4 +1,5 @@
-//! Paths that name a field of a schema, such as `.spec.labels['a.b']`: a rule's `fieldPath`, and selectable fields.
+//! Paths that name a field of a schema, such as `.spec.labels['a.b']`: a rule's `fieldPath`, and
+//! selectable fields.
 
 use super::structural::Structural;
 

@@ -1,4 +1,5 @@
-//! String formats that upstream checks (`kube-openapi/pkg/validation/strfmt`). Unknown formats are accepted.
+//! String formats that upstream checks (`kube-openapi/pkg/validation/strfmt`). Unknown formats are
+//! accepted.
 
 use std::net::Ipv6Addr;
 use std::sync::LazyLock;
@@ -58,7 +59,8 @@ pub(crate) fn is_valid(format: &str, text: &str) -> bool {
     check(format, text).unwrap_or(true)
 }
 
-/// `None` for an unknown format. Empty strings are decided without a pattern, so that looking up a format compiles none.
+/// `None` for an unknown format. Empty strings are decided without a pattern, so that looking up a
+/// format compiles none.
 fn check(format: &str, text: &str) -> Option<bool> {
     let matches = |pattern: &LazyLock<Regex>| !text.is_empty() && pattern.is_match(text);
     Some(match format.replace('-', "").as_str() {

@@ -59,7 +59,8 @@ impl JsonPath {
         }
     }
 
-    /// All matching values, or none if finding them exceeds the budget. Each `..` or union multiplies the matches.
+    /// All matching values, or none if finding them exceeds the budget. Each `..` or union
+    /// multiplies the matches.
     pub(crate) fn find<'a>(&'a self, value: &'a Value, budget: &mut Budget) -> Vec<&'a Value> {
         walk(&self.0, value, budget).unwrap_or_default()
     }

@@ -1,4 +1,5 @@
-//! Sets and keyed lists (upstream's `schema/listtype`): checks that their items are unique, and finds an item's old value.
+//! Sets and keyed lists (upstream's `schema/listtype`): checks that their items are unique, and
+//! finds an item's old value.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -76,7 +77,8 @@ fn duplicates(schema: &Structural, items: &[Value], limit: usize) -> Vec<(usize,
     }
 }
 
-/// The indexes at which an identity occurs for the second time, so that each duplicate is reported once.
+/// The indexes at which an identity occurs for the second time, so that each duplicate is reported
+/// once.
 fn second_occurrences<T: Hash + Eq>(
     identities: impl Iterator<Item = (usize, T)>,
 ) -> impl Iterator<Item = usize> {
@@ -88,7 +90,8 @@ fn second_occurrences<T: Hash + Eq>(
     })
 }
 
-/// The items of a list before an update, by their keys. Only the items of keyed lists have an old value.
+/// The items of a list before an update, by their keys. Only the items of keyed lists have an old
+/// value.
 #[derive(Default)]
 pub(super) struct OldItems<'a> {
     keys: &'a [Key],

@@ -1,7 +1,8 @@
-//! Decides which names a CRD gets, and computes its conditions (upstream's naming, establishing, non-structural-schema and
-//! API-approval controllers).
+//! Decides which names a CRD gets, and computes its conditions (upstream's naming, establishing,
+//! non-structural-schema and API-approval controllers).
 //!
-//! The functions are pure: the controller passes in the other CRDs of the group, and stores the result.
+//! The functions are pure: the controller passes in the other CRDs of the group, and stores the
+//! result.
 
 use std::collections::BTreeSet;
 
@@ -71,8 +72,8 @@ pub fn compute_status(definition: &Value, others: &[&Value], now: &str) -> CrdSt
     CrdStatus { accepted_names, conditions }
 }
 
-/// The accepted names of a CRD: those that it requests, except that a name in use by another CRD keeps its previous value. Also
-/// returns the reason and message of the last conflict.
+/// The accepted names of a CRD: those that it requests, except that a name in use by another CRD
+/// keeps its previous value. Also returns the reason and message of the last conflict.
 fn accept(
     definition: &Value,
     used_names: &UsedNames<'_>,

@@ -46,8 +46,8 @@ fn add_meta(schema: &mut Value) {
     properties["metadata"] = json!({"description": METADATA, "allOf": [{"$ref": reference}]});
 }
 
-/// Expresses Kubernetes' extensions in plain OpenAPI (upstream's `Unfold`): embedded resources get their metadata fields, and
-/// int-or-string becomes an `anyOf`.
+/// Expresses Kubernetes' extensions in plain OpenAPI (upstream's `Unfold`): embedded resources get
+/// their metadata fields, and int-or-string becomes an `anyOf`.
 fn unfold(schema: &mut Value) {
     if let Some(Value::Object(properties)) = schema.get_mut("properties") {
         properties.values_mut().for_each(unfold);

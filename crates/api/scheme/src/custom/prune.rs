@@ -10,13 +10,14 @@ use super::structural::{META_FIELDS, Structural};
 const MAX_REPORTED: usize = 100;
 const MAX_PATH_BYTES: usize = 1024;
 
-/// Removes the fields that the schema of a resource does not specify, and returns their sorted paths.
+/// Removes the fields that the schema of a resource does not specify, and returns their sorted
+/// paths.
 pub fn prune(schema: &Structural, object: &mut Value) -> Vec<String> {
     run(Pruner::default(), schema, object)
 }
 
-/// Like [`prune`], for an applied configuration. Server-side apply treats an object without properties as one that allows any
-/// field, so its fields are pruned but not reported.
+/// Like [`prune`], for an applied configuration. Server-side apply treats an object without
+/// properties as one that allows any field, so its fields are pruned but not reported.
 pub(crate) fn prune_applied(schema: &Structural, object: &mut Value) -> Vec<String> {
     let pruner = Pruner { is_applied: true, ..Pruner::default() };
     run(pruner, schema, object)
@@ -55,8 +56,8 @@ impl Pruner {
         }
     }
 
-    /// `is_resource`: the value is an object with `apiVersion`, `kind` and `metadata`. `is_kept`: it is an item of a list that
-    /// preserves unknown fields.
+    /// `is_resource`: the value is an object with `apiVersion`, `kind` and `metadata`. `is_kept`:
+    /// it is an item of a list that preserves unknown fields.
     fn prune(
         &mut self,
         schema: Option<&Structural>,

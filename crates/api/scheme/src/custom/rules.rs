@@ -1,8 +1,9 @@
-//! Validation rules in CEL (`x-kubernetes-validations`): compiled once with the definition, and evaluated for each object
-//! within upstream's cost limit.
+//! Validation rules in CEL (`x-kubernetes-validations`): compiled once with the definition, and
+//! evaluated for each object within upstream's cost limit.
 //!
-//! A rule that uses `oldSelf` is a transition rule: it only runs if there is an old value, unless it sets `optionalOldSelf`.
-//! Other rules are skipped for values that have not changed (ratcheting).
+//! A rule that uses `oldSelf` is a transition rule: it only runs if there is an old value, unless
+//! it sets `optionalOldSelf`. Other rules are skipped for values that have not changed
+//! (ratcheting).
 
 use std::collections::BTreeMap;
 
@@ -213,12 +214,14 @@ struct Evaluation<'b> {
     /// Whether the rules of unchanged values are skipped.
     ratchets: bool,
     is_exhausted: bool,
-    /// The remaining number of rules to visit. `budget` does not bound this, because skipped and literal rules cost nothing.
+    /// The remaining number of rules to visit. `budget` does not bound this, because skipped and
+    /// literal rules cost nothing.
     n_steps_left: usize,
 }
 
 impl Evaluation<'_> {
-    /// `is_unchanged` tells that an enclosing value has not changed. The items of most lists have no old value of their own.
+    /// `is_unchanged` tells that an enclosing value has not changed. The items of most lists have
+    /// no old value of their own.
     fn node(
         &mut self,
         node: &Node,
@@ -361,7 +364,8 @@ fn node_error(node: &Node, path: &Path<'_>, detail: String) -> FieldError {
     FieldError::invalid(field(path), &*node.kind, detail)
 }
 
-/// Whether an error prevents the evaluation of rules, because the value does not even match its schema.
+/// Whether an error prevents the evaluation of rules, because the value does not even match its
+/// schema.
 pub(crate) fn is_blocking(error: &FieldError) -> bool {
     matches!(
         error.kind,

@@ -1,4 +1,5 @@
-//! The scale subresource of a custom kind: replicas and selector are at the paths that the definition specifies.
+//! The scale subresource of a custom kind: replicas and selector are at the paths that the
+//! definition specifies.
 
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::meta::object_mut;
@@ -55,7 +56,8 @@ impl ScalePaths {
         Ok(scale)
     }
 
-    /// Writes the replicas of a `Scale` into its object, and its resource version as a precondition.
+    /// Writes the replicas of a `Scale` into its object, and its resource version as a
+    /// precondition.
     pub(crate) fn apply(&self, object: &mut Value, scale: &Value) -> Result<(), Vec<FieldError>> {
         let replicas = scale::prepare_apply(object, scale)?;
         let mut parent = object;
@@ -70,8 +72,8 @@ impl ScalePaths {
         Ok(())
     }
 
-    /// Checks that both replica counts are in range, and that the selector is a string. Upstream reports these paths with
-    /// their leading dot.
+    /// Checks that both replica counts are in range, and that the selector is a string. Upstream
+    /// reports these paths with their leading dot.
     pub(crate) fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
         for path in [&self.spec, &self.status] {

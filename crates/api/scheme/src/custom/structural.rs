@@ -1,7 +1,8 @@
-//! Structural schemas: a definition's OpenAPI schema in the form that pruning, defaulting and validation use.
+//! Structural schemas: a definition's OpenAPI schema in the form that pruning, defaulting and
+//! validation use.
 //!
-//! Follows upstream's `apiextensions-apiserver/pkg/apiserver/schema`. Schemas are validated with their CRD (`kontiki-kinds`), so
-//! invalid keywords are ignored here.
+//! Follows upstream's `apiextensions-apiserver/pkg/apiserver/schema`. Schemas are validated with
+//! their CRD (`kontiki-kinds`), so invalid keywords are ignored here.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::OnceLock;
@@ -16,7 +17,8 @@ pub(crate) const META_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
 #[derive(Debug, Clone, Default)]
 pub struct Structural {
-    /// `object`, `array`, `string`, ...; empty for int-or-string and for values that preserve unknown fields.
+    /// `object`, `array`, `string`, ...; empty for int-or-string and for values that preserve
+    /// unknown fields.
     pub(crate) kind: Box<str>,
     pub(crate) nullable: bool,
     pub(crate) default: Option<Value>,
@@ -143,7 +145,8 @@ impl Structural {
         self.has_defaults = has_defaults;
     }
 
-    /// Only parses the type and the constraints of the value itself, for callers that don't need nested schemas.
+    /// Only parses the type and the constraints of the value itself, for callers that don't need
+    /// nested schemas.
     pub fn from_json_shallow(schema: &Value) -> Self {
         let count = |name: &str| schema[name].as_u64();
         let values = ValueValidation {

@@ -1,5 +1,6 @@
-//! Checks that a schema is structural (upstream's `apiserver/schema/validation.go`): the type of every value is specified
-//! outside of `allOf` and similar keywords, and metadata is not restricted.
+//! Checks that a schema is structural (upstream's `apiserver/schema/validation.go`): the type of
+//! every value is specified outside of `allOf` and similar keywords, and metadata is not
+//! restricted.
 
 use kontiki_apimachinery::field_error::{FieldError, MAX_ERRORS};
 use kontiki_apimachinery::json::lenient::{items, text};
@@ -17,7 +18,8 @@ enum Level {
 pub fn validate(path: &str, schema: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     validate_invariants(path, schema, Level::Root, &mut errors);
-    // Upstream only requires this of the alternatives at the root, and published definitions rely on that.
+    // Upstream only requires this of the alternatives at the root, and published definitions rely
+    // on that.
     require_alternatives_specified(path, path, schema, schema, &mut errors);
     errors.sort_by_cached_key(ToString::to_string);
     errors
@@ -108,7 +110,8 @@ fn validate_children(path: &str, schema: &Value, level: Level, errors: &mut Vec<
     }
 }
 
-/// `kind` and `apiVersion` must be strings. The root's metadata may only restrict `name` and `generateName`.
+/// `kind` and `apiVersion` must be strings. The root's metadata may only restrict `name` and
+/// `generateName`.
 fn metadata(path: &str, schema: &Value, level: Level, errors: &mut Vec<FieldError>) {
     for keyword in ["kind", "apiVersion"] {
         if let Some(child_schema) = schema["properties"]
@@ -152,13 +155,15 @@ fn metadata(path: &str, schema: &Value, level: Level, errors: &mut Vec<FieldErro
     }
 }
 
-/// Whether `anyOf`, and whether the `anyOf` of the first `allOf`, is the integer-or-string pair that upstream allows.
+/// Whether `anyOf`, and whether the `anyOf` of the first `allOf`, is the integer-or-string pair
+/// that upstream allows.
 pub(crate) fn int_or_string_patterns(schema: &Value) -> (bool, bool) {
     let pair = json!([{"type": "integer"}, {"type": "string"}]);
     (schema["anyOf"] == pair, schema["allOf"][0]["anyOf"] == pair)
 }
 
-/// Validates `anyOf`, `allOf`, `oneOf`, `not` and `pattern`. Their schemas may constrain values but not structure.
+/// Validates `anyOf`, `allOf`, `oneOf`, `not` and `pattern`. Their schemas may constrain values but
+/// not structure.
 fn validate_value_rules(
     path: &str,
     schema: &Value,
@@ -231,7 +236,8 @@ fn validate_nested(path: &str, schema: &Value, skips_any_of: bool, errors: &mut 
     }
 }
 
-/// Everything that is validated within `allOf` and similar keywords must also be specified outside of them.
+/// Everything that is validated within `allOf` and similar keywords must also be specified outside
+/// of them.
 fn require_specified(
     child_path: &str,
     shape_path: &str,
@@ -313,8 +319,8 @@ pub fn versions_of(definition: &Value) -> &[Value] {
     items(&definition["spec"]["versions"])
 }
 
-/// The versions with distinct values of a field, and the field's path. If it is the same in all versions, upstream reports it
-/// once, at the top level.
+/// The versions with distinct values of a field, and the field's path. If it is the same in all
+/// versions, upstream reports it once, at the top level.
 pub fn distinct_versions<'a>(
     definition: &'a Value,
     field: &'static str,

@@ -1,8 +1,9 @@
-//! Validates an object against its schema, with the messages of upstream's validator (`kube-openapi/pkg/validation`), such as
+//! Validates an object against its schema, with the messages of upstream's validator
+//! (`kube-openapi/pkg/validation`), such as
 //! `spec.replicas in body should be less than or equal to 10`.
 //!
-//! On update, unchanged values are not validated (upstream's validation ratcheting). Not here: CEL rules (`rules`), and the
-//! uniqueness of list items (`lists`).
+//! On update, unchanged values are not validated (upstream's validation ratcheting). Not here: CEL
+//! rules (`rules`), and the uniqueness of list items (`lists`).
 
 use kontiki_apimachinery::field_error::{FieldError, go_quote};
 use kontiki_apimachinery::field_path::Path;
@@ -15,8 +16,9 @@ use super::structural::{Additional, Structural, ValueValidation};
 
 /// The maximum number of errors reported for an object.
 pub(super) const MAX_REPORTED: usize = 100;
-/// Steps of one validation: values checked against a schema. Alternatives (`anyOf` and the like) multiply them, since each one
-/// is tried on each value. The largest object without alternatives takes less than a fifth of this.
+/// Steps of one validation: values checked against a schema. Alternatives (`anyOf` and the like)
+/// multiply them, since each one is tried on each value. The largest object without alternatives
+/// takes less than a fifth of this.
 pub const MAX_STEPS: usize = 10_000_000;
 /// Bytes of a string that count as one step.
 const BYTES_PER_STEP: usize = 16;
@@ -44,7 +46,8 @@ pub fn validate_value(
 
 struct Validator {
     errors: Vec<FieldError>,
-    /// While an alternative is being tried: whether the value has matched so far. No errors are built during a trial.
+    /// While an alternative is being tried: whether the value has matched so far. No errors are
+    /// built during a trial.
     trial: Option<bool>,
     n_steps_left: usize,
 }
@@ -82,7 +85,8 @@ impl Validator {
         self.check_children(path, schema, new, old);
     }
 
-    /// Whether a value matches an alternative. Ratcheting is off here, because unchanged parts would match every alternative.
+    /// Whether a value matches an alternative. Ratcheting is off here, because unchanged parts
+    /// would match every alternative.
     fn is_valid(&mut self, path: &Path<'_>, schema: &Structural, new: &Value) -> bool {
         let outer = self.trial.replace(true);
         self.value(path, schema, new, None);
@@ -110,7 +114,8 @@ impl Validator {
         }
     }
 
-    /// A number must fit the Go type that its format stands for, or the clients of its controller could not decode it.
+    /// A number must fit the Go type that its format stands for, or the clients of its controller
+    /// could not decode it.
     fn check_range(&mut self, path: &Path<'_>, schema: &Structural, number: &Number) {
         let float = number.as_f64().unwrap_or_default();
         let (fits, format) = match (&*schema.kind, schema.format()) {
@@ -308,7 +313,8 @@ impl Validator {
         schemas.iter().filter(|child_schema| self.is_valid(path, child_schema, new)).count()
     }
 
-    /// Reports why a value does not fit the `explained` alternatives, and then the rule that this breaks.
+    /// Reports why a value does not fit the `explained` alternatives, and then the rule that this
+    /// breaks.
     fn report_junctor(
         &mut self,
         path: &Path<'_>,

@@ -1,9 +1,10 @@
-//! The order of versions: `v2` before `v1` before `v1beta2` before `v1alpha1` before all others, which are in alphabetical
-//! order (upstream's `version.CompareKubeAwareVersionStrings`).
+//! The order of versions: `v2` before `v1` before `v1beta2` before `v1alpha1` before all others,
+//! which are in alphabetical order (upstream's `version.CompareKubeAwareVersionStrings`).
 
 use std::cmp::Ordering;
 
-/// Compares versions by priority, the preferred one being greater: first by stability, then by number.
+/// Compares versions by priority, the preferred one being greater: first by stability, then by
+/// number.
 pub fn compare(a: &str, b: &str) -> Ordering {
     match (rank(a), rank(b)) {
         (Some(a), Some(b)) => a.cmp(&b),

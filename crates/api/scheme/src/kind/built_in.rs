@@ -1,4 +1,5 @@
-//! The description of a built-in kind: a static with data and hooks. `kontiki-kinds` has one for each kind.
+//! The description of a built-in kind: a static with data and hooks. `kontiki-kinds` has one for
+//! each kind.
 //!
 //! Not here: behavior that all kinds share (`kind`), and custom kinds (`custom`).
 
@@ -21,7 +22,8 @@ pub type Admit = fn(&mut Value, Option<&Value>, &AdmissionContext<'_>) -> Result
 
 pub type ErrorsAndWarnings = (Vec<FieldError>, Vec<String>);
 
-/// The behavior that is specific to a kind, like upstream's REST strategies. `Hooks::NONE` does nothing.
+/// The behavior that is specific to a kind, like upstream's REST strategies. `Hooks::NONE` does
+/// nothing.
 #[derive(Clone, Copy)]
 pub struct Hooks {
     pub default: fn(&mut Value),
@@ -31,21 +33,26 @@ pub struct Hooks {
     pub admit_delete: fn(&Value) -> Result<(), Denied>,
     /// Before a create, after the common steps: drops fields that a client may not set.
     pub prepare_create: fn(&mut Value),
-    /// Before an update `(new, old)`, after the common steps: restores fields that keep their old value.
+    /// Before an update `(new, old)`, after the common steps: restores fields that keep their old
+    /// value.
     pub prepare_update: fn(&mut Value, &Value),
     /// Before an update of the status subresource `(new, old)`, after the common steps.
     pub prepare_status: fn(&mut Value, &Value),
-    /// Before an update of the approval subresource `(new, old)`, after the steps common with the status.
+    /// Before an update of the approval subresource `(new, old)`, after the steps common with the
+    /// status.
     pub prepare_approval: fn(&mut Value, &Value),
-    /// Before an update of a part of the spec `(part, kept, sent)`: copies the part's fields from `sent` to `kept`.
+    /// Before an update of a part of the spec `(part, kept, sent)`: copies the part's fields from
+    /// `sent` to `kept`.
     pub prepare_subresource: fn(Subresource, &mut Value, &mut Value),
     /// Changes an object when it is first marked for deletion: `(object, now)`.
     pub prepare_delete: fn(&mut Value, &str),
     /// Validates everything except metadata: `(new, old)`, where `old` is `None` for a create.
     pub validate: fn(&Value, Option<&Value>) -> Vec<FieldError>,
-    /// Replaces `validate` for new objects and also returns warnings, for kinds where one expensive pass produces both.
+    /// Replaces `validate` for new objects and also returns warnings, for kinds where one expensive
+    /// pass produces both.
     pub validate_create: Option<fn(&Value) -> ErrorsAndWarnings>,
-    /// Validates a create or an update, also of the status, against other objects: `(new, old, objects)`.
+    /// Validates a create or an update, also of the status, against other objects:
+    /// `(new, old, objects)`.
     pub validate_in_cluster: fn(&Value, Option<&Value>, &dyn ObjectReader) -> Vec<FieldError>,
     /// Validates a status update, except for metadata: `(new, old)`.
     pub validate_status: fn(&Value, &Value) -> Vec<FieldError>,
@@ -55,13 +62,17 @@ pub struct Hooks {
     pub validate_subresource: fn(Subresource, &Value, &Value) -> Vec<FieldError>,
     /// Warnings for the client: `(new, old)`. For a create, this runs before `prepare_create`.
     pub warnings: fn(&Value, Option<&Value>) -> Vec<String>,
-    /// Warnings about the fields that `prepare_create` and `prepare_update` will drop from an object.
+    /// Warnings about the fields that `prepare_create` and `prepare_update` will drop from an
+    /// object.
     pub dropped_warnings: fn(&Value) -> Vec<String>,
-    /// Removes confidential values of the object from validation errors, which end up in audit logs.
+    /// Removes confidential values of the object from validation errors, which end up in audit
+    /// logs.
     pub redact_errors: for<'a> fn(&Value, &'a [FieldError]) -> Cow<'a, [FieldError]>,
-    /// Table cells, one for each of the kind's columns that has no `cell`: `(object, now in unix ms)`.
+    /// Table cells, one for each of the kind's columns that has no `cell`:
+    /// `(object, now in unix ms)`.
     pub row: fn(&Value, u64) -> Vec<Value>,
-    /// Selectable fields beyond `metadata.name` and `metadata.namespace`, in the order of `Kind::selectable`.
+    /// Selectable fields beyond `metadata.name` and `metadata.namespace`, in the order of
+    /// `Kind::selectable`.
     pub fields: fn(&Value) -> Vec<(&'static str, String)>,
 }
 
@@ -118,9 +129,11 @@ pub struct BuiltIn {
     pub has_generation: bool,
     /// Whether a delete waits for a grace period (pods).
     pub graceful_delete: bool,
-    /// Whether a delete without a propagation policy orphans dependents (upstream's `DefaultGarbageCollectionPolicy`).
+    /// Whether a delete without a propagation policy orphans dependents (upstream's
+    /// `DefaultGarbageCollectionPolicy`).
     pub orphans_dependents: bool,
-    /// Whether a delete returns the object instead of a `Status` (upstream's `ReturnDeletedObject`).
+    /// Whether a delete returns the object instead of a `Status` (upstream's
+    /// `ReturnDeletedObject`).
     pub returns_deleted: bool,
     /// Whether a PUT on an absent name creates (upstream's `AllowCreateOnUpdate`).
     pub create_on_update: bool,
@@ -128,12 +141,13 @@ pub struct BuiltIn {
     pub unconditional_update: bool,
     /// Whether a create may carry a status (nodes).
     pub status_on_create: bool,
-    /// The fields that a status update resets, and therefore does not come to own (upstream's `GetResetFields`).
+    /// The fields that a status update resets, and therefore does not come to own (upstream's
+    /// `GetResetFields`).
     pub status_resets: &'static [&'static [&'static str]],
     /// The metadata that a status update may change.
     pub status_metadata: StatusMetadata,
-    /// Set for a version that is served but not stored. All of its hooks but `default` then see the stored version;
-    /// `row` and `fields` are the stored kind's.
+    /// Set for a version that is served but not stored. All of its hooks but `default` then see the
+    /// stored version; `row` and `fields` are the stored kind's.
     pub conversion: Option<Conversion>,
     /// Set for a stored version: the versions that are converted from it.
     pub other_versions: &'static [&'static Kind],
@@ -153,7 +167,8 @@ pub struct BuiltIn {
 }
 
 impl BuiltIn {
-    /// Takes the names and the schema from a k8s-openapi type. All other fields get their most common value.
+    /// Takes the names and the schema from a k8s-openapi type. All other fields get their most
+    /// common value.
     pub const fn new<T: Resource + JsonSchema + DeserializeOwned>() -> Self {
         Self {
             group: T::GROUP,

@@ -1,7 +1,7 @@
 //! Values that are computed once for each built-in kind.
 //!
-//! A `BuiltIn` is borrowed by a static, so it cannot hold a `OnceLock` itself. The caches live in a lock-free table instead,
-//! indexed by the kind's address.
+//! A `BuiltIn` is borrowed by a static, so it cannot hold a `OnceLock` itself. The caches live in a
+//! lock-free table instead, indexed by the kind's address.
 
 use std::sync::OnceLock;
 

@@ -1,6 +1,7 @@
 //! Conversion between the stored version of a built-in kind and its other served versions.
 //!
-//! Not here: which version a request uses (the API server), and the conversion functions (`kontiki-kinds`).
+//! Not here: which version a request uses (the API server), and the conversion functions
+//! (`kontiki-kinds`).
 
 use kontiki_apimachinery::meta;
 use serde_json::Value;
@@ -9,7 +10,8 @@ use super::Kind;
 
 /// Converts between a served version and the storage version.
 ///
-/// Both functions leave `apiVersion` and `kind` alone; `Kind::from_stored` and `Kind::to_stored` write those.
+/// Both functions leave `apiVersion` and `kind` alone; `Kind::from_stored` and `Kind::to_stored`
+/// write those.
 #[derive(Clone, Copy)]
 pub struct Conversion {
     /// The stored version, whose validation applies to all versions.
@@ -38,8 +40,8 @@ impl Kind {
         }
     }
 
-    /// Whether an object stored at `revision` can be served as it is. If a CRD has changed since then, the object must be pruned
-    /// and defaulted by the current schema.
+    /// Whether an object stored at `revision` can be served as it is. If a CRD has changed since
+    /// then, the object must be pruned and defaulted by the current schema.
     pub fn can_serve_as_stored(&self, revision: u64) -> bool {
         match self {
             Self::BuiltIn(_) => self.is_stored(),
@@ -47,8 +49,9 @@ impl Kind {
         }
     }
 
-    /// The last step before an object is stored. It only converts custom resources, which are processed in the version of the
-    /// request. Built-in objects are processed in the storage version (see [`Self::to_stored`]).
+    /// The last step before an object is stored. It only converts custom resources, which are
+    /// processed in the version of the request. Built-in objects are processed in the storage
+    /// version (see [`Self::to_stored`]).
     pub fn prepare_storage(&self, object: &mut Value) {
         if let Self::Custom(kind) = self {
             kind.convert_to_storage(object);
@@ -68,7 +71,8 @@ impl Kind {
         self.complete(object);
     }
 
-    /// Converts a built-in object from this version to the storage version, and applies that version's defaults.
+    /// Converts a built-in object from this version to the storage version, and applies that
+    /// version's defaults.
     pub fn to_stored(&self, object: &mut Value) {
         let Some(conversion) = self.conversion() else {
             return;

@@ -1,4 +1,5 @@
-//! Validates the metadata of an object. Upstream does this in the code of each kind, so the rules differ a little between kinds.
+//! Validates the metadata of an object. Upstream does this in the code of each kind, so the rules
+//! differ a little between kinds.
 
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::meta::{self, Meta};

@@ -168,7 +168,8 @@ impl Kind {
         self.built_in().is_some_and(|kind| kind.is_virtual)
     }
 
-    /// The resource id used in state keys and messages: `pods`, `deployments.apps`. All versions of a kind share it.
+    /// The resource id used in state keys and messages: `pods`, `deployments.apps`. All versions of
+    /// a kind share it.
     pub fn resource(&self) -> &ResourceId {
         match self.stored() {
             Self::BuiltIn(kind) => &Cache::get(kind).resource,

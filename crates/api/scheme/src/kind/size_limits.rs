@@ -7,8 +7,9 @@ use serde_json::Value;
 use super::Kind;
 
 impl Kind {
-    /// The cost of an object's list items, to be compared with [`size::MAX_ITEM_COST`] before it is decoded. It is 0 for custom
-    /// kinds, which have no Rust types and whose defaults are measured exactly.
+    /// The cost of an object's list items, to be compared with [`size::MAX_ITEM_COST`] before it is
+    /// decoded. It is 0 for custom kinds, which have no Rust types and whose defaults are measured
+    /// exactly.
     pub fn item_cost(&self, object: &Value) -> usize {
         match self {
             Self::BuiltIn(_) => size::item_cost(self.schema(), object),
@@ -16,7 +17,8 @@ impl Kind {
         }
     }
 
-    /// Fails if the defaults that a CustomResourceDefinition declares would be too large for this object. Changes nothing.
+    /// Fails if the defaults that a CustomResourceDefinition declares would be too large for this
+    /// object. Changes nothing.
     pub fn check_defaults(&self, object: &Value) -> Result<(), TooLarge> {
         match self {
             Self::BuiltIn(_) => Ok(()),
@@ -24,8 +26,9 @@ impl Kind {
         }
     }
 
-    /// Like [`Self::default`] and then [`Self::complete`], but fails if the defaults or the result are too large. The object stays usable then: it has all
-    /// defaults of a built-in kind, which `item_cost` bounds, and all or none of a custom kind.
+    /// Like [`Self::default`] and then [`Self::complete`], but fails if the defaults or the result
+    /// are too large. The object stays usable then: it has all defaults of a built-in kind, which
+    /// `item_cost` bounds, and all or none of a custom kind.
     pub fn try_default(&self, object: &mut Value) -> Result<(), TooLarge> {
         self.check_defaults(object)?;
         let before = Size::measure(object);

@@ -1,5 +1,5 @@
-//! Server-side apply: merges a configuration into the live object, removes fields that the manager no longer applies, and
-//! reports a conflict if another manager owns a changed field.
+//! Server-side apply: merges a configuration into the live object, removes fields that the manager
+//! no longer applies, and reports a conflict if another manager owns a changed field.
 
 use std::collections::BTreeMap;
 
@@ -31,8 +31,8 @@ impl FieldManager<'_> {
             Some(Value::Array(entries)) => entries,
             _ => Vec::new(),
         };
-        // Agents and controllers write some quantities and empty lists differently from Go, while the result is canonical.
-        // Such a difference must not take a field from its manager.
+        // Agents and controllers write some quantities and empty lists differently from Go, while
+        // the result is canonical. Such a difference must not take a field from its manager.
         self.kind.canonicalize(&mut live_tree);
         let mut managers = managed::decode(stored).ok_or_else(malformed)?;
         if managers.is_empty() && live.is_some() {
@@ -75,7 +75,8 @@ impl FieldManager<'_> {
             _ => merged,
         };
         let is_spelled_as_stored = *live == new;
-        // An applied zero value has reset its field by now. It stays owned, but is dropped like any other zero value.
+        // An applied zero value has reset its field by now. It stays owned, but is dropped like any
+        // other zero value.
         self.kind.prune(&mut new).map_err(Status::internal)?;
         let mut changes: BTreeMap<String, Option<Comparison>> = BTreeMap::new();
         for managed in managers.values() {
@@ -128,7 +129,8 @@ impl FieldManager<'_> {
         Ok(Ok((new, managers)))
     }
 
-    /// Whether `kubectl apply --server-side` only conflicts with fields that client-side apply has set, which is allowed.
+    /// Whether `kubectl apply --server-side` only conflicts with fields that client-side apply has
+    /// set, which is allowed.
     fn is_allowed_by_last_applied(&self, live: &Value, conflicts: &Conflicts) -> bool {
         let last = &live["metadata"]["annotations"][LAST_APPLIED];
         let (true, Some(text)) = (self.manager == "kubectl", last.as_str()) else {
@@ -137,7 +139,8 @@ impl FieldManager<'_> {
         let Ok(mut last) = serde_json::from_str::<Value>(text) else {
             return false;
         };
-        // Normalize the configuration like the stored object: without zero values, and with canonical quantities.
+        // Normalize the configuration like the stored object: without zero values, and with
+        // canonical quantities.
         let is_same_version = last["apiVersion"] == self.kind.api_version();
         if !is_same_version
             || self.kind.prune(&mut last).is_err()
@@ -152,7 +155,8 @@ impl FieldManager<'_> {
         conflict::all_paths(conflicts).difference(&allowed).is_empty()
     }
 
-    /// Updates the last-applied annotation for `kubectl`, so that client-side and server-side apply can be mixed.
+    /// Updates the last-applied annotation for `kubectl`, so that client-side and server-side apply
+    /// can be mixed.
     fn sync_last_applied(&self, new: &mut Value, config: &Value) {
         let Some(last) =
             new.pointer_mut("/metadata/annotations").and_then(|a| a.get_mut(LAST_APPLIED))

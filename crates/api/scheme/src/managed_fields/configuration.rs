@@ -1,5 +1,5 @@
-//! Merges the apply configuration of a MutatingAdmissionPolicy into an object: like server-side apply, but without owners, so
-//! nothing is removed and nothing conflicts.
+//! Merges the apply configuration of a MutatingAdmissionPolicy into an object: like server-side
+//! apply, but without owners, so nothing is removed and nothing conflicts.
 
 use kontiki_apimachinery::field_path::Path;
 use serde_json::Value;

@@ -1,4 +1,5 @@
-//! Finds duplicate keys in the sets and keyed lists of an applied configuration. Such items cannot be owned individually.
+//! Finds duplicate keys in the sets and keyed lists of an applied configuration. Such items cannot
+//! be owned individually.
 
 use std::collections::BTreeSet;
 
@@ -48,7 +49,8 @@ pub fn duplicate_keys(shape: Shape<'_>, value: &Value) -> Vec<String> {
     messages
 }
 
-/// Appends the messages of a child up to the limit, each prefixed with the `step` that leads to the child.
+/// Appends the messages of a child up to the limit, each prefixed with the `step` that leads to the
+/// child.
 fn add(messages: &mut Vec<String>, mut child_messages: Vec<String>, step: impl FnOnce() -> String) {
     child_messages.truncate(MAX_REPORTED - messages.len());
     if !child_messages.is_empty() {

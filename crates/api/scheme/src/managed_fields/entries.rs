@@ -1,5 +1,5 @@
-//! The list of entries during a write, in its stored form: an entry is only decoded if the write affects its fields. A typical
-//! status update affects one of three.
+//! The list of entries during a write, in its stored form: an entry is only decoded if the write
+//! affects its fields. A typical status update affects one of three.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +63,8 @@ impl Entries {
         is_same_set
     }
 
-    /// Removes the changed fields from all managers of a version, and drops managers that then own nothing.
+    /// Removes the changed fields from all managers of a version, and drops managers that then own
+    /// nothing.
     pub(crate) fn release(&mut self, version: &str, changes: &Comparison) {
         let Comparison { removed, changed } = changes;
         self.0.retain_mut(|entry| {

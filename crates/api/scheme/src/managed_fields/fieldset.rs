@@ -1,8 +1,9 @@
-//! Sets of field paths, in memory as they are in `managedFields[].fieldsV1`: a trie of `f:name`, `k:{"key":..}`,
-//! `v:value`, `i:index` elements, where `.` says that the path itself belongs to the set.
+//! Sets of field paths, in memory as they are in `managedFields[].fieldsV1`: a trie of `f:name`,
+//! `k:{"key":..}`, `v:value`, `i:index` elements, where `.` says that the path itself belongs to
+//! the set.
 //!
-//! The operations are those of structured-merge-diff's `fieldpath.Set`. They work on single paths, except for `subtract_below`,
-//! which removes whole subtrees.
+//! The operations are those of structured-merge-diff's `fieldpath.Set`. They work on single paths,
+//! except for `subtract_below`, which removes whole subtrees.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -177,7 +178,8 @@ impl FieldSet {
         self.children.get(element)
     }
 
-    /// The child for a field. This searches instead of allocating an element, so it is only for the small sets of ignored fields.
+    /// The child for a field. This searches instead of allocating an element, so it is only for the
+    /// small sets of ignored fields.
     pub(crate) fn field(&self, name: &str) -> Option<&Node> {
         self.children
             .iter()
@@ -195,7 +197,8 @@ impl FieldSet {
     }
 
     pub(crate) fn add_all(&mut self, mut other: Self) {
-        // This and the other operations walk the smaller set, because an object can have thousands of managers.
+        // This and the other operations walk the smaller set, because an object can have thousands
+        // of managers.
         if other.children.len() > self.children.len() {
             std::mem::swap(self, &mut other);
         }
@@ -315,8 +318,8 @@ impl FieldSet {
         })
     }
 
-    /// Returns this set with additional members: the inner nodes for which `is_named` is true. `at` is the caller's position,
-    /// such as in a schema, and `descend` advances it by one element.
+    /// Returns this set with additional members: the inner nodes for which `is_named` is true. `at`
+    /// is the caller's position, such as in a schema, and `descend` advances it by one element.
     pub(crate) fn with_named_members<T: Copy>(
         &self,
         at: T,
@@ -335,7 +338,8 @@ impl FieldSet {
         self.children.values().map(|node| usize::from(node.member) + node.below.path_count()).sum()
     }
 
-    /// The first `limit` member paths, formatted for errors: `.spec.containers[name="app"].image`. Long ones are truncated.
+    /// The first `limit` member paths, formatted for errors: `.spec.containers[name="app"].image`.
+    /// Long ones are truncated.
     pub(crate) fn paths(&self, limit: usize) -> Vec<String> {
         let mut out = Vec::new();
         self.collect_paths("", limit, &mut out);

@@ -1,4 +1,5 @@
-//! `metadata.managedFields` in memory: one entry for each manager, decoded and encoded like upstream.
+//! `metadata.managedFields` in memory: one entry for each manager, decoded and encoded like
+//! upstream.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,7 +12,8 @@ use super::fieldset::FieldSet;
 /// Maximum number of `Update` entries. Beyond this, the oldest ones are merged.
 pub const MAX_UPDATE_MANAGERS: usize = 10;
 
-/// The identity of an entry. An applier keeps its entry across API versions, so its `api_version` is empty.
+/// The identity of an entry. An applier keeps its entry across API versions, so its `api_version`
+/// is empty.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ManagerKey {
     pub(crate) manager: String,
@@ -138,7 +140,8 @@ pub(crate) fn put(object: &mut Value, mut entries: Vec<Value>) {
     metadata_mut(object).insert("managedFields".into(), Value::Array(entries));
 }
 
-/// Merges the oldest `Update` entries into `ancient-changes` until at most `MAX_UPDATE_MANAGERS` are left.
+/// Merges the oldest `Update` entries into `ancient-changes` until at most `MAX_UPDATE_MANAGERS`
+/// are left.
 pub(crate) fn cap(managers: &mut Managers) {
     let mut updaters: Vec<ManagerKey> =
         managers.keys().filter(|key| !key.is_apply).cloned().collect();
@@ -165,7 +168,8 @@ pub(crate) fn cap(managers: &mut Managers) {
     }
 }
 
-/// Whether two objects only differ in the timestamps of their managed fields. Such a write is a no-op.
+/// Whether two objects only differ in the timestamps of their managed fields. Such a write is a
+/// no-op.
 pub fn equal_ignoring_timestamps(a: &Value, b: &Value) -> bool {
     equal_except(a, b, "metadata", |a, b| {
         equal_except(a, b, "managedFields", |a, b| match (a, b) {

@@ -1,5 +1,5 @@
-//! Merges an applied configuration into the live object. The configuration's values win; keyed lists keep the live order, and
-//! new items are inserted at their position in the configuration.
+//! Merges an applied configuration into the live object. The configuration's values win; keyed
+//! lists keep the live order, and new items are inserted at their position in the configuration.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

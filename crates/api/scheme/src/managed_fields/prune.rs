@@ -1,5 +1,6 @@
-//! Removes fields that an applier applied last time but not now, unless another manager owns them too. The comparison uses the
-//! version of the last apply, and for each other owner that owner's version.
+//! Removes fields that an applier applied last time but not now, unless another manager owns them
+//! too. The comparison uses the version of the last apply, and for each other owner that owner's
+//! version.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -14,8 +15,8 @@ use super::writer::FieldManager;
 use crate::kind::Kind;
 
 impl FieldManager<'_> {
-    /// Removes fields from the merged object that the applier no longer applies. `managers` contains the new configuration,
-    /// `last` the previous one.
+    /// Removes fields from the merged object that the applier no longer applies. `managers`
+    /// contains the new configuration, `last` the previous one.
     pub(crate) fn prune(&self, merged: Value, managers: &Managers, last: &Managed) -> Value {
         let Some(last_view) = self.view(&last.api_version) else {
             return merged;
@@ -27,9 +28,9 @@ impl FieldManager<'_> {
             let all = owned.entry(&managed.api_version).or_default();
             all.add_all(managed.fields.clone());
         }
-        // Removes the whole previous configuration, and then restores the fields that others own and those that never belonged
-        // to this manager. The current version is processed first, because conversions may need the fields that its managers
-        // own.
+        // Removes the whole previous configuration, and then restores the fields that others own
+        // and those that never belonged to this manager. The current version is processed first,
+        // because conversions may need the fields that its managers own.
         let mut pruned = last_view.remove_fields(&converted, &last_set);
         let first = owned.remove_entry(&*last.api_version);
         for (version, owned) in first.into_iter().chain(owned) {

@@ -1,5 +1,5 @@
-//! Fields that no manager can own: system metadata, and those that a subresource resets (upstream's `GetResetFields`). All sets
-//! are computed once.
+//! Fields that no manager can own: system metadata, and those that a subresource resets (upstream's
+//! `GetResetFields`). All sets are computed once.
 
 use std::sync::LazyLock;
 

@@ -1,5 +1,5 @@
-//! The information that merges need from a schema: which values are atomic, which keys identify list items, and the strategy of
-//! a strategic merge patch.
+//! The information that merges need from a schema: which values are atomic, which keys identify
+//! list items, and the strategy of a strategic merge patch.
 
 use kontiki_apimachinery::schema::{ListKind, Merge, Schema};
 use serde_json::Value;
@@ -12,7 +12,8 @@ pub struct Shape<'a> {
     schema: Option<&'a Schema>,
     /// Whether the parent's field declares this value atomic.
     is_atomic: bool,
-    /// Whether the parent's zero value already has this field: a struct stored by value, or a field without `omitempty`.
+    /// Whether the parent's zero value already has this field: a struct stored by value, or a field
+    /// without `omitempty`.
     pub(crate) is_in_zero_value: bool,
 }
 
@@ -86,12 +87,14 @@ impl<'a> Shape<'a> {
         }
     }
 
-    /// Whether a strategic merge patch replaces the value here as a whole, which it only does for raw JSON.
+    /// Whether a strategic merge patch replaces the value here as a whole, which it only does for
+    /// raw JSON.
     pub fn patch_replaces(self) -> bool {
         matches!(self.schema, Some(Schema::Any))
     }
 
-    /// Whether a strategic merge patch replaces this field of a struct as a whole. Upstream has one such field.
+    /// Whether a strategic merge patch replaces this field of a struct as a whole. Upstream has one
+    /// such field.
     pub fn patch_replaces_field(self, name: &str) -> bool {
         name == "selector"
             && matches!(self.schema, Some(Schema::Object(object)) if &*object.name == "PodDisruptionBudgetSpec")

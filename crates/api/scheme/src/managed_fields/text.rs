@@ -1,7 +1,8 @@
-//! Writes the managed fields of a new object as JSON text. As a tree they take more allocations than the object itself, and most
-//! creates would only serialize and free that tree.
+//! Writes the managed fields of a new object as JSON text. As a tree they take more allocations
+//! than the object itself, and most creates would only serialize and free that tree.
 //!
-//! The text is exactly what serializing the result of `walk::created` gives; a test in `kontiki-registry` compares them.
+//! The text is exactly what serializing the result of `walk::created` gives; a test in
+//! `kontiki-registry` compares them.
 
 use kontiki_apimachinery::json::write_string;
 use kontiki_apimachinery::meta::Meta;
@@ -57,7 +58,8 @@ impl FieldManager<'_> {
     }
 }
 
-/// Writes fieldsV1. Keys come out sorted, because `.` sorts before every element, and a tree's fields are sorted already.
+/// Writes fieldsV1. Keys come out sorted, because `.` sorts before every element, and a tree's
+/// fields are sorted already.
 struct Writer {
     json: Vec<u8>,
     depth: usize,
@@ -92,7 +94,8 @@ impl Writer {
         has_elements
     }
 
-    /// The counterpart of `walk::added_fields`. `is_member` says whether the value itself is owned, besides those below it.
+    /// The counterpart of `walk::added_fields`. `is_member` says whether the value itself is owned,
+    /// besides those below it.
     fn added(&mut self, shape: Shape<'_>, value: &Value, is_member: bool) {
         if is_leaf(shape, None, Some(value)) {
             return self.raw("{}");

@@ -1,5 +1,5 @@
-//! Each manager owns fields in the version that it used. To find out which fields of other managers a write has changed, the
-//! objects are compared in their versions.
+//! Each manager owns fields in the version that it used. To find out which fields of other managers
+//! a write has changed, the objects are compared in their versions.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -31,7 +31,8 @@ impl FieldManager<'_> {
         }
     }
 
-    /// Compares two objects in the given version. Returns `None` if the kind no longer has that version.
+    /// Compares two objects in the given version. Returns `None` if the kind no longer has that
+    /// version.
     pub(crate) fn changes_in(
         &self,
         api_version: &str,

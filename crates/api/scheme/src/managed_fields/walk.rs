@@ -1,5 +1,5 @@
-//! Walks over one or two trees along a schema: lists the paths that a tree sets, compares two trees, and removes paths from a
-//! tree.
+//! Walks over one or two trees along a schema: lists the paths that a tree sets, compares two
+//! trees, and removes paths from a tree.
 
 use std::collections::BTreeMap;
 
@@ -88,7 +88,8 @@ fn collect(shape: Shape<'_>, value: &Value) -> Node {
     set
 }
 
-/// Compares `new` with `old`, or with the zero value if there is none. Skips paths at or below `ignored`.
+/// Compares `new` with `old`, or with the zero value if there is none. Skips paths at or below
+/// `ignored`.
 pub(crate) fn compare(
     shape: Shape<'_>,
     old: Option<&Value>,
@@ -107,8 +108,9 @@ pub(crate) fn compare(
     Comparison { removed, changed }
 }
 
-/// The fields that a new object sets, as fieldsV1, skipping paths at or below `ignored`. The baseline is Go's zero value, which
-/// is not empty: it has the structs that are stored by value, and null or zero for fields without `omitempty`.
+/// The fields that a new object sets, as fieldsV1, skipping paths at or below `ignored`. The
+/// baseline is Go's zero value, which is not empty: it has the structs that are stored by value,
+/// and null or zero for fields without `omitempty`.
 pub(crate) fn created(
     shape: Shape<'_>,
     new: &Value,
@@ -143,7 +145,8 @@ pub(crate) fn created(
     out
 }
 
-/// The fieldsV1 of an added value: itself and everything below it. For a leaf, that is the empty object.
+/// The fieldsV1 of an added value: itself and everything below it. For a leaf, that is the empty
+/// object.
 fn added_fields(shape: Shape<'_>, value: &Value) -> Map<String, Value> {
     let mut out = Map::new();
     if is_leaf(shape, None, Some(value)) {

@@ -1,4 +1,5 @@
-//! Records ownership on updates: the fields that a write changes belong to its manager afterwards, and to no other.
+//! Records ownership on updates: the fields that a write changes belong to its manager afterwards,
+//! and to no other.
 
 use std::collections::BTreeSet;
 
@@ -94,7 +95,8 @@ impl<'a> FieldManager<'a> {
         self.track(live, new, entries);
     }
 
-    /// Like [`Self::update`] for a `new` without entries of its own, but moves the entries out of `live` instead of copying them.
+    /// Like [`Self::update`] for a `new` without entries of its own, but moves the entries out of
+    /// `live` instead of copying them.
     pub fn update_consuming(&self, mut live: Value, new: &mut Value) {
         let stored = live
             .get_mut("metadata")
@@ -116,7 +118,8 @@ impl<'a> FieldManager<'a> {
         managed::put(new, entries.finish());
     }
 
-    /// A new object has a single owner of all its fields, whose entry is written while walking over the object.
+    /// A new object has a single owner of all its fields, whose entry is written while walking over
+    /// the object.
     fn create(&self, new: &mut Value) {
         let owned = walk::created(self.shape(), new, Some(unowned_on_create(self.kind)));
         if !owned.is_empty() {
@@ -126,7 +129,8 @@ impl<'a> FieldManager<'a> {
         }
     }
 
-    /// Records a write that covers both the object and its status, as if they had been written separately.
+    /// Records a write that covers both the object and its status, as if they had been written
+    /// separately.
     pub fn update_with_status(&self, live: &Value, new: &mut Value) {
         if let Some(mut entries) = self.entries(Some(live), new) {
             let mut changes = walk::compare(self.shape(), Some(live), new, empty_set());
@@ -143,8 +147,8 @@ impl<'a> FieldManager<'a> {
         }
     }
 
-    /// Takes the initial entries out of `new`. Returns `None` for an untracked object, which stays untracked until its first
-    /// apply.
+    /// Takes the initial entries out of `new`. Returns `None` for an untracked object, which stays
+    /// untracked until its first apply.
     fn entries(&self, live: Option<&Value>, new: &mut Value) -> Option<Entries> {
         let sent = managed::take(new);
         let stored = live.and_then(managed::entries_of);
@@ -177,7 +181,8 @@ impl<'a> FieldManager<'a> {
         entries.forget(&unknown);
     }
 
-    /// Gives the changed fields to this manager, and removes them from the others that use the same API version.
+    /// Gives the changed fields to this manager, and removes them from the others that use the same
+    /// API version.
     pub(crate) fn record(&self, changes: Comparison, entries: &mut Entries) {
         let key = self.key(false);
         if entries.renew(&key, &changes, self.time) {

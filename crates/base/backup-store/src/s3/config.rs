@@ -14,7 +14,8 @@ pub struct S3Config {
     /// Region of the bucket [default: us-east-1]
     #[arg(long = "s3-region", env = "AWS_REGION")]
     pub region: Option<String>,
-    /// Access key in the format of ~/.aws/credentials [default: $AWS_ACCESS_KEY_ID and $AWS_SECRET_ACCESS_KEY]
+    /// Access key in the format of ~/.aws/credentials [default: $AWS_ACCESS_KEY_ID and
+    /// $AWS_SECRET_ACCESS_KEY]
     #[arg(long = "s3-credentials-file", value_name = "FILE")]
     pub credentials_file: Option<PathBuf>,
     /// Get the access key from the IAM role of this EC2 instance

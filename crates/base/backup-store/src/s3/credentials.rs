@@ -1,4 +1,5 @@
-//! The access key for S3: from a file in the format of `~/.aws/credentials`, the environment, or the machine's instance role.
+//! The access key for S3: from a file in the format of `~/.aws/credentials`, the environment, or
+//! the machine's instance role.
 
 use std::path::{Path, PathBuf};
 
@@ -67,7 +68,8 @@ fn read(file: &Path) -> Result<Credentials> {
     })
 }
 
-/// Reads the default profile. Lines before the first profile count too, so a file of environment variables also works.
+/// Reads the default profile. Lines before the first profile count too, so a file of environment
+/// variables also works.
 fn parse(text: &str) -> Option<Credentials> {
     let (mut is_default, mut settings) = (true, Vec::new());
     for line in text.lines().map(str::trim) {

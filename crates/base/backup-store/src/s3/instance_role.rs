@@ -1,4 +1,5 @@
-//! The temporary credentials of an EC2 instance's role, from version 2 of the instance metadata service (IMDSv2).
+//! The temporary credentials of an EC2 instance's role, from version 2 of the instance metadata
+//! service (IMDSv2).
 //!
 //! Unlike Amazon's SDKs, Kontiki calls the service only if it is configured to. A forgotten access
 //! key is then an error at the start, and no machine calls a metadata address by accident.
@@ -62,7 +63,8 @@ impl InstanceRole {
         Ok(Self { endpoint, clock, cached: Mutex::default() })
     }
 
-    /// The current credentials. While the service is down, the last ones are used until they expire.
+    /// The current credentials. While the service is down, the last ones are used until they
+    /// expire.
     pub(super) async fn credentials(&self) -> Result<Credentials> {
         let mut cached = self.cached.lock().await;
         if let Some(fresh) = cached.as_ref().filter(|it| self.clock.unix_ms() < it.refresh_unix_ms)

@@ -97,7 +97,8 @@ pub(super) fn upload_id(body: &[u8]) -> Result<String> {
     Ok(parse::<Upload>(body, "InitiateMultipartUpload")?.upload_id)
 }
 
-/// Checks the response to `CompleteMultipartUpload`, which can fail after its status 200 has been sent.
+/// Checks the response to `CompleteMultipartUpload`, which can fail after its status 200 has been
+/// sent.
 pub(super) fn check_completed(body: &[u8]) -> Result<()> {
     check_root(&decode(body), "CompleteMultipartUpload")
 }

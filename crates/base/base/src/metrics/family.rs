@@ -1,7 +1,7 @@
 //! Metrics with labels.
 //!
-//! `prometheus_client`'s own `Family` can neither limit its size nor tell which series are still in use, and label values here
-//! come from the names of API objects.
+//! `prometheus_client`'s own `Family` can neither limit its size nor tell which series are still in
+//! use, and label values here come from the names of API objects.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,7 +10,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 
-/// Label combinations per family. Further ones share one series, whose label values are all `others`.
+/// Label combinations per family. Further ones share one series, whose label values are all
+/// `others`.
 const MAX_SERIES: usize = 2048;
 
 type Labels = Vec<(&'static str, String)>;
@@ -28,7 +29,8 @@ impl<M: EncodeMetric> Family<M> {
         Self { label_names, new_series, series: Mutex::new(BTreeMap::new()) }
     }
 
-    /// Returns the series with these label values. The lookup locks and allocates, so hot paths should keep the result.
+    /// Returns the series with these label values. The lookup locks and allocates, so hot paths
+    /// should keep the result.
     pub fn with_labels(&self, values: &[&str]) -> Arc<M> {
         debug_assert_eq!(values.len(), self.label_names.len());
         let values = values.iter().map(|value| (*value).to_owned());

@@ -1,4 +1,5 @@
-//! Counts and times API requests under the names and labels of kube-apiserver, which common alerts and dashboards read.
+//! Counts and times API requests under the names and labels of kube-apiserver, which common alerts
+//! and dashboards read.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
@@ -43,7 +44,8 @@ struct Cache {
 }
 
 impl Request<'_> {
-    /// Records the response. A long-running request has no `latency`, and is counted when its response begins.
+    /// Records the response. A long-running request has no `latency`, and is counted when its
+    /// response begins.
     pub fn observe(&self, code: u16, latency: Option<Duration>) {
         static CACHE: LazyLock<Cache> = LazyLock::new(Cache::default);
         let key = CACHE.hasher.hash_one((self, code, latency.is_some()));

@@ -79,8 +79,8 @@ pub struct Args {
     /// Run this many simulated nodes, named after --node-name and numbered, instead of a real one
     #[arg(long, value_name = "N")]
     hollow: Option<u32>,
-    /// Average milliseconds that a simulated container takes to start or stop; 0 measures the control plane alone
-    /// [default: 125]
+    /// Average milliseconds that a simulated container takes to start or stop; 0 measures the
+    /// control plane alone [default: 125]
     #[arg(long, value_name = "MS")]
     hollow_start_ms: Option<u64>,
     /// Log filter
@@ -118,7 +118,8 @@ pub async fn run(args: Args) -> Result<()> {
     }
     if cleanup {
         check_root()?;
-        // Existing pods may have been connected by CNI plugins, even if the agent no longer uses them for new ones.
+        // Existing pods may have been connected by CNI plugins, even if the agent no longer uses
+        // them for new ones.
         config.cni_config_dir.get_or_insert_default();
         // Nothing is pulled, so the plugins may be uninstalled already.
         config.image_credential_provider_config = None;
@@ -279,7 +280,8 @@ fn plugins(config: &AgentConfig) -> Option<Cni> {
     })
 }
 
-/// `system-reserved`. Unless that key sets memory, the memory of this machine's replicas is reserved.
+/// `system-reserved`. Unless that key sets memory, the memory of this machine's replicas is
+/// reserved.
 fn reserved_with_replicas(config: &AgentConfig) -> Result<Capacity> {
     let mut reserved = reserved(&config.system_reserved)?;
     if !config.system_reserved.contains_key("memory") {

@@ -1,5 +1,5 @@
-//! `kontiki apply`: applies manifests as `kubectl apply` does, optionally only if the cluster is still in the state that a plan
-//! was based on.
+//! `kontiki apply`: applies manifests as `kubectl apply` does, optionally only if the cluster is
+//! still in the state that a plan was based on.
 
 use std::collections::BTreeSet;
 

@@ -23,15 +23,17 @@ pub struct Args {
     name: String,
     #[command(flatten)]
     kubeconfig: KubeconfigArgs,
-    /// Concurrent connections; for watch, watchers [default: 64; watch: 5000; overload: 200; raft and pod-start: 1]
+    /// Concurrent connections; for watch, watchers [default: 64; watch: 5000; overload: 200; raft
+    /// and pod-start: 1]
     #[arg(long)]
     connections: Option<usize>,
-    /// Total operations. For list, memory, rollout, cluster, election and growth: pods. For idle, heartbeat and overload:
-    /// seconds. For failover and transfer: leader changes
+    /// Total operations. For list, memory, rollout, cluster, election and growth: pods. For idle,
+    /// heartbeat and overload: seconds. For failover and transfer: leader changes
     #[arg(long)]
     count: Option<usize>,
-    /// Operations per second; latency counts from when each is due [default: unlimited; transfer: 200; overload: three times
-    /// the capacity; watch: 1000 events with field selectors, 200000 deliveries without; cluster: 100 pod starts]
+    /// Operations per second; latency counts from when each is due [default: unlimited; transfer:
+    /// 200; overload: three times the capacity; watch: 1000 events with field selectors, 200000
+    /// deliveries without; cluster: 100 pod starts]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
     /// Run N times, and show the median and range of each result
@@ -43,17 +45,20 @@ pub struct Args {
     /// Skip the clean-up: leave the namespaces and simulated nodes in the cluster
     #[arg(long, conflicts_with = "repeat")]
     keep: bool,
-    /// For cluster: first restart the replicas with this event-ttl, such as 2m. The set-up then waits until its Events have expired
+    /// For cluster: first restart the replicas with this event-ttl, such as 2m. The set-up then
+    /// waits until its Events have expired
     #[arg(long, value_name = "DURATION", value_parser = kontiki_config::parse_duration)]
     event_ttl: Option<Duration>,
-    /// For cluster: leave out the memory per pod and per session, which shortens the set-up by several minutes
+    /// For cluster: leave out the memory per pod and per session, which shortens the set-up by
+    /// several minutes
     #[arg(long)]
     skip_memory: bool,
-    /// A directory on the servers' disk, whose sync rate is added to the report [default: --data-dir, if given]
+    /// A directory on the servers' disk, whose sync rate is added to the report [default:
+    /// --data-dir, if given]
     #[arg(long)]
     disk: Option<PathBuf>,
-    /// Directory of a `kontiki up` cluster on this machine. Its processes are measured too, and failover and cluster kill
-    /// its leader
+    /// Directory of a `kontiki up` cluster on this machine. Its processes are measured too, and
+    /// failover and cluster kill its leader
     #[arg(long)]
     data_dir: Option<PathBuf>,
     /// Also measure the CPU time and memory of this process; repeatable
@@ -68,8 +73,8 @@ pub struct Args {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Sizes")]
 struct ScaleArgs {
-    /// Simulated nodes [default: cluster: 5000; election: one per 100 pods; growth: one per 30 pods; running, rollout and
-    /// memory: none]
+    /// Simulated nodes [default: cluster: 5000; election: one per 100 pods; growth: one per 30
+    /// pods; running, rollout and memory: none]
     #[arg(long, value_name = "N")]
     nodes: Option<NonZeroUsize>,
     /// Deployments that own the pods, for cluster and growth [default: one per 15 pods]

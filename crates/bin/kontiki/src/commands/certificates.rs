@@ -1,7 +1,9 @@
-//! `kontiki certificates`: shows when certificates expire, revokes them, and rotates the cluster's authorities.
+//! `kontiki certificates`: shows when certificates expire, revokes them, and rotates the cluster's
+//! authorities.
 //!
-//! A rotation has three steps (`kontiki_pki::rotation`), each taken when all machines have adopted the previous one. `rotate`
-//! takes the first two. The third locks out every credential that was not renewed, so it needs `--retire`.
+//! A rotation has three steps (`kontiki_pki::rotation`), each taken when all machines have adopted
+//! the previous one. `rotate` takes the first two. The third locks out every credential that was
+//! not renewed, so it needs `--retire`.
 
 mod revoke;
 
@@ -36,12 +38,14 @@ pub struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Show when each replica's certificates expire, and which machines have not adopted new authorities yet
+    /// Show when each replica's certificates expire, and which machines have not adopted new
+    /// authorities yet
     Status {
         #[command(flatten)]
         format: FormatArgs,
     },
-    /// Renew the administrator's key and certificate, and the trusted authorities in this kubeconfig
+    /// Renew the administrator's key and certificate, and the trusted authorities in this
+    /// kubeconfig
     Renew,
     /// Revoke all certificates that a node, gateway or user has now, and close their connections
     Revoke {
@@ -56,10 +60,11 @@ enum Action {
         #[command(flatten)]
         format: FormatArgs,
     },
-    /// Replace the certificate authorities, all certificates and the key of ServiceAccount tokens, and renew this kubeconfig
+    /// Replace the certificate authorities, all certificates and the key of ServiceAccount tokens,
+    /// and renew this kubeconfig
     Rotate {
-        /// The last step: stop trusting the old keys. Certificates and tokens that they signed, for instance in copied
-        /// kubeconfigs, no longer work, and all join tokens are deleted
+        /// The last step: stop trusting the old keys. Certificates and tokens that they signed, for
+        /// instance in copied kubeconfigs, no longer work, and all join tokens are deleted
         #[arg(long)]
         retire: bool,
         /// Seconds to wait for all machines to adopt each step; the rotation can be resumed later
@@ -136,7 +141,9 @@ async fn status(kubeconfig: &KubeconfigArgs) -> Result<GetCertificatesResponse> 
     grpc::call(cluster.get_certificates(GetCertificatesRequest {})).await
 }
 
-/// Waits until all machines have adopted the step `after`, takes the step `name`, and waits until they have adopted it too. If `name` equals `after`, an earlier command took the step and timed out.
+/// Waits until all machines have adopted the step `after`, takes the step `name`, and waits until
+/// they have adopted it too. If `name` equals `after`, an earlier command took the step and timed
+/// out.
 async fn step(
     kubeconfig: &KubeconfigArgs,
     name: &str,
@@ -162,7 +169,8 @@ async fn step(
             Ok(status) => status.behind,
             Err(error) => vec![format!("{error:#}")],
         };
-        // Renew before reconnecting, because the server may already present a certificate of the new authority.
+        // Renew before reconnecting, because the server may already present a certificate of the
+        // new authority.
         if taken && let Err(error) = renew(kubeconfig, KeyChange::IfPossible).await {
             pending = vec![format!("this kubeconfig ({error:#})")];
         } else if taken && (pending.is_empty() || force) {
@@ -179,7 +187,8 @@ async fn step(
     }
 }
 
-/// Whether a renewal replaces the kubeconfig's private key, which all copies of the kubeconfig share.
+/// Whether a renewal replaces the kubeconfig's private key, which all copies of the kubeconfig
+/// share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum KeyChange {
     IfPossible,
@@ -217,7 +226,8 @@ async fn renew(kubeconfig: &KubeconfigArgs, key_change: KeyChange) -> Result<()>
     kubeconfig::replace_data(&kubeconfig.files(), &changes)
 }
 
-/// The key as it is embedded in the kubeconfig; `None` if it is not embedded, or is shared with another certificate.
+/// The key as it is embedded in the kubeconfig; `None` if it is not embedded, or is shared with
+/// another certificate.
 fn embedded_key(kubeconfig: &KubeconfigArgs, pair: &CertKeyPair) -> Result<Option<String>> {
     let paths = kubeconfig.files();
     let texts = paths.iter().map(|path| files::read(path));

@@ -1,4 +1,5 @@
-//! `kontiki dashboard`: serves the dashboard on a local port with the kubeconfig's credentials, and opens it in a browser.
+//! `kontiki dashboard`: serves the dashboard on a local port with the kubeconfig's credentials, and
+//! opens it in a browser.
 
 use std::ffi::OsString;
 use std::process::Stdio;
@@ -45,7 +46,8 @@ pub async fn run(args: Args) -> Result<()> {
     Ok(())
 }
 
-/// The users whose browsers may log in: the current user, the caller of `sudo`, and root, who could read the kubeconfig anyway.
+/// The users whose browsers may log in: the current user, the caller of `sudo`, and root, who could
+/// read the kubeconfig anyway.
 fn allowed_uids() -> Vec<u32> {
     let uid = getuid();
     let caller = variable("SUDO_UID")

@@ -1,6 +1,6 @@
-//! `kontiki debug`: collects status, metrics, health, objects without their specs, logs and configuration in one archive for
-//! support. Objects are reduced to the fields listed here, and texts that look like keys are removed, so that it contains no
-//! secrets.
+//! `kontiki debug`: collects status, metrics, health, objects without their specs, logs and
+//! configuration in one archive for support. Objects are reduced to the fields listed here, and
+//! texts that look like keys are removed, so that it contains no secrets.
 
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -221,7 +221,8 @@ fn local_files(layout: &Layout) -> Vec<PathBuf> {
     paths
 }
 
-/// The name in the archive, `files/FOLDER/FILE`. It tells files apart without revealing their full paths.
+/// The name in the archive, `files/FOLDER/FILE`. It tells files apart without revealing their full
+/// paths.
 fn name(path: &Path) -> String {
     let folder = path.parent().and_then(Path::file_name);
     let mut parts = PathBuf::from("files");

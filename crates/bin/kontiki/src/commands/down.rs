@@ -40,7 +40,8 @@ pub async fn run(args: Args) -> Result<()> {
     let layout = args.cluster.layout()?;
     let has_cluster = layout.has_cluster()?;
     check_owner(&layout)?;
-    // Other programs have a `cluster.toml` too. A cluster whose settings are damaged still has its token.
+    // Other programs have a `cluster.toml` too. A cluster whose settings are damaged still has its
+    // token.
     if has_cluster && !layout.admin_token().exists() {
         kontiki_config::load::<Settings>(&layout.settings())
             .with_context(|| format!("no cluster in {}", layout.dir().display()))?;
@@ -80,7 +81,8 @@ pub async fn run(args: Args) -> Result<()> {
 }
 
 /// Without a flag, the command acts on the default cluster, while `kontiki status` and kubectl
-/// follow the current context. If the two differ, a purge is refused. A stop only warns, because it can be undone.
+/// follow the current context. If the two differ, a purge is refused. A stop only warns, because it
+/// can be undone.
 fn check_choice(args: &Args, layout: &Layout) -> Result<()> {
     if args.cluster.name.is_some() || args.cluster.data_dir.is_some() {
         return Ok(());
@@ -109,8 +111,9 @@ fn check_choice(args: &Args, layout: &Layout) -> Result<()> {
     Ok(())
 }
 
-/// Removes the cluster's directory. Configuration files are removed first: if a purge is interrupted, the next one has no nodes
-/// to clean up. Keys are removed last, because they identify the directory as a cluster's.
+/// Removes the cluster's directory. Configuration files are removed first: if a purge is
+/// interrupted, the next one has no nodes to clean up. Keys are removed last, because they identify
+/// the directory as a cluster's.
 fn remove(layout: &Layout) -> Result<()> {
     let first = [layout.configs(), layout.run(), layout.data(""), layout.logs()];
     let mut all = Vec::from(first);

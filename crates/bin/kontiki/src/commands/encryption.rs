@@ -32,7 +32,8 @@ enum Action {
     },
     /// Encrypt everything with new keys and delete the old ones
     Rotate {
-        /// Seconds to wait until all replicas are done; they continue even if the command stops waiting
+        /// Seconds to wait until all replicas are done; they continue even if the command stops
+        /// waiting
         #[arg(long, default_value_t = 300)]
         wait: u64,
     },

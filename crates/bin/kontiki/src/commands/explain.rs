@@ -1,5 +1,5 @@
-//! `kontiki explain KIND/NAME`: shows why an object does not work, the cause first. For a pod without a node, it also shows what
-//! each node lacks.
+//! `kontiki explain KIND/NAME`: shows why an object does not work, the cause first. For a pod
+//! without a node, it also shows what each node lacks.
 
 use std::cmp::Reverse;
 
@@ -36,7 +36,8 @@ pub async fn run(args: Args) -> Result<()> {
         print_explanation(&explanation);
     }
     let mut notes = explanation.notes.clone();
-    // The scheduler's report needs a list of all nodes and pods, which is slow in a large cluster and forbidden to many users.
+    // The scheduler's report needs a list of all nodes and pods, which is slow in a large cluster
+    // and forbidden to many users.
     let report = if is_document || args.scores {
         explanation.report(&objects, &mut notes).await
     } else if explanation.is_unscheduled() {

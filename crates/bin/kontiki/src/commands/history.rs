@@ -1,5 +1,5 @@
-//! `kontiki history [KIND/NAME]`: lists the versions of an object, or the latest changes of all objects, with who made them and
-//! when.
+//! `kontiki history [KIND/NAME]`: lists the versions of an object, or the latest changes of all
+//! objects, with who made them and when.
 
 use anyhow::Result;
 use kontiki_actions::history;
@@ -113,7 +113,8 @@ pub async fn run(args: Args) -> Result<()> {
     Ok(())
 }
 
-/// Whether a creation's content is no longer the original one. The history only has the object as it was at the next change by a user.
+/// Whether a creation's content is no longer the original one. The history only has the object as
+/// it was at the next change by a user.
 fn includes_later_changes(version: &Version) -> bool {
     version.change == ChangeType::Created
         && version.origin != Origin::ManagedFields
@@ -160,7 +161,8 @@ async fn list_recent(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// The fields that a change touched. Empty if they cannot be determined, as when the kind is gone or its conversion webhook is down.
+/// The fields that a change touched. Empty if they cannot be determined, as when the kind is gone
+/// or its conversion webhook is down.
 async fn changed_fields(objects: &ObjectClient, change: &Change) -> Vec<String> {
     let collection = change.collection(&change.namespace);
     let Some(collection) = collection.filter(|_| change.change == ChangeType::Changed) else {

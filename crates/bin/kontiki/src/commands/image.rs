@@ -18,7 +18,8 @@ pub struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Copy images of the local Docker Engine, or archives made by `docker save`, to the cluster's nodes
+    /// Copy images of the local Docker Engine, or archives made by `docker save`, to the cluster's
+    /// nodes
     Load(Load),
     /// Build the sample images in the local Docker Engine
     Sample,

@@ -1,4 +1,5 @@
-//! Code shared by the commands for local clusters, and `kontiki local`, the hidden helper processes of nodes in containers.
+//! Code shared by the commands for local clusters, and `kontiki local`, the hidden helper processes
+//! of nodes in containers.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
@@ -38,7 +39,8 @@ impl ClusterArgs {
     }
 }
 
-/// Fails if the cluster is another user's, who could not use the files that this process would write.
+/// Fails if the cluster is another user's, who could not use the files that this process would
+/// write.
 pub fn check_owner(layout: &Layout) -> Result<()> {
     let owner = layout.settings().metadata().ok().map(|it| it.uid());
     if let Some(owner) = owner.filter(|it| *it != 0 && *it != nix::unistd::geteuid().as_raw()) {
@@ -53,7 +55,8 @@ pub fn identity(layout: &Layout, name: &str) -> Option<Identity> {
     kontiki_config::load(&layout.data(name).join(IDENTITY)).ok()
 }
 
-/// The running process of a replica, if it belongs to a local cluster of this user or to the cluster whose directory contains the kubeconfig.
+/// The running process of a replica, if it belongs to a local cluster of this user or to the
+/// cluster whose directory contains the kubeconfig.
 pub fn find_replica(kubeconfig: &KubeconfigArgs, cluster_id: &str, id: u64) -> Option<Process> {
     let files = kubeconfig.files();
     let beside_files = files.iter().filter_map(|it| it.parent().map(Layout::new));
@@ -118,7 +121,8 @@ pub fn run(helper: Helper) -> Result<()> {
     }
 }
 
-/// Runs `work` until it ends or the process gets SIGTERM, which the first process of a container would otherwise ignore.
+/// Runs `work` until it ends or the process gets SIGTERM, which the first process of a container
+/// would otherwise ignore.
 fn until_stopped(work: impl Future<Output = Result<()>>) -> Result<()> {
     // These processes only copy bytes, and there are several of them.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -13,7 +13,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A replica or node, such as server-2 or node-1, or `servers` or `nodes` for all of them [default: all processes]
+    /// A replica or node, such as server-2 or node-1, or `servers` or `nodes` for all of them
+    /// [default: all processes]
     #[arg(value_name = "PROCESS")]
     processes: Vec<String>,
     /// Keep printing new lines

@@ -62,7 +62,8 @@ enum Action {
         #[arg(default_value_t = 0)]
         id: u64,
     },
-    /// After a lost quorum or a damaged log, create a new cluster from a surviving replica, which must be stopped
+    /// After a lost quorum or a damaged log, create a new cluster from a surviving replica, which
+    /// must be stopped
     Recover(recover::Args),
 }
 
@@ -105,7 +106,8 @@ pub async fn run(args: Args) -> Result<()> {
             }
             grpc::call(cluster.remove_member(RemoveMemberRequest { id })).await?;
             match super::local::find_replica(&args.kubeconfig, &cluster_id, id) {
-                // A removed replica would keep accepting connections on the port that all local replicas share.
+                // A removed replica would keep accepting connections on the port that all local
+                // replicas share.
                 Some(process) if process.stop().await.is_ok() => {
                     println!("replica {id} was removed, and {} was stopped", process.name);
                 }

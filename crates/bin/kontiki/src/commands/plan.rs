@@ -1,5 +1,5 @@
-//! `kontiki plan`: shows what applying manifests would change, where new pods would be scheduled, which pods they would
-//! preempt, and what a quota would refuse. It changes nothing.
+//! `kontiki plan`: shows what applying manifests would change, where new pods would be scheduled,
+//! which pods they would preempt, and what a quota would refuse. It changes nothing.
 
 use std::io::Write as _;
 use std::process::exit;

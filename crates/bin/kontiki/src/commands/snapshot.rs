@@ -1,5 +1,5 @@
-//! `kontiki snapshot`: saves the state of a running cluster together with the keys of its authorities, shows what a snapshot
-//! contains, and creates a new cluster from one.
+//! `kontiki snapshot`: saves the state of a running cluster together with the keys of its
+//! authorities, shows what a snapshot contains, and creates a new cluster from one.
 
 mod restore;
 mod retention;
@@ -32,7 +32,8 @@ pub struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Save the state and the keys of a running cluster to a file, which gives full access to the cluster
+    /// Save the state and the keys of a running cluster to a file, which gives full access to the
+    /// cluster
     Save {
         /// File to write, or a directory in which to create a timestamped file
         file: PathBuf,
@@ -96,7 +97,8 @@ async fn save(kubeconfig: &KubeconfigArgs, target: &Path, keep: Option<u16>) -> 
     progress.begin("saving");
     let cluster = grpc::cluster(&client_config).await?;
     let unwritable = || format!("cannot write {}", target.display());
-    // The file is renamed only when it is complete and synced, so a failed save leaves neither a bad snapshot nor keys behind.
+    // The file is renamed only when it is complete and synced, so a failed save leaves neither a
+    // bad snapshot nor keys behind.
     let dir = if is_dir { Some(target) } else { target.parent() };
     let mut partial = tempfile::Builder::new()
         .prefix("kontiki-")

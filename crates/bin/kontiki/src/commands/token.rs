@@ -53,7 +53,8 @@ pub async fn run(args: Args) -> Result<()> {
             let service = if role == "node" { "agent" } else { role };
             let endpoint = client_config.endpoint();
             let join = format!("{service} --join {}", shlex::try_quote(endpoint)?);
-            // The token is never an argument of a process, because any user can read those. `echo` is built into shells.
+            // The token is never an argument of a process, because any user can read those. `echo`
+            // is built into shells.
             let command = format!("echo {token} | sudo kontiki install {join} --token-file -");
             if format.is_document() {
                 return format.print(&json!({ "token": token, "role": role, "command": command }));

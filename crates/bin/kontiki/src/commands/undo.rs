@@ -1,4 +1,5 @@
-//! `kontiki undo KIND/NAME`: restores an earlier version of an object, even of a deleted one, and what was deleted with it.
+//! `kontiki undo KIND/NAME`: restores an earlier version of an object, even of a deleted one, and
+//! what was deleted with it.
 
 use anyhow::{Result, bail};
 use kontiki_actions::undo::{Content, RestoreOutcome, undo};
@@ -10,7 +11,8 @@ use super::history::ObjectArgs;
 pub struct Args {
     #[command(flatten)]
     target: ObjectArgs,
-    /// The revision to restore, from `kontiki history` [default: take back the last change by a user]
+    /// The revision to restore, from `kontiki history` [default: take back the last change by a
+    /// user]
     #[arg(long, value_name = "REVISION")]
     to: Option<u64>,
     /// Validate the change on the server without persisting it

@@ -41,12 +41,12 @@ pub struct Args {
     /// Give pods and Services IPv6 addresses too; cannot be changed later
     #[arg(long)]
     ipv6: bool,
-    /// API port; each replica's own ports follow in steps of ten. 0 chooses free ports [default: 6443, or 0 with --name, or as
-    /// before]
+    /// API port; each replica's own ports follow in steps of ten. 0 chooses free ports [default:
+    /// 6443, or 0 with --name, or as before]
     #[arg(long, value_parser = clap::value_parser!(u16).range(..=MAX_PORT))]
     port: Option<u16>,
-    /// Network of pods, optionally followed by a comma and an IPv6 network; cannot be changed later [default: a free /16 from
-    /// 10.244.0.0/16 upward]
+    /// Network of pods, optionally followed by a comma and an IPv6 network; cannot be changed later
+    /// [default: a free /16 from 10.244.0.0/16 upward]
     #[arg(long, value_name = "CIDR")]
     cluster_cidr: Option<String>,
     /// The same for Services [default: a free /16 from 10.96.0.0/16 upward]
@@ -73,7 +73,8 @@ const DEFAULT_PORT: u16 = 6443;
 /// The highest port that leaves room for the ports of seven replicas.
 const MAX_PORT: i64 = 65_400;
 
-/// Creates the files, starts the processes, waits until the cluster is ready, and prints what to do next.
+/// Creates the files, starts the processes, waits until the cluster is ready, and prints what to do
+/// next.
 pub async fn run(args: Args) -> Result<()> {
     let layout = args.cluster.layout()?;
     check_owner(&layout)?;
@@ -95,7 +96,8 @@ pub async fn run(args: Args) -> Result<()> {
         host::check(&settings.host).map(|()| settings)
     });
     let settings = settings.inspect_err(|_| {
-        // The directories are only removed if they are empty, as they are after a new cluster has been refused.
+        // The directories are only removed if they are empty, as they are after a new cluster has
+        // been refused.
         if args.cluster.data_dir.is_none() && std::fs::remove_dir(layout.dir()).is_ok() {
             clusters::remove_empty_parent(&layout);
         }
@@ -129,7 +131,8 @@ pub async fn run(args: Args) -> Result<()> {
     if let Err(error) = result {
         progress.fail();
         println!("  logs: {}", layout.logs().display());
-        // Logs and data are kept for troubleshooting, but the processes that this command has started are stopped.
+        // Logs and data are kept for troubleshooting, but the processes that this command has
+        // started are stopped.
         for process in started.iter().rev() {
             process.stop().await?;
         }
@@ -157,7 +160,8 @@ pub async fn run(args: Args) -> Result<()> {
     Ok(())
 }
 
-/// Where the replicas listen for pods. Docker's bridge keeps its address on whichever network the machine is.
+/// Where the replicas listen for pods. Docker's bridge keeps its address on whichever network the
+/// machine is.
 async fn pod_listen(settings: &Settings) -> Option<SocketAddr> {
     let mut address = settings.host.pod_api_address;
     if address.is_none() && settings.nodes > 0 {
@@ -215,7 +219,8 @@ fn new_settings(args: &Args, layout: &Layout) -> Result<Settings> {
     Ok(settings)
 }
 
-/// Marks the networks of other local clusters as used: a stopped cluster has no routes, but must be able to start again. Networks given by a flag may overlap them.
+/// Marks the networks of other local clusters as used: a stopped cluster has no routes, but must be
+/// able to start again. Networks given by a flag may overlap them.
 fn reserve_networks_of_other_clusters(args: &Args, used: &mut UsedNetworks) {
     let others = clusters::all().into_iter();
     for other in others.filter_map(|it| kontiki_config::load::<Settings>(&it.settings()).ok()) {
@@ -228,7 +233,8 @@ fn reserve_networks_of_other_clusters(args: &Args, used: &mut UsedNetworks) {
     }
 }
 
-/// The settings of an existing cluster. The number of nodes can be increased, and the host settings can change.
+/// The settings of an existing cluster. The number of nodes can be increased, and the host settings
+/// can change.
 fn existing_settings(args: &Args, layout: &Layout) -> Result<Settings> {
     Process::adopt_orphans(layout)?;
     let mut settings: Settings = kontiki_config::load(&layout.settings())?;

@@ -1,5 +1,5 @@
-//! `kontiki version`: prints the client and server versions, like `kubectl version`. It succeeds without a cluster too, because
-//! scripts use it to check whether Kontiki is installed.
+//! `kontiki version`: prints the client and server versions, like `kubectl version`. It succeeds
+//! without a cluster too, because scripts use it to check whether Kontiki is installed.
 
 use anyhow::Result;
 use kontiki_client::kubeconfig::KubeconfigArgs;

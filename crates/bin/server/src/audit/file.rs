@@ -1,4 +1,5 @@
-//! A log file that is rotated when it is large. Rotated files are named after the time, and deleted by number and age.
+//! A log file that is rotated when it is large. Rotated files are named after the time, and deleted
+//! by number and age.
 //!
 //! `audit.log` becomes `audit-2026-01-02T03-04-05.678.log`, as upstream's logs do.
 

@@ -1,6 +1,8 @@
-//! The server side of joining: manages join tokens, and issues certificates to the machines that present them.
+//! The server side of joining: manages join tokens, and issues certificates to the machines that
+//! present them.
 //!
-//! A token is stored as a Secret in `kube-system`, with its role, its expiry and the SHA-256 of its secret, but not the secret.
+//! A token is stored as a Secret in `kube-system`, with its role, its expiry and the SHA-256 of its
+//! secret, but not the secret.
 
 mod names;
 mod renew;
@@ -63,7 +65,8 @@ pub struct JoinService {
 /// A gateway's last poll.
 struct GatewayPoll {
     unix_ms: u64,
-    /// The digest of its CA bundle, if that was current. After the next rotation step, it is behind until it polls again.
+    /// The digest of its CA bundle, if that was current. After the next rotation step, it is behind
+    /// until it polls again.
     followed: Option<String>,
 }
 
@@ -149,7 +152,8 @@ impl JoinService {
         lock(&self.gateways)
     }
 
-    /// Signs a certificate request, and returns it with everything else that the joining machine needs.
+    /// Signs a certificate request, and returns it with everything else that the joining machine
+    /// needs.
     fn signed(&self, csr_pem: &str, subject: &Subject) -> Result<ClientIdentity, Status> {
         let signers = self.authorities.current();
         let signed = signers.api.sign_request(csr_pem, subject);
@@ -319,7 +323,8 @@ impl JoinAuthority for JoinService {
     }
 }
 
-/// Rejects a replica from another machine while a member advertises a loopback address, which it could not reach.
+/// Rejects a replica from another machine while a member advertises a loopback address, which it
+/// could not reach.
 fn check_peers(members: &[Member], joining: &str) -> Result<(), Status> {
     let mut members = members.iter();
     match members.find(|member| is_loopback(&member.peer_endpoint)) {
@@ -338,14 +343,15 @@ fn check_name(kind: &str, name: &str) -> Result<(), Status> {
     problem.map(invalid).map_or(Ok(()), Err)
 }
 
-/// Whether a node sends heartbeats. The node controller sets `Ready` to `Unknown` on those that do not.
+/// Whether a node sends heartbeats. The node controller sets `Ready` to `Unknown` on those that do
+/// not.
 fn is_alive(node: &Value) -> bool {
     let mut conditions = items(&node["status"]["conditions"]).iter();
     conditions.any(|condition| condition["type"] == "Ready" && condition["status"] != "Unknown")
 }
 
-/// Validates a host for a gateway's certificate. Agents and pods recognize replicas by the names and the address of the
-/// `kubernetes` Service, so a gateway must not get those.
+/// Validates a host for a gateway's certificate. Agents and pods recognize replicas by the names
+/// and the address of the `kubernetes` Service, so a gateway must not get those.
 fn check_host(host: &str, service_ip: IpAddr) -> Result<(), String> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return if address.to_canonical() == service_ip {

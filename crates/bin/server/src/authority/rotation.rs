@@ -28,7 +28,8 @@ pub fn revision(snapshot: &Snapshot) -> Revision {
     snapshot.find(CONFIGURATION, "", NAME).map_or(0, |stored| stored.revision)
 }
 
-/// Proposes the next step. If it begins a rotation, `replaces_token_key` decides whether that includes the token key.
+/// Proposes the next step. If it begins a rotation, `replaces_token_key` decides whether that
+/// includes the token key.
 pub async fn advance(
     consensus: &Consensus,
     files: &BTreeMap<String, String>,

@@ -7,7 +7,8 @@ use kontiki_controllers::CertificateSigner;
 use kontiki_pki::Authority;
 use kontiki_state::Store;
 
-/// Signs CertificateSigningRequests, and records the store's revision in each certificate for later revocations.
+/// Signs CertificateSigningRequests, and records the store's revision in each certificate for later
+/// revocations.
 #[derive(Debug)]
 pub struct RevisionSigner {
     /// The API authority.

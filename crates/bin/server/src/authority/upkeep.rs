@@ -1,5 +1,6 @@
-//! Reacts to credentials that have become invalid: closes their connections, replaces this replica's own administrator
-//! certificate after a revocation, and repairs authorities that are out of date.
+//! Reacts to credentials that have become invalid: closes their connections, replaces this
+//! replica's own administrator certificate after a revocation, and repairs authorities that are out
+//! of date.
 
 use std::time::Duration;
 
@@ -45,7 +46,8 @@ impl Authorities {
         }
     }
 
-    /// Keeps the kubeconfig in the data directory working, so that no revocation can lock everybody out.
+    /// Keeps the kubeconfig in the data directory working, so that no revocation can lock everybody
+    /// out.
     fn replace_revoked_admin(&self, snapshot: &Snapshot) -> Result<()> {
         let Some(admin) = CertKeyPair::load(&self.dir, "admin")? else {
             return self.write_kubeconfig();
@@ -65,7 +67,8 @@ impl Authorities {
         let clock = SystemClock::shared();
         let mut retry_at = Instant::now();
         loop {
-            // A session would otherwise outlive the certificate that opened it, and its other calls would be refused.
+            // A session would otherwise outlive the certificate that opened it, and its other calls
+            // would be refused.
             let now_unix_ms = clock.unix_ms();
             let connections = self.clients.connections();
             connections.close_if(|cert| !cert.is_current(now_unix_ms));

@@ -1,5 +1,5 @@
-//! Encrypts backups in the age format (<https://age-encryption.org/v1>), so that the `age` program can decrypt them too.
-//! Replicas only know public keys.
+//! Encrypts backups in the age format (<https://age-encryption.org/v1>), so that the `age` program
+//! can decrypt them too. Replicas only know public keys.
 
 use std::io::{self, BufRead, Read, Write};
 use std::path::Path;
@@ -60,7 +60,8 @@ impl Recipients {
     }
 }
 
-/// Peeks at a stream to find out whether it is encrypted. The returned reader yields the whole stream.
+/// Peeks at a stream to find out whether it is encrypted. The returned reader yields the whole
+/// stream.
 pub(super) fn detect(mut input: impl Read) -> io::Result<(bool, impl BufRead)> {
     let mut start = Vec::new();
     (&mut input).take(MAGIC.len() as u64).read_to_end(&mut start)?;

@@ -1,4 +1,5 @@
-//! Finds a snapshot for `snapshot status` and `snapshot restore`, and downloads and decrypts it if necessary.
+//! Finds a snapshot for `snapshot status` and `snapshot restore`, and downloads and decrypts it if
+//! necessary.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -18,7 +19,8 @@ use super::store::Store;
 /// The arguments that select a snapshot.
 #[derive(Debug, Default, clap::Args)]
 pub struct Source {
-    /// A file or s3://BUCKET/KEY; or a folder or s3://BUCKET/PREFIX, for the newest scheduled backup in it
+    /// A file or s3://BUCKET/KEY; or a folder or s3://BUCKET/PREFIX, for the newest scheduled
+    /// backup in it
     #[arg(value_name = "FILE")]
     pub location: PathBuf,
     /// File with the private age key, for an encrypted backup
@@ -33,7 +35,8 @@ pub struct LocalSnapshot {
     /// The original path or URL.
     pub location: String,
     path: PathBuf,
-    /// A downloaded or decrypted copy. It has no name, so that it disappears with the process, even one that is killed.
+    /// A downloaded or decrypted copy. It has no name, so that it disappears with the process, even
+    /// one that is killed.
     _copy: Option<File>,
 }
 
@@ -122,7 +125,8 @@ impl Source {
     }
 }
 
-/// The locations of the scheduled backups in a folder or below a prefix, each cluster's from the oldest to the newest.
+/// The locations of the scheduled backups in a folder or below a prefix, each cluster's from the
+/// oldest to the newest.
 pub async fn list(location: &Path, s3: &S3Config) -> Result<Vec<String>> {
     let store = Store::open(location, s3)?;
     let names = store.list().await?;

@@ -12,7 +12,8 @@ use super::record::{Completed, Failure, Record};
 use super::timer::HOLDER_TIMEOUT;
 
 const HEARTBEAT_PERIOD: Duration = Duration::from_secs(HOLDER_TIMEOUT.as_secs() / 4);
-/// The delay after a failed write of the record. With `WRITE_ATTEMPTS`, it is long enough to outlast an election.
+/// The delay after a failed write of the record. With `WRITE_ATTEMPTS`, it is long enough to
+/// outlast an election.
 pub(super) const WRITE_RETRY_DELAY: Duration = Duration::from_secs(2);
 const WRITE_ATTEMPTS: usize = 15;
 /// The longest error message that is recorded, in characters.
@@ -33,7 +34,8 @@ impl Holder {
         (record.holder.as_ref() == Some(&self.id)).then_some(record)
     }
 
-    /// Sends heartbeats. If they do not get through, the only harm is that another replica takes a second backup.
+    /// Sends heartbeats. If they do not get through, the only harm is that another replica takes a
+    /// second backup.
     pub(super) async fn keep(&self) -> Infallible {
         loop {
             sleep(HEARTBEAT_PERIOD).await;

@@ -1,7 +1,8 @@
-//! File names of backups: `kontiki-SERIES-NUMBER-TIME.snapshot`, with `.age` at the end if they are encrypted.
+//! File names of backups: `kontiki-SERIES-NUMBER-TIME.snapshot`, with `.age` at the end if they are
+//! encrypted.
 //!
-//! The series is random and belongs to one cluster, so clusters can share a destination even if they have the same id. The
-//! number orders the backups of a series, whatever the clocks said.
+//! The series is random and belongs to one cluster, so clusters can share a destination even if
+//! they have the same id. The number orders the backups of a series, whatever the clocks said.
 
 use std::fmt;
 
@@ -34,7 +35,8 @@ impl BackupName {
         (name.to_string() == text).then_some(name)
     }
 
-    /// The backups that retention removes once this one is stored: all earlier ones of its series but the newest `keep - 1`.
+    /// The backups that retention removes once this one is stored: all earlier ones of its series
+    /// but the newest `keep - 1`.
     pub(super) fn superseded(&self, mut stored: Vec<Self>, keep: usize) -> Vec<Self> {
         let Some(n_earlier_kept) = keep.checked_sub(1) else {
             return Vec::new();

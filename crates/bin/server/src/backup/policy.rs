@@ -30,7 +30,8 @@ pub(super) struct VolumePolicy {
 }
 
 impl Policy {
-    /// Validates the table and the files that it names. It does not contact the destination, which may be down.
+    /// Validates the table and the files that it names. It does not contact the destination, which
+    /// may be down.
     pub(super) fn new(config: &BackupConfig) -> Result<Self> {
         let is_s3 = s3_url(Path::new(&config.to)).is_some();
         ensure!(

@@ -1,4 +1,5 @@
-//! The replicated record of backups: which replica is taking one, the last one, and the last failure.
+//! The replicated record of backups: which replica is taking one, the last one, and the last
+//! failure.
 
 use anyhow::Result;
 use kontiki_base::clock::SystemClock;
@@ -22,7 +23,8 @@ pub(super) struct Record {
     /// The revision at which this record was read, if one is stored.
     #[serde(skip)]
     pub(super) revision: Option<Revision>,
-    /// A restored cluster has another id, and does not take over the record that it finds in the snapshot.
+    /// A restored cluster has another id, and does not take over the record that it finds in the
+    /// snapshot.
     pub(super) cluster_id: String,
     /// Part of the names of this cluster's backups; empty before the first attempt.
     pub(super) series: String,
@@ -79,7 +81,8 @@ impl Record {
 
     /// Stores the record, unless it has changed since it was read. Returns whether it was stored.
     pub(super) async fn write(&self, consensus: &Consensus) -> Result<bool> {
-        // With equal uids, the store would take a second replica's creation for a retry of the first one's.
+        // With equal uids, the store would take a second replica's creation for a retry of the
+        // first one's.
         let uid = match consensus.store().snapshot().find(CONFIGURATION, "", &self.name) {
             Some(stored) if self.revision.is_some() => stored.header.uid.clone(),
             _ => random_hex(16).into(),

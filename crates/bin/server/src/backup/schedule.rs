@@ -1,5 +1,6 @@
-//! Takes the scheduled backups. Every replica with a `[backup]` table runs this loop. When a backup is due, they race to claim
-//! it by a conditional write of the record, so the cluster takes one per period, whichever replica leads.
+//! Takes the scheduled backups. Every replica with a `[backup]` table runs this loop. When a backup
+//! is due, they race to claim it by a conditional write of the record, so the cluster takes one per
+//! period, whichever replica leads.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -26,7 +27,8 @@ use super::record::{self, Completed, Record};
 use super::timer::Timer;
 
 const POLL_PERIOD: Duration = Duration::from_millis(500);
-/// How many chunks, of at most 1 MiB each, are buffered between reading the snapshot and storing it.
+/// How many chunks, of at most 1 MiB each, are buffered between reading the snapshot and storing
+/// it.
 const QUEUED_CHUNKS: usize = 4;
 
 /// The backup loop of one replica.
@@ -54,7 +56,8 @@ impl Schedule {
     pub async fn run(self, consensus: Consensus, keys: impl Fn() -> BTreeMap<String, String>) {
         let interval = self.policy.interval;
         METRICS.backup_interval_seconds.set(interval.as_secs());
-        // The timer would take an entry that is replayed after a restart for a backup that has just been made.
+        // The timer would take an entry that is replayed after a restart for a backup that has just
+        // been made.
         while consensus.read_barrier().await.is_err() {
             read_and_export(&consensus);
             sleep(WRITE_RETRY_DELAY).await;
@@ -174,7 +177,8 @@ fn encode(snapshot: CallStream, recipients: Recipients) -> Content {
         recipients.write(chunks, ChannelWriter(sender))
     });
     let chunks = stream::poll_fn(move |context| receiver.poll_recv(context)).map(Ok);
-    // The channel also closes after a failure, so the end only counts together with the thread's result.
+    // The channel also closes after a failure, so the end only counts together with the thread's
+    // result.
     let end = stream::once(async move { encoding.await?.map(|()| Bytes::new()) });
     chunks.chain(end).boxed()
 }

@@ -19,8 +19,8 @@ impl Store {
         self.0.location(&name.to_string())
     }
 
-    /// Stores a backup completely or not at all, and returns its size. It first removes the incomplete files of this cluster's
-    /// replicas that were killed during a backup.
+    /// Stores a backup completely or not at all, and returns its size. It first removes the
+    /// incomplete files of this cluster's replicas that were killed during a backup.
     pub(super) async fn put(&self, name: &BackupName, content: Content) -> Result<u64> {
         let is_earlier = |file: &str| {
             BackupName::parse(file)

@@ -1,8 +1,9 @@
 //! Decides when a replica may start a backup.
 //!
-//! Waiting times run on the replica's own monotonic clock, from the moment at which it saw the record change. If replicas
-//! compared their wall clocks instead, one wrong clock would make them take backups without pause, or none. Only a replica
-//! that has just started needs its wall clock, for the age of the last backup.
+//! Waiting times run on the replica's own monotonic clock, from the moment at which it saw the
+//! record change. If replicas compared their wall clocks instead, one wrong clock would make them
+//! take backups without pause, or none. Only a replica that has just started needs its wall clock,
+//! for the age of the last backup.
 
 use std::time::Duration;
 
@@ -24,7 +25,8 @@ pub(super) struct Timer {
     holder: String,
     seen: Record,
     changed_at: Duration,
-    /// When the last attempt began. Periods count from there, so that the duration of a backup does not stretch them.
+    /// When the last attempt began. Periods count from there, so that the duration of a backup does
+    /// not stretch them.
     claimed_at: Duration,
     period_ends_at: Duration,
 }
@@ -72,7 +74,8 @@ impl Timer {
         let now = clock.monotonic();
         let retry_delay = RETRY_DELAY.min(self.interval);
         let delay = match (&record.holder, &record.failure) {
-            // No backup runs in this process during this call, so its own claim is left from a write with an unknown outcome.
+            // No backup runs in this process during this call, so its own claim is left from a
+            // write with an unknown outcome.
             (Some(holder), _) if *holder == self.holder => Duration::ZERO,
             (Some(_), _) => HOLDER_TIMEOUT,
             (None, Some(it)) if it.replica == self.replica => retry_delay + FAILED_REPLICA_DELAY,

@@ -1,5 +1,5 @@
-//! The holder of the virtual IP tells the other replicas who is connected to it, so that its successor can reset these
-//! connections.
+//! The holder of the virtual IP tells the other replicas who is connected to it, so that its
+//! successor can reset these connections.
 
 use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 /// The name of the call.
 const METHOD: &str = "virtual-ip-clients";
-/// Maximum number of connections that are shared. Others, and those opened just before the holder failed, are closed by their
-/// clients' keep-alives.
+/// Maximum number of connections that are shared. Others, and those opened just before the holder
+/// failed, are closed by their clients' keep-alives.
 const MAX_CLIENTS: usize = 4096;
 /// How often the holder looks for changes.
 const PERIOD: Duration = Duration::from_millis(200);

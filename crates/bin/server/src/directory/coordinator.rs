@@ -1,4 +1,5 @@
-//! The leader's loop: asks every replica for its report, and writes the directory when that changes.
+//! The leader's loop: asks every replica for its report, and writes the directory when that
+//! changes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,9 +17,11 @@ use super::reporter::{Candidacy, METHOD, Report, for_pods};
 use super::{Directory, Entry, NAME, PERIOD, SharedAddress};
 
 const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Requests in a row that a replica may miss before it counts as not serving. One lost connection must not move its clients.
+/// Requests in a row that a replica may miss before it counts as not serving. One lost connection
+/// must not move its clients.
 const TOLERATED_MISSES: u32 = 1;
-/// The pause after a round that has changed something, or that a replica has missed for the first time.
+/// The pause after a round that has changed something, or that a replica has missed for the first
+/// time.
 const SHORT_PERIOD: Duration = Duration::from_millis(200);
 
 /// The result of polling one member.
@@ -93,7 +96,8 @@ async fn poll_report(consensus: &Consensus, member: &Member) -> Option<Report> {
     timeout(REPORT_TIMEOUT, request).await.ok()?
 }
 
-/// Stores the directory, and logs what has changed. Returns whether that has succeeded; if not, the next round tries again.
+/// Stores the directory, and logs what has changed. Returns whether that has succeeded; if not, the
+/// next round tries again.
 async fn write(consensus: &Consensus, term: Term, current: &Directory, next: &Directory) -> bool {
     let stored = consensus.store().snapshot().find(CONFIGURATION, "", NAME);
     let read_at = stored.map(|stored| stored.revision);
@@ -131,7 +135,8 @@ impl Directory {
             Entry {
                 id: member.id,
                 endpoint: member.api_endpoint.clone(),
-                // The membership tracks address changes at run time, while the report has the address from startup.
+                // The membership tracks address changes at run time, while the report has the
+                // address from startup.
                 address: member
                     .api_endpoint
                     .parse()
@@ -158,8 +163,8 @@ impl Directory {
         next
     }
 
-    /// One replica's config sets the shared address for all. The address stays when that replica is away or removed, and goes
-    /// when the replica no longer has it in its config.
+    /// One replica's config sets the shared address for all. The address stays when that replica is
+    /// away or removed, and goes when the replica no longer has it in its config.
     fn next_shared_address(
         &self,
         results: &[(Member, PollResult)],
@@ -180,7 +185,8 @@ impl Directory {
         }
     }
 
-    /// The holder keeps the virtual IP for as long as it can, because a move ends all connections to it.
+    /// The holder keeps the virtual IP for as long as it can, because a move ends all connections
+    /// to it.
     fn choose_holder(
         &self,
         holder: Option<ReplicaId>,

@@ -137,7 +137,8 @@ impl Reporter {
     }
 }
 
-/// The first address of `host:port` that pods can use. There may be none: Debian maps a machine's own name to 127.0.1.1.
+/// The first address of `host:port` that pods can use. There may be none: Debian maps a machine's
+/// own name to 127.0.1.1.
 async fn resolve(endpoint: &str) -> std::io::Result<Option<SocketAddrV4>> {
     Ok(tokio::net::lookup_host(endpoint).await?.find_map(for_pods))
 }

@@ -1,7 +1,7 @@
 //! Holds the virtual IP while the directory says so, its link works, and nobody else uses it.
 //!
-//! Each renewal needs a linearizable read of the directory. So a replica without a quorum, or one that wakes from a pause, does
-//! not renew the address, and the kernel removes it.
+//! Each renewal needs a linearizable read of the directory. So a replica without a quorum, or one
+//! that wakes from a pause, does not renew the address, and the kernel removes it.
 
 use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
@@ -22,12 +22,14 @@ use super::neighbours::{Neighbours, Usage};
 use super::reporter::{Candidacy, Reporter, for_pods};
 use super::{Directory, SharedAddress, Ticker};
 
-/// The time after which the kernel removes the address. It outlasts an election, and the time that a replica needs to notice a
-/// partition, because the replica needs the address to close its clients' connections.
+/// The time after which the kernel removes the address. It outlasts an election, and the time that
+/// a replica needs to notice a partition, because the replica needs the address to close its
+/// clients' connections.
 pub const LIFETIME: Duration = Duration::from_secs(5);
 /// After failing to add the address, a replica does not volunteer for this long.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(30);
-/// How often a new holder provokes the reset of its predecessor's connections, in case a packet is lost.
+/// How often a new holder provokes the reset of its predecessor's connections, in case a packet is
+/// lost.
 const RESET_ROUNDS: u32 = 3;
 
 /// Acquires, renews and releases the virtual IP on this replica.

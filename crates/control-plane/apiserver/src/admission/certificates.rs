@@ -1,6 +1,7 @@
-//! `CertificateApproval` and `CertificateSigning` (upstream `plugin/pkg/admission/certificates`): to approve or sign a
-//! certificate request, a user also needs that right for the signer that the request names. The same goes for answering a
-//! PodCertificateRequest, and for `ClusterTrustBundleAttest`.
+//! `CertificateApproval` and `CertificateSigning` (upstream `plugin/pkg/admission/certificates`):
+//! to approve or sign a certificate request, a user also needs that right for the signer that the
+//! request names. The same goes for answering a PodCertificateRequest, and for
+//! `ClusterTrustBundleAttest`.
 
 use kontiki_base::resources;
 use kontiki_base::status::Status;
@@ -30,7 +31,8 @@ impl Plugin for Attesting {
     }
 
     fn validate_sync(&self, request: &Request<'_>, new: &Value) -> Result<(), Status> {
-        // Pods select bundles by their labels too. Other changes pass, such as those of the garbage collector.
+        // Pods select bundles by their labels too. Other changes pass, such as those of the garbage
+        // collector.
         let is_same = |old: &Value| {
             old["spec"] == new["spec"] && old["metadata"]["labels"] == new["metadata"]["labels"]
         };

@@ -12,8 +12,9 @@ use super::{
 use crate::request::{Context, Target, WriteOptions};
 use crate::server::ApiServer;
 
-/// All plugins with their names: first our own, then upstream's in the order of its `AllOrderedPlugins`. Plugins that only concern one kind are
-/// hooks of that kind, which `kontiki-registry` calls.
+/// All plugins with their names: first our own, then upstream's in the order of its
+/// `AllOrderedPlugins`. Plugins that only concern one kind are hooks of that kind, which
+/// `kontiki-registry` calls.
 static PLUGINS: &[(&str, &dyn Plugin)] = &[
     ("TraceContext", &trace_context::TraceContext),
     ("NetworkLimits", &network_limits::NetworkLimits),
@@ -137,7 +138,8 @@ fn log_rejection(plugin: &str, message: &Status) {
 }
 
 impl ApiServer {
-    /// Admission of a POST to the subresources `binding`, `eviction` and `token`. Returns the warnings.
+    /// Admission of a POST to the subresources `binding`, `eviction` and `token`. Returns the
+    /// warnings.
     pub(crate) async fn admit_action(
         &self,
         context: &Context,
@@ -157,9 +159,10 @@ impl ApiServer {
         request.admit(body).await
     }
 
-    /// Admits a stream to a pod, node or Service, after authorization and before anything reaches a node. `options` is
-    /// upstream's options object, such as `PodExecOptions` or `NodeProxyOptions`, including its `apiVersion` and `kind`.
-    /// Webhooks may change it. Returns the warnings.
+    /// Admits a stream to a pod, node or Service, after authorization and before anything reaches a
+    /// node. `options` is upstream's options object, such as `PodExecOptions` or
+    /// `NodeProxyOptions`, including its `apiVersion` and `kind`. Webhooks may change it. Returns
+    /// the warnings.
     pub async fn admit_connect(
         &self,
         context: &Context,

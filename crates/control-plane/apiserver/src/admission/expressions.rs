@@ -1,5 +1,5 @@
-//! Evaluates CEL expressions about a request: match conditions, and the variables that are available to all admission
-//! expressions.
+//! Evaluates CEL expressions about a request: match conditions, and the variables that are
+//! available to all admission expressions.
 
 use std::fmt;
 
@@ -49,7 +49,8 @@ impl Conditions {
         self.0.is_empty()
     }
 
-    /// Whether all conditions are true. A false one decides the result even if others failed to evaluate.
+    /// Whether all conditions are true. A false one decides the result even if others failed to
+    /// evaluate.
     pub(super) fn evaluate_all<'a>(&'a self, variables: &Variables<'a>) -> Result<bool, String> {
         let mut budget = Budget::new(kontiki_cel::MATCH_CONDITIONS_UNITS);
         let mut errors = Vec::new();
@@ -142,7 +143,8 @@ impl<'a> VariableSource<'a> {
     }
 }
 
-/// Backs the CEL variable `authorizer`. Authorizes the request's user, or a ServiceAccount that the expression names.
+/// Backs the CEL variable `authorizer`. Authorizes the request's user, or a ServiceAccount that the
+/// expression names.
 struct CelAuthorizer<'a> {
     server: &'a ApiServer,
     user: &'a User,

@@ -1,6 +1,8 @@
-//! `DenyServiceExternalIPs`: prevents Services from intercepting traffic by claiming addresses of others (CVE-2020-8554).
+//! `DenyServiceExternalIPs`: prevents Services from intercepting traffic by claiming addresses of
+//! others (CVE-2020-8554).
 //!
-//! Enabled by default (see `docs/security.md`). A Service may keep the addresses that it already has.
+//! Enabled by default (see `docs/security.md`). A Service may keep the addresses that it already
+//! has.
 
 use kontiki_base::resources;
 use kontiki_base::status::Status;

@@ -1,5 +1,5 @@
-//! Decides whether a webhook or an admission policy applies to a request: by rules, selectors, and equivalent resources in
-//! other versions.
+//! Decides whether a webhook or an admission policy applies to a request: by rules, selectors, and
+//! equivalent resources in other versions.
 
 use kontiki_apimachinery::json::decode;
 use kontiki_apimachinery::selector::{LabelSelector, Lookup};
@@ -11,7 +11,8 @@ use serde_json::Value;
 
 use super::{Operation, Request};
 
-/// Resources that webhooks and policies never see, so that an administrator can always remove a broken one.
+/// Resources that webhooks and policies never see, so that an administrator can always remove a
+/// broken one.
 const EXEMPT: &[&str] = &[
     "mutatingwebhookconfigurations",
     "validatingwebhookconfigurations",
@@ -183,7 +184,8 @@ impl MatchCriteria {
         others.find(|kind| matches(kind)).cloned()
     }
 
-    /// Cluster-scoped objects always match, except Namespaces, which are matched by their own labels.
+    /// Cluster-scoped objects always match, except Namespaces, which are matched by their own
+    /// labels.
     fn selects_namespace(
         &self,
         request: &Request<'_>,

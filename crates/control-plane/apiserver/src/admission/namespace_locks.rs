@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
-/// Namespaces share a fixed number of locks by hash, so that memory does not grow with their number.
+/// Namespaces share a fixed number of locks by hash, so that memory does not grow with their
+/// number.
 const LOCKS: usize = 256;
 
 pub(crate) struct NamespaceLocks([Arc<Mutex<()>>; LOCKS]);

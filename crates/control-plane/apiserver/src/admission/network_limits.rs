@@ -1,6 +1,8 @@
-//! `NetworkLimits`: refuses Ingresses, HTTPRoutes, NetworkPolicies and Services that would become too large on the nodes.
+//! `NetworkLimits`: refuses Ingresses, HTTPRoutes, NetworkPolicies and Services that would become
+//! too large on the nodes.
 //!
-//! A stored object that is beyond the limits can still be changed, so that it can be shrunk or its finalizers removed.
+//! A stored object that is beyond the limits can still be changed, so that it can be shrunk or its
+//! finalizers removed.
 
 use k8s_openapi::api::networking::v1::NetworkPolicySpec;
 use kontiki_base::json::from_value;
@@ -12,7 +14,8 @@ use serde_json::Value;
 
 use super::{OperationMatcher, Plugin, Request};
 
-/// The maximum number of pairs of a port and an address, which is the cluster IP or one of `externalIPs`.
+/// The maximum number of pairs of a port and an address, which is the cluster IP or one of
+/// `externalIPs`.
 const MAX_SERVICE_FRONTENDS: usize = 20_000;
 
 pub(super) struct NetworkLimits;

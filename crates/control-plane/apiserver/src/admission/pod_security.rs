@@ -1,5 +1,5 @@
-//! `PodSecurity`: enforces the security standard that a namespace's labels select for pods, and warns about pod templates that
-//! violate it.
+//! `PodSecurity`: enforces the security standard that a namespace's labels select for pods, and
+//! warns about pod templates that violate it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,8 @@ use super::{Effects, Operation, Phase, Plugin, Request};
 use crate::authz::rbac::aggregate_errors;
 
 const PREFIX: &str = "pod-security.kubernetes.io/";
-/// Maximum number of existing pods that are checked against a stricter standard (upstream's `defaultNamespaceMaxPodsToCheck`).
+/// Maximum number of existing pods that are checked against a stricter standard (upstream's
+/// `defaultNamespaceMaxPodsToCheck`).
 const MAX_PODS_TO_CHECK: usize = 3000;
 
 /// Resources with pod templates, and the JSON pointer to the template.
@@ -192,7 +193,8 @@ fn would_violate(standard: Standard, violations: &Violations) -> String {
     format!("would violate PodSecurity \"{standard}\": {details}")
 }
 
-/// Whether an update can change the result of the checks: it changes an image, or adds or removes a container.
+/// Whether an update can change the result of the checks: it changes an image, or adds or removes a
+/// container.
 fn is_significant(new: &Value, old: &Value) -> bool {
     let containers = |pod: &Value, list: &str| -> Vec<Value> {
         let list = pod["spec"][list].as_array();

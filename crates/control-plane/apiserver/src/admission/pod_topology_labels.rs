@@ -1,6 +1,8 @@
-//! `PodTopologyLabels`: copies the zone and region labels of a node to its pods, so that containers can read them.
+//! `PodTopologyLabels`: copies the zone and region labels of a node to its pods, so that containers
+//! can read them.
 //!
-//! This plugin covers pods that are created with a node name. Bindings get the labels before admission.
+//! This plugin covers pods that are created with a node name. Bindings get the labels before
+//! admission.
 
 use kontiki_base::resources;
 use kontiki_base::status::Status;

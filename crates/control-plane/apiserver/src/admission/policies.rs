@@ -1,11 +1,13 @@
 //! `ValidatingAdmissionPolicy`: evaluates users' rules in CEL, where bindings apply them.
 //!
-//! A policy holds the expressions, the requests that they apply to, and the kind of their parameters. A binding selects the
-//! scope, the parameters, and the action on failure: deny, warn or audit. Policies and bindings are compiled once per revision,
-//! and expressions are evaluated within upstream's cost budget.
+//! A policy holds the expressions, the requests that they apply to, and the kind of their
+//! parameters. A binding selects the scope, the parameters, and the action on failure: deny, warn
+//! or audit. Policies and bindings are compiled once per revision, and expressions are evaluated
+//! within upstream's cost budget.
 //!
-//! Type checking against the matched kinds is done by a controller, which reports in the policy's status. `mutating` has
-//! MutatingAdmissionPolicy, which shares bindings, parameters and the compiled form of policies with this plugin.
+//! Type checking against the matched kinds is done by a controller, which reports in the policy's
+//! status. `mutating` has MutatingAdmissionPolicy, which shares bindings, parameters and the
+//! compiled form of policies with this plugin.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Runs mutating webhooks and policies again that ask for it, if a later plugin has changed the object.
+//! Runs mutating webhooks and policies again that ask for it, if a later plugin has changed the
+//! object.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +29,8 @@ pub(super) struct Reinvocation {
     is_second_round: bool,
     /// A hook changed the object, so a second round is needed.
     needs_second_round: bool,
-    /// Called hooks with `reinvocationPolicy: IfNeeded`, after which the object has not changed yet.
+    /// Called hooks with `reinvocationPolicy: IfNeeded`, after which the object has not changed
+    /// yet.
     called: BTreeSet<String>,
     /// Hooks to call in the second round.
     due: BTreeSet<String>,
@@ -37,7 +39,8 @@ pub(super) struct Reinvocation {
 }
 
 impl Reinvocation {
-    /// Starts the plugin's part of a round. Other plugins may have changed the object since the first round.
+    /// Starts the plugin's part of a round. Other plugins may have changed the object since the
+    /// first round.
     pub(super) fn enter(&mut self, object: Option<&Value>) {
         if self.is_second_round && self.last_output.as_ref() != object {
             self.changed();
@@ -52,7 +55,8 @@ impl Reinvocation {
         }
     }
 
-    /// Whether to call a matching hook. The second round only calls hooks that the first one called.
+    /// Whether to call a matching hook. The second round only calls hooks that the first one
+    /// called.
     pub(super) fn is_due(&self, uid: &str) -> bool {
         !self.is_second_round || self.due.contains(uid)
     }

@@ -1,12 +1,13 @@
-//! `ResourceQuota`: adds the resources that a write uses to the quotas of its namespace, in the same transaction.
+//! `ResourceQuota`: adds the resources that a write uses to the quotas of its namespace, in the
+//! same transaction.
 //!
 //! ```text
 //! read the quotas ▸ charge (pure) ▸ update each quota's status, conditional on its revision ▸ commit
 //!                                                            └ conflict: start again from the new state
 //! ```
-//! So concurrent writes cannot exceed a quota, even on different replicas. As upstream, the quota controller accounts for
-//! released resources. Within one replica, writes to a namespace hold a lock from here until their commit; otherwise all but
-//! one would conflict in every round.
+//! So concurrent writes cannot exceed a quota, even on different replicas. As upstream, the quota
+//! controller accounts for released resources. Within one replica, writes to a namespace hold a
+//! lock from here until their commit; otherwise all but one would conflict in every round.
 
 use std::sync::Arc;
 

@@ -80,7 +80,8 @@ fn resource_json(kind: &Kind) -> Value {
     json!({"group": kind.group(), "version": kind.version(), "resource": kind.plural()})
 }
 
-/// The client's options, with the kind of the resulting operation: as upstream, a patch has `UpdateOptions`.
+/// The client's options, with the kind of the resulting operation: as upstream, a patch has
+/// `UpdateOptions`.
 fn options_json(request: &Request<'_>) -> Value {
     let kind = match request.operation {
         Operation::Create => "CreateOptions",

@@ -1,5 +1,6 @@
-//! `ServiceAccount` (upstream `plugin/pkg/admission/serviceaccount`): makes sure that a pod's account exists, mounts a token
-//! into every container, and restricts the secrets that the pod can use to those that the account allows.
+//! `ServiceAccount` (upstream `plugin/pkg/admission/serviceaccount`): makes sure that a pod's
+//! account exists, mounts a token into every container, and restricts the secrets that the pod can
+//! use to those that the account allows.
 
 mod secrets;
 
@@ -31,7 +32,8 @@ const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const VOLUME_PREFIX: &str = "kube-api-access-";
 /// Longest valid name of a volume. The name is copied into every container before it is validated.
 const VOLUME_NAME_BYTES: usize = 63;
-/// Lifetime of the token in seconds. The issuer recognizes a pod's projected token by this exact value.
+/// Lifetime of the token in seconds. The issuer recognizes a pod's projected token by this exact
+/// value.
 const TOKEN_LIFETIME_S: i64 = 3607;
 
 pub(super) struct ServiceAccount;
@@ -146,7 +148,8 @@ fn mirror_pod_violation(pod: &Value) -> Option<&'static str> {
     }
 }
 
-/// Looks up the pod's account, again after a read barrier if it is missing. Waits for the default account to be created.
+/// Looks up the pod's account, again after a read barrier if it is missing. Waits for the default
+/// account to be created.
 async fn account(request: &Request<'_>, pod: &Value) -> Result<Arc<Value>, Status> {
     let (namespace, name) = (request.target.namespace.as_str(), account_name(pod));
     if let Some(account) = stored(request, name) {

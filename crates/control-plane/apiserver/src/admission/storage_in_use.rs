@@ -1,5 +1,6 @@
-//! `StorageObjectInUseProtection`: adds a finalizer to new claims, volumes and attributes classes, which prevents their removal
-//! while they are in use. A controller removes it (`protection` in `kontiki-controllers`).
+//! `StorageObjectInUseProtection`: adds a finalizer to new claims, volumes and attributes classes,
+//! which prevents their removal while they are in use. A controller removes it (`protection` in
+//! `kontiki-controllers`).
 
 use kontiki_apimachinery::meta::add_finalizer;
 use kontiki_apimachinery::volumes::{

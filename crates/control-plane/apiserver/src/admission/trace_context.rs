@@ -1,8 +1,8 @@
-//! `TraceContext`: if the request that creates a pod is traced, stores the trace's context in an annotation of the pod, so that
-//! the work of its node becomes part of the same trace.
+//! `TraceContext`: if the request that creates a pod is traced, stores the trace's context in an
+//! annotation of the pod, so that the work of its node becomes part of the same trace.
 //!
-//! If tracing is off or the request has no `traceparent`, the annotation is removed, so that a pod copied from a traced pod's
-//! manifest does not join that trace.
+//! If tracing is off or the request has no `traceparent`, the annotation is removed, so that a pod
+//! copied from a traced pod's manifest does not join that trace.
 
 use kontiki_apimachinery::meta::{metadata_mut, object_mut};
 use kontiki_base::status::Status;

@@ -4,9 +4,9 @@
 //! configurations by name ▸ webhooks in order ▸ match ▸ AdmissionReview ▸ response ▸ patch, warnings or denial
 //! ```
 //!
-//! Mutating webhooks are called in sequence, and each sees the changes of the previous one. Those that ask for it are called
-//! again if a later one changes the object (`reinvocation`). Validating webhooks are called concurrently. A configuration is
-//! compiled once per revision.
+//! Mutating webhooks are called in sequence, and each sees the changes of the previous one. Those
+//! that ask for it are called again if a later one changes the object (`reinvocation`). Validating
+//! webhooks are called concurrently. A configuration is compiled once per revision.
 
 use std::sync::Arc;
 
@@ -153,7 +153,8 @@ impl Plugin for Validating {
     }
 }
 
-/// Records a webhook's warnings and annotations, and applies its verdict. Returns `None` for an ignored failure.
+/// Records a webhook's warnings and annotations, and applies its verdict. Returns `None` for an
+/// ignored failure.
 fn handle_response(
     hook: &Webhook,
     called: Result<WebhookResponse, CallError>,

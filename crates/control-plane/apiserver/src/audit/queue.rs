@@ -1,4 +1,5 @@
-//! The queue between requests and the audit log. It is limited in entries and bytes, and requests never wait for it.
+//! The queue between requests and the audit log. It is limited in entries and bytes, and requests
+//! never wait for it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -25,7 +25,8 @@ use crate::request::{Target, User};
 /// The annotation of a record whose object was too large, as in upstream's truncating backend.
 const TRUNCATED: &str = "audit.k8s.io/truncated";
 
-/// Marks a record whose object is omitted because its resource is encrypted at rest, and the audit log is not.
+/// Marks a record whose object is omitted because its resource is encrypted at rest, and the audit
+/// log is not.
 const OMITTED_AS_ENCRYPTED: &str = "kontiki.io/sealed-at-rest";
 
 /// A handle to a request's audit record. It does nothing if the request is not audited.
@@ -293,7 +294,8 @@ impl Record {
 }
 
 impl Drop for Record {
-    /// The request was dropped: the client has left, a long response has ended, or the handler has panicked.
+    /// The request was dropped: the client has left, a long response has ended, or the handler has
+    /// panicked.
     fn drop(&mut self) {
         let state = self.state.get_mut();
         if state.is_complete {

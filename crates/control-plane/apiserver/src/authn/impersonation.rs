@@ -1,4 +1,5 @@
-//! Impersonation: `Impersonate-*` headers. For everything that they name, the caller needs the right to `impersonate` it.
+//! Impersonation: `Impersonate-*` headers. For everything that they name, the caller needs the
+//! right to `impersonate` it.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +41,8 @@ impl Impersonation {
                 continue;
             }
             let field = name[PREFIX.len()..].to_ascii_lowercase();
-            // An invalid header must not be ignored: the request would be executed with the rights of its sender.
+            // An invalid header must not be ignored: the request would be executed with the rights
+            // of its sender.
             let value = std::str::from_utf8(value)
                 .map_err(|_| Status::bad_request(format!("header {name} is not UTF-8")))?;
             match field.as_str() {

@@ -1,4 +1,5 @@
-//! Authentication with the ID tokens of OpenID Connect providers, configured by Kubernetes' `AuthenticationConfiguration`.
+//! Authentication with the ID tokens of OpenID Connect providers, configured by Kubernetes'
+//! `AuthenticationConfiguration`.
 //!
 //! ```text
 //! token ─ `iss` selects the issuer ─ signature (`jws`, with the keys of `provider`) ─ times, audience ─ `mapping` ─▶ user
@@ -73,8 +74,8 @@ struct Issuer {
 }
 
 impl OidcIssuers {
-    /// Replaces the issuers by those of an `AuthenticationConfiguration`; an invalid one changes nothing. It does not wait for
-    /// any provider.
+    /// Replaces the issuers by those of an `AuthenticationConfiguration`; an invalid one changes
+    /// nothing. It does not wait for any provider.
     pub fn load(&self, configuration: Value) -> Result<(), ConfigError> {
         let configured = config::parse(configuration)?;
         let mut issuers = self.0.write();
@@ -97,7 +98,8 @@ impl OidcIssuers {
     pub(crate) fn verify(&self, token: &str, now_unix_ms: u64) -> Option<Result<User, Rejection>> {
         let (issuer, token) = self.find(token)?;
         let outcome = issuer.verify(&token, now_unix_ms);
-        // `refresh_keys_for` reports an unknown key, once it is clear that the provider has not just rotated its keys.
+        // `refresh_keys_for` reports an unknown key, once it is clear that the provider has not
+        // just rotated its keys.
         if let Err(rejection) = &outcome
             && !rejection.is_unknown_key()
         {
@@ -106,8 +108,8 @@ impl OidcIssuers {
         Some(outcome)
     }
 
-    /// Fetches the provider's keys again if none of the known ones signed the token, because the provider may have rotated
-    /// them. Returns whether that has brought the missing key.
+    /// Fetches the provider's keys again if none of the known ones signed the token, because the
+    /// provider may have rotated them. Returns whether that has brought the missing key.
     pub(crate) async fn refresh_keys_for(&self, token: &str, now_unix_ms: u64) -> bool {
         let Some((issuer, token)) = self.find(token) else {
             return false;
@@ -130,7 +132,8 @@ impl OidcIssuers {
         }
         let token = Token::parse(token)?;
         let named = match token.claims["iss"].as_str()? {
-            // Google leaves out the scheme in some tokens, which Kubernetes' OIDC library also allows.
+            // Google leaves out the scheme in some tokens, which Kubernetes' OIDC library also
+            // allows.
             "accounts.google.com" => "https://accounts.google.com",
             other => other,
         };

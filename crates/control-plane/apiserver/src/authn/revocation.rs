@@ -1,10 +1,12 @@
 //! Revocation of client certificates, by name and without clocks.
 //!
-//! The serial number of a certificate contains the revision of the store at which it was issued. A [`Record`] for a name voids
-//! all certificates of that name from before the record's own revision. Records are written when an administrator revokes a
-//! name, and when a node joins, because the machine that joins takes the name from any earlier one.
+//! The serial number of a certificate contains the revision of the store at which it was issued. A
+//! [`Record`] for a name voids all certificates of that name from before the record's own revision.
+//! Records are written when an administrator revokes a name, and when a node joins, because the
+//! machine that joins takes the name from any earlier one.
 //!
-//! Checking a certificate is one lookup in the local store. Signing certificates and writing records happen elsewhere.
+//! Checking a certificate is one lookup in the local store. Signing certificates and writing
+//! records happen elsewhere.
 
 mod connections;
 #[cfg(test)]
@@ -30,7 +32,8 @@ use crate::server::ApiServer;
 pub const RESOURCE: &ResourceId = kontiki_base::resources::REVOCATIONS;
 /// Prefix of the common name in a node's certificate.
 pub const NODE_PREFIX: &str = "system:node:";
-/// The path at which a gateway polls for [`Changes`]. The query is the revision up to which it has seen all records.
+/// The path at which a gateway polls for [`Changes`]. The query is the revision up to which it has
+/// seen all records.
 pub const CHANGES_PATH: &str = "/kontiki/revocations";
 
 /// Maximum number of records in one [`Changes`].
@@ -156,14 +159,17 @@ impl Record {
         record
     }
 
-    /// The operation that stores this record, on condition that `previous` is still the record of its name.
+    /// The operation that stores this record, on condition that `previous` is still the record of
+    /// its name.
     pub fn replacing(&self, previous: Option<&Self>) -> Op {
         let key = Key::new(RESOURCE, "", self.name.as_str());
-        // The store skips an update that changes nothing, but a repeated revocation needs a new revision.
+        // The store skips an update that changes nothing, but a repeated revocation needs a new
+        // revision.
         let distinct =
             Self { revision: previous.map_or(0, |record| record.revision), ..self.clone() };
         let bytes = Bytes::from(serde_json::to_vec(&distinct).unwrap_or_default());
-        // The store takes a create with the uid of the existing object for a repetition, so racing creates need different ones.
+        // The store takes a create with the uid of the existing object for a repetition, so racing
+        // creates need different ones.
         let uid = previous.map_or_else(|| key_fingerprint(&bytes), |record| record.uid.clone());
         let header = Header { uid: uid.into(), ..Header::default() };
         match previous {
@@ -174,7 +180,8 @@ impl Record {
         }
     }
 
-    /// The revision of the name's last revocation; 0 if there was none. Join tokens from before it do not admit the name.
+    /// The revision of the name's last revocation; 0 if there was none. Join tokens from before it
+    /// do not admit the name.
     pub fn revoked_revision(&self) -> Revision {
         let joined = self.joined.as_ref();
         joined.map_or(self.revision, |joined| joined.revoked_revision)
@@ -191,8 +198,9 @@ impl Record {
         }
         match (holder.issuance.revision, &self.joined) {
             (Some(issued), _) => issued < self.revision,
-            // A replica that issues unstamped certificates admits machines without writing a record, so only the date shows
-            // which of two joins came later. A revocation never depends on the date.
+            // A replica that issues unstamped certificates admits machines without writing a
+            // record, so only the date shows which of two joins came later. A revocation never
+            // depends on the date.
             (None, Some(joined)) if self.revoked.is_none() => {
                 holder.validity.start() + UNSTAMPED_BACKDATE_S <= joined.unix_s
             }
@@ -248,7 +256,8 @@ pub fn voiding_record(snapshot: &Snapshot, cert: &ClientCert) -> Option<Arc<Reco
 }
 
 impl ApiServer {
-    /// Rejects a certificate that is revoked or outside its validity period, with a message that says which.
+    /// Rejects a certificate that is revoked or outside its validity period, with a message that
+    /// says which.
     pub fn check_certificate(&self, cert: &ClientCert) -> Result<(), Status> {
         let now_unix_ms = self.now_unix_ms();
         let refusal = if cert.is_current(now_unix_ms) {

@@ -1,7 +1,9 @@
-//! ServiceAccounts as users: their names and groups, their tokens, and the authentication with those.
+//! ServiceAccounts as users: their names and groups, their tokens, and the authentication with
+//! those.
 //!
-//! A token is a JWT, signed with ES256 by a key that all replicas share. It is valid while its ServiceAccount exists, and the
-//! Pod, Secret or Node that it may be bound to. Issuing a token stores nothing.
+//! A token is a JWT, signed with ES256 by a key that all replicas share. It is valid while its
+//! ServiceAccount exists, and the Pod, Secret or Node that it may be bound to. Issuing a token
+//! stores nothing.
 
 mod authenticate;
 mod claims;
@@ -31,8 +33,8 @@ pub(crate) fn split_username(user: &str) -> Option<(&str, &str)> {
     is_valid.then_some((namespace, name))
 }
 
-/// The name under which the limits of a user are counted. All ServiceAccounts of a namespace are counted together; otherwise, a
-/// user could exceed limits by creating more of them.
+/// The name under which the limits of a user are counted. All ServiceAccounts of a namespace are
+/// counted together; otherwise, a user could exceed limits by creating more of them.
 pub(crate) fn limit_key(user: &str) -> &str {
     let of_namespace = split_username(user).and_then(|_| user.rsplit_once(':'));
     of_namespace.map_or(user, |(all, _)| all)

@@ -1,6 +1,7 @@
 //! Static bearer tokens from a CSV file, in the format of upstream's `--token-auth-file`.
 //!
-//! Beyond upstream's format, a file may have comments, spaces around its columns, and groups in several unquoted columns.
+//! Beyond upstream's format, a file may have comments, spaces around its columns, and groups in
+//! several unquoted columns.
 
 use std::collections::HashMap;
 
@@ -18,13 +19,14 @@ pub struct TokensError {
     pub line: usize,
 }
 
-/// Accepted bearer tokens. The list can be reloaded at any time. Only hashes are stored, so that the time of a lookup reveals
-/// nothing about the tokens.
+/// Accepted bearer tokens. The list can be reloaded at any time. Only hashes are stored, so that
+/// the time of a lookup reveals nothing about the tokens.
 #[derive(Debug, Default)]
 pub struct Tokens(RwLock<HashMap<[u8; 32], User>>);
 
 impl Tokens {
-    /// Replaces the list with the contents of a CSV file, one `token,user,uid,"group1,group2"` per record.
+    /// Replaces the list with the contents of a CSV file, one `token,user,uid,"group1,group2"` per
+    /// record.
     pub fn load(&self, csv: &str) -> Result<(), TokensError> {
         let mut users = HashMap::new();
         let mut lines = (1..).zip(csv.trim_start_matches('\u{feff}').lines());
@@ -66,9 +68,11 @@ fn digest(token: &str) -> [u8; 32] {
     Sha256::digest(token.as_bytes()).into()
 }
 
-/// Joins the lines of a record, and removes the spaces before its columns, after which `csv` would not recognize a quote.
+/// Joins the lines of a record, and removes the spaces before its columns, after which `csv` would
+/// not recognize a quote.
 ///
-/// Returns `None` if a quote stays open, which means that the file was truncated. `csv` would accept that.
+/// Returns `None` if a quote stays open, which means that the file was truncated. `csv` would
+/// accept that.
 fn join_record<'a>(first: &'a str, mut rest: impl Iterator<Item = &'a str>) -> Option<String> {
     let (mut record, mut line, mut is_quoted) = (String::new(), first, false);
     loop {

@@ -1,6 +1,6 @@
-//! Authorization that depends on the content of a write, not only on its URL: nodes may only write certain fields about
-//! themselves, and users may only grant rights that they have. It runs after authorization of the request and before
-//! validation.
+//! Authorization that depends on the content of a write, not only on its URL: nodes may only write
+//! certain fields about themselves, and users may only grant rights that they have. It runs after
+//! authorization of the request and before validation.
 
 use kontiki_base::status::Status;
 use serde_json::Value;

@@ -1,8 +1,8 @@
-//! Prevents privilege escalation: users can only write roles and bindings that grant rights which they have themselves
-//! (upstream `registry/rbac/*/policybased`).
+//! Prevents privilege escalation: users can only write roles and bindings that grant rights which
+//! they have themselves (upstream `registry/rbac/*/policybased`).
 //!
-//! The rules of a role must be covered by the user's own, unless the user may `escalate` it. The same holds for the role that a
-//! binding refers to, unless the user may `bind` it.
+//! The rules of a role must be covered by the user's own, unless the user may `escalate` it. The
+//! same holds for the role that a binding refers to, unless the user may `bind` it.
 
 use k8s_openapi::api::rbac::v1::PolicyRule;
 use kontiki_apimachinery::json::decode;
@@ -124,7 +124,8 @@ fn everything() -> [PolicyRule; 2] {
     [resources, urls]
 }
 
-/// Whether only finalizers and owner references differ. The garbage collector changes those without holding the role's rules.
+/// Whether only finalizers and owner references differ. The garbage collector changes those without
+/// holding the role's rules.
 fn changes_only_gc_fields(old: &Value, new: &Value) -> bool {
     let without_gc_fields = |object: &Value| {
         let mut without_gc_fields = object.clone();

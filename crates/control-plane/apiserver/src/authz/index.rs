@@ -1,9 +1,9 @@
-//! An index of RBAC bindings by subject, with the rules that they grant. So the cost of authorizing a request does not depend
-//! on the number of other users' bindings.
+//! An index of RBAC bindings by subject, with the rules that they grant. So the cost of authorizing
+//! a request does not depend on the number of other users' bindings.
 //!
-//! The index is rebuilt at the first request after a role or binding has changed. The decoded rules are cached with their
-//! objects, so that is fast. A write is only acknowledged after the change is visible here, so new rights can be used
-//! immediately.
+//! The index is rebuilt at the first request after a role or binding has changed. The decoded rules
+//! are cached with their objects, so that is fast. A write is only acknowledged after the change is
+//! visible here, so new rights can be used immediately.
 
 use std::collections::HashMap;
 use std::sync::Arc;

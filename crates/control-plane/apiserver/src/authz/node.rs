@@ -1,7 +1,9 @@
-//! The node authorizer: a node can read the objects that its pods refer to, and write those in which it reports their state.
+//! The node authorizer: a node can read the objects that its pods refer to, and write those in
+//! which it reports their state.
 //!
-//! Upstream keeps a graph. Here the pods of a node come from the store's index and are scanned for each request; the references
-//! of a pod are extracted once per revision. `node_restriction` decides which fields a node may write.
+//! Upstream keeps a graph. Here the pods of a node come from the store's index and are scanned for
+//! each request; the references of a pod are extracted once per revision. `node_restriction`
+//! decides which fields a node may write.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -296,7 +298,8 @@ impl NodeAttributes<'_> {
 pub(crate) struct PodReferences(BTreeSet<(&'static ResourceId, String)>);
 
 impl PodReferences {
-    /// Cached per revision of the pod. Empty for a mirror pod, because the node creates those itself.
+    /// Cached per revision of the pod. Empty for a mirror pod, because the node creates those
+    /// itself.
     pub(crate) fn cached(pod: &Object) -> Arc<Self> {
         let find = |pod: &Object| {
             let value = pod.value();

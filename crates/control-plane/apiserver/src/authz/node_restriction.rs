@@ -1,5 +1,5 @@
-//! `NodeRestriction` (upstream `plugin/pkg/admission/noderestriction`): a node can only write its own Node and pods, and no
-//! fields by which it would attract other pods or gain rights.
+//! `NodeRestriction` (upstream `plugin/pkg/admission/noderestriction`): a node can only write its
+//! own Node and pods, and no fields by which it would attract other pods or gain rights.
 
 use std::collections::BTreeSet;
 
@@ -103,8 +103,8 @@ impl NodeWrite<'_> {
         }
     }
 
-    /// Checks a mirror pod, which represents a static pod of the node. It must not refer to objects, because the node would
-    /// gain access to them.
+    /// Checks a mirror pod, which represents a static pod of the node. It must not refer to
+    /// objects, because the node would gain access to them.
     fn mirror_pod(&self, pod: &Value) -> Result<(), Status> {
         let node = self.node;
         if Meta::new(pod).annotation(MIRROR).is_none() {

@@ -1,5 +1,5 @@
-//! The part of `NodeRestriction` for PodCertificateRequests. Signers trust what a request says about its pod, so a node may only
-//! state what is true of a pod on it.
+//! The part of `NodeRestriction` for PodCertificateRequests. Signers trust what a request says
+//! about its pod, so a node may only state what is true of a pod on it.
 
 use kontiki_apimachinery::json::{list, text};
 use kontiki_apimachinery::meta::Meta;

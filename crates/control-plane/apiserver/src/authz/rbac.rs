@@ -1,4 +1,5 @@
-//! The RBAC authorizer: a request is allowed by the first rule that any of the user's bindings grants.
+//! The RBAC authorizer: a request is allowed by the first rule that any of the user's bindings
+//! grants.
 
 use std::sync::Arc;
 

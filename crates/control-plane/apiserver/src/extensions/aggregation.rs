@@ -1,8 +1,10 @@
-//! API aggregation: group versions that another server, behind a Service, provides under this server's URL.
+//! API aggregation: group versions that another server, behind a Service, provides under this
+//! server's URL.
 //!
-//! An APIService that refers to a Service configures this. Requests for its version are forwarded on behalf of the user
-//! (`delegation`). Every replica regularly checks whether the server is available, for its own discovery; the leader writes the
-//! result to the condition `Available` (`availability`). A server that is unavailable does not affect other group versions.
+//! An APIService that refers to a Service configures this. Requests for its version are forwarded
+//! on behalf of the user (`delegation`). Every replica regularly checks whether the server is
+//! available, for its own discovery; the leader writes the result to the condition `Available`
+//! (`availability`). A server that is unavailable does not affect other group versions.
 //!
 //! Forwarding a client's HTTP request is the job of `kontiki-rest`.
 
@@ -74,7 +76,8 @@ impl<'de> Deserialize<'de> for DecodedApiService {
     }
 }
 
-/// The client certificate for aggregated API servers, and their cached discovery and OpenAPI documents.
+/// The client certificate for aggregated API servers, and their cached discovery and OpenAPI
+/// documents.
 #[derive(Default)]
 pub struct Aggregation {
     identity: RwLock<Option<Arc<Identity>>>,
@@ -98,7 +101,8 @@ pub struct OpenApiDocument {
 }
 
 impl Aggregation {
-    /// Sets the front-proxy certificate, which makes aggregated API servers trust the user headers of forwarded requests.
+    /// Sets the front-proxy certificate, which makes aggregated API servers trust the user headers
+    /// of forwarded requests.
     pub fn set_identity(&self, identity: Identity) {
         *self.identity.write() = Some(Arc::new(identity));
     }

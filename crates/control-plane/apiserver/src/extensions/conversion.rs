@@ -1,4 +1,5 @@
-//! Conversion of custom objects between versions: either only `apiVersion` changes, or a webhook converts (`ConversionReview`).
+//! Conversion of custom objects between versions: either only `apiVersion` changes, or a webhook
+//! converts (`ConversionReview`).
 
 pub(crate) mod ownership;
 mod selectors;
@@ -21,8 +22,9 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const V1: &str = "apiextensions.k8s.io/v1";
 
 impl ApiServer {
-    /// Converts objects to another version with the kind's webhook. Without a webhook they are returned unchanged, and
-    /// `Kind::from_stored` and `Kind::prepare_storage` do the whole conversion.
+    /// Converts objects to another version with the kind's webhook. Without a webhook they are
+    /// returned unchanged, and `Kind::from_stored` and `Kind::prepare_storage` do the whole
+    /// conversion.
     pub(crate) async fn convert_by_webhook(
         &self,
         kind: &Kind,

@@ -1,11 +1,12 @@
-//! HTTPS requests from the control plane to extensions (webhooks and aggregated API servers), addressed by URL or by Service.
+//! HTTPS requests from the control plane to extensions (webhooks and aggregated API servers),
+//! addressed by URL or by Service.
 //!
 //! ```text
 //! Peer (destination, trust) ─ resolve a ready pod of the Service ─ dial ─ TLS ─ one request ─ response of limited size
 //! ```
 //!
-//! Redirects are not followed, and connections are pooled. `guard` lists the forbidden addresses. Connections are opened by a
-//! [`Dialer`], because a replica may have no route to pods.
+//! Redirects are not followed, and connections are pooled. `guard` lists the forbidden addresses.
+//! Connections are opened by a [`Dialer`], because a replica may have no route to pods.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,8 +47,8 @@ pub type Body = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
 #[derive(Clone)]
 pub struct OutboundOptions {
     pub dialer: Arc<dyn Dialer>,
-    /// Whether extensions may have loopback addresses. This is useful on a laptop. On a server, it would let users who can
-    /// configure webhooks reach local services of the machine.
+    /// Whether extensions may have loopback addresses. This is useful on a laptop. On a server, it
+    /// would let users who can configure webhooks reach local services of the machine.
     pub allow_loopback: bool,
 }
 
@@ -103,7 +104,8 @@ impl Client {
         tokio::time::timeout(timeout, exchange).await.unwrap_or(Err(Error::Timeout))
     }
 
-    /// Sends a request and returns the head of its response. The URI must be a path; `Host` is set here.
+    /// Sends a request and returns the head of its response. The URI must be a path; `Host` is set
+    /// here.
     pub(crate) async fn exchange(
         &self,
         peer: &Peer,

@@ -1,11 +1,13 @@
-//! Priority levels and their seats: how many each level has, lends and may borrow, and which waiting request is next.
+//! Priority levels and their seats: how many each level has, lends and may borrow, and which
+//! waiting request is next.
 //!
 //! ```text
 //! seats of a level:  ├── lower: always its own ──┼── lendable: in the pool while it needs less ──┤ nominal
 //!                    others' lendable seats may be borrowed beyond nominal, up to upper
 //! ```
-//! A free seat goes first to a level within its lower limit, then to one below its nominal limit, then to borrowers. Upstream
-//! adjusts the limits every ten seconds; here lendable seats are available at once. This module has no clock and wakes no tasks.
+//! A free seat goes first to a level within its lower limit, then to one below its nominal limit,
+//! then to borrowers. Upstream adjusts the limits every ten seconds; here lendable seats are
+//! available at once. This module has no clock and wakes no tasks.
 
 use std::sync::Arc;
 
@@ -39,7 +41,8 @@ pub struct Level<T> {
     pub upper: u32,
     pub executing: u32,
     pub queues: Queues<T>,
-    /// The level was removed from the configuration. Its executing and queued requests still finish.
+    /// The level was removed from the configuration. Its executing and queued requests still
+    /// finish.
     is_removed: bool,
 }
 
@@ -188,7 +191,8 @@ impl<T> Levels<T> {
         self.pool_taken += level.borrowed(level.executing) - before;
     }
 
-    /// Returns the seats of a finished request. If it has waited, `queue` is what its queue was charged, and its execution time.
+    /// Returns the seats of a finished request. If it has waited, `queue` is what its queue was
+    /// charged, and its execution time.
     pub fn release(&mut self, level_idx: usize, width: u32, queue: Option<(Charge, u64)>) {
         let level = &mut self.levels[level_idx];
         let before = level.borrowed(level.executing);

@@ -1,13 +1,15 @@
-//! The fair queues of one priority level. The hash of a flow selects a few of them (shuffle sharding), and a request joins the
-//! shortest.
+//! The fair queues of one priority level. The hash of a flow selects a few of them (shuffle
+//! sharding), and a request joins the shortest.
 //!
-//! This is start-time fair queuing: each dispatch advances a queue's virtual start time by the estimated duration of the
-//! request, and the queue with the earliest start time goes next. The estimate is corrected when the request ends. A flooding
-//! flow only fills its own hand of queues. This module has no clock and wakes no tasks.
+//! This is start-time fair queuing: each dispatch advances a queue's virtual start time by the
+//! estimated duration of the request, and the queue with the earliest start time goes next. The
+//! estimate is corrected when the request ends. A flooding flow only fills its own hand of queues.
+//! This module has no clock and wakes no tasks.
 
 use std::collections::VecDeque;
 
-/// The minimum estimated duration of a request, in microseconds (upstream's `estimatedServiceDuration`).
+/// The minimum estimated duration of a request, in microseconds (upstream's
+/// `estimatedServiceDuration`).
 const MIN_DURATION_US: u64 = 3000;
 /// The window of the moving average of durations, in requests.
 const AVERAGE_WINDOW: u64 = 16;
@@ -26,8 +28,9 @@ pub struct Queues<T> {
     shape: QueuingConfig,
     /// The virtual start time of the last dispatched request.
     now: u64,
-    /// The average recent duration, in microseconds. Upstream always assumes `MIN_DURATION_US`. But under overload requests take a
-    /// hundred times as long, and one queue would get many turns before the first is settled, and then none for seconds.
+    /// The average recent duration, in microseconds. Upstream always assumes `MIN_DURATION_US`. But
+    /// under overload requests take a hundred times as long, and one queue would get many turns
+    /// before the first is settled, and then none for seconds.
     average_us: u64,
     n_waiting: usize,
 }

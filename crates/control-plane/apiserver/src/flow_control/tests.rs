@@ -1,4 +1,5 @@
-//! Tests of flow control under a flood, with cancelled requests, and with changes of the configuration.
+//! Tests of flow control under a flood, with cancelled requests, and with changes of the
+//! configuration.
 
 use futures::FutureExt as _;
 use kontiki_base::resources::{FLOW_SCHEMAS, PRIORITY_LEVEL_CONFIGURATIONS};

@@ -1,4 +1,5 @@
-//! The latest changes of all kinds that a user may see, newest first. They include creations, and no content of any object.
+//! The latest changes of all kinds that a user may see, newest first. They include creations, and
+//! no content of any object.
 
 use std::cmp::Reverse;
 
@@ -14,7 +15,8 @@ use super::{HistoryOptions, RETENTION, Rights, describe};
 use crate::request::Context;
 use crate::server::ApiServer;
 
-/// The most changes in a response. It exceeds the number of objects that are recorded with their container.
+/// The most changes in a response. It exceeds the number of objects that are recorded with their
+/// container.
 const MAX_CHANGES: usize = 50_000;
 
 enum Entry<'a> {
@@ -54,8 +56,8 @@ impl<'a> Entry<'a> {
 }
 
 impl ApiServer {
-    /// The latest changes, of all namespaces or of one. The contents of a deleted container are only listed for a namespace or a
-    /// revision.
+    /// The latest changes, of all namespaces or of one. The contents of a deleted container are
+    /// only listed for a namespace or a revision.
     pub async fn recent_changes(
         &self,
         context: &Context,

@@ -47,7 +47,8 @@ struct Response {
 }
 
 impl ApiServer {
-    /// A page of a collection's history, as JSON. `field_selector` may select a name, and `token` continues the previous page.
+    /// A page of a collection's history, as JSON. `field_selector` may select a name, and `token`
+    /// continues the previous page.
     pub async fn history(
         &self,
         context: &Context,

@@ -1,4 +1,5 @@
-//! Adds the time of a node's last heartbeat, which is only kept in memory, to the Node that a client gets.
+//! Adds the time of a node's last heartbeat, which is only kept in memory, to the Node that a
+//! client gets.
 
 use std::sync::Arc;
 
@@ -11,7 +12,8 @@ use serde_json::Value;
 use crate::server::ApiServer;
 
 impl ApiServer {
-    /// Updates `lastHeartbeatTime` in the conditions of a Node. Other objects are returned unchanged.
+    /// Updates `lastHeartbeatTime` in the conditions of a Node. Other objects are returned
+    /// unchanged.
     pub(crate) fn with_heartbeat(&self, object: Arc<Object>) -> Arc<Object> {
         if object.key.resource != resources::NODES {
             return object;

@@ -1,4 +1,5 @@
-//! The Leases that kubelets would renew. They are computed from the heartbeats in memory, so a renewal costs no write.
+//! The Leases that kubelets would renew. They are computed from the heartbeats in memory, so a
+//! renewal costs no write.
 //!
 //! A stored Lease of the same name, such as that of a real kubelet, takes precedence. A computed
 //! Lease has no revision of its own. It carries the revision of the read or the watch's position,
@@ -28,7 +29,8 @@ const NAMESPACE: &str = "kube-node-lease";
 const LEASE_SECONDS: u32 = 40;
 /// How often a watch looks for renewals: twice per heartbeat period.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// Replicas exchange heartbeats as ages, so the time of the same heartbeat varies a little from one read to the next.
+/// Replicas exchange heartbeats as ages, so the time of the same heartbeat varies a little from one
+/// read to the next.
 const JITTER_MS: u64 = 500;
 
 /// Whether a target can include the Leases of nodes.
@@ -158,7 +160,8 @@ pub(crate) struct LeaseWatch {
 }
 
 impl LeaseWatch {
-    /// A watch that starts at `revision`. Unless it sends initial events, its client knows the Leases of that moment.
+    /// A watch that starts at `revision`. Unless it sends initial events, its client knows the
+    /// Leases of that moment.
     pub(crate) fn new(
         server: &ApiServer,
         target: &Target,
@@ -182,8 +185,9 @@ impl LeaseWatch {
         Self { server: server.clone(), selection, name, seen, revision }
     }
 
-    /// Adds the events of the computed Leases to those of the stored ones. `stored` must have bookmarks, which advance the
-    /// revision; they are only passed on if the client `wants_bookmarks`.
+    /// Adds the events of the computed Leases to those of the stored ones. `stored` must have
+    /// bookmarks, which advance the revision; they are only passed on if the client
+    /// `wants_bookmarks`.
     pub(crate) fn merge(mut self, mut stored: WatchStream, wants_bookmarks: bool) -> WatchStream {
         Box::pin(async_stream::stream! {
             loop {

@@ -1,4 +1,5 @@
-//! Resource usage of nodes and pods for `metrics.k8s.io`. It is requested from the nodes' agents when a client reads it.
+//! Resource usage of nodes and pods for `metrics.k8s.io`. It is requested from the nodes' agents
+//! when a client reads it.
 //!
 //! As with upstream's metrics-server, a node that does not respond in time is left out.
 
@@ -35,7 +36,8 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 const CONCURRENT_NODES: usize = 32;
 /// Maximum size of a node's summary, enough for thousands of containers.
 const SUMMARY_BYTES: usize = 4 * 1024 * 1024;
-/// The reported window of CPU rates. Agents sample at least this often while they are being queried.
+/// The reported window of CPU rates. Agents sample at least this often while they are being
+/// queried.
 const WINDOW: &str = "10s";
 
 impl ApiServer {

@@ -1,5 +1,5 @@
-//! What the verbs need from nodes: streams to their agents, and the times of their last heartbeats. The dispatcher implements
-//! both traits.
+//! What the verbs need from nodes: streams to their agents, and the times of their last heartbeats.
+//! The dispatcher implements both traits.
 //!
 //! The clients' streaming protocols are not handled here.
 
@@ -80,8 +80,8 @@ pub struct PodPort {
     pub port: u16,
 }
 
-/// Opens streams to the agents of nodes. Their number is limited in total and for each user. Streams that the replica opens for
-/// itself have no user.
+/// Opens streams to the agents of nodes. Their number is limited in total and for each user.
+/// Streams that the replica opens for itself have no user.
 pub trait NodeTunnel: Send + Sync + 'static {
     /// Opens a stream. Returns once the agent has connected it.
     fn open(
@@ -105,7 +105,8 @@ pub trait NodeLiveness: Send + Sync + 'static {
     /// The last heartbeat, in milliseconds since the epoch.
     fn last_heartbeat_unix_ms(&self, node: &str) -> Option<u64>;
 
-    /// The last heartbeats that the leader knows, which include those that other replicas have received. Empty on the leader.
+    /// The last heartbeats that the leader knows, which include those that other replicas have
+    /// received. Empty on the leader.
     fn heartbeats_of_leader(&self) -> BoxFuture<'_, Arc<HashMap<Arc<str>, u64>>> {
         Box::pin(std::future::ready(Arc::default()))
     }

@@ -1,8 +1,10 @@
-//! JSON patch (RFC 6902), as lenient as upstream's library: `replace` adds a missing field, a missing field reads as null, and a
-//! negative index counts from the end of its list. Scripts, webhooks and kube-rs rely on that.
+//! JSON patch (RFC 6902), as lenient as upstream's library: `replace` adds a missing field, a
+//! missing field reads as null, and a negative index counts from the end of its list. Scripts,
+//! webhooks and kube-rs rely on that.
 //!
-//! Small operations can have large effects: copies make a document grow exponentially, moves nest it without end, and each
-//! insertion at the front of a list shifts all of its items. So every operation is checked before it is applied.
+//! Small operations can have large effects: copies make a document grow exponentially, moves nest
+//! it without end, and each insertion at the front of a list shifts all of its items. So every
+//! operation is checked before it is applied.
 
 use kontiki_apimachinery::field_error::{MAX_ERRORS, MAX_PATH_BYTES, truncated};
 use kontiki_apimachinery::size::{Budget, MAX_OBJECTS, Size, TooLarge};
@@ -10,8 +12,8 @@ use kontiki_base::limits;
 use kontiki_base::status::{Reason, Status};
 use serde_json::{Map, Value};
 
-/// Maximum number of list items that one patch may shift. It allows the maximum number of operations, each at the front of a
-/// list with that many items.
+/// Maximum number of list items that one patch may shift. It allows the maximum number of
+/// operations, each at the front of a list with that many items.
 const MAX_SHIFTED_ITEMS: usize = 2 * limits::PATCH_OPS * limits::PATCH_OPS;
 
 /// The fields of an operation that hold strings. The only other field is `value`.
@@ -44,7 +46,8 @@ fn shown(path: &str) -> String {
     truncated(path.to_owned(), MAX_PATH_BYTES)
 }
 
-/// Applies `patch` to `document`. After an error the document may be partly patched, so the caller must drop it.
+/// Applies `patch` to `document`. After an error the document may be partly patched, so the caller
+/// must drop it.
 pub(crate) fn apply(document: &mut Value, patch: &Value) -> Result<(), Status> {
     let mut patcher = Patcher::new(document);
     for (idx, op) in decode(patch)?.iter().enumerate() {

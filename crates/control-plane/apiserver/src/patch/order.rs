@@ -1,10 +1,12 @@
-//! Orders a merged list: the patch's items follow the patch's order, and the others keep their position relative to them.
+//! Orders a merged list: the patch's items follow the patch's order, and the others keep their
+//! position relative to them.
 
 use std::collections::HashMap;
 
 use serde_json::Value;
 
-/// Orders `merged`: items in `patch_order` come in that order, and the others keep their order from `before`.
+/// Orders `merged`: items in `patch_order` come in that order, and the others keep their order from
+/// `before`.
 pub(crate) fn normalize(
     merged: Vec<Value>,
     patch_order: &[Value],
@@ -41,7 +43,8 @@ pub(crate) fn normalize(
     }
 }
 
-/// The positions of a list's items by identity. It is a hash map because a patch may contain 100,000 items.
+/// The positions of a list's items by identity. It is a hash map because a patch may contain
+/// 100,000 items.
 pub(crate) struct Positions<'a> {
     positions: HashMap<Identity<'a>, usize>,
     merge_key: Option<&'a str>,

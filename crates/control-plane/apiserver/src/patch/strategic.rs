@@ -1,7 +1,9 @@
-//! Strategic merge patch: like a merge patch, but lists are merged by the key that the kind's schema defines, and there are
-//! directives (`$patch`, `$retainKeys`, `$setElementOrder/f`, `$deleteFromPrimitiveList/f`).
+//! Strategic merge patch: like a merge patch, but lists are merged by the key that the kind's
+//! schema defines, and there are directives (`$patch`, `$retainKeys`, `$setElementOrder/f`,
+//! `$deleteFromPrimitiveList/f`).
 //!
-//! It follows the behaviour of `apimachinery/pkg/util/strategicpatch`, but only applies patches and does not create them.
+//! It follows the behaviour of `apimachinery/pkg/util/strategicpatch`, but only applies patches and
+//! does not create them.
 
 use std::collections::{HashMap, HashSet};
 
@@ -108,13 +110,14 @@ fn merge_field(
             merge_fields(field, current, patch, repeats)?;
         }
         (Some(Value::Array(current)), Value::Array(patch)) if field.patch_merges() => {
-            // New items are inserted at their position in the patch, before the items that follow them there. So a patch with a
-            // single new container inserts it as the first one.
+            // New items are inserted at their position in the patch, before the items that follow
+            // them there. So a patch with a single new container inserts it as the first one.
             let (before, patch_order) = (current.clone(), patch.clone());
             let merged = merge_items(field, std::mem::take(current), patch, repeats)?;
             *current = order::normalize(merged, &patch_order, &before, field.patch_merge_key());
         }
-        // A list or a selector that is replaced as a whole is taken as it is. A null in one of its maps becomes a zero value.
+        // A list or a selector that is replaced as a whole is taken as it is. A null in one of its
+        // maps becomes a zero value.
         (Some(current @ Value::Array(_)), value @ Value::Array(_))
         | (Some(current @ Value::Object(_)), value @ Value::Object(_)) => {
             *current = stripped(value, true);

@@ -74,7 +74,8 @@ impl From<Value> for Body {
     }
 }
 
-/// The position of a value in the document, as a linked list. It is only turned into text for duplicate fields.
+/// The position of a value in the document, as a linked list. It is only turned into text for
+/// duplicate fields.
 #[derive(Clone, Copy)]
 struct FieldPath<'a> {
     parent: Option<&'a FieldPath<'a>>,

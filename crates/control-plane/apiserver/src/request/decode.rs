@@ -1,5 +1,5 @@
-//! Turns a request body into an object of the target's kind: checks its type, handles unknown fields, and compares name and
-//! namespace with the URL.
+//! Turns a request body into an object of the target's kind: checks its type, handles unknown
+//! fields, and compares name and namespace with the URL.
 
 use std::collections::HashSet;
 
@@ -112,8 +112,8 @@ fn cannot_be_handled(kind: &Kind, detail: &str) -> Status {
     Status::bad_request(message)
 }
 
-/// Checks that this is an object of the right type, since a patch may have produced anything. Sets `apiVersion` and `kind` if
-/// they are missing.
+/// Checks that this is an object of the right type, since a patch may have produced anything. Sets
+/// `apiVersion` and `kind` if they are missing.
 pub(crate) fn check_type(kind: &Kind, object: &mut Value) -> Result<(), Status> {
     if !object.is_object() {
         return Err(Status::bad_request(format!(
@@ -144,8 +144,8 @@ pub(crate) fn check_type(kind: &Kind, object: &mut Value) -> Result<(), Status> 
     Ok(())
 }
 
-/// The body's namespace must be absent or match the URL. For cluster-scoped kinds it is ignored, because Helm charts set it on
-/// all objects.
+/// The body's namespace must be absent or match the URL. For cluster-scoped kinds it is ignored,
+/// because Helm charts set it on all objects.
 pub(crate) fn match_namespace(target: &Target, object: &mut Value) -> Result<(), Status> {
     let metadata = metadata_mut(object);
     if target.namespace.is_empty() {

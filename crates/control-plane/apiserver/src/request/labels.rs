@@ -5,7 +5,8 @@ use kontiki_scheme::kind::Subresource;
 
 use super::Target;
 
-/// The labels of a request, given the verb that it is authorized with. Without a target, only the verb is set.
+/// The labels of a request, given the verb that it is authorized with. Without a target, only the
+/// verb is set.
 pub fn metric_labels<'a>(verb: &str, target: Option<&'a Target>) -> Request<'a> {
     let subresource = target.and_then(|target| target.subresource);
     let verb = match verb {

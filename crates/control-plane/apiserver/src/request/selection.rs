@@ -1,5 +1,5 @@
-//! The selectors of a list or watch. Both labels and fields are in the header of a stored object, so no object has to be
-//! decoded.
+//! The selectors of a list or watch. Both labels and fields are in the header of a stored object,
+//! so no object has to be decoded.
 
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ pub(crate) struct Selection {
     fields: FieldSelector,
     /// The target's name, for a watch of one object.
     name: Option<String>,
-    /// Set if the selected fields of a custom resource must be read from the object, because the header lacks them.
+    /// Set if the selected fields of a custom resource must be read from the object, because the
+    /// header lacks them.
     custom_kind: Option<Kind>,
 }
 

@@ -1,4 +1,5 @@
-//! Validates the options of writes and deletions (upstream's `meta/v1/validation`), for both REST and gRPC.
+//! Validates the options of writes and deletions (upstream's `meta/v1/validation`), for both REST
+//! and gRPC.
 
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
 use kontiki_base::status::Status;
@@ -11,8 +12,8 @@ use super::{DeleteOptions, FieldValidation, Propagation, WriteOptions};
 pub(crate) const MANAGER_BYTES: usize = 128;
 
 impl WriteOptions {
-    /// Validates the options that a client sent, and fails with an `Invalid` that lists all errors. `kind` is upstream's name
-    /// for these options, such as `CreateOptions`.
+    /// Validates the options that a client sent, and fails with an `Invalid` that lists all errors.
+    /// `kind` is upstream's name for these options, such as `CreateOptions`.
     pub fn checked<T: AsRef<str>>(
         kind: &str,
         dry_run: &[T],
@@ -115,8 +116,8 @@ impl DeleteOptions {
     }
 }
 
-/// `dryRun` must be absent or `All`. An empty value is rejected too, because a client that sends it probably does not want to
-/// write.
+/// `dryRun` must be absent or `All`. An empty value is rejected too, because a client that sends it
+/// probably does not want to write.
 fn dry_run_error<T: AsRef<str>>(sent: &[T]) -> Option<FieldError> {
     let sent: Vec<&str> = sent.iter().map(AsRef::as_ref).collect();
     let is_known = sent.iter().all(|value| *value == "All");

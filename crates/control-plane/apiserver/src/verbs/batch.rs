@@ -6,9 +6,9 @@
 //!                               one transaction ▸ committed: fill in the revisions of the responses
 //!                                               ▸ conflict: run all verbs again on the new state
 //! ```
-//! The ordinary verbs run, so authorization, admission, defaults, validation and address allocation apply as usual. Each verb
-//! sees the state before the batch. So two operations on one object are rejected, and a namespace is the only object that a
-//! batch can both create and use.
+//! The ordinary verbs run, so authorization, admission, defaults, validation and address allocation
+//! apply as usual. Each verb sees the state before the batch. So two operations on one object are
+//! rejected, and a namespace is the only object that a batch can both create and use.
 //!
 //! Batches that are not atomic are made of single writes by the caller.
 
@@ -62,13 +62,14 @@ enum Attempt {
     Done(Vec<Outcome>),
     /// The operation at this index failed permanently.
     Failed(usize, Status),
-    /// This operation conflicted with a concurrent write. If that still happens after all retries, the batch fails with this
-    /// error.
+    /// This operation conflicted with a concurrent write. If that still happens after all retries,
+    /// the batch fails with this error.
     Conflicted(usize, Status),
 }
 
 impl ApiServer {
-    /// Commits all operations or none. An `Err` is about the batch as a whole, not about one operation.
+    /// Commits all operations or none. An `Err` is about the batch as a whole, not about one
+    /// operation.
     pub async fn transact(
         &self,
         context: &Context,
@@ -136,7 +137,8 @@ impl ApiServer {
                 }
                 Err(status) => return Ok(Attempt::Failed(idx, status)),
             }
-            // Defaults can make each object far larger than its part of the request, so this cannot wait for the last one.
+            // Defaults can make each object far larger than its part of the request, so this cannot
+            // wait for the last one.
             if staged_bytes > limits::PROPOSAL_BYTES {
                 let message = format!(
                     "operations: the objects of an atomic batch exceed the limit of {} bytes",
@@ -224,8 +226,8 @@ fn failed(n_operations: usize, idx: usize, status: Status) -> Vec<Outcome> {
     outcomes
 }
 
-/// All store operations, and for each one the index of its batch operation. Drops repeated checks of a namespace, and checks
-/// of one that the transaction creates.
+/// All store operations, and for each one the index of its batch operation. Drops repeated checks
+/// of a namespace, and checks of one that the transaction creates.
 fn merge_ops(staged: &[Staged]) -> (Vec<Op>, Vec<usize>) {
     let all = || {
         staged
@@ -247,7 +249,8 @@ fn merge_ops(staged: &[Staged]) -> (Vec<Op>, Vec<usize>) {
     (ops, origins)
 }
 
-/// Finds two operations that write the same key, because they chose the same address or generated name.
+/// Finds two operations that write the same key, because they chose the same address or generated
+/// name.
 fn find_duplicate_key(staged: &[Staged]) -> Option<(usize, usize, Key)> {
     let mut writers: BTreeMap<&Key, usize> = BTreeMap::new();
     for (idx, operation_ops) in staged.iter().enumerate() {

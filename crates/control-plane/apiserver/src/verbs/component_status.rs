@@ -1,4 +1,5 @@
-//! Get and list for kinds that are computed on request and never stored: ComponentStatus, and the resource metrics.
+//! Get and list for kinds that are computed on request and never stored: ComponentStatus, and the
+//! resource metrics.
 
 use std::sync::Arc;
 

@@ -68,7 +68,8 @@ pub struct NodeStreamRequest {
 }
 
 impl ApiServer {
-    /// Resolves the pod and container of an exec or attach, and authorizes it. `verb` is that of the request's method.
+    /// Resolves the pod and container of an exec or attach, and authorizes it. `verb` is that of
+    /// the request's method.
     pub async fn remote_command(
         &self,
         context: &Context,
@@ -96,8 +97,8 @@ impl ApiServer {
         Ok(NodeStreamRequest { node, request: NodeRequest::RemoteCommand(command) })
     }
 
-    /// Resolves the pod of a port-forward, and authorizes it. The port of the result is 0, because connections name their ports
-    /// later.
+    /// Resolves the pod of a port-forward, and authorizes it. The port of the result is 0, because
+    /// connections name their ports later.
     pub async fn port_forward(
         &self,
         context: &Context,
@@ -127,8 +128,8 @@ impl ApiServer {
         tunnel.open(&node, Some(limit_key(user)), request).await
     }
 
-    /// The GET that starts a WebSocket can also run a command, so it additionally needs the verb `create` (upstream's
-    /// `AuthorizePodWebsocketUpgradeCreatePermission`).
+    /// The GET that starts a WebSocket can also run a command, so it additionally needs the verb
+    /// `create` (upstream's `AuthorizePodWebsocketUpgradeCreatePermission`).
     async fn authorize_connection(
         &self,
         context: &Context,

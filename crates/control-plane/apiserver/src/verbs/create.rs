@@ -20,7 +20,8 @@ use crate::verbs::write::{definition_check, echo, field_manager, namespace_check
 
 /// Attempts to find a generated name that is free; upstream's `maxNameGenerationCreateAttempts`.
 const MAX_NAME_ATTEMPTS: usize = 8;
-/// Attempts to commit while other requests take the chosen addresses, or change the usage of the same quotas on other replicas.
+/// Attempts to commit while other requests take the chosen addresses, or change the usage of the
+/// same quotas on other replicas.
 const MAX_CONFLICT_RETRIES: usize = 64;
 const _: () = assert!(MAX_NAME_ATTEMPTS < MAX_CONFLICT_RETRIES);
 
@@ -29,7 +30,8 @@ enum Attempt {
     Created(ResponseObject),
     /// An object of this name exists.
     NameTaken(Status),
-    /// Another request has taken the address, or changed the quota's usage. The next attempt sees that.
+    /// Another request has taken the address, or changed the quota's usage. The next attempt sees
+    /// that.
     Conflicted,
 }
 
@@ -124,8 +126,8 @@ impl ApiServer {
         Ok(echo(answer, "resourceVersion", revision))
     }
 
-    /// Attempts to store an admitted object until its generated name is free, and no other request interferes with its address or
-    /// its quota.
+    /// Attempts to store an admitted object until its generated name is free, and no other request
+    /// interferes with its address or its quota.
     async fn name_and_store(
         &self,
         request: &Request<'_>,
@@ -140,7 +142,8 @@ impl ApiServer {
         for _ in 0..MAX_CONFLICT_RETRIES {
             // Drop the warnings of the previous attempt, which this one repeats.
             warnings.truncate(n_warnings);
-            // A copy is only needed if there may be another attempt: with another name or address, or with new quota usage.
+            // A copy is only needed if there may be another attempt: with another name or address,
+            // or with new quota usage.
             let attempt =
                 if may_choose_again { object.clone() } else { std::mem::take(&mut object) };
             let mut write = request.begin();
@@ -173,8 +176,8 @@ impl ApiServer {
         Err(status)
     }
 
-    /// Commits an object that has its final name, together with the operations of its admission. A dry run only checks that the
-    /// name is free.
+    /// Commits an object that has its final name, together with the operations of its admission. A
+    /// dry run only checks that the name is free.
     async fn store_new(
         &self,
         request: &Request<'_>,
@@ -225,7 +228,8 @@ impl ApiServer {
         status
     }
 
-    /// Checks the namespace without a transaction: for dry runs, and for requests that wait for something in the namespace.
+    /// Checks the namespace without a transaction: for dry runs, and for requests that wait for
+    /// something in the namespace.
     pub(crate) fn check_namespace_locally(&self, target: &Target) -> Result<(), Status> {
         if !target.kind.namespaced() {
             return Ok(());

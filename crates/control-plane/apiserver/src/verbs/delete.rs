@@ -1,4 +1,5 @@
-//! Delete: either immediately, or by marking the object so that someone else completes the deletion.
+//! Delete: either immediately, or by marking the object so that someone else completes the
+//! deletion.
 //!
 //! ```text
 //!                 ┌─ nothing holds it ────────────────────────────────────────────▶ gone, Status Success
@@ -24,11 +25,12 @@ use crate::request::{
 use crate::server::ApiServer;
 use crate::verbs::write::{op_error, write_response};
 
-/// Attempts to delete an object that keeps changing. Upstream never gives up: unless the client names a revision, it wants the
-/// object deleted whatever its state.
+/// Attempts to delete an object that keeps changing. Upstream never gives up: unless the client
+/// names a revision, it wants the object deleted whatever its state.
 const MAX_CONFLICT_RETRIES: usize = 64;
 
-/// Called before a deletion. It can reject it, change the object, and add operations to the transaction.
+/// Called before a deletion. It can reject it, change the object, and add operations to the
+/// transaction.
 pub(crate) type Precheck<'a> = &'a (dyn Fn(&mut Value) -> Result<Vec<Op>, Status> + Sync);
 
 impl ApiServer {
@@ -85,8 +87,8 @@ impl ApiServer {
         self.delete_if(context, target, options, None).await
     }
 
-    /// Deletes the object if `precheck` succeeds. It is called again in each attempt, and its changes are committed together with
-    /// the deletion. It replaces admission.
+    /// Deletes the object if `precheck` succeeds. It is called again in each attempt, and its
+    /// changes are committed together with the deletion. It replaces admission.
     pub(crate) async fn delete_if(
         &self,
         context: &Context,
@@ -200,7 +202,8 @@ impl ApiServer {
     }
 }
 
-/// The response for a deletion that is not complete yet. Upstream only returns 202 if `orphanDependents` is false.
+/// The response for a deletion that is not complete yet. Upstream only returns 202 if
+/// `orphanDependents` is false.
 fn pending(object: ResponseObject, options: &DeleteOptions) -> WriteResponse {
     WriteResponse {
         object,

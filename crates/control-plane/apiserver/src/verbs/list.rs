@@ -1,10 +1,12 @@
 //! List: a page of a collection at one revision.
 //!
-//! All pages of a list show the state at the revision of the first page. That snapshot is kept for a while. On another replica,
-//! or after it was dropped, the state is reconstructed from recent events. If they are gone too, or the token is older than the
-//! time for which upstream keeps history, the client gets a 410 with a token to continue at the current revision.
+//! All pages of a list show the state at the revision of the first page. That snapshot is kept for
+//! a while. On another replica, or after it was dropped, the state is reconstructed from recent
+//! events. If they are gone too, or the token is older than the time for which upstream keeps
+//! history, the client gets a 410 with a token to continue at the current revision.
 //!
-//! A client may watch from the list's revision next, so the events since are held while the list is sent or can be continued.
+//! A client may watch from the list's revision next, so the events since are held while the list is
+//! sent or can be continued.
 
 pub(crate) mod history;
 pub(crate) mod items;
@@ -131,7 +133,8 @@ impl ApiServer {
         target: &Target,
         token: &PageToken,
     ) -> Result<View, Status> {
-        // A token without a revision came with a 410, so the client accepts an inconsistent remainder.
+        // A token without a revision came with a 410, so the client accepts an inconsistent
+        // remainder.
         let Some(revision) = token.revision else {
             self.read_barrier(context).await?;
             return Ok(View::now(self.store().snapshot()));
@@ -157,8 +160,8 @@ impl ApiServer {
         Err(status)
     }
 
-    /// Increases the revision, in case nobody else writes: clients recognise by the new revision that the rest of the list
-    /// shows a later state.
+    /// Increases the revision, in case nobody else writes: clients recognise by the new revision
+    /// that the rest of the list shows a later state.
     async fn bump_revision(&self, context: &Context) -> Result<(), Status> {
         let key = Key::new(REVISION_BUMP, "", "now");
         let create = Op::Create {
@@ -236,7 +239,8 @@ fn take_page(
         n_seen += 1;
     }
     if let Some(last) = items.last().filter(|_| more) {
-        // With a selector, the number of remaining objects is unknown, so it is left out as upstream does.
+        // With a selector, the number of remaining objects is unknown, so it is left out as
+        // upstream does.
         let everything = selection.is_everything();
         page.remaining = everything.then(|| count(view, target, token).saturating_sub(n_seen));
         let next = PageToken {
@@ -252,7 +256,8 @@ fn take_page(
     page
 }
 
-/// The objects after a token, in order: all of them, or those that an index finds for the selection.
+/// The objects after a token, in order: all of them, or those that an index finds for the
+/// selection.
 fn candidates<'a>(
     view: &'a View,
     target: &'a Target,
@@ -273,7 +278,8 @@ fn candidates<'a>(
     }
 }
 
-/// The number of objects after a token. Tokens contain it, so that only the first page has to count.
+/// The number of objects after a token. Tokens contain it, so that only the first page has to
+/// count.
 fn count(view: &View, target: &Target, token: Option<&PageToken>) -> u64 {
     let resource = target.kind.resource();
     match (token.and_then(|token| token.left), token, namespace(target)) {

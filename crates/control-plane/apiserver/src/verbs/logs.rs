@@ -103,7 +103,8 @@ pub(super) fn container_of(
     Err(Status::bad_request(message))
 }
 
-/// Like upstream's kubelet, fails for a container that has no logs yet, and says what it is waiting for.
+/// Like upstream's kubelet, fails for a container that has no logs yet, and says what it is waiting
+/// for.
 fn check_started(pod: &Value, container: &str, name: &str, previous: bool) -> Result<(), Status> {
     let lists = ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"];
     let mut statuses = lists.iter().filter_map(|list| pod["status"][*list].as_array()).flatten();

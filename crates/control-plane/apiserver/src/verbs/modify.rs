@@ -1,7 +1,8 @@
 //! The read-modify-write loop that update, patch and scale share.
 //!
-//! The change is computed from this replica's copy of the object, and proposed with its revision as a precondition. If the
-//! object was changed in between, the loop repeats, unless the client has named a revision itself.
+//! The change is computed from this replica's copy of the object, and proposed with its revision as
+//! a precondition. If the object was changed in between, the loop repeats, unless the client has
+//! named a revision itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,7 +65,8 @@ pub(crate) struct Modified {
 }
 
 impl ApiServer {
-    /// Finds the object. If it is missing, this replica may lag, so it catches up and looks again before returning 404.
+    /// Finds the object. If it is missing, this replica may lag, so it catches up and looks again
+    /// before returning 404.
     pub(crate) async fn find_or_catch_up(
         &self,
         context: &Context,
@@ -77,8 +79,8 @@ impl ApiServer {
         self.find(target).ok_or_else(|| not_found(target))
     }
 
-    /// Waits for a revision that the client has seen on another replica. Otherwise its own earlier write could cause a
-    /// conflict.
+    /// Waits for a revision that the client has seen on another replica. Otherwise its own earlier
+    /// write could cause a conflict.
     pub(crate) async fn catch_up(&self, resource_version: &str) {
         if let Ok(revision) = consistency::parse(resource_version) {
             // If this fails, the client gets a conflict.
@@ -121,9 +123,9 @@ impl ApiServer {
         Err(conflict(&target.kind, &target.name, MODIFIED))
     }
 
-    /// Commits an admitted change, unless it changes nothing or the request is a dry run. `old` is `object` in the target's
-    /// version. An object that was only waiting for this change to be deleted is removed. The inner error is the store's, after
-    /// which the caller may retry.
+    /// Commits an admitted change, unless it changes nothing or the request is a dry run. `old` is
+    /// `object` in the target's version. An object that was only waiting for this change to be
+    /// deleted is removed. The inner error is the store's, after which the caller may retry.
     async fn store_change(
         &self,
         context: &Context,

@@ -1,4 +1,5 @@
-//! Patch: the four formats, with the same read-modify-write loop. Server-side apply creates objects that do not exist.
+//! Patch: the four formats, with the same read-modify-write loop. Server-side apply creates objects
+//! that do not exist.
 
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
 use kontiki_apimachinery::messages::STRICT_DECODING_ERROR;
@@ -93,7 +94,8 @@ impl ApiServer {
         warnings: &mut Vec<String>,
     ) -> Result<Value, Status> {
         let invalid = |new: &Value, error: String| {
-            // Unlike upstream, this does not show patched Secrets, because error messages end up in logs.
+            // Unlike upstream, this does not show patched Secrets, because error messages end up in
+            // logs.
             let tree = match target.kind.resource() {
                 SECRETS => "<secret>".to_owned(),
                 _ => new.to_string(),
@@ -198,7 +200,8 @@ impl ApiServer {
         self.create_object(context, target, new.into(), options, warnings).await
     }
 
-    /// Decodes an applied configuration. Unknown fields are always rejected, because they could not have an owner.
+    /// Decodes an applied configuration. Unknown fields are always rejected, because they could not
+    /// have an owner.
     fn decode_config(
         &self,
         target: &Target,
@@ -282,8 +285,8 @@ fn apply_patch(
     }
 }
 
-/// Applies a strategic patch and restores `apiVersion` and `kind`. Like upstream, this ignores the type in the patch: to scale a
-/// Deployment, Ansible sends a Scale with the kind `Deployment`.
+/// Applies a strategic patch and restores `apiVersion` and `kind`. Like upstream, this ignores the
+/// type in the patch: to scale a Deployment, Ansible sends a Scale with the kind `Deployment`.
 pub(crate) fn preserving_type(
     document: &mut Value,
     apply: impl FnOnce(&mut Value) -> Result<(), Status>,

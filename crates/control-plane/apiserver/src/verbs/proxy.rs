@@ -1,7 +1,8 @@
-//! The proxy subresources: selects the pod, service endpoint or node that a request is forwarded to, and connects to it.
+//! The proxy subresources: selects the pod, service endpoint or node that a request is forwarded
+//! to, and connects to it.
 //!
-//! Pods are reached through their node's agent, because a replica may have no route to them. Other addresses are dialed
-//! directly, except those that are local to the replica's machine.
+//! Pods are reached through their node's agent, because a replica may have no route to them. Other
+//! addresses are dialed directly, except those that are local to the replica's machine.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -71,7 +72,8 @@ fn unavailable(message: String) -> Status {
 }
 
 impl ApiServer {
-    /// Authorizes a proxy request and resolves its destination. `verb` is that of the request's method.
+    /// Authorizes a proxy request and resolves its destination. `verb` is that of the request's
+    /// method.
     pub async fn resolve_proxy(
         &self,
         context: &Context,
@@ -217,7 +219,8 @@ fn check(address: IpAddr) -> Result<(), Status> {
     Ok(())
 }
 
-/// The route to a port of a node. The kubelet's port leads to the agent, and others are dialed directly.
+/// The route to a port of a node. The kubelet's port leads to the agent, and others are dialed
+/// directly.
 fn node_port(name: &str, node: &Value, port: u16) -> Result<ProxyRoute, Status> {
     if port == KUBELET_PORT {
         return Ok(ProxyRoute::Node(NodeStreamRequest {

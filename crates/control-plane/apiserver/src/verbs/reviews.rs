@@ -1,5 +1,5 @@
-//! Reviews: kinds that are never stored. A client creates one to ask about a token or about rights, and the result is in its
-//! status.
+//! Reviews: kinds that are never stored. A client creates one to ask about a token or about rights,
+//! and the result is in its status.
 
 mod access;
 mod rules;

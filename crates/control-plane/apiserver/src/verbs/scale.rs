@@ -27,7 +27,8 @@ fn scale_of(kind: &Kind, object: &Value) -> Result<Value, Status> {
     kind.scale_of(object).map_err(Status::internal)
 }
 
-/// The Scale that a write starts from. A custom resource that has no replicas yet cannot be read as a Scale, but can be scaled.
+/// The Scale that a write starts from. A custom resource that has no replicas yet cannot be read as
+/// a Scale, but can be scaled.
 fn scale_to_change(kind: &Kind, object: &Value) -> Result<Value, Status> {
     scale_of(kind, object).or_else(|error| {
         let mut object = object.clone();
@@ -127,8 +128,8 @@ impl ApiServer {
         Ok(write_response(ResponseObject::Rendered(scale), deduplicated(warnings)))
     }
 
-    /// Admission of a Scale and of the workload that it changes. Admission plugins see the Scale; the workload's own validation
-    /// checks the result.
+    /// Admission of a Scale and of the workload that it changes. Admission plugins see the Scale;
+    /// the workload's own validation checks the result.
     pub(crate) async fn admit_scale(
         &self,
         request: &Request<'_>,
@@ -167,7 +168,8 @@ impl ApiServer {
     }
 }
 
-/// Applies a Scale to the one field of the workload that it stands for, so that it conflicts with the other owners of that field.
+/// Applies a Scale to the one field of the workload that it stands for, so that it conflicts with
+/// the other owners of that field.
 fn apply_scale<'w>(
     target: &Target,
     old: &Value,
@@ -189,7 +191,8 @@ fn apply_scale<'w>(
     })
 }
 
-/// Checks that a body is a Scale for this workload. Returns warnings about unknown fields: a misspelled `replicas` means zero.
+/// Checks that a body is a Scale for this workload. Returns warnings about unknown fields: a
+/// misspelled `replicas` means zero.
 fn decode_scale(
     target: &Target,
     scale: &mut Value,

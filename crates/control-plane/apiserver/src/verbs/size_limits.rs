@@ -1,7 +1,8 @@
 //! Applies the limits of `kontiki_apimachinery::size` to the object of a write.
 //!
-//! A stored object can exceed these limits, for example if its definition gained defaults later. Clients must still be able to
-//! remove its finalizers, so each check looks at the stored object before it rejects a write.
+//! A stored object can exceed these limits, for example if its definition gained defaults later.
+//! Clients must still be able to remove its finalizers, so each check looks at the stored object
+//! before it rejects a write.
 
 use kontiki_apimachinery::size::{MAX_ITEM_COST, TooLarge};
 use kontiki_base::status::Status;
@@ -13,8 +14,8 @@ use crate::server::ApiServer;
 use crate::versions;
 
 impl ApiServer {
-    /// Rejects an object of `kind` whose lists have too many items, unless the stored target has as many. Call this before the
-    /// object is decoded.
+    /// Rejects an object of `kind` whose lists have too many items, unless the stored target has as
+    /// many. Call this before the object is decoded.
     pub(crate) fn check_item_count(
         &self,
         target: &Target,
@@ -37,7 +38,8 @@ impl ApiServer {
         Err(TooLarge(message).into())
     }
 
-    /// Fills in the defaults of `kind`. Rejects an object that they make too large, unless the target is being deleted.
+    /// Fills in the defaults of `kind`. Rejects an object that they make too large, unless the
+    /// target is being deleted.
     pub(crate) fn apply_defaults(
         &self,
         target: &Target,

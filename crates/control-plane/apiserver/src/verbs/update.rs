@@ -62,7 +62,8 @@ impl ApiServer {
                     return Err(unconditional(&target.kind, &target.name));
                 }
                 let new = match is_single_attempt {
-                    // This can only happen if the update removes a Service and its addresses have changed meanwhile.
+                    // This can only happen if the update removes a Service and its addresses have
+                    // changed meanwhile.
                     true if object.is_null() => {
                         return Err(conflict(&target.kind, &target.name, MODIFIED));
                     }
@@ -113,7 +114,8 @@ impl ApiServer {
         }
     }
 
-    /// Admits and validates a changed object, whichever verb has changed it. `old` is in the stored version.
+    /// Admits and validates a changed object, whichever verb has changed it. `old` is in the stored
+    /// version.
     pub(crate) async fn admit_change(
         &self,
         context: &Context,
@@ -154,7 +156,8 @@ impl ApiServer {
         }
         let part = target.subresource.filter(|part| is_part_of_spec(*part));
         if let Some(part) = part {
-            // Before managed fields are updated, because the other fields do not change and so get no new owner.
+            // Before managed fields are updated, because the other fields do not change and so get
+            // no new owner.
             kind.prepare_subresource(part, &mut new, old);
         }
         if let Some(writer) = change.writer {

@@ -1,8 +1,9 @@
 //! Watch: follows the store's recent events from a position, with a filter.
 //!
-//! The store only notifies a watch of events that may interest it. There is no queue per watch: each reads the shared events at
-//! its own pace. If events are dropped before a slow watch has read them, it ends with a 410. From its start until it has first
-//! caught up, a watch holds the events that it has yet to read.
+//! The store only notifies a watch of events that may interest it. There is no queue per watch:
+//! each reads the shared events at its own pace. If events are dropped before a slow watch has read
+//! them, it ends with a 410. From its start until it has first caught up, a watch holds the events
+//! that it has yet to read.
 //!
 //! ```text
 //! start ─▶ initial ADDED (no or "0" revision, or sendInitialEvents) ─▶ [bookmark: initial end] ─▶ follow ─▶ end
@@ -72,8 +73,8 @@ impl ApiServer {
         Ok(leases.merge(self.event_stream(&target.kind, started), options.bookmarks))
     }
 
-    /// Begins a watch that a gateway will continue. Returns the initial events, and the revision after which the gateway has to
-    /// continue.
+    /// Begins a watch that a gateway will continue. Returns the initial events, and the revision
+    /// after which the gateway has to continue.
     pub async fn begin_watch(
         &self,
         context: &Context,
@@ -151,8 +152,8 @@ impl ApiServer {
     }
 }
 
-/// Continues a watch that a replica has begun: sends the events after `from` from a gateway's own buffer. These objects are
-/// already in the version of the target's kind.
+/// Continues a watch that a replica has begun: sends the events after `from` from a gateway's own
+/// buffer. These objects are already in the version of the target's kind.
 pub(crate) fn follow_relay(
     relay: RemoteHistory,
     watches: &Arc<ConcurrencyLimiter>,
@@ -243,7 +244,8 @@ fn stream(
                 yield Ok(event);
             }
             if batch.has_more {
-                // A watch that selects few events would otherwise keep its thread until it has read the whole ring.
+                // A watch that selects few events would otherwise keep its thread until it has read
+                // the whole ring.
                 tokio::task::yield_now().await;
             } else {
                 drop(hold.take());

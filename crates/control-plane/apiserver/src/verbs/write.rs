@@ -1,4 +1,5 @@
-//! Helpers for clients' writes, on top of `kontiki-registry`: the field manager, the lane, and the transaction.
+//! Helpers for clients' writes, on top of `kontiki-registry`: the field manager, the lane, and the
+//! transaction.
 
 use std::sync::Arc;
 
@@ -35,7 +36,8 @@ pub(crate) fn lane(context: &Context, kind: &Kind) -> Lane {
     }
 }
 
-/// Whether a user is part of the system: its nodes and components, not the ServiceAccounts of workloads.
+/// Whether a user is part of the system: its nodes and components, not the ServiceAccounts of
+/// workloads.
 fn is_system(user: &str) -> bool {
     user.starts_with("system:") && !user.starts_with(service_accounts::PREFIX)
 }
@@ -52,7 +54,8 @@ pub(crate) fn quota_writer(context: &Context, ops: &[Op]) -> Writer {
     }
 }
 
-/// The field manager that a request's changes are tracked under: the one that it names, or else its client's user agent.
+/// The field manager that a request's changes are tracked under: the one that it names, or else its
+/// client's user agent.
 pub(crate) fn field_manager(context: &Context, options: &WriteOptions) -> String {
     if let Some(manager) = options.field_manager.as_deref().filter(|name| !name.is_empty()) {
         return manager.to_owned();
@@ -78,7 +81,8 @@ impl ApiServer {
         time::rfc3339(self.now_unix_ms())
     }
 
-    /// Commits a transaction whose first operation is about the target, and returns the result of that operation.
+    /// Commits a transaction whose first operation is about the target, and returns the result of
+    /// that operation.
     pub(crate) async fn commit(
         &self,
         context: &Context,
@@ -97,7 +101,8 @@ impl ApiServer {
                     Err(namespace_terminating(target, &key.name))
                 }
                 (_, failure) if idx == 0 => Ok(failure.clone()),
-                // Someone else has taken an address or port that we chose, so the caller has to choose another.
+                // Someone else has taken an address or port that we chose, so the caller has to
+                // choose another.
                 _ => Ok(OpResult::Aborted),
             };
         }
@@ -142,8 +147,8 @@ pub(crate) fn write_response(object: ResponseObject, warnings: Vec<String>) -> W
     WriteResponse { object, created: false, accepted: false, warnings }
 }
 
-/// Puts a field of the metadata that the client has sent into the response of a dry run. Upstream only clears `selfLink`, and
-/// the `resourceVersion` of a new object, when it stores the object.
+/// Puts a field of the metadata that the client has sent into the response of a dry run. Upstream
+/// only clears `selfLink`, and the `resourceVersion` of a new object, when it stores the object.
 pub(crate) fn echo(response: ResponseObject, field: &str, sent: Option<Value>) -> ResponseObject {
     let Some(sent) = sent else {
         return response;

@@ -1,7 +1,9 @@
-//! A feed of all events of a kind for a separate gateway process, which serves any number of watchers from it.
+//! A feed of all events of a kind for a separate gateway process, which serves any number of
+//! watchers from it.
 //!
-//! A feed has no selectors and no authorization: the caller must have verified that the client is a gateway. Objects are sent
-//! in the version of the kind, so they are converted once for all watchers.
+//! A feed has no selectors and no authorization: the caller must have verified that the client is a
+//! gateway. Objects are sent in the version of the kind, so they are converted once for all
+//! watchers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +22,8 @@ use crate::versions::converted_size;
 
 /// How often an idle feed reports its current revision.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// The most past events that a feed begins with. A gateway's watchers get no new event until these have been sent.
+/// The most past events that a feed begins with. A gateway's watchers get no new event until these
+/// have been sent.
 const REPLAY_EVENTS: usize = 1 << 15;
 
 /// Where a feed begins.

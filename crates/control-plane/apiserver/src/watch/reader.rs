@@ -1,4 +1,5 @@
-//! The reading side of a watch ring (the store's or a gateway's): a cursor, a filter, and a subscription that wakes the reader.
+//! The reading side of a watch ring (the store's or a gateway's): a cursor, a filter, and a
+//! subscription that wakes the reader.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -82,8 +83,8 @@ impl Listener for Notifications {
 
 /// The number of watches of a group that are woken before yielding to other tasks.
 const WAKE_BATCH: usize = 64;
-/// The pause after a round, per woken watch. It is negligible for hundreds of watches, and makes thousands read bursts of
-/// events in batches.
+/// The pause after a round, per woken watch. It is negligible for hundreds of watches, and makes
+/// thousands read bursts of events in batches.
 const PAUSE_PER_WATCH: Duration = Duration::from_micros(1);
 
 async fn wake_all(mut crowd: FanOut) {
@@ -116,7 +117,8 @@ impl WatchReader {
             name: single.as_ref().map(|(_, name)| Arc::from(name.as_str())),
             field: selection.indexed_field(),
         };
-        // Start as notified, so that events from before the subscription are read from the watch's cursor.
+        // Start as notified, so that events from before the subscription are read from the watch's
+        // cursor.
         let notifications = Arc::new(Notifications {
             after: AtomicU64::new(0),
             task: AtomicWaker::new(),
@@ -151,7 +153,8 @@ impl WatchReader {
         all.filter(|object| self.selection.matches(object))
     }
 
-    /// The objects in the watch's namespace, or the one that it names, before selectors are applied.
+    /// The objects in the watch's namespace, or the one that it names, before selectors are
+    /// applied.
     pub(crate) fn candidates<'a>(
         &'a self,
         snapshot: &'a Snapshot,
@@ -214,7 +217,8 @@ impl WatchReader {
         }
     }
 
-    /// Applies the selectors to an event. An object that starts or stops matching is added or deleted.
+    /// Applies the selectors to an event. An object that starts or stops matching is added or
+    /// deleted.
     pub(crate) fn translate(&self, event: &Event) -> Option<WatchEvent> {
         let object = &event.object;
         let is_in_scope = match &self.single {
@@ -236,7 +240,8 @@ impl WatchReader {
                 Some(WatchEvent::Deleted(Arc::clone(object)))
             }
             (Some(previous), false) => {
-                // Send the last matching state, with the revision at which the object stopped matching.
+                // Send the last matching state, with the revision at which the object stopped
+                // matching.
                 Some(WatchEvent::Deleted(Arc::new(previous.with_revision(event.revision))))
             }
         }

@@ -1,9 +1,10 @@
-//! The interface between a separate gateway process and the replicas, including watches that a replica starts and the gateway
-//! continues.
+//! The interface between a separate gateway process and the replicas, including watches that a
+//! replica starts and the gateway continues.
 //!
-//! A gateway forwards a client's request unchanged, through a byte stream that identifies the client. The replica
-//! authenticates, authorizes, admits, audits and serves it. A watch starts on a replica too, so every watcher has been
-//! authorized by one; its later events come from the gateway's own ring.
+//! A gateway forwards a client's request unchanged, through a byte stream that identifies the
+//! client. The replica authenticates, authorizes, admits, audits and serves it. A watch starts on a
+//! replica too, so every watcher has been authorized by one; its later events come from the
+//! gateway's own ring.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -40,8 +41,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 /// A gateway's connections to the replicas, with failover.
 pub trait Replicas: Send + Sync + 'static {
-    /// Opens a stream on which a replica serves one HTTP/1.1 request of a client. Fails only if no replica is reachable, and
-    /// before any part of the request is sent.
+    /// Opens a stream on which a replica serves one HTTP/1.1 request of a client. Fails only if no
+    /// replica is reachable, and before any part of the request is sent.
     fn open(&self, client: Client) -> BoxFuture<'_, Result<Box<dyn Io>, Status>>;
     /// Starts a feed of all events of a kind.
     fn feed(&self, kind: Kind, start: Start) -> BoxFuture<'_, Result<Feed, Status>>;

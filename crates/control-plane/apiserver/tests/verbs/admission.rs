@@ -1,4 +1,5 @@
-//! Tests of admission that depends on other objects or on the user: priorities, default classes and certificate requests.
+//! Tests of admission that depends on other objects or on the user: priorities, default classes and
+//! certificate requests.
 
 use kontiki_apiserver::testing::{self, admin, collection, create, jane, object, pod};
 use kontiki_apiserver::{Body, WriteOptions};

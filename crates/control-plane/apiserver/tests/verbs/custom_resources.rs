@@ -104,7 +104,8 @@ async fn objects_are_pruned_defaulted_and_checked() {
         error.unwrap_err().message,
         "CronTab in version \"v1\" cannot be handled as a CronTab: strict decoding error: unknown field \"spec.x\""
     );
-    // Argo CD's finalizer has no path. Custom resources accept it with a warning, built-in kinds reject it.
+    // Argo CD's finalizer has no path. Custom resources accept it with a warning, built-in kinds
+    // reject it.
     let finalizers = json!(["resources-finalizer.argocd.argoproj.io"]);
     let mut held = crontab("d", json!({"cron": "a"}));
     held["metadata"]["finalizers"] = finalizers.clone();

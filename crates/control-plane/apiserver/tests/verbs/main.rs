@@ -1,4 +1,5 @@
-//! Tests of each verb against the in-memory store: what is stored, what is returned, and the errors.
+//! Tests of each verb against the in-memory store: what is stored, what is returned, and the
+//! errors.
 
 #![allow(clippy::unwrap_used)] // The test helpers may panic too.
 

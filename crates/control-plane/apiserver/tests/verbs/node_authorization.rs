@@ -1,4 +1,5 @@
-//! Tests of the node authorizer and `NodeRestriction`: what a kubelet's certificate may and may not do.
+//! Tests of the node authorizer and `NodeRestriction`: what a kubelet's certificate may and may not
+//! do.
 
 use kontiki_apiserver::testing::{self, admin, collection, create, jane, object, pod};
 use kontiki_apiserver::{ApiServer, Body, Context, ListOptions, PatchType, Target, WriteOptions};

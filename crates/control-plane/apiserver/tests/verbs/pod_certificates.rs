@@ -1,4 +1,5 @@
-//! Who may ask for the certificate of a pod, answer such a request, and publish a signer's trust bundle.
+//! Who may ask for the certificate of a pod, answer such a request, and publish a signer's trust
+//! bundle.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -1,4 +1,5 @@
-//! Tests of pod subresources (binding, logs, ephemeral containers, resize), and of stored pods that are invalid.
+//! Tests of pod subresources (binding, logs, ephemeral containers, resize), and of stored pods that
+//! are invalid.
 
 use kontiki_apiserver::testing::{
     self, MemoryStore, admin, collection, create, creation, object, pod,

@@ -1,4 +1,5 @@
-//! Tests of ResourceQuotas, which are charged in the write's own transaction and so hold under concurrency.
+//! Tests of ResourceQuotas, which are charged in the write's own transaction and so hold under
+//! concurrency.
 
 use kontiki_apiserver::testing::{self, MemoryStore, admin, collection, create, object, pod};
 use kontiki_apiserver::{ApiServer, Body, Operation, Outcome, WriteOptions};

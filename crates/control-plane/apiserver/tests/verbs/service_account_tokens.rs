@@ -1,4 +1,5 @@
-//! Tests of ServiceAccount tokens: issuing, authenticating, and invalidation with their bound objects.
+//! Tests of ServiceAccount tokens: issuing, authenticating, and invalidation with their bound
+//! objects.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -1,4 +1,5 @@
-//! Tests of the events that are kept for slow lists and watches, and of the bookmarks that let quiet watches resume.
+//! Tests of the events that are kept for slow lists and watches, and of the bookmarks that let
+//! quiet watches resume.
 
 use std::sync::Arc;
 use std::time::Duration;

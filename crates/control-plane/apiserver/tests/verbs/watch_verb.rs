@@ -17,7 +17,8 @@ async fn watch(server: &ApiServer, options: WatchOptions) -> Result<WatchStream,
     server.watch(&admin(), &collection("pods", "default"), &options).await
 }
 
-/// Abbreviates an event: `+name@revision` for added, `~` for modified, `-` for deleted, and `=revision` for a bookmark.
+/// Abbreviates an event: `+name@revision` for added, `~` for modified, `-` for deleted, and
+/// `=revision` for a bookmark.
 fn short(event: WatchEvent) -> String {
     let (sign, object) = match event {
         WatchEvent::Added(object) => ('+', object),

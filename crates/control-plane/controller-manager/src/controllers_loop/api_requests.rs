@@ -1,5 +1,5 @@
-//! Sends the requests that controllers make to other APIs, such as metrics. Keys that need the same response share one
-//! request, and the response is cached for a while.
+//! Sends the requests that controllers make to other APIs, such as metrics. Keys that need the same
+//! response share one request, and the response is cached for a while.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,16 +28,17 @@ pub(super) struct RequestCache {
     in_flight: FuturesUnordered<BoxFuture<'static, (ApiRequest, Body)>>,
 }
 
-/// Whether a request has to wait for one in flight: an identical one, or another CSI call for the same object. This keeps a
-/// volume from being detached from a node while it is being attached there.
+/// Whether a request has to wait for one in flight: an identical one, or another CSI call for the
+/// same object. This keeps a volume from being detached from a node while it is being attached
+/// there.
 fn waits_for(request: &ApiRequest, sent: &ApiRequest) -> bool {
     let are_calls = request.body.is_some() && sent.body.is_some() && !request.is_patch();
     request == sent || (are_calls && request.query == sent.query)
 }
 
 impl RequestCache {
-    /// Sends a request for a key, or makes the key wait for the response to an identical one. Returns false if too many
-    /// requests are in flight.
+    /// Sends a request for a key, or makes the key wait for the response to an identical one.
+    /// Returns false if too many requests are in flight.
     pub(super) fn send(
         &mut self,
         client: &ApiClient,

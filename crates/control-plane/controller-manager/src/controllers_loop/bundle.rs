@@ -1,4 +1,5 @@
-//! Combines the writes of several plans into one proposal, and remembers which operations belong to which plan.
+//! Combines the writes of several plans into one proposal, and remembers which operations belong to
+//! which plan.
 
 use kontiki_base::limits;
 use kontiki_controllers::EventRecord;

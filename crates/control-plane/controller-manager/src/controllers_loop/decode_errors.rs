@@ -1,4 +1,5 @@
-//! Logs each undecodable object only once, although controllers encounter it again whenever they list its kind.
+//! Logs each undecodable object only once, although controllers encounter it again whenever they
+//! list its kind.
 
 use std::collections::HashSet;
 use std::sync::{Mutex, PoisonError};
@@ -13,7 +14,8 @@ const CAPACITY: usize = 1024;
 pub struct DecodeErrorLog(Mutex<HashSet<String>>);
 
 impl DecodeErrorLog {
-    /// Whether an error has to be logged: it is about an object that was not reported before, or not about a single object.
+    /// Whether an error has to be logged: it is about an object that was not reported before, or
+    /// not about a single object.
     pub fn should_log(&self, error: &Error) -> bool {
         let Error::Undecodable(message) = error else {
             return true;

@@ -1,8 +1,10 @@
-//! Decides how much the loop coalesces its writes, from the number of workloads and Services that are changing.
+//! Decides how much the loop coalesces its writes, from the number of workloads and Services that
+//! are changing.
 //!
-//! In kube-controller-manager, a key waits behind all other busy keys, and its next reconcile covers whatever has happened
-//! meanwhile. Our queue is drained at once, so without a delay each change of each pod would cause several writes. The delay
-//! follows the number of keys and not that of writes, so that a few rollouts are never slowed down, however large they are.
+//! In kube-controller-manager, a key waits behind all other busy keys, and its next reconcile
+//! covers whatever has happened meanwhile. Our queue is drained at once, so without a delay each
+//! change of each pod would cause several writes. The delay follows the number of keys and not that
+//! of writes, so that a few rollouts are never slowed down, however large they are.
 
 use std::collections::HashSet;
 use std::time::Duration;

@@ -17,7 +17,8 @@ use crate::sweep::{SLICE_SIZE, Sweep};
 
 /// The number of objects that are listed before the first pause.
 const UNPACED_OBJECTS: usize = 32 * SLICE_SIZE;
-/// After each further slice, the relist pauses this many times as long as the slice and its reconciles took, up to `MAX_PAUSE`.
+/// After each further slice, the relist pauses this many times as long as the slice and its
+/// reconciles took, up to `MAX_PAUSE`.
 const PAUSE_FACTOR: u32 = 4;
 const MAX_PAUSE: Duration = Duration::from_millis(50);
 /// The number of events of each resource that a new leader replays.
@@ -59,7 +60,8 @@ impl Relist {
 }
 
 impl<B: ReplicatedStore + Clone> Loop<B> {
-    /// Queues the keys of the latest changes, which the previous leader may not have processed, unless the relist is short.
+    /// Queues the keys of the latest changes, which the previous leader may not have processed,
+    /// unless the relist is short.
     pub(super) fn replay_recent_events(&mut self) {
         let store = self.backend.store().clone();
         let snapshot = store.snapshot();
@@ -75,7 +77,8 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         }
     }
 
-    /// Starts a relist of all objects. Large resources come last, so that the others don't have to wait for a million pods.
+    /// Starts a relist of all objects. Large resources come last, so that the others don't have to
+    /// wait for a million pods.
     pub(super) fn relist_all(&mut self) {
         let snapshot = self.backend.store().snapshot();
         let mut resources: Vec<ResourceId> = snapshot.resources().cloned().collect();

@@ -78,7 +78,8 @@ impl LocalStore {
         assert!(results.unwrap().iter().all(OpResult::is_done), "{resource}");
     }
 
-    /// Reports a node as ready, and retries on a conflict with the node controller, as an agent does.
+    /// Reports a node as ready, and retries on a conflict with the node controller, as an agent
+    /// does.
     async fn make_ready(&self, name: &str) {
         loop {
             let snapshot = self.store.snapshot();
@@ -153,7 +154,8 @@ async fn deployment_results_in_bound_pods_with_few_proposals() {
         backend.settle().await;
         backend.create("nodes", json!({"metadata": {"name": "n1"}})).await;
         backend.make_ready("n1").await;
-        // The pods are so large that neither their creates nor their bindings fit into one proposal.
+        // The pods are so large that neither their creates nor their bindings fit into one
+        // proposal.
         let padding = "x".repeat(50_000);
         backend.create(
             "deployments.apps",
@@ -316,7 +318,8 @@ async fn crd_established_during_a_refresh_is_not_missed() {
     let backend = LocalStore::default();
     let (shared, is_due) = (backend.clone(), Arc::new(AtomicUsize::new(0)));
     let due = is_due.clone();
-    // The loop reads the settings in the middle of its work, so this establishes the CRD at that point.
+    // The loop reads the settings in the middle of its work, so this establishes the CRD at that
+    // point.
     let settings = move || {
         if due.swap(0, Ordering::SeqCst) == 1 {
             assert!(shared.establish(CLASSES));

@@ -48,7 +48,8 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         }
     }
 
-    /// Sleeps until something changes, a deadline is reached, or a proposal is finished, unless the relist can continue.
+    /// Sleeps until something changes, a deadline is reached, or a proposal is finished, unless the
+    /// relist can continue.
     async fn wait_for_change(&mut self) -> Option<Ended> {
         let now = self.options.clock.monotonic();
         let resumes_at = Some(self.relist.resumes_at).filter(|at| *at > now);

@@ -88,7 +88,8 @@ fn event_at(name: usize, at_ms: u64) -> Value {
     })
 }
 
-/// Advances the wall clock, and runs the loop until it has nothing left to do. Tokio's clock is paused, so this takes no time.
+/// Advances the wall clock, and runs the loop until it has nothing left to do. Tokio's clock is
+/// paused, so this takes no time.
 async fn advance(clock: &ManualClock, by: Duration) {
     clock.advance(by);
     sleep(2 * MAX_SLEEP).await;

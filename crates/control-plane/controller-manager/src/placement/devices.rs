@@ -1,6 +1,8 @@
-//! Allocates devices to ResourceClaims, and reserves the claims for their pods, in the same transaction as the pods' bindings.
+//! Allocates devices to ResourceClaims, and reserves the claims for their pods, in the same
+//! transaction as the pods' bindings.
 //!
-//! Pods that share a claim are bound in one transaction. Otherwise all but the first would conflict on the claim.
+//! Pods that share a claim are bound in one transaction. Otherwise all but the first would conflict
+//! on the claim.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -70,8 +72,8 @@ pub fn group(bindings: Vec<Binding>) -> Vec<Group> {
     groups
 }
 
-/// The updates of a group's claims. Pods whose claims have changed are removed from the group and returned, so that they are
-/// scheduled again.
+/// The updates of a group's claims. Pods whose claims have changed are removed from the group and
+/// returned, so that they are scheduled again.
 pub async fn allocate(scheduler: &mut Component, group: &mut Group) -> (Vec<Op>, Vec<Binding>) {
     let mut claims = Claims::new();
     let all = std::mem::take(&mut group.bindings).into_iter();
@@ -131,7 +133,8 @@ fn consumer(pod: &PodRef) -> Value {
     json!({"resource": "pods", "name": pod.name, "uid": *pod.uid})
 }
 
-/// A pod's claims with its reservations added. `None` if a claim is gone, full, or changed since the scheduler saw it.
+/// A pod's claims with its reservations added. `None` if a claim is gone, full, or changed since
+/// the scheduler saw it.
 fn reserve(snapshot: &Snapshot, claims: &Claims, binding: &Binding) -> Option<Claims> {
     let pod = &binding.pod;
     let mut changed = Claims::new();
@@ -139,7 +142,8 @@ fn reserve(snapshot: &Snapshot, claims: &Claims, binding: &Binding) -> Option<Cl
         let claim = snapshot.find(CLAIMS, &pod.namespace, &grant.claim)?;
         let updated = claims.get(&claim.key).map(|(_, object)| object.clone());
         let mut object = updated.unwrap_or_else(|| claim.value());
-        // The claim's last consumer may have finished since, and its devices may now be allocated to other claims.
+        // The claim's last consumer may have finished since, and its devices may now be allocated
+        // to other claims.
         let has_devices = !object["status"]["allocation"].is_null();
         if has_devices == grant.allocation.is_some() {
             return None;

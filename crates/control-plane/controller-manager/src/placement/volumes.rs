@@ -29,7 +29,8 @@ pub(super) async fn select_node(
     let (mut waits, mut ops) = (false, Vec::new());
     for name in pod_claim_names(&typed) {
         let claim = scheduler.snapshot().find(PERSISTENT_VOLUME_CLAIMS, &pod.key.namespace, &name);
-        // The scheduler's data may be outdated. If a claim has been deleted since, the pod waits for it.
+        // The scheduler's data may be outdated. If a claim has been deleted since, the pod waits
+        // for it.
         let Some(claim) = claim else {
             waits = true;
             continue;

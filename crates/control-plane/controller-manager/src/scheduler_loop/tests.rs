@@ -1,5 +1,5 @@
-//! Tests of the scheduler's loop: a pod keeps its reservation while its binding is in flight or waits for volumes, and large
-//! batches of bindings are split.
+//! Tests of the scheduler's loop: a pod keeps its reservation while its binding is in flight or
+//! waits for volumes, and large batches of bindings are split.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -266,7 +266,8 @@ fn claim(phase: &str, annotations: Value, volume: Option<&str>) -> Op {
     create(CLAIMS, claim)
 }
 
-/// Another pod is created when the claim gets its node. Its volume only appears after that pod was found unschedulable.
+/// Another pod is created when the claim gets its node. Its volume only appears after that pod was
+/// found unschedulable.
 fn late_volume(written: &Key) -> Vec<Op> {
     match (&*written.resource, &*written.name) {
         (CLAIMS, _) => vec![pod("another", None)],

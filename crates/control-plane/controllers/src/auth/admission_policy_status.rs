@@ -1,4 +1,5 @@
-//! The status of ValidatingAdmissionPolicies: type errors of their expressions, for the kinds that they match.
+//! The status of ValidatingAdmissionPolicies: type errors of their expressions, for the kinds that
+//! they match.
 
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources::VALIDATING_ADMISSION_POLICIES;

@@ -1,7 +1,8 @@
 //! The ConfigMaps that publish the cluster's certificate authorities.
 //!
-//! `kube-root-ca.crt` is in every namespace, so that pods can verify the API server. `extension-apiserver-authentication`
-//! tells aggregated API servers which CAs to trust for client certificates and for this server's front proxy certificate.
+//! `kube-root-ca.crt` is in every namespace, so that pods can verify the API server.
+//! `extension-apiserver-authentication` tells aggregated API servers which CAs to trust for client
+//! certificates and for this server's front proxy certificate.
 
 use std::collections::BTreeMap;
 
@@ -94,7 +95,8 @@ fn publish(
     Ok(())
 }
 
-/// The CAs, and the headers that identify the user of a forwarded request, for aggregated API servers.
+/// The CAs, and the headers that identify the user of a forwarded request, for aggregated API
+/// servers.
 fn extension_auth_data(settings: &Settings) -> BTreeMap<String, String> {
     let list = |item: &str| json!([item]).to_string();
     let data = [

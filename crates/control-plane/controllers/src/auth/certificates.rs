@@ -1,7 +1,9 @@
-//! CertificateSigningRequests: approves those that nodes make for themselves, signs approved ones, and deletes old ones
-//! (upstream has three controllers for this: csrapproving, csrsigning and csrcleaner).
+//! CertificateSigningRequests: approves those that nodes make for themselves, signs approved ones,
+//! and deletes old ones (upstream has three controllers for this: csrapproving, csrsigning and
+//! csrcleaner).
 //!
-//! This module decides what may be signed. The signature is made by a `CertificateSigner`, which holds the key.
+//! This module decides what may be signed. The signature is made by a `CertificateSigner`, which
+//! holds the key.
 
 mod approve;
 mod authorization;

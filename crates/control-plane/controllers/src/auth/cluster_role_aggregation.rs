@@ -1,4 +1,5 @@
-//! Aggregated ClusterRoles, which combine the rules of other roles selected by labels (upstream `clusterroleaggregation`).
+//! Aggregated ClusterRoles, which combine the rules of other roles selected by labels (upstream
+//! `clusterroleaggregation`).
 
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
 use kontiki_apimachinery::selector::LabelSelector;
@@ -34,7 +35,8 @@ impl Controller for ClusterRoleAggregation {
                 other.key != role.object.key && selector.matches(&other.header.labels)
             });
             for other in selected {
-                // If a selected role cannot be decoded, the reconcile fails and the current rules are kept.
+                // If a selected role cannot be decoded, the reconcile fails and the current rules
+                // are kept.
                 for rule in typed::<ClusterRole>(other)?.rules.iter().flatten() {
                     if !rules.contains(rule) {
                         rules.push(rule.clone());

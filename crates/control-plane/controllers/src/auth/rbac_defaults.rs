@@ -1,8 +1,10 @@
-//! The default roles and bindings of every cluster. They are created, and repaired, whenever a replica becomes the leader.
+//! The default roles and bindings of every cluster. They are created, and repaired, whenever a
+//! replica becomes the leader.
 //!
-//! As upstream, missing rules and subjects are restored and added ones are kept. Objects with the annotation
-//! `rbac.authorization.kubernetes.io/autoupdate: "false"` are left alone. A deleted role stays deleted until the next change of
-//! leader. The roles are defined in `rbac_defaults/*.policy`, which `policy` parses.
+//! As upstream, missing rules and subjects are restored and added ones are kept. Objects with the
+//! annotation `rbac.authorization.kubernetes.io/autoupdate: "false"` are left alone. A deleted role
+//! stays deleted until the next change of leader. The roles are defined in
+//! `rbac_defaults/*.policy`, which `policy` parses.
 
 mod policy;
 #[cfg(test)]

@@ -1,7 +1,9 @@
-//! Recalculates the usage of each ResourceQuota: when it is created, after usage has decreased, and periodically.
+//! Recalculates the usage of each ResourceQuota: when it is created, after usage has decreased, and
+//! periodically.
 //!
-//! Admission charges new objects in the transaction that creates them, so an older recount fails with a conflict. A charge does
-//! not trigger a recount, which would cost more than the charge in a large namespace.
+//! Admission charges new objects in the transaction that creates them, so an older recount fails
+//! with a conflict. A charge does not trigger a recount, which would cost more than the charge in a
+//! large namespace.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +21,8 @@ use kontiki_policy::quota::Subject;
 use crate::framework::pods::header_phase;
 use crate::framework::prelude::*;
 
-/// How often each quota is recounted (upstream's `--resource-quota-sync-period`). The recounts are spread over the period.
+/// How often each quota is recounted (upstream's `--resource-quota-sync-period`). The recounts are
+/// spread over the period.
 const PERIOD: Duration = Duration::from_secs(300);
 const TICK: Duration = Duration::from_secs(1);
 /// After this time, all writes have been committed that were admitted before the quota existed.
@@ -104,7 +107,8 @@ fn is_settled(quota: &ResourceQuota) -> bool {
     is_known && parse_list(desired) == hard && hard.keys().eq(used.keys())
 }
 
-/// Matches quotas that need a recount, including undecodable ones, so that the reconcile reports the error.
+/// Matches quotas that need a recount, including undecodable ones, so that the reconcile reports
+/// the error.
 fn unless_settled(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let settled = object.typed::<ResourceQuota>().is_ok_and(|it| is_settled(&it));
     if settled { Vec::new() } else { vec![WorkKey::for_object(object)] }

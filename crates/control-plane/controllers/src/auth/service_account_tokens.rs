@@ -1,5 +1,5 @@
-//! Deletes the Secrets that contain tokens of a ServiceAccount after the account is deleted (upstream's token controller). The
-//! API server writes the token when such a Secret is created.
+//! Deletes the Secrets that contain tokens of a ServiceAccount after the account is deleted
+//! (upstream's token controller). The API server writes the token when such a Secret is created.
 
 use k8s_openapi::api::core::v1::Secret;
 use kontiki_base::resources::{SECRETS, SERVICE_ACCOUNTS};
@@ -48,7 +48,8 @@ fn if_token(_: &View<'_>, secret: &Object) -> Vec<WorkKey> {
     key.into_iter().collect()
 }
 
-/// Maps a ServiceAccount to the token Secrets of its namespace. They are few, and ServiceAccounts rarely change.
+/// Maps a ServiceAccount to the token Secrets of its namespace. They are few, and ServiceAccounts
+/// rarely change.
 fn tokens_of(view: &View<'_>, account: &Object) -> Vec<WorkKey> {
     let secrets = view.snapshot.list(SECRETS, Some(&account.key.namespace), None);
     secrets.flat_map(|secret| if_token(view, &secret)).collect()

@@ -1,8 +1,9 @@
-//! The APIServices of the group versions that this server provides itself. They are always available.
+//! The APIServices of the group versions that this server provides itself. They are always
+//! available.
 //!
-//! Like upstream's registration at startup: missing APIServices are created, and those created here are deleted when their
-//! version is no longer served. Other APIServices are not changed; the code that forwards requests to their servers checks
-//! whether those are available.
+//! Like upstream's registration at startup: missing APIServices are created, and those created here
+//! are deleted when their version is no longer served. Other APIServices are not changed; the code
+//! that forwards requests to their servers checks whether those are available.
 
 use std::collections::BTreeSet;
 
@@ -18,8 +19,9 @@ use crate::framework::prelude::*;
 const AUTOMANAGED_LABEL: &str = "kube-aggregator.kubernetes.io/automanaged";
 /// The label's value for built-in groups, which are registered at startup.
 const ON_START: &str = "onstart";
-/// The group that gets no APIService. Upstream has no built-in server for it, so the installers of metrics-server and
-/// prometheus-adapter create its APIService, and would fail if it already existed.
+/// The group that gets no APIService. Upstream has no built-in server for it, so the installers of
+/// metrics-server and prometheus-adapter create its APIService, and would fail if it already
+/// existed.
 const METRICS_GROUP: &str = "metrics.k8s.io";
 
 pub struct ApiServices;
@@ -69,7 +71,8 @@ impl Controller for ApiServices {
     }
 }
 
-/// Priorities follow the order of groups and of their versions in discovery: the first one has the highest.
+/// Priorities follow the order of groups and of their versions in discovery: the first one has the
+/// highest.
 fn local_api_service(
     name: &str,
     group: &str,

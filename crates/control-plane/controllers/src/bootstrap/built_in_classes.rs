@@ -1,5 +1,6 @@
-//! Creates the built-in classes: the IngressClass of the nodes' proxies, the `local-path` StorageClass, and the system
-//! PriorityClasses. A missing class is recreated, but users' changes to an existing one are kept.
+//! Creates the built-in classes: the IngressClass of the nodes' proxies, the `local-path`
+//! StorageClass, and the system PriorityClasses. A missing class is recreated, but users' changes
+//! to an existing one are kept.
 
 use k8s_openapi::api::scheduling::v1::PriorityClass;
 use k8s_openapi::{Metadata, Resource};

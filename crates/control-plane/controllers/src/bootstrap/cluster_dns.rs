@@ -1,6 +1,8 @@
-//! The Service `kube-system/kube-dns`. It reserves the address of the cluster's DNS and makes it visible.
+//! The Service `kube-system/kube-dns`. It reserves the address of the cluster's DNS and makes it
+//! visible.
 //!
-//! It needs no endpoints, because each node answers its own pods' queries. If a user adds endpoints, they are used instead.
+//! It needs no endpoints, because each node answers its own pods' queries. If a user adds
+//! endpoints, they are used instead.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +49,8 @@ fn if_kube_dns(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     is_relevant.then(WorkKey::singleton).into_iter().collect()
 }
 
-/// The Service as kubeadm creates it, with the labels by which `kubectl cluster-info` and other tools find it.
+/// The Service as kubeadm creates it, with the labels by which `kubectl cluster-info` and other
+/// tools find it.
 fn service(ip: &str) -> Service {
     let labels = [
         ("k8s-app", "kube-dns"),

@@ -1,8 +1,9 @@
-//! CustomResourceDefinitions: decides which names are accepted and which kinds are served, and deletes all objects of a kind
-//! before its definition.
+//! CustomResourceDefinitions: decides which names are accepted and which kinds are served, and
+//! deletes all objects of a kind before its definition.
 //!
-//! Upstream has a controller for each condition (naming, establishing, non-structural schemas, API approval, finalizing).
-//! Here `kontiki_scheme::custom` computes all conditions, and one write stores them.
+//! Upstream has a controller for each condition (naming, establishing, non-structural schemas, API
+//! approval, finalizing). Here `kontiki_scheme::custom` computes all conditions, and one write
+//! stores them.
 
 use kontiki_apimachinery::meta::remove_finalizer;
 use kontiki_apimachinery::time;
@@ -33,7 +34,8 @@ impl Controller for CrdNaming {
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
         let mut plan = Plan::default();
-        // Processes one group at a time, in order of age: if two definitions want the same name, the older one gets it.
+        // Processes one group at a time, in order of age: if two definitions want the same name,
+        // the older one gets it.
         let mut definitions = crds_in_group(view, &key.name);
         definitions.sort_by_key(|(object, _)| object.created);
         let mut updated: Vec<Value> = definitions.iter().map(|(_, value)| value.clone()).collect();
@@ -82,7 +84,8 @@ fn crds_in_group(view: &View<'_>, group: &str) -> Vec<(std::sync::Arc<Object>, V
     .collect()
 }
 
-/// Deletes all objects of a kind whose definition is being deleted, and then removes the definition's finalizer.
+/// Deletes all objects of a kind whose definition is being deleted, and then removes the
+/// definition's finalizer.
 pub struct CrdFinalizer;
 
 impl Controller for CrdFinalizer {
@@ -114,7 +117,8 @@ impl Controller for CrdFinalizer {
             plan.delete(&object);
         }
         let now = time::rfc3339(view.now_ms);
-        // As upstream, the finalizer is removed through the status subresource, so admission rules on CRDs cannot block it.
+        // As upstream, the finalizer is removed through the status subresource, so admission rules
+        // on CRDs cannot block it.
         plan.edit_status(&definition, |value| {
             if is_empty {
                 remove_finalizer(value, CLEANUP_FINALIZER);

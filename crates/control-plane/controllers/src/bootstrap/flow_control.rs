@@ -1,7 +1,8 @@
-//! Creates the FlowSchemas and PriorityLevelConfigurations that every cluster has, and reports in a schema's status whether its
-//! priority level exists.
+//! Creates the FlowSchemas and PriorityLevelConfigurations that every cluster has, and reports in a
+//! schema's status whether its priority level exists.
 //!
-//! Changes of these objects are reverted if their annotation asks for that. Other objects are left alone.
+//! Changes of these objects are reverted if their annotation asks for that. Other objects are left
+//! alone.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The Service `default/kubernetes`, through which pods reach the API, and its endpoints: the replicas.
+//! The Service `default/kubernetes`, through which pods reach the API, and its endpoints: the
+//! replicas.
 
 use std::collections::BTreeMap;
 
@@ -152,7 +153,8 @@ fn endpoints(view: &View<'_>) -> Endpoints {
     }
 }
 
-/// All endpoints of a slice share one port, so replicas whose port differs from the first one's are omitted.
+/// All endpoints of a slice share one port, so replicas whose port differs from the first one's are
+/// omitted.
 fn slice(view: &View<'_>) -> EndpointSlice {
     let number = port(view);
     let same = view.settings.api_endpoints.iter().filter(|(_, port)| i32::from(*port) == number);

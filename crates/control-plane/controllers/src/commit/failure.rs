@@ -1,8 +1,10 @@
-//! Reports in the status of a set of pods that admission refuses its pods (condition `ReplicaFailure`). For a Deployment,
-//! reports that it makes no progress if its ReplicaSet is refused.
+//! Reports in the status of a set of pods that admission refuses its pods (condition
+//! `ReplicaFailure`). For a Deployment, reports that it makes no progress if its ReplicaSet is
+//! refused.
 //!
-//! A reconcile does not know yet whether admission accepts its pods, so it plans their creation and removes the condition. If
-//! they are refused, this module adds the condition again in the same write, so the status does not flap.
+//! A reconcile does not know yet whether admission accepts its pods, so it plans their creation and
+//! removes the condition. If they are refused, this module adds the condition again in the same
+//! write, so the status does not flap.
 
 use kontiki_base::resources::{DEPLOYMENTS, ResourceId};
 use kontiki_scheme::kind::Subresource;

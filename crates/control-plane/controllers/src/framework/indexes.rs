@@ -28,7 +28,8 @@ use crate::node::lifecycle::Zones;
 pub struct Indexes {
     /// By kind.
     selectors: RefCell<BTreeMap<&'static str, Selectors>>,
-    /// The addresses in the status of every Ingress and Gateway, and the nodes that they were taken from.
+    /// The addresses in the status of every Ingress and Gateway, and the nodes that they were taken
+    /// from.
     pub(crate) proxy_addresses: RefCell<(Collection, BTreeSet<String>)>,
     pub(crate) zones: RefCell<Zones>,
 }

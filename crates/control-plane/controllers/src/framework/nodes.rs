@@ -31,7 +31,8 @@ pub fn changes_eligibility(previous: &Object, node: &Object) -> bool {
     differs(previous, node, |old, new| taints_of(old) != taints_of(new))
 }
 
-/// Whether an update of a node changes its labels, addresses or health, which decide whether and where it takes traffic.
+/// Whether an update of a node changes its labels, addresses or health, which decide whether and
+/// where it takes traffic.
 pub fn changes_reachability(previous: &Object, node: &Object) -> bool {
     differs(previous, node, |old, new| {
         let [old, new] = [old, new].map(|node| node.status.as_ref());

@@ -1,5 +1,5 @@
-//! Adoption and release: an owner adopts matching objects that have no controller, and releases objects that no longer match
-//! its selector (upstream's `ControllerRefManager`).
+//! Adoption and release: an owner adopts matching objects that have no controller, and releases
+//! objects that no longer match its selector (upstream's `ControllerRefManager`).
 
 use std::sync::Arc;
 
@@ -35,8 +35,8 @@ where
     claim_named(view, owner, selector, &|_| true, plan)
 }
 
-/// Like `claim`, but for objects whose names are derived from their owner. Objects with other names are released and never
-/// adopted.
+/// Like `claim`, but for objects whose names are derived from their owner. Objects with other names
+/// are released and never adopted.
 pub fn claim_named<O, T>(
     view: &View<'_>,
     owner: &Stored<O>,
@@ -76,7 +76,8 @@ where
     if is_owner_deleting {
         return Ok(claimed);
     }
-    // Headers contain the labels and the owners' UIDs, so few objects have to be decoded to find orphans.
+    // Headers contain the labels and the owners' UIDs, so few objects have to be decoded to find
+    // orphans.
     let resource = resource_of::<T>();
     for object in selected(view.snapshot, &resource, owner.namespace(), selector) {
         let header = &object.header;
@@ -204,7 +205,8 @@ pub fn replica_set_to_deployments(view: &View<'_>, object: &Object) -> Vec<WorkK
     owner_keys::<Deployment>(view, object)
 }
 
-/// Maps a pod to the Deployment of its ReplicaSet, because a `Recreate` rollout waits for the last old pod.
+/// Maps a pod to the Deployment of its ReplicaSet, because a `Recreate` rollout waits for the last
+/// old pod.
 pub fn pod_to_deployments(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let sets = controller_keys::<ReplicaSet>(object);
     let found =

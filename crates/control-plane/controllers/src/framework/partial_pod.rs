@@ -1,5 +1,6 @@
-//! A pod without those fields of its specification that only its node needs. Controllers and the scheduler use this form when
-//! the header does not suffice; decoding the whole pod would take several times as long.
+//! A pod without those fields of its specification that only its node needs. Controllers and the
+//! scheduler use this form when the header does not suffice; decoding the whole pod would take
+//! several times as long.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -16,8 +17,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::{Metadata, Resource};
 use serde::Deserialize;
 
-/// A pod with a partial `spec`: the fields that the scheduler reads, and of `volumes` only claims and disks that can only be
-/// used by one pod at a time.
+/// A pod with a partial `spec`: the fields that the scheduler reads, and of `volumes` only claims
+/// and disks that can only be used by one pod at a time.
 #[derive(Debug, Deserialize)]
 #[serde(from = "Parts")]
 pub struct PartialPod(Arc<Pod>);

@@ -1,4 +1,5 @@
-//! The result of a reconcile: the writes that a controller wants. The manager turns them into one proposal.
+//! The result of a reconcile: the writes that a controller wants. The manager turns them into one
+//! proposal.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,8 @@ use serde_json::Value;
 use crate::ApiRequest;
 use crate::framework::view::{Stored, resource_of};
 
-/// The label and its value for objects that are created if missing but never updated (as in Kubernetes' addon manager).
+/// The label and its value for objects that are created if missing but never updated (as in
+/// Kubernetes' addon manager).
 pub(crate) const ENSURE_EXISTS: (&str, &str) = ("addonmanager.kubernetes.io/mode", "EnsureExists");
 
 /// A change to one object.
@@ -47,7 +49,8 @@ pub enum Write {
         revision: Option<Revision>,
         /// `None` uses the pod's own grace period.
         grace_seconds: Option<i64>,
-        /// With `Background`, an `orphan` or `foregroundDeletion` finalizer that the object already has takes precedence.
+        /// With `Background`, an `orphan` or `foregroundDeletion` finalizer that the object already
+        /// has takes precedence.
         propagation: Propagation,
         /// A finalizer to remove in the same write.
         removes_finalizer: Option<&'static str>,
@@ -93,8 +96,9 @@ pub struct CreateReport {
 }
 
 impl CreateReport {
-    /// Events about `owner`. On success the message is `success`, with `{}` replaced by the new name; an empty one records
-    /// nothing. On failure it is `failure_prefix` followed by the reason.
+    /// Events about `owner`. On success the message is `success`, with `{}` replaced by the new
+    /// name; an empty one records nothing. On failure it is `failure_prefix` followed by the
+    /// reason.
     pub fn new<O>(owner: &Stored<O>, success: &str, failure_prefix: &str) -> Self {
         Self {
             event: new_event(&owner.object, false, "SuccessfulCreate", success.into()),
@@ -120,7 +124,8 @@ impl CreateReport {
         Self { sets_condition: true, ..self }
     }
 
-    /// Drops the plan's update of the owner on failure, because that update records the create as done.
+    /// Drops the plan's update of the owner on failure, because that update records the create as
+    /// done.
     pub fn cancel_owner_update_on_failure(self) -> Self {
         Self { cancels_owner_update: true, ..self }
     }
@@ -130,8 +135,8 @@ impl CreateReport {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Plan {
     pub writes: Vec<Write>,
-    /// Whether the writes form one transaction. Those that do not fit into a proposal are left to the next reconcile, so
-    /// writes that must not be separated have to come first.
+    /// Whether the writes form one transaction. Those that do not fit into a proposal are left to
+    /// the next reconcile, so writes that must not be separated have to come first.
     pub atomic: bool,
     /// Requeues the key after this delay even if nothing changes.
     pub requeue_after: Option<Duration>,
@@ -155,8 +160,9 @@ impl Plan {
         });
     }
 
-    /// Creates an object that third parties also publish, such as the Gateway API's CRDs. The controller only owns the
-    /// `EnsureExists` label, so that applying another release causes no conflicts.
+    /// Creates an object that third parties also publish, such as the Gateway API's CRDs. The
+    /// controller only owns the `EnsureExists` label, so that applying another release causes no
+    /// conflicts.
     pub fn create_unowned(&mut self, resource: impl Into<ResourceId>, mut object: Value) {
         let (label, value) = ENSURE_EXISTS;
         object["metadata"]["labels"][label] = value.into();
@@ -194,7 +200,8 @@ impl Plan {
         self.edit_subresource(object, None, edit);
     }
 
-    /// Like `edit`, but through the status subresource. For some kinds, that also accepts changes outside of `status`.
+    /// Like `edit`, but through the status subresource. For some kinds, that also accepts changes
+    /// outside of `status`.
     pub fn edit_status(&mut self, object: &Object, edit: impl FnOnce(&mut Value)) {
         self.edit_subresource(object, Some(Subresource::Status), edit);
     }
@@ -224,7 +231,8 @@ impl Plan {
         }
     }
 
-    /// Like `edit_subresource`, for a caller that knows that the object changes. This saves a copy and a comparison.
+    /// Like `edit_subresource`, for a caller that knows that the object changes. This saves a copy
+    /// and a comparison.
     pub fn change(
         &mut self,
         object: &Object,

@@ -1,5 +1,5 @@
-//! Properties of pods that several controllers need: whether a pod is active, ready or available, and the order in which pods
-//! are deleted.
+//! Properties of pods that several controllers need: whether a pod is active, ready or available,
+//! and the order in which pods are deleted.
 
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
@@ -31,7 +31,8 @@ pub fn header_phase(pod: &Object) -> PodPhase {
     PodPhase::parse(pod.header.field("status.phase"))
 }
 
-/// Whether a stored pod may refer to PersistentVolumeClaims or, in its spec, to ResourceClaims. Only reads the header.
+/// Whether a stored pod may refer to PersistentVolumeClaims or, in its spec, to ResourceClaims.
+/// Only reads the header.
 pub fn may_have_claims(pod: &Object) -> bool {
     constraints_digest(&pod.header).is_none()
 }
@@ -79,7 +80,8 @@ pub fn ready_since_ms(pod: &Pod) -> Option<u64> {
     Readiness::of(pod).since_ms
 }
 
-/// Whether a pod has been ready for `min_ready_seconds`. If it is still waiting for that, requeues the key.
+/// Whether a pod has been ready for `min_ready_seconds`. If it is still waiting for that, requeues
+/// the key.
 pub fn is_available(pod: &Pod, min_ready_seconds: i32, now_ms: u64, plan: &mut Plan) -> bool {
     Readiness::of(pod).is_available(min_ready_seconds, now_ms, plan)
 }
@@ -122,7 +124,8 @@ impl Readiness {
         Self { since_ms }
     }
 
-    /// The time until a ready pod is available: `Some(0)` if it already is, and `None` if it is not ready.
+    /// The time until a ready pod is available: `Some(0)` if it already is, and `None` if it is not
+    /// ready.
     fn available_in_ms(self, min_ready_seconds: i32, now_ms: u64) -> Option<u64> {
         let since = self.since_ms?;
         let min_ready_ms = u64::try_from(min_ready_seconds).unwrap_or(0) * 1000;
@@ -133,7 +136,8 @@ impl Readiness {
         Some((since + min_ready_ms).saturating_sub(now_ms))
     }
 
-    /// Whether the pod has been ready for `min_ready_seconds`. If it is still waiting for that, requeues the key.
+    /// Whether the pod has been ready for `min_ready_seconds`. If it is still waiting for that,
+    /// requeues the key.
     pub fn is_available(self, min_ready_seconds: i32, now_ms: u64, plan: &mut Plan) -> bool {
         let wait = self.available_in_ms(min_ready_seconds, now_ms);
         if let Some(wait) = wait.filter(|wait| *wait > 0) {
@@ -143,8 +147,9 @@ impl Readiness {
     }
 }
 
-/// The time when a pod finished, as far as it is known (upstream's `getFinishedTime`): the end of its last container, or when
-/// it was no longer ready, or when it was deleted. For a pod that its node refused, it is the creation time.
+/// The time when a pod finished, as far as it is known (upstream's `getFinishedTime`): the end of
+/// its last container, or when it was no longer ready, or when it was deleted. For a pod that its
+/// node refused, it is the creation time.
 pub fn finished_ms(pod: &Pod) -> u64 {
     let status = pod.status.as_ref();
     let containers = status.and_then(|status| status.container_statuses.as_ref());
@@ -181,7 +186,8 @@ fn deletion_cost(pod: &Pod) -> i32 {
     cost.and_then(|cost| cost.parse().ok()).unwrap_or(0)
 }
 
-/// Upstream's `ActivePodsWithRanks`: the smallest is deleted first. `rank` is the number of related pods on the node.
+/// Upstream's `ActivePodsWithRanks`: the smallest is deleted first. `rank` is the number of related
+/// pods on the node.
 pub fn deletion_rank(pod: &Pod, rank: usize, now_ms: u64) -> impl Ord + use<> {
     let assigned = is_bound(pod);
     let phase = match pod.phase() {

@@ -32,9 +32,11 @@ pub struct Settings {
     pub api_endpoints: Vec<(String, u16)>,
     /// The API's CA, for `kube-root-ca.crt`; empty to publish none.
     pub root_ca_pem: String,
-    /// The SHA-256 of `root_ca_pem`, by which nodes detect a CA rotation. Empty if the CA was never rotated.
+    /// The SHA-256 of `root_ca_pem`, by which nodes detect a CA rotation. Empty if the CA was never
+    /// rotated.
     pub rotated_ca_digest: String,
-    /// The CA of the client certificate that is presented to aggregated API servers; empty to publish none.
+    /// The CA of the client certificate that is presented to aggregated API servers; empty to
+    /// publish none.
     pub front_proxy_ca_pem: String,
     /// Signs with the API's CA; `None` to sign nothing.
     pub signer: Option<Arc<dyn CertificateSigner>>,
@@ -146,7 +148,8 @@ impl View<'_> {
         self.snapshot.find(&resource_of::<T>(), namespace, name).map(typed).transpose()
     }
 
-    /// The objects of a namespace, or of all. Fails if one cannot be decoded, for callers that must not mistake it for absent.
+    /// The objects of a namespace, or of all. Fails if one cannot be decoded, for callers that must
+    /// not mistake it for absent.
     pub fn list<T>(&self, namespace: Option<&str>) -> Result<Vec<Stored<T>>, Error>
     where
         T: Resource + DeserializeOwned + Send + Sync + 'static,
@@ -230,7 +233,8 @@ impl View<'_> {
     }
 }
 
-/// Reads the metadata of any object. A pod is decoded as `PartialPod`, so that the result is shared with other readers.
+/// Reads the metadata of any object. A pod is decoded as `PartialPod`, so that the result is shared
+/// with other readers.
 pub fn with_metadata<T>(object: &Object, read: impl FnOnce(&ObjectMeta) -> T) -> Result<T, Error> {
     #[derive(serde::Deserialize)]
     struct Partial {

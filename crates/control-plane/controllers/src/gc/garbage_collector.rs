@@ -1,8 +1,9 @@
-//! The garbage collector: deletes objects whose owners no longer exist. Foreground deletion waits for the dependents, orphaning
-//! removes the reference to the owner from them.
+//! The garbage collector: deletes objects whose owners no longer exist. Foreground deletion waits
+//! for the dependents, orphaning removes the reference to the owner from them.
 //!
-//! An owner is the object with the reference's kind, name and UID in the dependent's namespace (or at cluster scope), read from
-//! the authoritative state. An owner of an unknown kind is assumed to exist.
+//! An owner is the object with the reference's kind, name and UID in the dependent's namespace (or
+//! at cluster scope), read from the authoritative state. An owner of an unknown kind is assumed to
+//! exist.
 
 use std::sync::Arc;
 
@@ -22,7 +23,8 @@ use crate::framework::view::with_metadata;
 
 /// How many namespaces are searched for a missing owner. The search only serves to record an event.
 const SEARCHED_NAMESPACES: usize = 100;
-/// The delay before we check whether all dependents of an owner that is deleted with `Orphan` have been released.
+/// The delay before we check whether all dependents of an owner that is deleted with `Orphan` have
+/// been released.
 const ORPHAN_RECHECK_MS: u64 = 50;
 /// Separates the resource from the name in a work key.
 const SEPARATOR: char = '|';
@@ -47,7 +49,8 @@ impl Controller for GarbageCollector {
         else {
             return Ok(plan);
         };
-        // Most objects that are being deleted are pods in their grace period, which need not be decoded.
+        // Most objects that are being deleted are pods in their grace period, which need not be
+        // decoded.
         if object.header.deleting && !mentions(&object, "finalizers") {
             return Ok(plan);
         }
@@ -159,7 +162,8 @@ fn look_up(view: &View<'_>, dependent: &Object, reference: &OwnerReference) -> O
     }
 }
 
-/// Deletes a dependent that has no live owner. If it has one, only removes the references to the others.
+/// Deletes a dependent that has no live owner. If it has one, only removes the references to the
+/// others.
 fn collect(
     view: &View<'_>,
     object: &Object,
@@ -194,7 +198,8 @@ fn collect(
                 && metadata(it).is_ok_and(|it| has_finalizer(&it, FOREGROUND_FINALIZER))
         };
         if dependents.iter().any(waits) && blocks(meta) {
-            // The objects may wait for each other in a cycle. This one stops blocking its owners now, and is deleted next time.
+            // The objects may wait for each other in a cycle. This one stops blocking its owners
+            // now, and is deleted next time.
             plan.edit(object, unblock);
             return Ok(());
         }
@@ -223,8 +228,8 @@ fn unblock(value: &mut Value) {
     }
 }
 
-/// Records an event if the missing owner exists in another namespace, which is not allowed for owners. It explains to the
-/// author of the reference why the object was deleted.
+/// Records an event if the missing owner exists in another namespace, which is not allowed for
+/// owners. It explains to the author of the reference why the object was deleted.
 fn warn_of_cross_namespace_owner(
     view: &View<'_>,
     object: &Object,
@@ -255,8 +260,8 @@ fn warn_of_cross_namespace_owner(
     }
 }
 
-/// The dependents of an owner: in its namespace, or anywhere if it is cluster-scoped. References from other namespaces are
-/// invalid, so they neither block its deletion nor get removed.
+/// The dependents of an owner: in its namespace, or anywhere if it is cluster-scoped. References
+/// from other namespaces are invalid, so they neither block its deletion nor get removed.
 fn dependents_of(view: &View<'_>, owner: &Object) -> Vec<Arc<Object>> {
     let mut dependents = view.snapshot.by_owner(&owner.header.uid);
     let namespace = &owner.key.namespace;
@@ -279,7 +284,8 @@ fn finalize(
         if dependents.is_empty() {
             plan.edit(object, |value| remove_finalizer(value, ORPHAN_FINALIZER));
         } else {
-            // Released dependents no longer refer to this owner, so their changes would not trigger another reconcile.
+            // Released dependents no longer refer to this owner, so their changes would not trigger
+            // another reconcile.
             plan.requeue_after_ms(ORPHAN_RECHECK_MS);
         }
     } else if has_finalizer(meta, FOREGROUND_FINALIZER) {

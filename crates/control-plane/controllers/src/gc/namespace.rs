@@ -13,8 +13,8 @@ use crate::framework::prelude::*;
 
 /// The maximum number of objects deleted in one reconcile.
 const BURST: usize = 1000;
-/// Deleted first, so that NetworkPolicies and the like protect pods until the last one is gone. Jobs are included because they
-/// hold finalizers on uncounted pods.
+/// Deleted first, so that NetworkPolicies and the like protect pods until the last one is gone.
+/// Jobs are included because they hold finalizers on uncounted pods.
 const DELETED_FIRST: [&ResourceId; 2] = [PODS, JOBS];
 /// The entry of `spec.finalizers` that keeps a namespace until it is empty.
 const FINALIZER: &str = "kubernetes";

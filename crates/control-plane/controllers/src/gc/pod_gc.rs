@@ -1,5 +1,5 @@
-//! Pod garbage collection: deletes pods of nodes that no longer exist, pods being deleted that have no node or whose node is
-//! tainted as out of service, and finished pods above a threshold.
+//! Pod garbage collection: deletes pods of nodes that no longer exist, pods being deleted that have
+//! no node or whose node is tainted as out of service, and finished pods above a threshold.
 
 use k8s_openapi::api::core::v1::{Node, Pod, PodCondition};
 use kontiki_base::resources::{NODES, PODS};
@@ -10,7 +10,8 @@ use crate::framework::plan::Propagation;
 use crate::framework::pods::{condition, header_phase, is_finished, mark_disrupted};
 use crate::framework::prelude::*;
 
-/// How long a deleted node may take to come back before its pods are deleted (upstream's `quarantineTime`).
+/// How long a deleted node may take to come back before its pods are deleted (upstream's
+/// `quarantineTime`).
 const QUARANTINE_MS: u64 = 40_000;
 /// The reason of the `DisruptionTarget` condition of a pod whose node is gone.
 const ORPHANED: &str = "DeletionByPodGC";
@@ -58,7 +59,8 @@ impl Controller for PodGc {
     }
 }
 
-/// Fails and then removes a terminating pod on an out-of-service node, which will never report the pod's end.
+/// Fails and then removes a terminating pod on an out-of-service node, which will never report the
+/// pod's end.
 fn collect_terminating(pod: &Stored<Pod>, plan: &mut Plan) {
     if pod.metadata.deletion_timestamp.is_none() {
         return;
@@ -105,8 +107,8 @@ fn orphaned(pod: &Pod) -> Option<&PodCondition> {
         .filter(|target| target.status == "True" && target.reason.as_deref() == Some(ORPHANED))
 }
 
-/// Removes that condition after the node came back. Otherwise it would be mistaken for the cause of a later failure, which a
-/// Job's failure policy might then ignore.
+/// Removes that condition after the node came back. Otherwise it would be mistaken for the cause of
+/// a later failure, which a Job's failure policy might then ignore.
 fn forget_orphan(pod: &Stored<Pod>, plan: &mut Plan) {
     if orphaned(pod).is_none() {
         return;

@@ -1,4 +1,5 @@
-//! EndpointSlices: the endpoints of each Service, in slices of at most 100. Changes affect as few slices as possible.
+//! EndpointSlices: the endpoints of each Service, in slices of at most 100. Changes affect as few
+//! slices as possible.
 
 mod hints;
 
@@ -21,7 +22,8 @@ use crate::network::service_endpoints::{
 
 /// The maximum number of endpoints in one slice (upstream's `--max-endpoints-per-slice`).
 const MAX_PER_SLICE: usize = 100;
-/// How often the hints are recomputed for Services that distribute endpoints in proportion to the zones' CPUs.
+/// How often the hints are recomputed for Services that distribute endpoints in proportion to the
+/// zones' CPUs.
 const HINTS_RESYNC_MS: u64 = 60_000;
 const MANAGER: &str = "endpointslice-controller.k8s.io";
 const HEADLESS: &str = "service.kubernetes.io/headless";
@@ -172,8 +174,9 @@ fn reconcile_family(
     spare.iter().for_each(|slice| plan.delete(&slice.object));
 }
 
-/// Distributes endpoints over slices. Existing endpoints stay in their slice. New ones fill the slices that change anyway, then
-/// any with room, then new slices. Slices that become empty are added to `spare`.
+/// Distributes endpoints over slices. Existing endpoints stay in their slice. New ones fill the
+/// slices that change anyway, then any with room, then new slices. Slices that become empty are
+/// added to `spare`.
 fn pack<'a>(
     service: &Stored<Service>,
     family: &str,
@@ -237,7 +240,8 @@ fn pack<'a>(
     }
 }
 
-/// Reuses a spare slice for new content. Unlike a delete and a create, this leaves no moment without endpoints.
+/// Reuses a spare slice for new content. Unlike a delete and a create, this leaves no moment
+/// without endpoints.
 fn reuse_slice(slice: &Stored<EndpointSlice>, new: &EndpointSlice, plan: &mut Plan) {
     let new = to_value(new);
     plan.edit(&slice.object, |value| {

@@ -1,5 +1,5 @@
-//! Mirrors Endpoints that users write for Services without a selector to EndpointSlices, because only those are used for
-//! traffic.
+//! Mirrors Endpoints that users write for Services without a selector to EndpointSlices, because
+//! only those are used for traffic.
 
 use std::collections::BTreeMap;
 

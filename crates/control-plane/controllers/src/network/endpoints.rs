@@ -112,7 +112,8 @@ struct Addresses {
     not_ready: Vec<EndpointAddress>,
 }
 
-/// The addresses of a Service by their ports, and whether some were omitted because there are too many.
+/// The addresses of a Service by their ports, and whether some were omitted because there are too
+/// many.
 fn subsets(view: &View<'_>, service: &Stored<Service>) -> (Option<Vec<EndpointSubset>>, bool) {
     let include_not_ready = publishes_not_ready(service);
     let spec = service.spec.as_ref();
@@ -130,7 +131,8 @@ fn subsets(view: &View<'_>, service: &Stored<Service>) -> (Option<Vec<EndpointSu
     for pod in pods {
         let Some(ip) = pod.ip(v6) else { continue };
         let ports = ports_on(service, &pod);
-        // A pod without a matching port is only listed if the Service has no ports, as a headless one may.
+        // A pod without a matching port is only listed if the Service has no ports, as a headless
+        // one may.
         if ports.is_empty() && has_ports {
             continue;
         }

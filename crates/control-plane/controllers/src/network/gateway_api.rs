@@ -1,6 +1,8 @@
-//! The Gateway API: creates the definitions of its kinds at the first start, and maintains the status of its objects.
+//! The Gateway API: creates the definitions of its kinds at the first start, and maintains the
+//! status of its objects.
 //!
-//! Statuses are computed by `kontiki_routes::gateway`, which the dispatcher also uses to configure the nodes' proxies.
+//! Statuses are computed by `kontiki_routes::gateway`, which the dispatcher also uses to configure
+//! the nodes' proxies.
 
 mod definitions;
 mod status;
@@ -14,7 +16,8 @@ use crate::framework::prelude::*;
 /// The type, status, reason and message of a condition.
 type Condition<'a> = (&'a str, bool, &'a str, &'a str);
 
-/// Merges new conditions into the old ones. The transition time of a condition only changes with its status.
+/// Merges new conditions into the old ones. The transition time of a condition only changes with
+/// its status.
 fn conditions(view: &View<'_>, meta: &ObjectMeta, old: &Value, new: &[Condition<'_>]) -> Value {
     let old = old.as_array().map_or(&[][..], Vec::as_slice);
     let condition = |(kind, holds, reason, message): &Condition<'_>| {

@@ -15,8 +15,9 @@ use crate::framework::prelude::*;
 
 /// The maximum number of addresses in a status, which is the limit of the Gateway API.
 const MAX_ADDRESSES: usize = 16;
-/// The status of a new Ingress is not updated for this long, because its creator may update it immediately and would get a
-/// conflict. It must be at least two seconds, because creation times have a resolution of one second.
+/// The status of a new Ingress is not updated for this long, because its creator may update it
+/// immediately and would get a conflict. It must be at least two seconds, because creation times
+/// have a resolution of one second.
 const STATUS_DELAY_MS: u64 = 3_000;
 
 /// The IngressClass of the nodes' proxies, marked as the default.

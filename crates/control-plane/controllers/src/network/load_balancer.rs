@@ -1,9 +1,10 @@
-//! Services of type LoadBalancer, if there is no other load balancer: they are reachable on their ports at the addresses of the
-//! nodes.
+//! Services of type LoadBalancer, if there is no other load balancer: they are reachable on their
+//! ports at the addresses of the nodes.
 //!
-//! A Service keeps the ports that its status lists, and nodes serve no others. A free port goes to the oldest Service that asks
-//! for it. NodePorts and the machines' own ports are not free, because the Service's rules would redirect their traffic to its
-//! pods. With `externalTrafficPolicy: Local`, only nodes that run a ready endpoint are listed.
+//! A Service keeps the ports that its status lists, and nodes serve no others. A free port goes to
+//! the oldest Service that asks for it. NodePorts and the machines' own ports are not free, because
+//! the Service's rules would redirect their traffic to its pods. With
+//! `externalTrafficPolicy: Local`, only nodes that run a ready endpoint are listed.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +23,8 @@ use crate::framework::nodes::{changes_reachability, is_ready};
 use crate::framework::prelude::*;
 use crate::network::service_endpoints::SERVICE_NAME;
 
-/// The maximum number of addresses per IP family in a status, which is enough for a client to find a live one.
+/// The maximum number of addresses per IP family in a status, which is enough for a client to find
+/// a live one.
 const MAX_ADDRESSES: usize = 8;
 /// The maximum number of ports of one Service, and of the port entries in its status, which repeats
 /// the ports for each address.
@@ -36,14 +38,15 @@ const LOAD_BALANCER: &str = "LoadBalancer";
 
 /// The ports of SSH, of traffic between replicas, and of the tunnels between nodes.
 const MACHINE_PORTS: [(&str, i32); 4] = [("TCP", 22), ("TCP", 6444), ("UDP", 8472), ("UDP", 8473)];
-/// The ports of the nodes' proxies. They are reserved while an Ingress or a Gateway uses the proxies.
+/// The ports of the nodes' proxies. They are reserved while an Ingress or a Gateway uses the
+/// proxies.
 const PROXY_PORTS: [(&str, i32); 2] = [("TCP", 80), ("TCP", 443)];
 
 /// Protocols and numbers of ports.
 type Ports = BTreeSet<(String, i32)>;
 
-/// Has a single work key for all LoadBalancers, so that two of them never get the same port. A Service of another type is
-/// reconciled under its own key while it still has addresses.
+/// Has a single work key for all LoadBalancers, so that two of them never get the same port. A
+/// Service of another type is reconciled under its own key while it still has addresses.
 pub struct LoadBalancer;
 
 impl Controller for LoadBalancer {
@@ -111,7 +114,8 @@ impl Controller for LoadBalancer {
                 let claim = view.snapshot.find(NODE_PORT_CLAIMS, "", &number.to_string());
                 claim.is_some() && !node_ports.contains(&number)
             };
-            // The first user keeps a port: a new Ingress does not take it from a Service, nor a new Service from an Ingress.
+            // The first user keeps a port: a new Ingress does not take it from a Service, nor a new
+            // Service from an Ingress.
             let is_free = |port: &(String, i32)| {
                 !is_foreign_node_port(port.1)
                     && (held.contains(port) || !taken.contains(port) && !proxy_ports.contains(port))
@@ -133,7 +137,8 @@ impl Controller for LoadBalancer {
                 addresses =
                     self::addresses(view, service, &nodes, (n_fitting / 2).clamp(1, MAX_ADDRESSES));
             }
-            // While no node is eligible, the Service keeps its status. A port released even briefly could be lost permanently.
+            // While no node is eligible, the Service keeps its status. A port released even briefly
+            // could be lost permanently.
             let waits = addresses.is_empty() && !granted.is_empty() && !held.is_empty();
             if !waits {
                 plan.edit_status(&service.object, |value| set_status(value, &addresses, &granted));
@@ -152,7 +157,8 @@ fn machine_ports(view: &View<'_>) -> Ports {
     to_ports(MACHINE_PORTS.into_iter().chain(api))
 }
 
-/// The ports that the HTTP proxies use, and which Services therefore cannot get unless they already have them.
+/// The ports that the HTTP proxies use, and which Services therefore cannot get unless they already
+/// have them.
 fn proxy_ports(view: &View<'_>) -> Ports {
     let ingresses = view.list_decodable::<Ingress>(None);
     let mut gateways = view
@@ -170,7 +176,8 @@ fn to_ports(ports: impl Iterator<Item = (&'static str, i32)>) -> Ports {
     ports.collect()
 }
 
-/// The ports that a Service holds according to its status. An address without a list of ports holds all requested ones.
+/// The ports that a Service holds according to its status. An address without a list of ports holds
+/// all requested ones.
 fn held(service: &Object, requested: &Ports) -> Ports {
     let value = service.value();
     let Some(address) = value.pointer("/status/loadBalancer/ingress/0") else {
@@ -229,7 +236,8 @@ fn ports(service: &Service) -> Ports {
     ports.iter().map(pair).collect()
 }
 
-/// The internal addresses of the nodes that are eligible for all Services, sorted, each with the name of its node.
+/// The internal addresses of the nodes that are eligible for all Services, sorted, each with the
+/// name of its node.
 struct NodeAddresses<'a> {
     ipv4: Vec<(&'a str, &'a str)>,
     ipv6: Vec<(&'a str, &'a str)>,

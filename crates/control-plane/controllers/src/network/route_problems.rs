@@ -12,7 +12,8 @@ use crate::framework::prelude::*;
 
 /// Events are repeated at this interval, so that they do not expire while the problem lasts.
 const REPEAT_MS: u64 = 30 * 60_000;
-/// A new object may refer to a missing Service for this long, because the next manifest probably creates it.
+/// A new object may refer to a missing Service for this long, because the next manifest probably
+/// creates it.
 const MISSING_GRACE_MS: u64 = 5_000;
 
 /// Records events. A work key stands for the Ingress, the Gateway and the HTTPRoute of its name.

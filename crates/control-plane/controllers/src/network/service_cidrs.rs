@@ -1,6 +1,7 @@
-//! ServiceCIDRs, the networks of service addresses. The one from the cluster's configuration is created again if it is deleted.
-//! One with addresses that are in use and in no other ServiceCIDR is only removed after they are released (upstream's
-//! `servicecidrs` and `defaultservicecidr` controllers).
+//! ServiceCIDRs, the networks of service addresses. The one from the cluster's configuration is
+//! created again if it is deleted. One with addresses that are in use and in no other ServiceCIDR
+//! is only removed after they are released (upstream's `servicecidrs` and `defaultservicecidr`
+//! controllers).
 
 use std::net::IpAddr;
 

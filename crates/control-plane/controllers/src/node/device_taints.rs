@@ -1,5 +1,6 @@
-//! Evicts the pods that use a device with a `NoExecute` taint which their claim does not tolerate (upstream's
-//! `devicetainteviction` controller), and reports in each DeviceTaintRule how many pods it affects.
+//! Evicts the pods that use a device with a `NoExecute` taint which their claim does not tolerate
+//! (upstream's `devicetainteviction` controller), and reports in each DeviceTaintRule how many pods
+//! it affects.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -203,7 +204,8 @@ impl Controller for DeviceTaintRuleStatus {
     }
 }
 
-/// The number of pods that still hold a device which the rule would take from them with the effect `NoExecute`.
+/// The number of pods that still hold a device which the rule would take from them with the effect
+/// `NoExecute`.
 fn affected_pods(view: &View<'_>, rule: &DeviceTaintRule) -> usize {
     let taint = DeviceTaint { effect: NO_EXECUTE.to_owned(), ..rule.spec.taint.clone() };
     let is_hit = |result: &DeviceRequestAllocationResult| {

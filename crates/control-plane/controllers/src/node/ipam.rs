@@ -1,5 +1,5 @@
-//! Assigns each node its range of pod addresses: the lowest free one, and the IPv6 range with the same index if the cluster has
-//! both families.
+//! Assigns each node its range of pod addresses: the lowest free one, and the IPv6 range with the
+//! same index if the cluster has both families.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -57,7 +57,8 @@ impl Controller for NodeIpam {
     }
 }
 
-/// Matches nodes that need a pod CIDR, and deleted nodes, because another node may be waiting for their CIDR.
+/// Matches nodes that need a pod CIDR, and deleted nodes, because another node may be waiting for
+/// their CIDR.
 fn if_unassigned_or_deleted(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let is_gone = view.snapshot.get(&object.key).is_none();
     let is_unassigned = object.typed::<Node>().is_ok_and(|node| needs_cidr(&node));
@@ -72,7 +73,8 @@ fn needs_cidr(node: &Node) -> bool {
         && !labels.is_some_and(|labels| labels.contains_key(HOLLOW))
 }
 
-/// Splits the cluster's network into the CIDRs of nodes. A node gets the subnets with the same index in both families.
+/// Splits the cluster's network into the CIDRs of nodes. A node gets the subnets with the same
+/// index in both families.
 fn node_cidrs(
     cluster: ClusterNetwork,
     mask: u8,

@@ -1,9 +1,10 @@
-//! Node lifecycle: marks nodes without heartbeats as Unknown, translates conditions into taints, and limits the rate of
-//! evictions in each zone.
+//! Node lifecycle: marks nodes without heartbeats as Unknown, translates conditions into taints,
+//! and limits the rate of evictions in each zone.
 //!
-//! Heartbeats are kept in memory (`View::heartbeats`), and only changes are written. The rate limits are upstream's: 0.1 nodes/s
-//! per zone. If 55% of a zone is unhealthy, the rate is 0.01/s, or zero for zones of up to 50 nodes. If all zones are down,
-//! nothing is evicted, because the fault is more likely in the control plane. The time of the last eviction is read from the
+//! Heartbeats are kept in memory (`View::heartbeats`), and only changes are written. The rate
+//! limits are upstream's: 0.1 nodes/s per zone. If 55% of a zone is unhealthy, the rate is 0.01/s,
+//! or zero for zones of up to 50 nodes. If all zones are down, nothing is evicted, because the
+//! fault is more likely in the control plane. The time of the last eviction is read from the
 //! NoExecute taints, so that a new leader continues at the same pace.
 
 mod taints;
@@ -16,7 +17,8 @@ pub(crate) use zones::Zones;
 
 use crate::framework::prelude::*;
 
-/// How long a node may miss heartbeats before it is marked `Unknown` (`--node-monitor-grace-period`).
+/// How long a node may miss heartbeats before it is marked `Unknown`
+/// (`--node-monitor-grace-period`).
 const GRACE_MS: u64 = 40_000;
 /// The namespace in the work keys of zones.
 const ZONE_KEY: &str = "zone";
@@ -65,7 +67,8 @@ impl Controller for NodeLifecycle {
         }
         let taints = taints::desired(&node, conditions, view);
         let old_taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref());
-        // Skip the edit if possible: it decodes the whole node, and every node is reconciled once per grace period.
+        // Skip the edit if possible: it decodes the whole node, and every node is reconciled once
+        // per grace period.
         if old_conditions != Some(&conditions[..]) || old_taints.unwrap_or_default() != taints {
             plan.edit(&node.object, |value| {
                 value["status"]["conditions"] = to_value(conditions);
@@ -116,8 +119,9 @@ fn mark_unknown(view: &View<'_>, conditions: &mut Vec<NodeCondition>) {
     }
 }
 
-/// Services must not send traffic to pods of a node without heartbeats. A node with heartbeats reports the readiness of its
-/// pods itself, even if the node is not ready. If we contradicted it, both sides would overwrite each other forever.
+/// Services must not send traffic to pods of a node without heartbeats. A node with heartbeats
+/// reports the readiness of its pods itself, even if the node is not ready. If we contradicted it,
+/// both sides would overwrite each other forever.
 fn mark_pods_not_ready(view: &View<'_>, node: &Stored<Node>, plan: &mut Plan) {
     for object in view.snapshot.by_field(PODS, "spec.nodeName", node.name()) {
         let Some(pod) = view.try_decode::<Pod>(object) else {

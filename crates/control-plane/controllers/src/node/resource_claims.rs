@@ -1,5 +1,6 @@
-//! ResourceClaims: creates them from the templates of pods, releases the reservations of finished pods, and deallocates the
-//! devices of unused claims (upstream's `resourceclaim` controller). The scheduler allocates the devices.
+//! ResourceClaims: creates them from the templates of pods, releases the reservations of finished
+//! pods, and deallocates the devices of unused claims (upstream's `resourceclaim` controller). The
+//! scheduler allocates the devices.
 
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate};
@@ -209,7 +210,8 @@ impl Controller for ClaimConsumers {
 
 /// Maps a finished or deleted pod to its claims.
 fn claims_of_finished_pod(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    // `may_have_claims` does not help here, because the claim for extended resources is only named in the status.
+    // `may_have_claims` does not help here, because the claim for extended resources is only named
+    // in the status.
     let may_be_done = header_phase(object).is_terminal() || object.header.deleting;
     if view.snapshot.count(CLAIMS) == 0 || !(may_be_done || view.is_gone(object)) {
         return Vec::new();

@@ -8,7 +8,8 @@ use crate::framework::nodes::taints_of;
 use crate::framework::pods::{condition, is_finished};
 use crate::framework::prelude::*;
 
-/// How long pods tolerate a not-ready or unreachable node by default (admission's `DefaultTolerationSeconds`).
+/// How long pods tolerate a not-ready or unreachable node by default (admission's
+/// `DefaultTolerationSeconds`).
 const DEFAULT_SECONDS: i64 = 300;
 
 pub struct TaintEviction;

@@ -1,9 +1,10 @@
-//! Volumes of CSI drivers: which have to be attached to which nodes, and the controller calls of drivers that have no sidecar
-//! containers.
+//! Volumes of CSI drivers: which have to be attached to which nodes, and the controller calls of
+//! drivers that have no sidecar containers.
 //!
-//! Most drivers have sidecar containers, which create, attach and expand volumes according to the API's objects. A driver
-//! without them declares that with the annotation `storage.kontiki.io/controller` on its CSIDriver. Its calls are made by an
-//! agent that has access to its socket, at the request of a controller in this module. CSI calls are idempotent, so no
+//! Most drivers have sidecar containers, which create, attach and expand volumes according to the
+//! API's objects. A driver without them declares that with the annotation
+//! `storage.kontiki.io/controller` on its CSIDriver. Its calls are made by an agent that has access
+//! to its socket, at the request of a controller in this module. CSI calls are idempotent, so no
 //! state has to be kept between a request and its response.
 
 mod attach;
@@ -103,7 +104,8 @@ impl<'a> Driver<'a> {
         nodes
     }
 
-    /// Calls the driver on a node. `uid` is part of the request, so that a cached response for another object is not used.
+    /// Calls the driver on a node. `uid` is part of the request, so that a cached response for
+    /// another object is not used.
     pub(crate) fn call(
         &self,
         plan: &mut Plan,
@@ -138,14 +140,16 @@ impl<'a> Driver<'a> {
     }
 }
 
-/// The driver name and handle of a CSI volume. `None` for other volumes and for the built-in `local-path` driver.
+/// The driver name and handle of a CSI volume. `None` for other volumes and for the built-in
+/// `local-path` driver.
 fn driver_of(volume: &PersistentVolume) -> Option<(&str, &str)> {
     let source = volume.spec.as_ref()?.csi.as_ref()?;
     let is_external = source.driver != LOCAL_PATH;
     is_external.then_some((source.driver.as_str(), source.volume_handle.as_str()))
 }
 
-/// Maps a CSIDriver to its volumes, because its spec and annotations determine how they are handled.
+/// Maps a CSIDriver to its volumes, because its spec and annotations determine how they are
+/// handled.
 pub(crate) fn volumes_of_driver(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let all = view.snapshot.list(PERSISTENT_VOLUMES, None, None);
     let own = all.filter(|it| {
@@ -189,7 +193,8 @@ pub(crate) fn capability(spec: &PersistentVolumeSpec, fs_type: Option<&str>) -> 
     capability
 }
 
-/// The data of a Secret in the form that CSI calls take. The inner error is the message for a missing Secret.
+/// The data of a Secret in the form that CSI calls take. The inner error is the message for a
+/// missing Secret.
 pub(crate) fn secrets(
     view: &View<'_>,
     reference: Option<&SecretReference>,

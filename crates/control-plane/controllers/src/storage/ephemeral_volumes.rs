@@ -1,5 +1,5 @@
-//! Generic ephemeral volumes: creates a claim for each, from the template in the pod. The pod owns the claim, so both are
-//! deleted together (upstream's `ephemeral-volume` controller).
+//! Generic ephemeral volumes: creates a claim for each, from the template in the pod. The pod owns
+//! the claim, so both are deleted together (upstream's `ephemeral-volume` controller).
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Volume};
 use kontiki_base::resources::{PERSISTENT_VOLUME_CLAIMS, PODS};

@@ -1,6 +1,7 @@
-//! Prevents the removal of claims, volumes and attributes classes that are in use, by a finalizer (upstream's `pvc-protection`,
-//! `pv-protection` and `volumeattributesclass-protection` controllers). Admission adds it to new objects; the controllers add
-//! it to those that lack it, and remove it when the object is no longer used.
+//! Prevents the removal of claims, volumes and attributes classes that are in use, by a finalizer
+//! (upstream's `pvc-protection`, `pv-protection` and `volumeattributesclass-protection`
+//! controllers). Admission adds it to new objects; the controllers add it to those that lack it,
+//! and remove it when the object is no longer used.
 
 mod attributes_classes;
 mod claims;
@@ -13,7 +14,8 @@ pub use volumes::VolumeProtection;
 
 use crate::framework::prelude::*;
 
-/// Adds the finalizer to a live object, or removes it from a terminating object that is no longer used.
+/// Adds the finalizer to a live object, or removes it from a terminating object that is no longer
+/// used.
 fn protect(
     plan: &mut Plan,
     object: &Object,

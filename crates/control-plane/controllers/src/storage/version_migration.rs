@@ -1,8 +1,9 @@
-//! Carries out StorageVersionMigrations: has the API server write each object again that is stored in another version than
-//! the current one, and then removes the old versions from the definition's `status.storedVersions`.
+//! Carries out StorageVersionMigrations: has the API server write each object again that is stored
+//! in another version than the current one, and then removes the old versions from the definition's
+//! `status.storedVersions`.
 //!
-//! The writes are requests, because only the API server calls conversion webhooks. Built-in kinds have one storage version, so
-//! there is nothing to write for them.
+//! The writes are requests, because only the API server calls conversion webhooks. Built-in kinds
+//! have one storage version, so there is nothing to write for them.
 
 use kontiki_apimachinery::json::{list, text};
 use kontiki_apimachinery::time;
@@ -21,7 +22,8 @@ use crate::framework::prelude::*;
 const BATCH: usize = 32;
 /// The pause before an object is tried again.
 const RETRY_MS: u64 = 10_000;
-/// How long a migration waits for its resource, whose definition may have been applied together with it.
+/// How long a migration waits for its resource, whose definition may have been applied together
+/// with it.
 const RESOURCE_WAIT_MS: u64 = 60_000;
 
 pub struct VersionMigration;
@@ -136,7 +138,8 @@ fn migrate(
     Progress::Succeeded(format!("All {resource} are stored in version {storage}."))
 }
 
-/// A patch that changes nothing. It names the revision, so that a response is never taken for that of a later attempt.
+/// A patch that changes nothing. It names the revision, so that a response is never taken for that
+/// of a later attempt.
 fn rewrite(object: &Object, api_version: &str, plural: &str) -> ApiRequest {
     let scope = match &*object.key.namespace {
         "" => String::new(),

@@ -1,4 +1,5 @@
-//! CronJobs: creates a Job at each scheduled time. The time is part of the Job's name, so no Job is created twice.
+//! CronJobs: creates a Job at each scheduled time. The time is part of the Job's name, so no Job is
+//! created twice.
 
 mod latest;
 
@@ -22,8 +23,9 @@ use crate::framework::view::to_time;
 const MAX_MISSED: u64 = 100;
 /// How long after the scheduled time the CronJob is requeued, as upstream.
 const SCHEDULE_SLACK_MS: u64 = 100;
-/// The annotation with a Job's scheduled time. Jobs created manually (`kubectl create job --from`) lack it. They count
-/// toward the history limits, but `concurrencyPolicy` neither waits for them nor replaces them.
+/// The annotation with a Job's scheduled time. Jobs created manually (`kubectl create job --from`)
+/// lack it. They count toward the history limits, but `concurrencyPolicy` neither waits for them
+/// nor replaces them.
 const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
 pub struct CronJobController;
@@ -112,7 +114,8 @@ fn update_active(
             let annotations = job.metadata.annotations.as_ref();
             let is_scheduled = annotations.is_some_and(|it| it.contains_key(SCHEDULED));
             match existing {
-                // Keep the old reference, or each change of the Job's `resourceVersion` would update the CronJob.
+                // Keep the old reference, or each change of the Job's `resourceVersion` would
+                // update the CronJob.
                 Some(existing) => active.push(existing.clone()),
                 None if is_deleting => {}
                 None if is_scheduled => active.push(reference(job)),
@@ -155,7 +158,8 @@ fn reference(job: &Stored<Job>) -> ObjectReference {
     }
 }
 
-/// The schedule of a CronJob. `None` if it is suspended or invalid; users are warned about the latter.
+/// The schedule of a CronJob. `None` if it is suspended or invalid; users are warned about the
+/// latter.
 fn schedule(cron: &Stored<CronJob>, spec: &CronJobSpec, plan: &mut Plan) -> Option<Schedule> {
     let parsed = Schedule::parse(&spec.schedule, spec.time_zone.as_deref());
     if let Err(error @ cron::Error::TimeZone(zone)) = &parsed {
@@ -280,8 +284,8 @@ fn start(
         spec: spec.job_template.spec.clone(),
         status: None,
     };
-    // The status is updated in the same transaction. Otherwise, the same time could be scheduled again after its job has been
-    // deleted.
+    // The status is updated in the same transaction. Otherwise, the same time could be scheduled
+    // again after its job has been deleted.
     plan.atomic = true;
     let report = CreateReport::new(cron, "Created job {}", "Error creating job: ");
     plan.create_for_owner(&job, report.cancel_owner_update_on_failure());

@@ -1,8 +1,9 @@
-//! DaemonSets: a pod on each node that should have one, updated node by node (upstream's `daemon` controller).
+//! DaemonSets: a pod on each node that should have one, updated node by node (upstream's `daemon`
+//! controller).
 //!
-//! `node_pods` decides which nodes should run a pod and which have one, `manage` creates and deletes pods, `rolling` updates
-//! them, `revisions` maintains the history, and `status` counts. The default scheduler binds the pods: each one has an affinity
-//! to the name of its node.
+//! `node_pods` decides which nodes should run a pod and which have one, `manage` creates and
+//! deletes pods, `rolling` updates them, `revisions` maintains the history, and `status` counts.
+//! The default scheduler binds the pods: each one has an affinity to the name of its node.
 
 mod manage;
 mod node_pods;
@@ -95,7 +96,8 @@ impl Controller for DaemonSetController {
         }
         let mut pods = NodePods::new(&claimed);
         let (nodes, undecodable) = view.list_with_undecodable::<Node>(None);
-        // Pods on an undecodable node are left alone, because it is unknown whether the node should run one.
+        // Pods on an undecodable node are left alone, because it is unknown whether the node should
+        // run one.
         for node in undecodable {
             pods.0.remove(&*node.key.name);
         }

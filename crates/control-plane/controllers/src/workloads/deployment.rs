@@ -1,8 +1,9 @@
-//! Deployments: rolls out ReplicaSets in the same steps and with the same arithmetic as upstream's deployment controller.
+//! Deployments: rolls out ReplicaSets in the same steps and with the same arithmetic as upstream's
+//! deployment controller.
 //!
-//! `replica_sets` holds the sets that a reconcile works on, `rollout` the steps, `scale` proportional scaling,
-//! `status` conditions and progress. All of a reconcile's writes come from comparing the working copies with what
-//! is stored.
+//! `replica_sets` holds the sets that a reconcile works on, `rollout` the steps, `scale`
+//! proportional scaling, `status` conditions and progress. All of a reconcile's writes come from
+//! comparing the working copies with what is stored.
 
 mod replica_sets;
 mod rollout;
@@ -144,8 +145,8 @@ impl Controller for DeploymentController {
     }
 }
 
-/// Maps finished or deleted pods to their Deployment, because they can unblock a `Recreate` rollout. All other changes of pods
-/// reach a Deployment through its ReplicaSets.
+/// Maps finished or deleted pods to their Deployment, because they can unblock a `Recreate`
+/// rollout. All other changes of pods reach a Deployment through its ReplicaSets.
 fn if_pod_finished(view: &View<'_>, object: &kontiki_state::Object) -> Vec<WorkKey> {
     if header_phase(object).is_terminal() || object.header.deleting {
         pod_to_deployments(view, object)

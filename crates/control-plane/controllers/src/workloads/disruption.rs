@@ -1,8 +1,8 @@
-//! PodDisruptionBudgets: computes how many of a budget's pods are healthy, how many have to be, and so how many evictions are
-//! allowed now (upstream `pkg/controller/disruption`).
+//! PodDisruptionBudgets: computes how many of a budget's pods are healthy, how many have to be, and
+//! so how many evictions are allowed now (upstream `pkg/controller/disruption`).
 //!
-//! The Eviction API decrements `disruptionsAllowed` and adds the pod to `disruptedPods`, in one transaction with the pod's
-//! deletion. This controller then recomputes the status.
+//! The Eviction API decrements `disruptionsAllowed` and adds the pod to `disruptedPods`, in one
+//! transaction with the pod's deletion. This controller then recomputes the status.
 
 mod expected;
 mod stale;
@@ -72,7 +72,8 @@ fn budgets_of(view: &View<'_>, pod: &Object) -> Vec<WorkKey> {
     view.selecting::<PodDisruptionBudget>(pod)
 }
 
-/// The pods that a budget selects. A missing selector selects nothing, and an empty one selects everything.
+/// The pods that a budget selects. A missing selector selects nothing, and an empty one selects
+/// everything.
 fn pods_of(view: &View<'_>, budget: &Budget) -> Result<Vec<Stored<Pod>>, Error> {
     let Some(selector) = budget.spec.as_ref().and_then(|it| it.selector.as_ref()) else {
         return Ok(Vec::new());
@@ -105,7 +106,8 @@ fn update(
     };
     let healthy = i32::try_from(pods.iter().filter(is_healthy).count()).unwrap_or(i32::MAX);
     let spare = (healthy - expected.desired_healthy).max(0);
-    // A budget without pods allows no disruptions, because its first pods may appear before the next reconcile.
+    // A budget without pods allows no disruptions, because its first pods may appear before the
+    // next reconcile.
     let allowed = if expected.pods > 0 { spare } else { 0 };
     let now = rfc3339(view.now_ms);
     plan.edit_status(&budget.object, |value| {

@@ -3,8 +3,9 @@
 use kontiki_registry::NAME_ALPHABET;
 use serde_json::Value;
 
-/// FNV-1a (32 bits) of the template's canonical JSON and the collision count. Fields are sorted and absent fields
-/// are absent, so that a new optional field of the API does not change the hash of old templates.
+/// FNV-1a (32 bits) of the template's canonical JSON and the collision count. Fields are sorted and
+/// absent fields are absent, so that a new optional field of the API does not change the hash of
+/// old templates.
 pub fn template_hash(template: &Value, collision_count: Option<i32>) -> String {
     let mut hash = 0x811c_9dc5_u32;
     let mut feed = |bytes: &[u8]| {

@@ -1,7 +1,8 @@
 //! The history of a workload's template as ControllerRevisions (upstream's `controller/history`).
 //!
-//! `kubectl rollout history` and `undo` read them: `data` is a strategic merge patch that restores the template. StatefulSets
-//! and DaemonSets label and retain revisions differently, so those parts are in their own modules.
+//! `kubectl rollout history` and `undo` read them: `data` is a strategic merge patch that restores
+//! the template. StatefulSets and DaemonSets label and retain revisions differently, so those parts
+//! are in their own modules.
 
 use std::collections::BTreeMap;
 
@@ -69,8 +70,9 @@ pub fn template_of(revision: &ControllerRevision) -> Result<PodTemplateSpec, Err
     })
 }
 
-/// Whether a revision contains this template. `resource` is the owner's, and is used to apply defaults to both sides: a
-/// template that was stored before a default existed must not be considered as new, because that would start a rollout.
+/// Whether a revision contains this template. `resource` is the owner's, and is used to apply
+/// defaults to both sides: a template that was stored before a default existed must not be
+/// considered as new, because that would start a rollout.
 pub fn has_template(revision: &ControllerRevision, data: &Value, resource: &ResourceId) -> bool {
     let RawExtension(stored) = &revision.data;
     let template = |data: &Value| defaulted(&data["spec"]["template"], resource);
@@ -92,8 +94,8 @@ pub fn next_number(revisions: &[Stored<ControllerRevision>]) -> i64 {
     revisions.last().and_then(|last| last.revision).unwrap_or(0) + 1
 }
 
-/// Returns an unused name and hash for a revision, or the existing revision with the same template. Hash collisions are
-/// counted.
+/// Returns an unused name and hash for a revision, or the existing revision with the same template.
+/// Hash collisions are counted.
 pub fn find_name<O>(
     view: &View<'_>,
     owner: &Stored<O>,

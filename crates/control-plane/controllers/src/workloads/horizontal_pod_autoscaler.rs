@@ -3,8 +3,9 @@
 //! ```text
 //! target's scale ─▶ metrics ─▶ one proposal each, the highest wins ─▶ behavior's windows and rates ─▶ scale, status
 //! ```
-//! Metrics are requested once per sync period. The state that upstream's controller keeps in memory is stored in an
-//! annotation (`history`), so that a new leader neither scales down too early nor forgets the rate limits.
+//! Metrics are requested once per sync period. The state that upstream's controller keeps in memory
+//! is stored in an annotation (`history`), so that a new leader neither scales down too early nor
+//! forgets the rate limits.
 
 mod behavior;
 mod client;
@@ -214,7 +215,8 @@ impl Outcome {
         let status = hpa.status.clone().unwrap_or_default();
         Self {
             conditions: Conditions::new(status.conditions.unwrap_or_default(), view.now()),
-            // Anybody can edit the annotation. A corrupt one is reported and replaced, so that it does not stop scaling.
+            // Anybody can edit the annotation. A corrupt one is reported and replaced, so that it
+            // does not stop scaling.
             history: History::load(hpa).inspect_err(view.on_decode_error).unwrap_or_default(),
             current: status.current_replicas.unwrap_or(0),
             desired: status.desired_replicas,

@@ -1,8 +1,8 @@
 //! Jobs: runs pods until enough of them have succeeded, or too many have failed.
 //!
-//! A pod has the finalizer `batch.kubernetes.io/job-tracking` until it is counted. It is removed in the same transaction that
-//! updates the counters, so each pod is counted exactly once. (Upstream has no transactions, and needs
-//! `uncountedTerminatedPods` for this.)
+//! A pod has the finalizer `batch.kubernetes.io/job-tracking` until it is counted. It is removed in
+//! the same transaction that updates the counters, so each pod is counted exactly once. (Upstream
+//! has no transactions, and needs `uncountedTerminatedPods` for this.)
 
 mod count;
 mod failure_policy;
@@ -105,7 +105,8 @@ impl Reconciler<'_> {
         self.spec.suspend == Some(true)
     }
 
-    /// Whether replacement waits until a pod has failed. Otherwise a terminating pod counts as failed at once.
+    /// Whether replacement waits until a pod has failed. Otherwise a terminating pod counts as
+    /// failed at once.
     fn replaces_only_failed(&self) -> bool {
         self.spec.pod_failure_policy.is_some()
             || self.spec.pod_replacement_policy.as_deref() == Some("Failed")
@@ -149,7 +150,8 @@ impl Reconciler<'_> {
         self.write_status(counted);
     }
 
-    /// Plans the status update and the release of the counted pods first, so that truncating the plan cannot separate them.
+    /// Plans the status update and the release of the counted pods first, so that truncating the
+    /// plan cannot separate them.
     fn write_status(&mut self, counted: Vec<Write>) {
         let active = self.active();
         let ready =

@@ -1,5 +1,5 @@
-//! Maintains a number of interchangeable pods, with adoption and release by selector. Shared by ReplicaSets and
-//! ReplicationControllers, which differ only in their types.
+//! Maintains a number of interchangeable pods, with adoption and release by selector. Shared by
+//! ReplicaSets and ReplicationControllers, which differ only in their types.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -101,7 +101,8 @@ fn create_pods<T: Replicated>(
     plan.create_copies_for_owner(&pod, report, count);
 }
 
-/// Deletes the lowest-ranked pods. Returns the remaining ones, so that the status does not count deleted pods.
+/// Deletes the lowest-ranked pods. Returns the remaining ones, so that the status does not count
+/// deleted pods.
 fn delete_pods<T: Replicated>(
     view: &View<'_>,
     set: &Stored<T>,
@@ -145,7 +146,8 @@ fn node_of(pod: &Object) -> Option<&str> {
     pod.header.field("spec.nodeName").filter(|it| !it.is_empty())
 }
 
-/// Counts the active pods of this set and its siblings by node. Pods on fuller nodes are deleted first.
+/// Counts the active pods of this set and its siblings by node. Pods on fuller nodes are deleted
+/// first.
 fn related_per_node<T: Replicated>(
     view: &View<'_>,
     set: &Stored<T>,

@@ -1,9 +1,10 @@
-//! StatefulSets: pods with stable names and their own claims, which are created, updated and deleted in order (upstream's
-//! `statefulset` controller).
+//! StatefulSets: pods with stable names and their own claims, which are created, updated and
+//! deleted in order (upstream's `statefulset` controller).
 //!
-//! `identity` maps pods to ordinals, `revisions` selects the template of each, `claims` manages their storage, `steps` decides
-//! what is done next, and `status` counts. The name of a pod is its identity: a replacement is only created after the old pod
-//! is completely gone, so there is at most one pod for each identity.
+//! `identity` maps pods to ordinals, `revisions` selects the template of each, `claims` manages
+//! their storage, `steps` decides what is done next, and `status` counts. The name of a pod is its
+//! identity: a replacement is only created after the old pod is completely gone, so there is at
+//! most one pod for each identity.
 
 mod claims;
 mod identity;
@@ -117,7 +118,8 @@ impl Controller for StatefulSetController {
     }
 }
 
-/// Maps a claim to the StatefulSets that use it: a missing claim has to be recreated, and a deleted one may have blocked a pod.
+/// Maps a claim to the StatefulSets that use it: a missing claim has to be recreated, and a deleted
+/// one may have blocked a pod.
 fn claim_to_stateful_sets(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let Some((rest, _)) = identity::parse(&object.key.name) else {
         return Vec::new();

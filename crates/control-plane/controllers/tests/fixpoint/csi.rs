@@ -160,7 +160,8 @@ fn driver_without_sidecars_gets_all_lifecycle_calls() {
     assert_eq!(grown["status"]["capacity"]["storage"], "2Gi", "{grown}");
     assert!(grown["status"]["conditions"].is_null(), "{grown}");
 
-    // The PersistentVolume may be deleted first. It must stay until the driver has deleted the volume.
+    // The PersistentVolume may be deleted first. It must stay until the driver has deleted the
+    // volume.
     world.delete_and_settle(VOLUMES, "", &name);
     world.delete("pods", "default", "user");
     world.delete_and_settle(CLAIMS, "default", "data");

@@ -1,4 +1,5 @@
-//! The fault injection of `faults` for the remaining controllers. Each scenario only runs the controllers that it involves.
+//! The fault injection of `faults` for the remaining controllers. Each scenario only runs the
+//! controllers that it involves.
 //!
 //! `rbac-bootstrap` has no scenario, because it only writes at startup.
 
@@ -38,7 +39,8 @@ fn pod(world: &mut World, name: &str, app: &str) {
     world.create("pods", pod);
 }
 
-/// The endpoints of two Services change. One selects pods, and the other has manually written Endpoints.
+/// The endpoints of two Services change. One selects pods, and the other has manually written
+/// Endpoints.
 fn services_scenario(world: &mut World) {
     world.edit("nodes", "", "n1", |node| {
         node["status"]["addresses"] = json!([{"type": "InternalIP", "address": "192.0.2.1"}]);

@@ -1,5 +1,6 @@
-//! Fault injection in the style of the Sieve tool: the manager crashes after any write, misses any intermediate state, or acts on
-//! a stale snapshot. Each scenario must converge to the same final state.
+//! Fault injection in the style of the Sieve tool: the manager crashes after any write, misses any
+//! intermediate state, or acts on a stale snapshot. Each scenario must converge to the same final
+//! state.
 
 use kontiki_controllers::Propagation;
 use kontiki_state::{Revision, Snapshot};
@@ -185,8 +186,8 @@ fn assert_converges(scenario: &dyn Fn(&mut World)) {
     assert_controllers_converge(CONTROLLERS, scenario);
 }
 
-/// Runs a scenario without faults. Then replays each of its snapshots as a stale view, skips each step once, and crashes the
-/// manager after each write. The final state must always be the same.
+/// Runs a scenario without faults. Then replays each of its snapshots as a stale view, skips each
+/// step once, and crashes the manager after each write. The final state must always be the same.
 pub fn assert_controllers_converge(
     controllers: &'static [&'static str],
     scenario: &dyn Fn(&mut World),

@@ -10,7 +10,8 @@ const CLAIMS: &str = "persistentvolumeclaims";
 const VOLUMES: &str = "persistentvolumes";
 const STATE: &str = "storage.kontiki.io/directory";
 
-/// A world with a bound claim `data` on the node `n1`. Returns the name of its volume, and the calls since it was created.
+/// A world with a bound claim `data` on the node `n1`. Returns the name of its volume, and the
+/// calls since it was created.
 fn provisioned() -> (World, String, Calls) {
     let mut world = with_node();
     let calls = fake_driver(&mut world, |_, _| Ok(json!({})));

@@ -310,7 +310,8 @@ fn daemon_pods_follow_node_eligibility() {
     ] {
         assert_eq!(counted[field], 3, "{field}");
     }
-    // A NoSchedule taint keeps the existing pod, but a node selector that no longer matches does not.
+    // A NoSchedule taint keeps the existing pod, but a node selector that no longer matches does
+    // not.
     world.edit_and_settle("nodes", "", "n2", |node| {
         node["spec"]["taints"] = json!([{"key": "x", "effect": "NoSchedule"}]);
     });

@@ -1,7 +1,9 @@
-//! The test harness for controllers: an in-memory state, a manual clock, and a fake kubelet and scheduler.
+//! The test harness for controllers: an in-memory state, a manual clock, and a fake kubelet and
+//! scheduler.
 //!
-//! Like the manager, each step reconciles the affected keys against one snapshot and applies the writes. The fixpoint is reached
-//! when nothing changes anymore. A full resync must then find nothing to do either, or else a watch is missing.
+//! Like the manager, each step reconciles the affected keys against one snapshot and applies the
+//! writes. The fixpoint is reached when nothing changes anymore. A full resync must then find
+//! nothing to do either, or else a watch is missing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,12 +47,13 @@ pub struct World {
     pub rejects: Option<&'static str>,
     /// Whether the fake kubelet runs pods.
     pub kubelet: bool,
-    /// The number of controller writes until the manager crashes once, possibly in the middle of a plan.
+    /// The number of controller writes until the manager crashes once, possibly in the middle of a
+    /// plan.
     pub crashes_after: Option<usize>,
     /// The number of steps until the manager skips one.
     pub skips_step: Option<usize>,
-    /// The names of the controllers to run. `None` runs all except the one that creates the Gateway API's CRDs, which are so
-    /// large that they would slow down every step.
+    /// The names of the controllers to run. `None` runs all except the one that creates the Gateway
+    /// API's CRDs, which are so large that they would slow down every step.
     pub only: Option<&'static [&'static str]>,
     /// If set, collects the snapshot of each step, to be replayed as a stale view.
     pub history: Option<Vec<Snapshot>>,
@@ -166,7 +169,8 @@ impl World {
 
     /// Returns whether all writes succeeded.
     fn commit_as(&mut self, writer: Component, writes: Vec<Write>, atomic: bool) -> bool {
-        // Only creates advance the seed, so that generated names do not depend on how often other writes were repeated.
+        // Only creates advance the seed, so that generated names do not depend on how often other
+        // writes were repeated.
         self.seed += u64::from(writes.iter().any(|write| matches!(write, Write::Create { .. })));
         let committed = ready(commit(&self.kinds, writer, writes, atomic));
         let invalid = committed.rejections.iter().find(|status| status.reason == Reason::Invalid);
@@ -316,7 +320,8 @@ impl World {
         crashed || sent_requests || self.snapshot().revision() != before
     }
 
-    /// Reconciles the queued keys, or all keys, against a current or stale snapshot. Returns whether an API request was made.
+    /// Reconciles the queued keys, or all keys, against a current or stale snapshot. Returns
+    /// whether an API request was made.
     pub fn reconcile(&mut self, snapshot: &Snapshot, resync: bool) -> bool {
         let heartbeats = self.heartbeats.clone();
         let settings = self.settings.clone();
@@ -341,7 +346,8 @@ impl World {
         let mut items = if resync { all_keys(&view) } else { self.queue.take(&view) };
         items.retain(|(idx, _)| {
             let name = CONTROLLERS[*idx].name();
-            // Quotas are recounted periodically, so a resync may find work without a watch being missing.
+            // Quotas are recounted periodically, so a resync may find work without a watch being
+            // missing.
             runs(name) && !(resync && name == "resourcequota-controller")
         });
         let reconcile = |item: WorkItem| match CONTROLLERS[item.0].reconcile(&view, &item.1) {

@@ -37,8 +37,8 @@ const RESOURCES: [&ResourceId; 3] = [SERVICES, ENDPOINT_SLICES, NODES];
 /// as sending one message takes.
 const PAUSE_PER_SESSION: Duration = Duration::from_micros(600);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
-/// Up to this number of nodes, the compact table is built before a session needs it, so that nodes of other replicas can resume.
-/// Larger clusters may consist of hollow nodes, which never need it.
+/// Up to this number of nodes, the compact table is built before a session needs it, so that nodes
+/// of other replicas can resume. Larger clusters may consist of hollow nodes, which never need it.
 const MAX_EAGER_NODES: usize = 20_000;
 
 pub(crate) struct Feed {

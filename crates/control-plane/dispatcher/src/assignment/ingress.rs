@@ -1,10 +1,13 @@
-//! Routes and certificates that nodes need to serve Ingresses and Gateways. They are computed once for all sessions.
+//! Routes and certificates that nodes need to serve Ingresses and Gateways. They are computed once
+//! for all sessions.
 //!
-//! A node gets derived objects under pseudo-resources, not the Ingresses and Secrets themselves. A Secret that one of its
-//! pods also refers to is therefore assigned and removed independently. Of a Secret for basic authentication, which must be
-//! in the namespace of its Ingress, a node gets only the password hashes, as part of the routes.
+//! A node gets derived objects under pseudo-resources, not the Ingresses and Secrets themselves. A
+//! Secret that one of its pods also refers to is therefore assigned and removed independently. Of a
+//! Secret for basic authentication, which must be in the namespace of its Ingress, a node gets only
+//! the password hashes, as part of the routes.
 //!
-//! Level-triggered: after any relevant change, everything is computed again and compared with the previous result.
+//! Level-triggered: after any relevant change, everything is computed again and compared with the
+//! previous result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -32,7 +35,8 @@ use crate::assignment::{removal, removals, subscribe_all};
 
 /// Changes within this time are handled together.
 const DEBOUNCE: Duration = Duration::from_millis(10);
-/// The number of batches by which a session may lag behind. After that, it gets a complete assignment.
+/// The number of batches by which a session may lag behind. After that, it gets a complete
+/// assignment.
 const MAX_LAG_BATCHES: usize = 256;
 /// A Secret with more hosts is sent as several certificates, so that each fits into a message.
 const MAX_CERTIFICATE_HOSTS: usize = 4096;
@@ -125,7 +129,8 @@ impl IngressRoutes {
         state.revision = snapshot.revision();
     }
 
-    /// Whether anything relevant has changed. Only those Secrets are relevant that a route or listener refers to.
+    /// Whether anything relevant has changed. Only those Secrets are relevant that a route or
+    /// listener refers to.
     fn inputs_changed(&self, state: &RouteState) -> bool {
         INPUT_RESOURCES.iter().any(|resource| {
             let events = self.store.events_since(resource, state.revision, limits::WATCH_BATCH);
@@ -146,7 +151,8 @@ pub(crate) fn may_serve(snapshot: &Snapshot, node: &str) -> bool {
 
 /// The changes for the nodes, by object.
 type Assignments = BTreeMap<Key, AssignmentChange>;
-/// The referenced Secrets, including missing ones, each with the hosts for which it holds the certificate.
+/// The referenced Secrets, including missing ones, each with the hosts for which it holds the
+/// certificate.
 type Secrets = BTreeMap<Key, Vec<Host>>;
 
 /// The routes and certificates for the nodes, and the Secrets that they depend on.

@@ -1,5 +1,5 @@
-//! NetworkPolicies with the addresses of the pods that they select. They are computed once for all sessions, and only sent to
-//! nodes that run a pod which they isolate.
+//! NetworkPolicies with the addresses of the pods that they select. They are computed once for all
+//! sessions, and only sent to nodes that run a pod which they isolate.
 //!
 //! While there is no policy, pod changes cause no work here.
 

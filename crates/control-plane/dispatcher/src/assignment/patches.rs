@@ -1,5 +1,5 @@
-//! Sends a large NetworkPolicy as a patch of the version that the node has, so that a new peer does not cost each node the
-//! addresses of all others.
+//! Sends a large NetworkPolicy as a patch of the version that the node has, so that a new peer does
+//! not cost each node the addresses of all others.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,4 +1,5 @@
-//! The ConfigMaps, Secrets, volume claims and resource claims that a pod refers to, and that its node may therefore read.
+//! The ConfigMaps, Secrets, volume claims and resource claims that a pod refers to, and that its
+//! node may therefore read.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use kontiki_state::Key;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-/// The fields of a pod that can hold references. Decoding all of it would take several times as long.
+/// The fields of a pod that can hold references. Decoding all of it would take several times as
+/// long.
 #[derive(Deserialize, Default)]
 struct PartialPod {
     metadata: Option<PartialMetadata>,

@@ -24,7 +24,8 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// The last heartbeat of each node, in milliseconds since the epoch.
 type Times = Arc<HashMap<Arc<str>, u64>>;
 
-/// A follower's copy of the leader's heartbeats, and the monotonic time at which it has last asked for them.
+/// A follower's copy of the leader's heartbeats, and the monotonic time at which it has last asked
+/// for them.
 #[derive(Default)]
 pub(crate) struct LeaderHeartbeats(Mutex<(Times, Option<u64>)>);
 

@@ -1,5 +1,6 @@
-//! Decides what one session's agent is sent next. Messages are made only when the session has room for them, so changes that
-//! happen meanwhile are merged, and a slow agent causes less work than a fast one.
+//! Decides what one session's agent is sent next. Messages are made only when the session has room
+//! for them, so changes that happen meanwhile are merged, and a slow agent causes less work than a
+//! fast one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::pending;
@@ -53,7 +54,8 @@ pub(super) struct Assigner {
     rounds: Option<watch::Receiver<()>>,
     /// Whether the feed may have changes that `reader` has not read.
     has_unread: bool,
-    /// The revision of the routes in the last complete assignment; `None` if the node serves no Ingresses.
+    /// The revision of the routes in the last complete assignment; `None` if the node serves no
+    /// Ingresses.
     ingress_revision: Option<Revision>,
     ingress_batches: Option<broadcast::Receiver<Arc<ingress::Batch>>>,
     /// Changes that are recorded as sent, but are not in a message yet.
@@ -63,7 +65,8 @@ pub(super) struct Assigner {
     sequence: u64,
 }
 
-/// A complete assignment that is being sent: the node's own objects, a pass of the feed, and the routes.
+/// A complete assignment that is being sent: the node's own objects, a pass of the feed, and the
+/// routes.
 struct Complete {
     is_first_part: bool,
     /// The Ingress routes, which are queued when the pass of the feed has ended.
@@ -315,7 +318,8 @@ impl Assigner {
         self.with_others(pods, &snapshot)
     }
 
-    /// Adds the changes of the node's other objects to those of its pods. A pod comes after everything that affects it.
+    /// Adds the changes of the node's other objects to those of its pods. A pod comes after
+    /// everything that affects it.
     fn with_others(&mut self, pods: PodChanges, snapshot: &Snapshot) -> Vec<AssignmentChange> {
         let policies = Arc::clone(&self.policies.borrow_and_update());
         self.awaits_policies = snapshot.count(NETWORK_POLICIES) > policies.count()

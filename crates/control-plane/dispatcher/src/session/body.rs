@@ -27,7 +27,8 @@ const FRAME_BYTES: usize = 32 << 10;
 /// gRPC puts a flag for compression and the length before each message.
 const PREFIX_BYTES: usize = 5;
 
-/// Carries the body through tonic, whose handlers can only return streams. An extension has to be `Clone` and `Sync`.
+/// Carries the body through tonic, whose handlers can only return streams. An extension has to be
+/// `Clone` and `Sync`.
 #[derive(Clone)]
 struct BodyExtension(Arc<Mutex<Option<Body>>>);
 

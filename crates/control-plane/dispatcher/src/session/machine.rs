@@ -1,8 +1,9 @@
-//! Keeps two machines with the same node certificate, such as clones of a disk, from taking the session from each other.
+//! Keeps two machines with the same node certificate, such as clones of a disk, from taking the
+//! session from each other.
 //!
-//! The Node object names the machine that opened the last session. Another machine is refused as long as that one answers,
-//! whichever replica it is connected to. A machine that rebooted or got a new address is admitted, because its previous agent
-//! no longer answers.
+//! The Node object names the machine that opened the last session. Another machine is refused as
+//! long as that one answers, whichever replica it is connected to. A machine that rebooted or got a
+//! new address is admitted, because its previous agent no longer answers.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -121,7 +122,8 @@ mod tests {
         assert_eq!(refusal.code(), Code::AlreadyExists);
         assert!(refusal.message().contains("10.0.0.7 (boot boot-1)"));
 
-        // Once the holder stays silent, the other machine takes over, and the holder's session ends with its next message.
+        // Once the holder stays silent, the other machine takes over, and the holder's session ends
+        // with its next message.
         let mut second = boot(&local, "boot-2").await;
         assert!(matches!(second.next().await, Ok(ToAgent::Welcome(_))));
         first.send(ToServer::Heartbeat(Heartbeat::default())).await;

@@ -1,7 +1,8 @@
-//! Limits how many sessions are opened at once. Thousands of agents reconnect together after the loss of a replica, and if all
-//! were served concurrently, all would time out.
+//! Limits how many sessions are opened at once. Thousands of agents reconnect together after the
+//! loss of a replica, and if all were served concurrently, all would time out.
 //!
-//! Queued agents wait without a timeout, because they would only retry. So a replica that cannot serve them must reject them.
+//! Queued agents wait without a timeout, because they would only retry. So a replica that cannot
+//! serve them must reject them.
 
 use std::time::Duration;
 
@@ -24,7 +25,8 @@ impl SessionAdmissionQueue {
         Self { permits: Semaphore::new(MAX_CONCURRENT_OPENS), unavailable: Notify::new() }
     }
 
-    /// Runs `opening` once a permit is free. If it fails with `Unavailable`, all queued agents are sent to another replica.
+    /// Runs `opening` once a permit is free. If it fails with `Unavailable`, all queued agents are
+    /// sent to another replica.
     pub(crate) async fn run<T>(
         &self,
         opening: impl Future<Output = Result<T, Status>>,

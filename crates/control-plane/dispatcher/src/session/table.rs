@@ -1,4 +1,5 @@
-//! The registry of nodes that have a session on this replica. A node has one session at most: a new one replaces the old one.
+//! The registry of nodes that have a session on this replica. A node has one session at most: a new
+//! one replaces the old one.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,7 +9,8 @@ use kontiki_internal_proto::node::SessionResponse;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-/// The channel to one agent. Messages are boxed, because even an empty channel allocates room for 32 of them.
+/// The channel to one agent. Messages are boxed, because even an empty channel allocates room for
+/// 32 of them.
 pub(crate) type Outgoing = mpsc::Sender<Result<Box<SessionResponse>, tonic::Status>>;
 
 struct Entry {

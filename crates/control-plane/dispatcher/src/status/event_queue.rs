@@ -37,13 +37,14 @@ pub(crate) struct EventQueue {
     reports: VecDeque<NodeEvents>,
     bytes: usize,
     bytes_by_node: HashMap<Arc<str>, usize>,
-    /// Whether a task is emptying the queue. Only one does, so that the repetitions of an event stay in order.
+    /// Whether a task is emptying the queue. Only one does, so that the repetitions of an event
+    /// stay in order.
     has_writer: bool,
 }
 
 impl EventQueue {
-    /// Queues the events that fit, and counts the others. Returns true if the caller has to start a writer, which calls `take`
-    /// until that returns `None`.
+    /// Queues the events that fit, and counts the others. Returns true if the caller has to start a
+    /// writer, which calls `take` until that returns `None`.
     #[must_use]
     pub(crate) fn push(&mut self, mut report: NodeEvents) -> bool {
         let mut node_bytes = self.bytes_by_node.get(&report.node).copied().unwrap_or(0);

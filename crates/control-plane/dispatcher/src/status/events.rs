@@ -127,7 +127,8 @@ async fn ops(replica: Arc<ReplicaState>, report: NodeEvents) -> Vec<Op> {
     let deadline = Instant::now() + ADMISSION_TIMEOUT;
     let mut ops = Vec::new();
     for json in report.events {
-        // Without webhooks nothing here waits, and a whole batch would keep other tasks off this thread.
+        // Without webhooks nothing here waits, and a whole batch would keep other tasks off this
+        // thread.
         tokio::task::coop::consume_budget().await;
         let event: Event = match kontiki_base::json::from_slice(&json) {
             Ok(event) => event,

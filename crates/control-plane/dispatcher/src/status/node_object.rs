@@ -1,4 +1,5 @@
-//! The Node object of an agent: created at its first session, and its status updated as the agent reports it.
+//! The Node object of an agent: created at its first session, and its status updated as the agent
+//! reports it.
 //!
 //! An agent only describes its machine. It cannot set the spec, taints, owners or reserved labels.
 
@@ -49,7 +50,8 @@ pub(crate) async fn register(
                     .await
             }
         };
-        // The agent retries. `Unavailable` would mean that this replica cannot serve, and turn away all queued agents.
+        // The agent retries. `Unavailable` would mean that this replica cannot serve, and turn away
+        // all queued agents.
         let ops = ops.map_err(|ApiStatus { message, .. }| {
             Status::failed_precondition(format!("failed to register the node: {message}"))
         })?;
@@ -162,8 +164,8 @@ fn merged_status(old: &Value, sent: &Value, now: &str) -> Value {
     merged.into()
 }
 
-/// Keeps extended resources, which others add to a node by patching its capacity. They are also copied to the allocatable
-/// resources, which a kubelet would do a moment later.
+/// Keeps extended resources, which others add to a node by patching its capacity. They are also
+/// copied to the allocatable resources, which a kubelet would do a moment later.
 fn keep_extended_resources(status: &mut Map<String, Value>, before: &Value) {
     for list in ["capacity", "allocatable"] {
         if let Some(Value::Object(amounts)) = status.get_mut(list) {
@@ -179,7 +181,8 @@ fn extended_resources(amounts: &Value) -> impl Iterator<Item = (&String, &Value)
     amounts.filter(|(name, _)| name.contains('/'))
 }
 
-/// Whether two nodes differ in heartbeat times at most. Those are kept in memory and are not worth a proposal.
+/// Whether two nodes differ in heartbeat times at most. Those are kept in memory and are not worth
+/// a proposal.
 fn equal_except_heartbeat(new: &Value, old: &Value) -> bool {
     let strip_heartbeats = |node: &Value| {
         let mut node = node.clone();
@@ -193,7 +196,8 @@ fn equal_except_heartbeat(new: &Value, old: &Value) -> bool {
     strip_heartbeats(new) == strip_heartbeats(old)
 }
 
-/// Whether clients may be sent to this address. Loopback and link-local addresses would lead them to their own services.
+/// Whether clients may be sent to this address. Loopback and link-local addresses would lead them
+/// to their own services.
 fn is_reachable(address: &str) -> bool {
     match address.parse::<IpAddr>() {
         Ok(IpAddr::V4(ip)) => {
@@ -226,8 +230,9 @@ impl ReportedStatus {
         Self { json, ready }
     }
 
-    /// Whether the agent's last status has to be written again, because the stored node differs from it. This happens when the
-    /// node was considered lost, or when others have changed its extended resources.
+    /// Whether the agent's last status has to be written again, because the stored node differs
+    /// from it. This happens when the node was considered lost, or when others have changed its
+    /// extended resources.
     pub(crate) fn differs_from(&self, node: &Object) -> bool {
         let Ok(stored) = node.project(|node| {
             let status = &node.value()["status"];

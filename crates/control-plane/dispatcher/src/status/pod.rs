@@ -1,6 +1,8 @@
-//! Translates an agent's report about a pod into operations: an update of its status, or its removal.
+//! Translates an agent's report about a pod into operations: an update of its status, or its
+//! removal.
 //!
-//! Only the status may change, and only if the pod has the reported uid and is bound to the reporting node.
+//! Only the status may change, and only if the pod has the reported uid and is bound to the
+//! reporting node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +21,8 @@ use serde_json::Value;
 /// The prefixes of the conditions that are removed when the agent stops reporting them.
 const TRANSIENT_CONDITIONS: [&str; 2] = ["PodResize", ASSIGNMENTS_CONDITION];
 
-/// The operations that bring a pod up to date. There are none if it is, or if it is gone or belongs to another node.
+/// The operations that bring a pod up to date. There are none if it is, or if it is gone or belongs
+/// to another node.
 pub(crate) async fn ops(
     agent: &mut Component,
     node: &str,
@@ -33,7 +36,8 @@ pub(crate) async fn ops(
     if !(update.terminated && pod.header.deleting) {
         return ops;
     }
-    // A rejected status must not keep the pod from being deleted. If the deletion conflicts with the status, it is retried.
+    // A rejected status must not keep the pod from being deleted. If the deletion conflicts with
+    // the status, it is retried.
     let mut ops = ops.unwrap_or_else(|status| {
         tracing::warn!(node, pod = %pod.key, error = status.message, "the last status of a pod was rejected");
         Vec::new()
@@ -55,7 +59,8 @@ fn find(snapshot: &Snapshot, node: &str, update: &PodStatusUpdate) -> Option<Arc
     Some(pod)
 }
 
-/// The reported status plus the stored fields that the agent does not own. `None` if the report must be ignored.
+/// The reported status plus the stored fields that the agent does not own. `None` if the report
+/// must be ignored.
 fn merged_status(old: &Value, sent: &[u8], pod: &Object) -> Option<Value> {
     if sent.is_empty() {
         return None;
@@ -89,7 +94,8 @@ fn merged_status(old: &Value, sent: &[u8], pod: &Object) -> Option<Value> {
     Some(new)
 }
 
-/// The conditions of other owners, then the reported ones. A condition keeps its transition time unless its status changed.
+/// The conditions of other owners, then the reported ones. A condition keeps its transition time
+/// unless its status changed.
 pub(crate) fn merged_conditions(old: &Value, sent: Value) -> Vec<Value> {
     let old = old.as_array().map_or(&[][..], Vec::as_slice);
     let Value::Array(mut sent) = sent else {

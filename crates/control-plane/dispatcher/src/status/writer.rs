@@ -43,7 +43,8 @@ impl NodeWriter {
 }
 
 impl ReplicaState {
-    /// Proposes until there is a result. Returns `None` if the proposal is too large or this replica is stopping.
+    /// Proposes until there is a result. Returns `None` if the proposal is too large or this
+    /// replica is stopping.
     pub(crate) async fn propose(&self, ops: Vec<Op>, lane: Lane) -> Option<Vec<OpResult>> {
         let mut backoff = backoff();
         let mut proposal = Proposal::batch(ops);
@@ -56,7 +57,8 @@ impl ReplicaState {
                     return None;
                 }
                 Err(ProposeError::Stopping) => return None,
-                // An unknown outcome is retried too: preconditions and uids make a second attempt harmless.
+                // An unknown outcome is retried too: preconditions and uids make a second attempt
+                // harmless.
                 Err(error) => {
                     tracing::debug!(%error, "proposal failed; retrying");
                     let pause = backoff.next_delay(&*self.options.random);

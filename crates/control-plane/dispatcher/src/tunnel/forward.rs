@@ -1,4 +1,5 @@
-//! Forwards a tunnel request to the replica that has the node's session. The agent then connects to the requesting replica.
+//! Forwards a tunnel request to the replica that has the node's session. The agent then connects to
+//! the requesting replica.
 
 use std::sync::{Arc, Weak};
 
@@ -15,7 +16,8 @@ use crate::tunnel;
 
 const METHOD: &str = "open-tunnel";
 
-/// Tries the other replicas in turn. The payload is the node's name, a NUL byte and the encoded message.
+/// Tries the other replicas in turn. The payload is the node's name, a NUL byte and the encoded
+/// message.
 pub(crate) async fn forward_request(
     replica: &ReplicaState,
     node: &str,

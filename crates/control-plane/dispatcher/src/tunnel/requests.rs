@@ -1,4 +1,5 @@
-//! Implements the API server's `NodeTunnel`: translates its requests for logs, exec and the like, and opens tunnels for them.
+//! Implements the API server's `NodeTunnel`: translates its requests for logs, exec and the like,
+//! and opens tunnels for them.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Reports the certificates of all replicas, and rotates the cluster's CAs once every component has caught up.
+//! Reports the certificates of all replicas, and rotates the cluster's CAs once every component has
+//! caught up.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -41,7 +42,8 @@ pub(super) fn register_handler(consensus: &Consensus, authority: Arc<dyn JoinAut
     consensus.handle_calls(CERTIFICATES, Arc::new(CertificatesHandler(authority, consensus.id())));
 }
 
-/// Collects the certificates of all replicas, and lists the replicas, gateways and nodes that do not use the current CAs yet.
+/// Collects the certificates of all replicas, and lists the replicas, gateways and nodes that do
+/// not use the current CAs yet.
 pub(super) async fn status(
     consensus: &Consensus,
     authority: &dyn JoinAuthority,
@@ -90,7 +92,8 @@ fn ca_digest(node: &Object) -> String {
     digest.0.clone()
 }
 
-/// Takes the next rotation step. Without `force`, fails unless every component has applied the previous one.
+/// Takes the next rotation step. Without `force`, fails unless every component has applied the
+/// previous one.
 pub(super) async fn rotate(
     consensus: &Consensus,
     authority: &dyn JoinAuthority,

@@ -16,7 +16,8 @@ use super::peer_call;
 
 /// The peer call that returns the encryption status of a replica.
 const ENCRYPTION: &str = "encryption";
-/// A replica reads all encrypted records to respond. If it takes longer than this, it is reported as not responding.
+/// A replica reads all encrypted records to respond. If it takes longer than this, it is reported
+/// as not responding.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Serves `ENCRYPTION`. Consensus drops this handler when it stops.

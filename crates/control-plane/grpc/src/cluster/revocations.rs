@@ -23,14 +23,16 @@ use tonic::Request;
 use super::RpcResult;
 use crate::interceptor::{CallInterceptor, RequestAttributes};
 
-/// The call with which a replica confirms that it has applied a revision, and thereby that it enforces revocations.
+/// The call with which a replica confirms that it has applied a revision, and thereby that it
+/// enforces revocations.
 const CONFIRM: &str = "confirm-revocation";
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the poll of a gateway waits for a change.
 const POLL_WAIT: Duration = Duration::from_secs(5);
 /// The maximum length of a name. The user name of a node has up to 265 bytes.
 const MAX_NAME_BYTES: usize = 1024;
-/// The maximum number of revoked names. Their list fits into one message if the names have a usual length.
+/// The maximum number of revoked names. Their list fits into one message if the names have a usual
+/// length.
 const MAX_REVOKED_NAMES: usize = 20_000;
 
 pub struct Service {
@@ -196,7 +198,8 @@ async fn unconfirmed(consensus: &Consensus, revision: Revision) -> Vec<String> {
     failures.into_iter().map(describe).collect()
 }
 
-/// Whether a reachable replica runs a release that neither enforces revocations nor reloads the key of ServiceAccount tokens.
+/// Whether a reachable replica runs a release that neither enforces revocations nor reloads the key
+/// of ServiceAccount tokens.
 pub async fn has_outdated_replica(consensus: &Consensus) -> bool {
     confirm(consensus, 0)
         .await

@@ -1,4 +1,5 @@
-//! `GetStatus` in its second version, which adds the replicas' free disk space and the store's size.
+//! `GetStatus` in its second version, which adds the replicas' free disk space and the store's
+//! size.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,11 @@
-//! `kontiki.cluster.v1.UpgradeService`: passes the requests of `kontiki upgrade` to replicas, agents and gateways.
+//! `kontiki.cluster.v1.UpgradeService`: passes the requests of `kontiki upgrade` to replicas,
+//! agents and gateways.
 //!
 //! ```text
 //! command ▸ any replica: authorize, audit ▸ peer call ▸ the replica itself, or ▸ the stream of an agent or a gateway
 //! ```
-//! These requests run code on every machine. So they need `system:masters` itself: RBAC cannot grant them, not even through the
-//! right to impersonate.
+//! These requests run code on every machine. So they need `system:masters` itself: RBAC cannot
+//! grant them, not even through the right to impersonate.
 
 mod streams;
 
@@ -55,7 +56,8 @@ const NODE_PREFIX: &str = "system:node:";
 pub type OwnHandler =
     Box<dyn Fn(ProcessRequest, bool) -> BoxFuture<'static, ProcessResponse> + Send + Sync>;
 
-/// Creates the service, and registers the handlers for calls from other replicas. Its streams end once `is_stopping` is true.
+/// Creates the service, and registers the handlers for calls from other replicas. Its streams end
+/// once `is_stopping` is true.
 pub fn service(
     api: ApiServer,
     consensus: Consensus,

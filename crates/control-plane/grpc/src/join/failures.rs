@@ -1,6 +1,7 @@
 //! Limits how often an address can try invalid tokens.
 //!
-//! A 128-bit secret cannot be guessed, but each attempt costs a quorum read and an audit record, and anyone can send them.
+//! A 128-bit secret cannot be guessed, but each attempt costs a quorum read and an audit record,
+//! and anyone can send them.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -9,7 +10,8 @@ use std::time::Duration;
 use kontiki_base::clock::SharedClock;
 use parking_lot::Mutex;
 
-/// How many failures an address may have within the window. It allows for typos and restarting machines.
+/// How many failures an address may have within the window. It allows for typos and restarting
+/// machines.
 const MAX_FAILURES: u32 = 20;
 const WINDOW: Duration = Duration::from_secs(60);
 /// The maximum number of tracked addresses.
@@ -63,7 +65,8 @@ impl FailureLimiter {
     }
 }
 
-/// The key that failures are counted by: an IPv4 address, or the /64 of an IPv6 address, which one host usually controls.
+/// The key that failures are counted by: an IPv4 address, or the /64 of an IPv6 address, which one
+/// host usually controls.
 fn network(peer: Option<SocketAddr>) -> IpAddr {
     let ip = peer.map_or(IpAddr::V6(Ipv6Addr::UNSPECIFIED), |peer| peer.ip());
     match ip.to_canonical() {

@@ -1,5 +1,5 @@
-//! Connections to one replica. An HTTP/2 connection carries a limited number of streams, so more connections are opened as
-//! needed, up to a limit.
+//! Connections to one replica. An HTTP/2 connection carries a limited number of streams, so more
+//! connections are opened as needed, up to a limit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,11 +15,12 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 /// A name that is in every replica's certificate, whatever address it is reached at.
 const SERVER_NAME: &str = "kubernetes";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Idle connections are pinged this often. Without a reply, the connection is closed and its streams fail over.
+/// Idle connections are pinged this often. Without a reply, the connection is closed and its
+/// streams fail over.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(3);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How much of a response is buffered for a client that does not read. Clients share a connection, so its window is large enough
-/// for all streams to be stalled without blocking one another.
+/// How much of a response is buffered for a client that does not read. Clients share a connection,
+/// so its window is large enough for all streams to be stalled without blocking one another.
 const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = STREAM_WINDOW_BYTES * STREAMS_PER_CONNECTION;
 
@@ -89,7 +90,8 @@ impl ConnectionPool {
         let connection = self.connect().await?;
         let lease = connection.lease();
         let mut connections = self.connections.lock();
-        // Other tasks may have filled the pool in the meantime. Then this connection ends with its lease.
+        // Other tasks may have filled the pool in the meantime. Then this connection ends with its
+        // lease.
         if connections.len() < GATEWAY_CONNECTIONS {
             connections.push(connection);
         }

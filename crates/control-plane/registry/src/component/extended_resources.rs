@@ -1,5 +1,6 @@
-//! The binding of a pod whose extended resources come from a DRA driver. Its claim is created with the allocation, and its
-//! status names the claim, in the same transaction as the binding: no claim is left over if the binding fails.
+//! The binding of a pod whose extended resources come from a DRA driver. Its claim is created with
+//! the allocation, and its status names the claim, in the same transaction as the binding: no claim
+//! is left over if the binding fails.
 
 use kontiki_base::status::Status;
 use kontiki_kinds::core::pod;
@@ -11,8 +12,9 @@ use serde_json::Value;
 use super::{Component, Ownership};
 
 impl Component {
-    /// Creates `claim` including its status, sets the pod's `extendedResourceClaimStatus`, and binds the pod. Each step passes
-    /// admission and validation on its own, and starts from the result of the one before.
+    /// Creates `claim` including its status, sets the pod's `extendedResourceClaimStatus`, and
+    /// binds the pod. Each step passes admission and validation on its own, and starts from the
+    /// result of the one before.
     pub async fn bind_with_claim(
         &mut self,
         stored: &Object,

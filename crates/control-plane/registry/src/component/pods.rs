@@ -1,5 +1,6 @@
-//! The most frequent writes in a cluster: the binding, the status updates and the final removal of a pod. Unless an admission
-//! plugin needs the whole pod, they leave its spec and most of its metadata undecoded.
+//! The most frequent writes in a cluster: the binding, the status updates and the final removal of
+//! a pod. Unless an admission plugin needs the whole pod, they leave its spec and most of its
+//! metadata undecoded.
 
 use std::sync::Arc;
 
@@ -50,7 +51,8 @@ impl Component {
         Ok(self.registry.bind(stored, &binding)?.update(stored.revision))
     }
 
-    /// Replaces the status of a pod with what `merge` makes of the stored one. `None` leaves it as it is.
+    /// Replaces the status of a pod with what `merge` makes of the stored one. `None` leaves it as
+    /// it is.
     pub async fn update_pod_status(
         &mut self,
         stored: &Object,
@@ -71,7 +73,8 @@ impl Component {
         if new["status"] == old["status"] {
             return Ok(Vec::new());
         }
-        // Without the spec, validation allows no container to restart. Such updates are judged again with the whole pod.
+        // Without the spec, validation allows no container to restart. Such updates are judged
+        // again with the whole pod.
         let write = attributes(&self.actor, Operation::Update, &pod::KIND, STATUS, &stored.key);
         if self.admission.handles(&write)
             || !pod::KIND.validate_status(&new, &old).is_empty()
@@ -90,10 +93,11 @@ impl Component {
         Ok(encode_status(stored, members, &new)?.update(stored.revision))
     }
 
-    /// Completes the deletion of a terminating pod whose containers have stopped: a delete with a grace period of zero.
+    /// Completes the deletion of a terminating pod whose containers have stopped: a delete with a
+    /// grace period of zero.
     ///
-    /// A removal only requires the same uid, so it can follow the pod's last status update in one proposal. That is safe
-    /// because a terminating pod cannot gain finalizers.
+    /// A removal only requires the same uid, so it can follow the pod's last status update in one
+    /// proposal. That is safe because a terminating pod cannot gain finalizers.
     pub async fn finish_pod_deletion(&mut self, stored: &Object) -> Result<Vec<Op>, Status> {
         let write = attributes(&self.actor, Operation::Delete, &pod::KIND, None, &stored.key);
         let bytes = stored.bytes();
@@ -169,7 +173,8 @@ fn record_status(
 /// false negatives are not.
 fn concerns_status(entry: &JsonMembers<'_>) -> bool {
     let fields = entry.text("fieldsV1").and_then(|it| str::from_utf8(it).ok());
-    // The writer also takes away the ownership of the managed fields themselves, which a client may have claimed.
+    // The writer also takes away the ownership of the managed fields themselves, which a client may
+    // have claimed.
     entry.text("subresource").is_some()
         || fields.is_none_or(|it| it.contains("f:status") || it.contains("f:managedFields"))
 }

@@ -1,4 +1,5 @@
-//! Validation of components' writes, and of updates to objects that are stored although they are invalid.
+//! Validation of components' writes, and of updates to objects that are stored although they are
+//! invalid.
 
 use futures::future::BoxFuture;
 use kontiki_base::resources::PODS;
@@ -262,7 +263,8 @@ impl Admission for ExpectsManagedFields {
     }
 }
 
-/// Creates the objects with managed fields as text and as a tree, and returns how many were accepted.
+/// Creates the objects with managed fields as text and as a tree, and returns how many were
+/// accepted.
 fn assert_same_creates(kind: &Kind, objects: impl IntoIterator<Item = Value>) -> usize {
     let cluster = Cluster::with_pod(valid_pod());
     let (mut with_text, mut with_tree) = (cluster.agent(), cluster.agent());

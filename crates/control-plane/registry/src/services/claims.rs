@@ -1,4 +1,5 @@
-//! The claims on Service addresses: finds free addresses, and builds the operations that claim and release them.
+//! The claims on Service addresses: finds free addresses, and builds the operations that claim and
+//! release them.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -22,8 +23,8 @@ use crate::registry::Registry;
 
 /// The label of an IPAddress with the name of the component that has created it.
 const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
-/// The value of that label for upstream's allocator. Such an object was copied from another cluster, and must not block the
-/// address of the Service that was copied with it.
+/// The value of that label for upstream's allocator. Such an object was copied from another
+/// cluster, and must not block the address of the Service that was copied with it.
 const ALLOCATOR: &str = "ipallocator.k8s.io";
 pub(super) const PORT_TAKEN: &str = "provided port is already allocated";
 /// The number of random attempts before falling back to a linear search.
@@ -37,7 +38,8 @@ pub(super) struct Allocator<'a> {
     service: Value,
     /// The addresses and ports that were already chosen for this Service.
     picked: BTreeSet<String>,
-    /// The ports that other Services' load balancers hold. They answer at the nodes' addresses, as NodePorts do.
+    /// The ports that other Services' load balancers hold. They answer at the nodes' addresses, as
+    /// NodePorts do.
     balanced: OnceLock<BTreeSet<u64>>,
 }
 
@@ -107,7 +109,8 @@ impl<'a> Allocator<'a> {
         !self.networks(family).is_empty()
     }
 
-    /// A free ClusterIP of a family. Low addresses are used last, because users choose those by hand.
+    /// A free ClusterIP of a family. Low addresses are used last, because users choose those by
+    /// hand.
     pub(super) fn free_ip(&mut self, family: &str) -> Result<String, Status> {
         for network in self.networks(family) {
             let low = 256.min(network.last / 16);
@@ -209,7 +212,8 @@ impl<'a> Allocator<'a> {
         self.kind.invalid(&self.service, errors)
     }
 
-    /// The operations that claim the addresses that are only in `after`, and release those that are only in `before`.
+    /// The operations that claim the addresses that are only in `after`, and release those that are
+    /// only in `before`.
     pub(super) fn into_claims(self, before: &Allocations, after: &Allocations) -> Vec<Op> {
         let meta = Meta::new(&self.service);
         let (uid, owner) = (meta.uid(), format!("{}/{}", meta.namespace(), meta.name()));

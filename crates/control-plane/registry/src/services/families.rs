@@ -1,5 +1,5 @@
-//! Chooses the IP families of a Service from those that it requests and those that the cluster has (the part of upstream's
-//! `initIPFamilyFields` that depends on the cluster).
+//! Chooses the IP families of a Service from those that it requests and those that the cluster has
+//! (the part of upstream's `initIPFamilyFields` that depends on the cluster).
 
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_base::status::Status;
@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 use super::claims::Allocator;
 
-/// Adds the second family to a dual-stack Service, and rejects families that the cluster does not have.
+/// Adds the second family to a dual-stack Service, and rejects families that the cluster does not
+/// have.
 pub(super) fn resolve(
     new: &mut Value,
     old: Option<&Value>,

@@ -1,5 +1,5 @@
-//! Determines the addresses and ports that a Service needs from its fields, and fills them in (upstream
-//! `registry/core/service/storage/alloc.go`).
+//! Determines the addresses and ports that a Service needs from its fields, and fills them in
+//! (upstream `registry/core/service/storage/alloc.go`).
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -179,7 +179,8 @@ fn drop_node_ports(new: &mut Value, old: &Value) {
     }
 }
 
-/// Allocates the requested addresses and ports, and checks that those with explicit values are available.
+/// Allocates the requested addresses and ports, and checks that those with explicit values are
+/// available.
 pub(super) fn fill(
     new: &mut Value,
     before: &Allocations,
@@ -296,8 +297,8 @@ fn fill_ports(new: &mut Value, allocator: &mut Allocator<'_>) -> Result<(), Stat
     let Some(list) = new["spec"]["ports"].as_array_mut() else {
         return Ok(());
     };
-    // As upstream, the same port over TCP and UDP shares one node port. Two protocols per number are enough to remember,
-    // because at least one of them differs from that of the current port.
+    // As upstream, the same port over TCP and UDP shares one node port. Two protocols per number
+    // are enough to remember, because at least one of them differs from that of the current port.
     let mut given: HashMap<Option<i64>, Vec<(String, u16)>> = HashMap::new();
     for port in list.iter_mut() {
         let (number, protocol) = port_key(port);

@@ -1,4 +1,5 @@
-//! The networks that service addresses are allocated from: the configured ones, and those of ServiceCIDRs.
+//! The networks that service addresses are allocated from: the configured ones, and those of
+//! ServiceCIDRs.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;

@@ -1,5 +1,5 @@
-//! Discovery of aggregated API servers: their groups, and their resources as last fetched. The resources of an unavailable
-//! server remain in the document and are marked as stale.
+//! Discovery of aggregated API servers: their groups, and their resources as last fetched. The
+//! resources of an unavailable server remain in the document and are marked as stale.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! OpenAPI v3: an index of the group versions with a hash of each document. Documents are created when they are first
-//! requested.
+//! OpenAPI v3: an index of the group versions with a hash of each document. Documents are created
+//! when they are first requested.
 //!
 //! Clients cache a document until its hash in the index changes.
 
@@ -95,7 +95,8 @@ pub fn serve_aggregated(spec: &OpenApiDocument, headers: &HeaderMap, query: &Que
     serve_document(&spec.json, &spec.hash, &path, headers, query)
 }
 
-/// Serves a document. A URL with the current hash is immutable, and one with an outdated hash is redirected.
+/// Serves a document. A URL with the current hash is immutable, and one with an outdated hash is
+/// redirected.
 fn serve_document(
     bytes: &Bytes,
     hash: &str,

@@ -1,5 +1,5 @@
-//! OpenAPI v2: one document for all group versions, converted from the v3 documents at the first request, in JSON and in
-//! gnostic's protobuf format.
+//! OpenAPI v2: one document for all group versions, converted from the v3 documents at the first
+//! request, in JSON and in gnostic's protobuf format.
 //!
 //! Older kubectl and client-go only request protobuf; Terraform reads the JSON.
 
@@ -52,7 +52,8 @@ impl OpenApiV2 {
         let local = group_versions(kinds)
             .into_iter()
             .map(|(group, version)| kontiki_kinds::openapi::openapi_v3(kinds, group, version));
-        // Local documents come last, so that an aggregated server cannot override their definitions.
+        // Local documents come last, so that an aggregated server cannot override their
+        // definitions.
         let aggregated = aggregated.iter().filter_map(|spec| parse_aggregated(spec));
         let document = document(aggregated.chain(local));
         let json = Bytes::from(document.to_string());
@@ -186,8 +187,8 @@ fn parameter(source: &Value) -> Value {
 const GROUP_VERSION_KIND: &str = "x-kubernetes-group-version-kind";
 const PRESERVE_UNKNOWN: &str = "x-kubernetes-preserve-unknown-fields";
 
-/// A kind that preserves unknown fields gets no properties: old versions of kubectl reject fields that are not listed if there
-/// are any properties (upstream's `controller/openapi/builder`).
+/// A kind that preserves unknown fields gets no properties: old versions of kubectl reject fields
+/// that are not listed if there are any properties (upstream's `controller/openapi/builder`).
 fn definition(source: &Value) -> Value {
     if source.get(GROUP_VERSION_KIND).is_some() && source[PRESERVE_UNKNOWN] == true {
         return json!({"type": "object", GROUP_VERSION_KIND: source[GROUP_VERSION_KIND]});
@@ -195,8 +196,8 @@ fn definition(source: &Value) -> Value {
     schema(source)
 }
 
-/// Removes the constraints that would make kubectl reject null values or unknown fields, which v2 cannot express (upstream's
-/// `ToStructuralOpenAPIV2`).
+/// Removes the constraints that would make kubectl reject null values or unknown fields, which v2
+/// cannot express (upstream's `ToStructuralOpenAPIV2`).
 fn loosen(schema: &mut Map<String, Value>) {
     let is_true = |schema: &Map<String, Value>, name: &str| schema.get(name) == Some(&true.into());
     let is_nullable = is_true(schema, "nullable");

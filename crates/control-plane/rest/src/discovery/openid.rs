@@ -1,4 +1,5 @@
-//! OpenID discovery: the issuer of ServiceAccount tokens and its public keys, for external services that accept these tokens.
+//! OpenID discovery: the issuer of ServiceAccount tokens and its public keys, for external services
+//! that accept these tokens.
 
 use axum::body::Body;
 use http::StatusCode;

@@ -1,4 +1,5 @@
-//! `/version`: the Kubernetes release whose API is served, with Kontiki's version as build metadata.
+//! `/version`: the Kubernetes release whose API is served, with Kontiki's version as build
+//! metadata.
 
 use http::{HeaderMap, StatusCode};
 use kontiki_apimachinery::version::{MINOR, VERSION};

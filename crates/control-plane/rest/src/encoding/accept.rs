@@ -1,8 +1,8 @@
 //! Content negotiation by the `Accept` header.
 //!
-//! As upstream, clauses are tried in the order of their weight (`q`), with wildcards last among equals, and the first supported
-//! one is used. Which ones are supported depends on the resource: there are no Tables in protobuf, and custom resources have no
-//! protobuf at all.
+//! As upstream, clauses are tried in the order of their weight (`q`), with wildcards last among
+//! equals, and the first supported one is used. Which ones are supported depends on the resource:
+//! there are no Tables in protobuf, and custom resources have no protobuf at all.
 
 use http::HeaderMap;
 use http::header::ACCEPT;
@@ -20,7 +20,8 @@ pub enum Format {
 }
 
 impl Format {
-    /// In upstream's order, which decides what a wildcard matches and how error messages list the formats.
+    /// In upstream's order, which decides what a wildcard matches and how error messages list the
+    /// formats.
     const ALL: [Self; 3] = [Self::Json, Self::Yaml, Self::Protobuf];
 
     pub const fn content_type(self) -> &'static str {
@@ -173,7 +174,8 @@ pub fn negotiate(headers: &HeaderMap, endpoint: EndpointType) -> Result<Negotiat
         .ok_or_else(|| not_acceptable(&endpoint.media_types()))
 }
 
-/// Negotiates the format of documents such as discovery. They are never sent as protobuf: clients that prefer it also read JSON.
+/// Negotiates the format of documents such as discovery. They are never sent as protobuf: clients
+/// that prefer it also read JSON.
 pub fn negotiate_plain(headers: &HeaderMap) -> Result<Format, Status> {
     let format = negotiate(headers, EndpointType::Plain)?.format;
     Ok(match format {
@@ -182,7 +184,8 @@ pub fn negotiate_plain(headers: &HeaderMap) -> Result<Format, Status> {
     })
 }
 
-/// Negotiates the format of error responses. Falls back to JSON, so that the client always sees the reason.
+/// Negotiates the format of error responses. Falls back to JSON, so that the client always sees the
+/// reason.
 pub fn negotiate_error_format(headers: &HeaderMap) -> Format {
     negotiate(headers, EndpointType::Plain).map_or(Format::Json, |negotiated| negotiated.format)
 }
@@ -211,7 +214,8 @@ fn match_clause(clause: &Clause<'_>, endpoint: EndpointType) -> Option<Negotiate
     })
 }
 
-/// The transformation that a clause requests, or `None` if the endpoint or the format does not support it.
+/// The transformation that a clause requests, or `None` if the endpoint or the format does not
+/// support it.
 fn requested_transform(
     clause: &Clause<'_>,
     endpoint: EndpointType,
@@ -226,7 +230,8 @@ fn requested_transform(
     let is_meta_group = clause.group == "meta.k8s.io"
         && match clause.version {
             "v1" => true,
-            // Its lists have different protobuf field numbers. Clients that request it also accept JSON.
+            // Its lists have different protobuf field numbers. Clients that request it also accept
+            // JSON.
             "v1beta1" => format != Format::Protobuf,
             _ => false,
         };

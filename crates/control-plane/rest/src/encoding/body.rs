@@ -18,14 +18,16 @@ use kontiki_base::task::{TaskKind, spawn};
 /// How long a client may pause while it sends a body.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How much of a rejected body is read and discarded before responding. A client that is still writing when the connection is
-/// closed never sees the response (RFC 9112, 9.6).
+/// How much of a rejected body is read and discarded before responding. A client that is still
+/// writing when the connection is closed never sees the response (RFC 9112, 9.6).
 const DISCARD_BYTES: usize = REQUEST_BYTES;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Reads a whole body. An oversized body is rejected by its `Content-Length`, or else as soon as it exceeds the limit.
+/// Reads a whole body. An oversized body is rejected by its `Content-Length`, or else as soon as it
+/// exceeds the limit.
 pub async fn read(headers: &HeaderMap, mut body: Body) -> Result<Bytes, Status> {
-    // As upstream, compressed bodies are not supported: a small body could expand to a very large one.
+    // As upstream, compressed bodies are not supported: a small body could expand to a very large
+    // one.
     if let Some(encoding) = headers.get(CONTENT_ENCODING).filter(|encoding| *encoding != "identity")
     {
         discard(body, DISCARD_BYTES).await;
@@ -67,8 +69,9 @@ pub async fn read(headers: &HeaderMap, mut body: Body) -> Result<Bytes, Status> 
 /// How much of an unread body is discarded after responding, as in Go's server.
 const DRAIN_BYTES: usize = 256 * 1024;
 
-/// A request body that is drained when it is dropped early. Otherwise an HTTP/1 client that is still writing would see a network
-/// error instead of the response. HTTP/2 does not need this, because it only resets the one stream.
+/// A request body that is drained when it is dropped early. Otherwise an HTTP/1 client that is
+/// still writing would see a network error instead of the response. HTTP/2 does not need this,
+/// because it only resets the one stream.
 pub struct DrainingBody(Option<Body>);
 
 impl DrainingBody {

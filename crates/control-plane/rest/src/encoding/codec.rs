@@ -1,7 +1,7 @@
 //! Decodes request bodies into JSON trees.
 //!
-//! All decoders limit the nesting depth, because they are recursive, and the size that a few bytes can expand to (through YAML
-//! aliases or packed lists).
+//! All decoders limit the nesting depth, because they are recursive, and the size that a few bytes
+//! can expand to (through YAML aliases or packed lists).
 
 mod yaml;
 
@@ -59,11 +59,13 @@ impl BodyFormat {
                 .map(Body::from)
                 .map_err(|error| protobuf_decode_error(&error, expected.kind, bytes)),
             Self::Json => Body::from_json(bytes),
-            // JSON is valid YAML, and clients send it as such (server-side apply). The JSON decoder is faster.
+            // JSON is valid YAML, and clients send it as such (server-side apply). The JSON decoder
+            // is faster.
             Self::Yaml if bytes.trim_ascii_start().starts_with(b"{") => {
                 match Body::from_json(bytes) {
                     Ok(body) if body.duplicates.is_empty() => Ok(body),
-                    // The YAML decoder reports duplicate keys in its own format, if it accepts them.
+                    // The YAML decoder reports duplicate keys in its own format, if it accepts
+                    // them.
                     json => yaml::read(bytes).or_else(|yaml_error| json.map_err(|_| yaml_error)),
                 }
             }
@@ -92,7 +94,8 @@ pub fn unsupported_media_type(accepted: &str) -> Status {
     Status::new(Reason::UnsupportedMediaType, message)
 }
 
-/// Upstream's error for malformed protobuf. It names the object's type if that was decoded, and quotes the first bytes otherwise.
+/// Upstream's error for malformed protobuf. It names the object's type if that was decoded, and
+/// quotes the first bytes otherwise.
 fn protobuf_decode_error(error: &protobuf::Error, expected: &str, bytes: &[u8]) -> Status {
     const QUOTED_BYTES: usize = 30;
     Status::bad_request(match &error.type_meta {

@@ -1,6 +1,8 @@
-//! Encodes lists from stored bytes and sends them in chunks, so that a list of any length only needs the memory of one chunk.
+//! Encodes lists from stored bytes and sends them in chunks, so that a list of any length only
+//! needs the memory of one chunk.
 //!
-//! This module produces JSON, which is converted if the client wants YAML. `protobuf` does the same for protobuf.
+//! This module produces JSON, which is converted if the client wants YAML. `protobuf` does the same
+//! for protobuf.
 
 mod protobuf;
 
@@ -53,7 +55,8 @@ pub fn to_json_within(page: &Page, transformer: Transformer, max_bytes: usize) -
     (json.len() <= max_bytes).then_some(json)
 }
 
-/// The stored size of a page's objects. Stops counting above `limit`, so that a long list starts without delay.
+/// The stored size of a page's objects. Stops counting above `limit`, so that a long list starts
+/// without delay.
 fn stored_size(page: &Page, limit: usize) -> usize {
     let mut n_bytes = 0;
     for object in page.items.iter_lazy() {
@@ -80,7 +83,8 @@ fn metadata(page: &Page) -> Value {
     metadata
 }
 
-/// Sends chunks as they are produced, compressed if the response is large. An error aborts the body.
+/// Sends chunks as they are produced, compressed if the response is large. An error aborts the
+/// body.
 fn streamed(
     chunks: impl Iterator<Item = Result<Vec<u8>, Status>> + Send + 'static,
     size_bytes: usize,

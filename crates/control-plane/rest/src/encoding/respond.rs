@@ -34,7 +34,8 @@ pub struct Encoding {
 }
 
 impl Encoding {
-    /// Without a `pretty` parameter, output is indented for curl, Wget and browsers, as upstream does.
+    /// Without a `pretty` parameter, output is indented for curl, Wget and browsers, as upstream
+    /// does.
     pub fn new(headers: &HeaderMap, format: Format, pretty: Option<bool>) -> Self {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or("");
         let agent = text(USER_AGENT);
@@ -179,7 +180,8 @@ pub fn status(status: &Status) -> Response {
     response
 }
 
-/// A response extension that holds the `Status` of an error, so that the body need not be parsed again.
+/// A response extension that holds the `Status` of an error, so that the body need not be parsed
+/// again.
 #[derive(Clone)]
 struct ErrorStatus(Value);
 
@@ -207,8 +209,8 @@ pub fn encode_error_as(mut response: Response, format: Format) -> Response {
     response
 }
 
-/// If all warnings together exceed `MAX_TOTAL_WARNING_CHARS` characters, each is cut to `MAX_WARNING_CHARS` (upstream's
-/// `truncateAtTotalRunes` and `truncateItemRunes`).
+/// If all warnings together exceed `MAX_TOTAL_WARNING_CHARS` characters, each is cut to
+/// `MAX_WARNING_CHARS` (upstream's `truncateAtTotalRunes` and `truncateItemRunes`).
 const MAX_TOTAL_WARNING_CHARS: usize = 4 * 1024;
 const MAX_WARNING_CHARS: usize = 256;
 

@@ -1,4 +1,5 @@
-//! Transforms objects into the form that the client requested: the object itself, only its metadata, or a row of a Table.
+//! Transforms objects into the form that the client requested: the object itself, only its
+//! metadata, or a row of a Table.
 //!
 //! Where possible, the stored bytes are copied without decoding them.
 
@@ -186,7 +187,8 @@ fn write_partial_metadata(json: &[u8], meta_version: &str, out: &mut Vec<u8>) {
     out.push(b'}');
 }
 
-/// Removes `apiVersion` and `kind` from the object that begins at `start`, because upstream's lists omit them in their items.
+/// Removes `apiVersion` and `kind` from the object that begins at `start`, because upstream's lists
+/// omit them in their items.
 fn strip_type(out: &mut Vec<u8>, start: usize, kind: &Kind) {
     for member in [
         format!("\"apiVersion\":\"{}\",", kind.api_version()),

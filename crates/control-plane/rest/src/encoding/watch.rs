@@ -1,5 +1,6 @@
-//! Encodes watches: JSON with one event per line, or protobuf with a length before each event. Events that are ready at the
-//! same time are sent together; a single event uses bytes that all watches share.
+//! Encodes watches: JSON with one event per line, or protobuf with a length before each event.
+//! Events that are ready at the same time are sent together; a single event uses bytes that all
+//! watches share.
 
 mod frame_cache;
 
@@ -44,7 +45,8 @@ pub fn serve(
 /// Converts the errors that clients expect in the stream into an event.
 fn events(started: Result<WatchStream, Status>) -> Result<WatchStream, Status> {
     match started {
-        // Clients expect the error for a compacted revision in the stream, as upstream's watch cache sends it.
+        // Clients expect the error for a compacted revision in the stream, as upstream's watch
+        // cache sends it.
         Err(status) if matches!(status.reason, Reason::Expired | Reason::Gone) => {
             Ok(stream::iter([Err(status)]).boxed())
         }
@@ -52,7 +54,8 @@ fn events(started: Result<WatchStream, Status>) -> Result<WatchStream, Status> {
     }
 }
 
-/// Encodes each event as a WebSocket message: JSON as text, and protobuf as binary without the length prefix.
+/// Encodes each event as a WebSocket message: JSON as text, and protobuf as binary without the
+/// length prefix.
 pub fn messages(
     started: Result<WatchStream, Status>,
     encoder: EventEncoder,
@@ -68,7 +71,8 @@ pub fn messages(
     Ok(events(started)?.map(message).boxed())
 }
 
-/// Responds with the initial events of a watch that a gateway will continue, and with the revision to resume from.
+/// Responds with the initial events of a watch that a gateway will continue, and with the revision
+/// to resume from.
 pub fn serve_initial_events(
     started: Result<(u64, WatchStream), Status>,
     encoder: EventEncoder,
@@ -246,7 +250,8 @@ fn write_bookmark(revision: u64, initial_end: bool, transformer: &Transformer, o
         "metadata": metadata,
     });
     if transformer.transform == Transform::Table {
-        // A Table's own metadata has no annotations, so the object of a row marks the end of the initial events.
+        // A Table's own metadata has no annotations, so the object of a row marks the end of the
+        // initial events.
         let row = json!({"cells": [], "object": object});
         let rows = if initial_end { vec![row] } else { Vec::new() };
         let table = json!({
@@ -275,7 +280,8 @@ mod tests {
         Arc::new(Object::new(key, revision, 1, Header::default(), bytes))
     }
 
-    /// Returns the chunks that a watch sends if modifications of these objects are all ready at once.
+    /// Returns the chunks that a watch sends if modifications of these objects are all ready at
+    /// once.
     async fn collect_chunks(
         objects: &[Arc<Object>],
         transform: Transform,

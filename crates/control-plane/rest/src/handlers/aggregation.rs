@@ -1,7 +1,9 @@
-//! The aggregation layer's proxy: forwards requests to the server behind an APIService, on behalf of the user. Bodies are
-//! streamed in both directions. Credentials and hop-by-hop headers are not forwarded.
+//! The aggregation layer's proxy: forwards requests to the server behind an APIService, on behalf
+//! of the user. Bodies are streamed in both directions. Credentials and hop-by-hop headers are not
+//! forwarded.
 //!
-//! Finding and dialing that server is the job of `kontiki-apiserver` (`aggregation` and `outbound`).
+//! Finding and dialing that server is the job of `kontiki-apiserver` (`aggregation` and
+//! `outbound`).
 
 use axum::extract::Request;
 use http::StatusCode;
@@ -23,7 +25,8 @@ use crate::state::AppState;
 #[cfg(test)]
 mod tests;
 
-/// Proxies a request to an aggregated API server. Returns `None` if no such server is registered for its group version.
+/// Proxies a request to an aggregated API server. Returns `None` if no such server is registered
+/// for its group version.
 pub async fn serve(
     state: &AppState,
     context: &Context,

@@ -42,7 +42,8 @@ pub(crate) async fn handle(
     result.unwrap_or_else(|status| respond::status(&status))
 }
 
-/// An unknown path may belong to a CRD that was just created and that this replica has not applied yet.
+/// An unknown path may belong to a CRD that was just created and that this replica has not applied
+/// yet.
 fn may_be_new_kind(parsed: &ParsedRequest, uri: &Uri) -> bool {
     let is_not_found = match &parsed.route {
         Route::Unknown => true,
@@ -79,8 +80,8 @@ async fn serve_non_resource(
                 return result;
             }
         }
-        // Malformed requests are rejected for everyone. Whether a resource exists is only revealed to users who would be allowed
-        // to read it.
+        // Malformed requests are rejected for everyone. Whether a resource exists is only revealed
+        // to users who would be allowed to read it.
         Route::Invalid(status) if status.reason != Reason::NotFound => return Err(status.clone()),
         _ => {}
     }
@@ -111,7 +112,8 @@ fn not_found() -> Result<Response, Status> {
     Ok(respond::text(StatusCode::NOT_FOUND, "404 page not found\n"))
 }
 
-/// Documents about aggregated API servers: the OpenAPI document of a version, or the discovery document of a group.
+/// Documents about aggregated API servers: the OpenAPI document of a version, or the discovery
+/// document of a group.
 fn aggregated_document(
     state: &AppState,
     parsed: &ParsedRequest,

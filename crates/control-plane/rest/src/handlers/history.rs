@@ -1,4 +1,5 @@
-//! Serves the history of changes: `/history` for all kinds, and `?history=true` on a collection for one kind, with objects.
+//! Serves the history of changes: `/history` for all kinds, and `?history=true` on a collection for
+//! one kind, with objects.
 //!
 //! The audit log and flow control treat the latter as a list, because it reveals the same objects.
 

@@ -4,8 +4,8 @@
 //! serve ▸ tracing ▸ panic recovery ▸
 //!     parsing ▸ authentication ▸ audit ▸ impersonation ▸ flow control ▸ timeout ▸ `dispatch::handle`
 //! ```
-//! The steps are plain functions that call one another. As tower layers, each would clone and box the inner ones for every
-//! request, which costs more than the steps themselves.
+//! The steps are plain functions that call one another. As tower layers, each would clone and box
+//! the inner ones for every request, which costs more than the steps themselves.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -39,8 +39,8 @@ const FLOW_SCHEMA: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowsch
 const PRIORITY_LEVEL: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 
-/// The outermost step: errors from all inner steps are counted here, get an audit ID, and are encoded in a format that the
-/// client accepts.
+/// The outermost step: errors from all inner steps are counted here, get an audit ID, and are
+/// encoded in a format that the client accepts.
 pub async fn serve(State(state): State<Arc<AppState>>, request: Request) -> Response {
     METRICS.api_requests_total.inc();
     let (parts, body) = DrainingBody::wrap(request).into_parts();
@@ -86,8 +86,8 @@ impl RequestLine {
     }
 }
 
-/// Runs a handler as part of the client's trace, and turns a panic into a 500. A panic that reached the connection's task would
-/// end the process (`kontiki_base::task`).
+/// Runs a handler as part of the client's trace, and turns a panic into a 500. A panic that reached
+/// the connection's task would end the process (`kontiki_base::task`).
 async fn trace_and_recover(
     line: &RequestLine,
     response_future: impl Future<Output = Response>,
@@ -179,7 +179,8 @@ async fn authenticate(
     Ok(Context { user, user_agent, ..Context::default() })
 }
 
-/// Switches to the impersonated user, if the request has impersonation headers and is authorized to use them.
+/// Switches to the impersonated user, if the request has impersonation headers and is authorized to
+/// use them.
 fn impersonate(state: &AppState, headers: &HeaderMap, context: &mut Context) -> Result<(), Status> {
     let headers = headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
     if let Some(impersonation) = Impersonation::read(headers)? {
@@ -208,8 +209,8 @@ async fn with_flow_control(
     let (classification, seat) =
         state.api.acquire_seat(&context, verb, path, target, page_size).await;
     let mut response = match seat {
-        // The seat is released when the response begins. A slowly read response or an established watch only holds a snapshot
-        // and causes no work.
+        // The seat is released when the response begins. A slowly read response or an established
+        // watch only holds a snapshot and causes no work.
         Ok(_seat) => {
             let request = Request::from_parts(parts, body);
             with_timeout(state, parsed, context, request).await

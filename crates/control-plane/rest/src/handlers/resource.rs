@@ -1,4 +1,5 @@
-//! Serves the resources of all kinds: calls the API server's verb for the HTTP method, and encodes the result.
+//! Serves the resources of all kinds: calls the API server's verb for the HTTP method, and encodes
+//! the result.
 
 use std::sync::Arc;
 
@@ -53,11 +54,13 @@ pub async fn serve(
     mut context: Context,
     mut request: Request,
 ) -> Result<Response, Status> {
-    // Authorize first, as upstream does: an unauthorized user learns nothing else, and the body is not read.
+    // Authorize first, as upstream does: an unauthorized user learns nothing else, and the body is
+    // not read.
     let verb = parsed.verb(request.method());
     let (target, selector) = (&resource.target, parsed.field_selector(verb));
     if let Err(status) = state.api.preauthorize(&mut context, verb, target, selector).await {
-        // After an upgrade request, the client's next bytes are not HTTP, so the connection has to be closed.
+        // After an upgrade request, the client's next bytes are not HTTP, so the connection has to
+        // be closed.
         return if request.headers().contains_key(UPGRADE) {
             Ok(streams::reject(&status))
         } else {
@@ -146,7 +149,8 @@ fn check_method(method: &Method, resource: &Resource) -> Result<(), Status> {
 }
 
 impl<'a> ResourceRequest<'a> {
-    /// Negotiates the response format, so that an unacceptable one is rejected before anything is written.
+    /// Negotiates the response format, so that an unacceptable one is rejected before anything is
+    /// written.
     fn new(
         state: &'a AppState,
         resource: &'a Resource,
@@ -170,8 +174,9 @@ impl<'a> ResourceRequest<'a> {
         })
     }
 
-    /// Dispatches to the verb for the HTTP method. All but the read of one object are boxed: otherwise the future of every request
-    /// would be as large as that of the largest verb, and it is moved several times.
+    /// Dispatches to the verb for the HTTP method. All but the read of one object are boxed:
+    /// otherwise the future of every request would be as large as that of the largest verb, and it
+    /// is moved several times.
     async fn run(
         &self,
         method: &Method,
@@ -382,7 +387,8 @@ impl<'a> ResourceRequest<'a> {
         }
     }
 
-    /// Whether a rendered object is sent without transformation. That is always so for other kinds, such as Status and Scale.
+    /// Whether a rendered object is sent without transformation. That is always so for other kinds,
+    /// such as Status and Scale.
     fn skips_transform(&self, json: &serde_json::Value) -> bool {
         let kind = &self.transformer.kind;
         self.transformer.transform == Transform::Object || json["kind"] != kind.kind()

@@ -1,5 +1,5 @@
-//! Follows the CustomResourceDefinitions, so that watches of custom resources can also be served from a ring. If a kind is not
-//! known here yet, its requests are forwarded to a replica.
+//! Follows the CustomResourceDefinitions, so that watches of custom resources can also be served
+//! from a ring. If a kind is not known here yet, its requests are forwarded to a replica.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

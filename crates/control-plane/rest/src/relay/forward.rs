@@ -1,4 +1,5 @@
-//! Forwards one request to a replica and returns its response. Bodies are streamed, and connections can be upgraded.
+//! Forwards one request to a replica and returns its response. Bodies are streamed, and connections
+//! can be upgraded.
 
 use std::net::SocketAddr;
 
@@ -20,7 +21,8 @@ use crate::reverse_proxy;
 /// The maximum number of attempts for a read whose replica disconnects before responding.
 const READ_ATTEMPTS: usize = 3;
 
-/// Forwards a request. With `continues_watch`, the replica only begins the watch, and this gateway continues it.
+/// Forwards a request. With `continues_watch`, the replica only begins the watch, and this gateway
+/// continues it.
 pub async fn forward_request(
     replicas: &dyn Replicas,
     mut request: Request,
@@ -42,7 +44,8 @@ pub async fn forward_request(
         result.map_err(|error| disconnected(&error))?
     };
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        // The replica sends `Connection: close`, because its connection serves one request. The client must not see that.
+        // The replica sends `Connection: close`, because its connection serves one request. The
+        // client must not see that.
         let headers = response.headers_mut();
         headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
         reverse_proxy::splice(upgraded, hyper::upgrade::on(&mut response), ());
@@ -58,7 +61,8 @@ fn upstream_request(request: Request) -> http::Request<Body> {
     reverse_proxy::strip_hop_by_hop_except_upgrade(&mut parts.headers);
     // The gateway's own listener answers `Expect: 100-continue` when the body is first read.
     parts.headers.remove(EXPECT);
-    // The replica's span becomes a child of the gateway's span if that is recorded, and of the client's otherwise.
+    // The replica's span becomes a child of the gateway's span if that is recorded, and of the
+    // client's otherwise.
     if let Some(context) = trace::traceparent().and_then(|it| HeaderValue::try_from(it).ok()) {
         parts.headers.insert(trace::HEADER, context);
     }
@@ -105,7 +109,8 @@ async fn send_with_retries(
     }
 }
 
-/// Sends a request. The outer error means that no replica accepted it, the inner one that a replica accepted it and then failed.
+/// Sends a request. The outer error means that no replica accepted it, the inner one that a replica
+/// accepted it and then failed.
 async fn send(
     replicas: &dyn Replicas,
     client: &Client,

@@ -1,6 +1,7 @@
 //! Closes a gateway's client connections when their certificates are revoked or expire.
 //!
-//! Replicas check each request, but the gateway continues watches on its own, so it has to learn of revocations too.
+//! Replicas check each request, but the gateway continues watches on its own, so it has to learn of
+//! revocations too.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,7 +23,8 @@ use super::forward;
 const POLL_TIMEOUT: Duration = Duration::from_secs(8);
 /// The delay after a failed poll.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The delay after a replica without revocation support rejected a poll. Each rejection is an entry in its audit log.
+/// The delay after a replica without revocation support rejected a poll. Each rejection is an entry
+/// in its audit log.
 const REJECTED_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Follows the revocations of the cluster until it is aborted.

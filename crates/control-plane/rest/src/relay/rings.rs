@@ -1,7 +1,9 @@
-//! The event ring buffers of a gateway: one for each watched kind and version, each filled by one feed from a replica.
+//! The event ring buffers of a gateway: one for each watched kind and version, each filled by one
+//! feed from a replica.
 //!
-//! An interrupted feed continues at its last revision, if necessary from another replica, without watchers noticing. If events
-//! were missed, or the kind is no longer served, the ring is closed and its watchers have to list again (410).
+//! An interrupted feed continues at its last revision, if necessary from another replica, without
+//! watchers noticing. If events were missed, or the kind is no longer served, the ring is closed
+//! and its watchers have to list again (410).
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -22,7 +24,8 @@ use kontiki_state::{History as _, RemoteHistories, RemoteHistory, Revision, TRIM
 use tokio::sync::OnceCell;
 use tokio::time::MissedTickBehavior;
 
-/// How long a watch waits for the feed of a new ring to open. After that, a replica serves the watch.
+/// How long a watch waits for the feed of a new ring to open. After that, a replica serves the
+/// watch.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a ring is checked for watchers.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -85,7 +88,8 @@ impl Rings {
         self.histories.size_bytes()
     }
 
-    /// Returns the ring of a kind, and creates it if needed. `None` if there are too many rings or no replica provides a feed.
+    /// Returns the ring of a kind, and creates it if needed. `None` if there are too many rings or
+    /// no replica provides a feed.
     pub async fn get_or_open(self: &Arc<Self>, kind: &Kind) -> Option<Arc<Ring>> {
         let key = ring_key(kind);
         let slot = {
@@ -217,7 +221,8 @@ impl RingFiller {
         }
     }
 
-    /// Removes the ring if only this task and the map have referred to it during the last checks. Returns whether it did.
+    /// Removes the ring if only this task and the map have referred to it during the last checks.
+    /// Returns whether it did.
     fn remove_if_idle(&mut self) -> bool {
         let mut slots = self.rings.slots();
         self.idle_checks = match Arc::strong_count(&self.ring) {

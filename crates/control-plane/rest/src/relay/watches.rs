@@ -37,7 +37,8 @@ pub struct PreparedWatch {
     format: Format,
 }
 
-/// Parses a watch request. Returns `None` for other requests, and for watches that a replica has to serve or reject.
+/// Parses a watch request. Returns `None` for other requests, and for watches that a replica has to
+/// serve or reject.
 pub fn prepare(
     parsed: &ParsedRequest,
     method: &Method,
@@ -70,7 +71,8 @@ pub fn prepare(
     })
 }
 
-/// The revision after which the gateway has to continue a watch that a replica has started. `None` for other responses.
+/// The revision after which the gateway has to continue a watch that a replica has started. `None`
+/// for other responses.
 pub fn take_resume_revision(response: &mut Response) -> Result<Option<Revision>, Status> {
     let Some(from) = response.headers_mut().remove(RESUME_FROM) else {
         return Ok(None);

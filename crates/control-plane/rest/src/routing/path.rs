@@ -1,5 +1,5 @@
-//! Resolves URL paths to targets. The resources come from the list of kinds; only `namespaces` is special, because it is both a
-//! resource and the prefix of others.
+//! Resolves URL paths to targets. The resources come from the list of kinds; only `namespaces` is
+//! special, because it is both a resource and the prefix of others.
 
 use std::borrow::Cow;
 
@@ -56,7 +56,8 @@ pub fn resolve(
 
 fn target(kinds: &Kinds, group: &str, version: &str, segments: &[&str]) -> Option<Target> {
     let (namespace, plural, rest) = match segments {
-        // `namespaces/x/status` is a subresource of the namespace; `namespaces/x/pods` is a resource in it.
+        // `namespaces/x/status` is a subresource of the namespace; `namespaces/x/pods` is a
+        // resource in it.
         ["namespaces", namespace, plural, rest @ ..]
             if !(group.is_empty() && is_subresource_of(kinds, "namespaces", plural)) =>
         {
@@ -103,7 +104,8 @@ pub fn resource_not_found() -> Status {
         .with_details(Details::default())
 }
 
-/// Whether a path belongs to a built-in group. Upstream's router handles these itself, even for unknown versions.
+/// Whether a path belongs to a built-in group. Upstream's router handles these itself, even for
+/// unknown versions.
 pub fn is_in_built_in_group(path: &str) -> bool {
     let mut segments = path.split('/').skip(1);
     match (segments.next(), segments.next()) {

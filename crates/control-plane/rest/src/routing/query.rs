@@ -1,6 +1,8 @@
-//! Parses query strings into the options of the verbs, as leniently (booleans) and as strictly (everything else) as upstream.
+//! Parses query strings into the options of the verbs, as leniently (booleans) and as strictly
+//! (everything else) as upstream.
 //!
-//! Only checks what upstream checks before executing the verb. Selectors, revisions and tokens are parsed by the verbs.
+//! Only checks what upstream checks before executing the verb. Selectors, revisions and tokens are
+//! parsed by the verbs.
 
 use std::time::Duration;
 
@@ -175,7 +177,8 @@ pub fn write_options(query: &Query, kind: &str) -> Result<WriteOptions, Status> 
     WriteOptions::checked(kind, &dry_run, query.text("fieldManager"), validation)
 }
 
-/// Parses the options of a delete request without a body, by converting them to the equivalent body.
+/// Parses the options of a delete request without a body, by converting them to the equivalent
+/// body.
 pub fn delete_options(query: &Query) -> Result<DeleteOptions, Status> {
     let orphans = query.get("orphanDependents").map(parse_bool);
     let dry_run: Vec<&str> = query.all("dryRun").collect();

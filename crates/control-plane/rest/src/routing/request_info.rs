@@ -1,5 +1,6 @@
-//! Determines the resource and verb of a URL without knowing the resource (upstream's `RequestInfoFactory`), for authorization.
-//! This is used for aggregated API servers and for resources that do not exist.
+//! Determines the resource and verb of a URL without knowing the resource (upstream's
+//! `RequestInfoFactory`), for authorization. This is used for aggregated API servers and for
+//! resources that do not exist.
 
 use http::Method;
 use kontiki_apimachinery::selector::FieldSelector;
@@ -27,7 +28,8 @@ pub async fn authorize(
     state.api.authorize_request(context, &info).await
 }
 
-/// Parses a URL. The resource is empty for URLs outside of `/api/VERSION` and `/apis/GROUP/VERSION`.
+/// Parses a URL. The resource is empty for URLs outside of `/api/VERSION` and
+/// `/apis/GROUP/VERSION`.
 fn request_info(method: &Method, path: &str, query: &Query) -> Result<RequestInfo, Status> {
     let segments: Vec<String> = path
         .trim_matches('/')
@@ -60,7 +62,8 @@ fn request_info(method: &Method, path: &str, query: &Query) -> Result<RequestInf
         info.name = rest.next().unwrap_or_default();
         info.subresource = rest.next().unwrap_or_default();
     }
-    // An aggregated server may merge repeated slashes, and would then see a different request than the one that was authorized.
+    // An aggregated server may merge repeated slashes, and would then see a different request than
+    // the one that was authorized.
     let consumed = segments.len() - rest.len();
     let is_single_segment = |segment: &String| !segment.is_empty() && !segment.contains('/');
     if !segments[..consumed].iter().all(is_single_segment) {
@@ -80,8 +83,8 @@ fn request_info(method: &Method, path: &str, query: &Query) -> Result<RequestInf
         ("DELETE", false) => "delete",
         _ => "",
     };
-    // A selector for a single name only needs permission for that object. An invalid selector selects no name, and the deprecated
-    // `/watch/` paths ignore selectors.
+    // A selector for a single name only needs permission for that object. An invalid selector
+    // selects no name, and the deprecated `/watch/` paths ignore selectors.
     if !is_legacy_watch && matches!(info.verb, "list" | "watch") {
         let selector = FieldSelector::parse(query.get("fieldSelector").unwrap_or_default())
             .unwrap_or_default();

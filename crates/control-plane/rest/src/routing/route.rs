@@ -53,7 +53,8 @@ pub enum Route {
 pub struct ParsedRequest {
     pub route: Route,
     pub query: Query,
-    /// Watches, logs and connections to pods have no timeout and do not count as requests in flight.
+    /// Watches, logs and connections to pods have no timeout and do not count as requests in
+    /// flight.
     pub is_long_running: bool,
     /// The `timeout` parameter.
     pub timeout: Option<Duration>,
@@ -108,14 +109,16 @@ impl ParsedRequest {
         }
     }
 
-    /// The field selector, if it affects authorization. The deprecated `/watch/` paths ignore selectors.
+    /// The field selector, if it affects authorization. The deprecated `/watch/` paths ignore
+    /// selectors.
     pub fn field_selector(&self, verb: &str) -> Option<&str> {
         let is_legacy_watch = matches!(&self.route, Route::Resource(resource) if resource.watch);
         let selects = matches!(verb, "list" | "watch" | "deletecollection") && !is_legacy_watch;
         self.query.get("fieldSelector").filter(|_| selects)
     }
 
-    /// Whether flow control applies. It applies to watches until they are established, but not to other long-running requests.
+    /// Whether flow control applies. It applies to watches until they are established, but not to
+    /// other long-running requests.
     pub fn needs_seat(&self) -> bool {
         let is_watch = match &self.route {
             Route::Resource(resource) => is_watch(resource, &self.query),

@@ -1,10 +1,12 @@
-//! Combines what the streams of an HTTP/2 connection write at about the same time into a few large TLS records.
+//! Combines what the streams of an HTTP/2 connection write at about the same time into a few large
+//! TLS records.
 //!
-//! h2 writes and flushes each data frame separately, and tokio runs the connection's task as soon as one of its streams has
-//! something to send. So an event for the hundred watches of a connection would cause a hundred task switches, TLS records and
-//! system calls. Here, a flush after new data sends nothing, but schedules the task again, which then runs after all other
-//! tasks that are ready now. A flush without new data sends everything. h2 flushes at the end of each poll, so a single frame
-//! is not delayed.
+//! h2 writes and flushes each data frame separately, and tokio runs the connection's task as soon
+//! as one of its streams has something to send. So an event for the hundred watches of a connection
+//! would cause a hundred task switches, TLS records and system calls. Here, a flush after new data
+//! sends nothing, but schedules the task again, which then runs after all other tasks that are
+//! ready now. A flush without new data sends everything. h2 flushes at the end of each poll, so a
+//! single frame is not delayed.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -14,7 +16,8 @@ use std::task::{Context, Poll, ready};
 use kontiki_failover::SessionActivity;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// The sizes of writes that are coalesced. h2 combines smaller frames itself, and larger ones are worth a record of their own.
+/// The sizes of writes that are coalesced. h2 combines smaller frames itself, and larger ones are
+/// worth a record of their own.
 const COALESCED_SIZES: Range<usize> = 256..8 * 1024;
 /// The capacity of the buffer: two TLS records.
 const BUFFER_BYTES: usize = 32 * 1024;

@@ -1,4 +1,5 @@
-//! Tracks the addresses of open connections. A replica that takes over the virtual IP uses its predecessor's list to reset them.
+//! Tracks the addresses of open connections. A replica that takes over the virtual IP uses its
+//! predecessor's list to reset them.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};

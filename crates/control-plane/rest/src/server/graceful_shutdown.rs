@@ -1,5 +1,6 @@
-//! Ends long-running responses (watches, followed logs, gRPC streams) cleanly when the server stops or cannot serve, so that
-//! clients immediately reconnect to another replica and the shutdown does not wait for them.
+//! Ends long-running responses (watches, followed logs, gRPC streams) cleanly when the server stops
+//! or cannot serve, so that clients immediately reconnect to another replica and the shutdown does
+//! not wait for them.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -19,12 +20,14 @@ use crate::encoding::codec;
 #[derive(Clone)]
 pub(crate) struct LongRunning;
 
-/// A request extension that tells the handler of an upgraded connection when to close it, since there is no body to end here.
+/// A request extension that tells the handler of an upgraded connection when to close it, since
+/// there is no body to end here.
 #[derive(Clone)]
 pub(crate) struct Draining(pub watch::Receiver<bool>);
 
 impl Draining {
-    /// Completes when long-running responses should end. Never completes for a request that did not come through a listener.
+    /// Completes when long-running responses should end. Never completes for a request that did not
+    /// come through a listener.
     pub(crate) async fn wait(draining: Option<Self>) {
         match draining {
             Some(Self(mut draining)) => drop(draining.wait_for(|draining| *draining).await),
@@ -37,7 +40,8 @@ impl Draining {
 const UNAVAILABLE: HeaderValue = HeaderValue::from_static("14");
 const REASON: HeaderValue = HeaderValue::from_static("this replica is stopping or has no leader");
 
-/// Makes a gRPC or long-running response end when the server stops. Other responses are returned unchanged.
+/// Makes a gRPC or long-running response end when the server stops. Other responses are returned
+/// unchanged.
 pub(crate) fn end_on_shutdown(response: Response, mut stopping: watch::Receiver<bool>) -> Response {
     let is_grpc = codec::is_grpc(response.headers());
     if !is_grpc && response.extensions().get::<LongRunning>().is_none() {

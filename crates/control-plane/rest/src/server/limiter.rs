@@ -1,8 +1,9 @@
 //! Limits the connections of a process, on all its ports together.
 //!
-//! Every node has a connection, so the limit has to be high. But only clients with a certificate may use most of it, and some
-//! file descriptors are reserved: a replica that cannot open a file for its log exits. An upgraded connection releases its
-//! permit, and only counts against `limits::TUNNELS` from then on.
+//! Every node has a connection, so the limit has to be high. But only clients with a certificate
+//! may use most of it, and some file descriptors are reserved: a replica that cannot open a file
+//! for its log exits. An upgraded connection releases its permit, and only counts against
+//! `limits::TUNNELS` from then on.
 
 use std::sync::Arc;
 
@@ -16,9 +17,11 @@ const HANDSHAKE_RESERVE_DIVISOR: usize = 4;
 #[derive(Clone)]
 pub struct ConnectionLimiter {
     all: Arc<Semaphore>,
-    /// For connections that have not presented a certificate, including those that are still in their handshake.
+    /// For connections that have not presented a certificate, including those that are still in
+    /// their handshake.
     uncertified: Arc<Semaphore>,
-    /// For established connections without a certificate. It is smaller than `uncertified`, so that nodes can always connect.
+    /// For established connections without a certificate. It is smaller than `uncertified`, so that
+    /// nodes can always connect.
     anonymous: Arc<Semaphore>,
 }
 
@@ -51,7 +54,8 @@ impl ConnectionLimiter {
         })
     }
 
-    /// Converts a handshake permit into one for an established connection. `None` if the connection has to be closed.
+    /// Converts a handshake permit into one for an established connection. `None` if the connection
+    /// has to be closed.
     pub(super) fn after_handshake(
         &self,
         mut permit: ConnectionPermit,

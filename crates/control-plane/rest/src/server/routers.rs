@@ -24,12 +24,14 @@ impl From<Router> for Routers {
 
 impl Routers {
     pub fn with_grpc(rest: Router, grpc: Router) -> Self {
-        // gRPC needs tracing and panic recovery too: over HTTP/1.1, a panic in a handler would end the process.
+        // gRPC needs tracing and panic recovery too: over HTTP/1.1, a panic in a handler would end
+        // the process.
         let grpc = Some(grpc.layer(from_fn(layers::trace_and_recover_middleware)));
         Self { grpc, ..rest.into() }
     }
 
-    /// Registers the connections that present a client certificate, so that a revocation can close them.
+    /// Registers the connections that present a client certificate, so that a revocation can close
+    /// them.
     pub fn track_connections(self, connections: OpenConnections) -> Self {
         Self { connections, ..self }
     }

@@ -227,8 +227,8 @@ async fn http1_connections_close_after_the_idle_timeout() {
     assert!(sender.ready().await.is_err());
 }
 
-/// The agents of many nodes can share a connection. Their heartbeats queue up under CPU load, which must not count as a
-/// flood.
+/// The agents of many nodes can share a connection. Their heartbeats queue up under CPU load, which
+/// must not count as a flood.
 #[tokio::test(start_paused = true)]
 async fn small_unread_frames_on_many_streams_are_tolerated() {
     use http_body_util::{BodyExt as _, Full, StreamBody};

@@ -16,8 +16,8 @@ type ClientStream = TlsStream<TrackedIo<TcpStream>>;
 /// A client's TLS stream, or any other connection in tests.
 pub type UpgradedIo = Either<Box<ClientStream>, TokioIo<Upgraded>>;
 
-/// Returns the connection, and the bytes that hyper has already read from it. The timeout for stalled writes is removed, because
-/// a user may pause the output of a terminal for an hour.
+/// Returns the connection, and the bytes that hyper has already read from it. The timeout for
+/// stalled writes is removed, because a user may pause the output of a terminal for an hour.
 pub fn unwrap_upgraded(upgraded: Upgraded) -> (UpgradedIo, Bytes) {
     type Served = TokioIo<GuardedIo<CoalescingWriter<ClientStream>>>;
     match hyper_util::server::conn::auto::upgrade::downcast::<Served>(upgraded) {

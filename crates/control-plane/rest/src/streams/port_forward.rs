@@ -1,4 +1,5 @@
-//! The `portforward` subresource: authorizes the request, negotiates the protocol, and dials the pod through its node.
+//! The `portforward` subresource: authorizes the request, negotiates the protocol, and dials the
+//! pod through its node.
 
 use std::sync::Arc;
 
@@ -60,7 +61,8 @@ pub async fn serve(
     request: Request,
 ) -> Result<Response, Status> {
     let verb = parsed.verb(request.method());
-    // Admission gets the ports if they are valid. Invalid ones are rejected later, in the same order as upstream.
+    // Admission gets the ports if they are valid. Invalid ones are rejected later, in the same
+    // order as upstream.
     let requested_ports = parse_ports(&parsed.query).unwrap_or_default();
     let api = &state.api;
     let on_node = api.port_forward(&context, target, verb, &requested_ports).await?;

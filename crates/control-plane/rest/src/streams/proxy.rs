@@ -1,8 +1,8 @@
-//! The proxy subresources: forward a request to a pod, an endpoint of a Service, or a node's agent. Redirects and links in HTML
-//! pages are rewritten, so that they lead through the proxy again.
+//! The proxy subresources: forward a request to a pod, an endpoint of a Service, or a node's agent.
+//! Redirects and links in HTML pages are rewritten, so that they lead through the proxy again.
 //!
-//! Upgraded connections are forwarded unchanged. Redirects from an agent are rejected, because a node must not be able to send an
-//! administrator with their credentials to another server.
+//! Upgraded connections are forwarded unchanged. Redirects from an agent are rejected, because a
+//! node must not be able to send an administrator with their credentials to another server.
 
 mod html;
 mod links;
@@ -30,8 +30,8 @@ use crate::reverse_proxy;
 use crate::routing::route::ParsedRequest;
 use crate::state::AppState;
 
-/// Headers that would allow other origins to read the response. Like upstream, remove them, because the origin is that of the
-/// API.
+/// Headers that would allow other origins to read the response. Like upstream, remove them, because
+/// the origin is that of the API.
 const CORS_HEADERS: &[&str] = &[
     "access-control-allow-credentials",
     "access-control-allow-headers",

@@ -1,4 +1,5 @@
-//! Watches and followed logs over a WebSocket, on which the client only reads, as browsers use it (upstream's `HandleWS`).
+//! Watches and followed logs over a WebSocket, on which the client only reads, as browsers use it
+//! (upstream's `HandleWS`).
 
 use axum::extract::Request;
 use base64::Engine as _;
@@ -50,7 +51,8 @@ impl ReadOnlySocket {
         })
     }
 
-    /// Switches protocols, and sends data as it arrives. `context` is kept until the connection ends.
+    /// Switches protocols, and sends data as it arrives. `context` is kept until the connection
+    /// ends.
     pub fn send_bytes(
         self,
         context: impl Send + 'static,
@@ -64,7 +66,8 @@ impl ReadOnlySocket {
                 Message::Binary(chunk)
             }
         };
-        // Like upstream, begin with an empty message, so that the client notices immediately that it is connected.
+        // Like upstream, begin with an empty message, so that the client notices immediately that
+        // it is connected.
         let first = futures::stream::iter([message(Bytes::new())]);
         self.send(context, first.chain(chunks.map(message)).boxed())
     }

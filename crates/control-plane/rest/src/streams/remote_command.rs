@@ -1,4 +1,5 @@
-//! The `exec` and `attach` subresources: authorizes the request, negotiates the protocol, and connects to the pod's agent.
+//! The `exec` and `attach` subresources: authorizes the request, negotiates the protocol, and
+//! connects to the pod's agent.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Bearer tokens from browsers. JavaScript cannot set `Authorization` for a WebSocket, so the token is sent as one of the offered
-//! subprotocols (upstream's `authentication/request/websocket`).
+//! Bearer tokens from browsers. JavaScript cannot set `Authorization` for a WebSocket, so the token
+//! is sent as one of the offered subprotocols (upstream's `authentication/request/websocket`).
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -47,8 +47,8 @@ impl UpgradeRequest {
     }
 }
 
-/// Creates the response that switches the protocol. Then runs `serve` on the connection. `context` is kept until the connection
-/// ends, because that completes its record in the audit log.
+/// Creates the response that switches the protocol. Then runs `serve` on the connection. `context`
+/// is kept until the connection ends, because that completes its record in the audit log.
 pub fn switch<F: Future<Output = ()> + Send>(
     connection: OnUpgrade,
     requested: UpgradeRequest,
@@ -146,7 +146,8 @@ impl Rejection {
     }
 }
 
-/// The first of the client's WebSocket protocols that the server supports. Empty if the client has not offered any.
+/// The first of the client's WebSocket protocols that the server supports. Empty if the client has
+/// not offered any.
 pub fn websocket_protocol(
     offered: &[String],
     supported: &[&'static str],

@@ -1,4 +1,5 @@
-//! Records of the audit log for REST requests: successful, refused, impersonated and long-running ones.
+//! Records of the audit log for REST requests: successful, refused, impersonated and long-running
+//! ones.
 
 use kontiki_apiserver::audit::AuditReceiver;
 

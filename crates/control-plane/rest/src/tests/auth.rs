@@ -1,4 +1,5 @@
-//! Authentication and authorization: anonymous requests, non-resource paths, the token issuer, reviews and impersonation.
+//! Authentication and authorization: anonymous requests, non-resource paths, the token issuer,
+//! reviews and impersonation.
 
 use std::convert::Infallible;
 

@@ -1,4 +1,5 @@
-//! Flow control as clients observe it: classification headers, waiting, rejections, and exempt requests.
+//! Flow control as clients observe it: classification headers, waiting, rejections, and exempt
+//! requests.
 
 use kontiki_apiserver::testing::MemoryStore;
 use kontiki_apiserver::{Options, Seat};
@@ -6,7 +7,8 @@ use kontiki_base::resources::ResourceId;
 
 use super::*;
 
-/// A server with two seats. jane's lists and watches go to a level with a queue, her other requests to one without.
+/// A server with two seats. jane's lists and watches go to a level with a queue, her other requests
+/// to one without.
 async fn small_server() -> (Client, kontiki_apiserver::ApiServer) {
     let options = Options { requests_in_flight: 2, ..Options::default() };
     let server = testing::server_with_options(MemoryStore::default(), options).await;

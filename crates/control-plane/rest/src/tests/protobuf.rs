@@ -154,7 +154,8 @@ async fn long_lists_have_the_bytes_of_the_tree_in_every_version_and_form() {
         });
         assert_eq!(client.post_json(&path("v2"), &autoscaler).await.code, 201);
     }
-    // The stored version is v2. The other forms must neither set nor use the lengths that its objects remember.
+    // The stored version is v2. The other forms must neither set nor use the lengths that its
+    // objects remember.
     let partial = ";g=meta.k8s.io;v=v1;as=PartialObjectMetadataList";
     for _ in 0..2 {
         for (version, form) in [("v1", ""), ("v2", partial), ("v2", "")] {

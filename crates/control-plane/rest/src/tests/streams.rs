@@ -1,4 +1,5 @@
-//! exec, attach, port-forward and proxy without a node: authorization, errors, and that an error closes the connection.
+//! exec, attach, port-forward and proxy without a node: authorization, errors, and that an error
+//! closes the connection.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

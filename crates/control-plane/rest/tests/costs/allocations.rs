@@ -1,5 +1,6 @@
-//! Checks that reading an object allocates its bytes once, and nothing else that grows with its size. Decoding it would fail
-//! this. Protobuf needs a few more buffers, but no allocation per field.
+//! Checks that reading an object allocates its bytes once, and nothing else that grows with its
+//! size. Decoding it would fail this. Protobuf needs a few more buffers, but no allocation per
+//! field.
 
 use allocation_counter::{AllocationInfo, measure};
 use axum::Router;
@@ -15,7 +16,8 @@ use tower::ServiceExt as _;
 
 const SMALL_ITEMS: usize = 10;
 const LARGE_ITEMS: usize = 10_000;
-/// How much two requests may differ for unrelated reasons, such as a buffer or a hash table that grows.
+/// How much two requests may differ for unrelated reasons, such as a buffer or a hash table that
+/// grows.
 const SLACK: u64 = 16;
 const SLACK_BYTES: u64 = 4096;
 

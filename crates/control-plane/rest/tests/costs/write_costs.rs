@@ -1,5 +1,5 @@
-//! Checks that the memory of a write grows linearly with its size, and that a small request never needs much. Allocations stand
-//! in for time, which a test cannot measure reliably.
+//! Checks that the memory of a write grows linearly with its size, and that a small request never
+//! needs much. Allocations stand in for time, which a test cannot measure reliably.
 
 use allocation_counter::{AllocationInfo, measure};
 use axum::Router;
@@ -142,7 +142,8 @@ fn assert_linear(requests: impl Fn(usize) -> Vec<TestResponse>) {
     }
 }
 
-/// Creates an object, then changes it with each of the other verbs. `object(1)` and `object(2)` must differ from `object(0)`.
+/// Creates an object, then changes it with each of the other verbs. `object(1)` and `object(2)`
+/// must differ from `object(0)`.
 fn all_verbs(server: &Server, path: &str, object: impl Fn(usize) -> Value) -> Vec<TestResponse> {
     let object_path = format!("{path}/a");
     let created = server.post(path, &object(0)).expect(201, "");

@@ -1,7 +1,7 @@
 //! Dynamic resource allocation: the cache of ResourceSlices, DeviceClasses and ResourceClaims.
 //!
-//! `allocate` picks devices for claims on a node, `selector` evaluates CEL device selectors, and `extended` turns
-//! requests for extended resources into a claim.
+//! `allocate` picks devices for claims on a node, `selector` evaluates CEL device selectors, and
+//! `extended` turns requests for extended resources into a claim.
 
 mod allocate;
 mod extended;
@@ -104,7 +104,8 @@ pub struct PodResourceClaims {
 pub struct ClaimUpdate {
     /// The name of the claim, in the pod's namespace.
     pub claim: String,
-    /// The new allocation. `None` if the claim is already allocated and only has to be reserved for the pod.
+    /// The new allocation. `None` if the claim is already allocated and only has to be reserved for
+    /// the pod.
     pub allocation: Option<AllocationResult>,
     /// Set if the claim does not exist yet, because it is for the extended resources of the pod.
     pub extended: Option<ExtendedClaim>,
@@ -197,7 +198,8 @@ impl Devices {
         })
     }
 
-    /// Adds, replaces or (with `None`) removes a DeviceClass. Returns whether that changes the extended resources.
+    /// Adds, replaces or (with `None`) removes a DeviceClass. Returns whether that changes the
+    /// extended resources.
     pub fn set_class(&mut self, name: &str, class: Option<Arc<DeviceClass>>) -> bool {
         let class = class.map(|object| ParsedClass {
             selectors: Selector::compile_all(
@@ -221,7 +223,8 @@ impl Devices {
         rules.map(|rule| &rule.spec.taint)
     }
 
-    /// Whether the pods of an allocation are evicted, now or later, because of a taint on one of its devices.
+    /// Whether the pods of an allocation are evicted, now or later, because of a taint on one of
+    /// its devices.
     fn is_evicting(&self, allocation: &AllocationResult) -> bool {
         let mut results = allocation.devices.iter().flat_map(|it| it.results.or_empty());
         results.any(|result| {
@@ -240,8 +243,9 @@ impl Devices {
         })
     }
 
-    /// Adds, replaces or (with `None`) removes a ResourceClaim. An assumed allocation is kept until the stored one is observed,
-    /// the pod is deleted or its binding fails, so that an older update of the claim does not free the devices.
+    /// Adds, replaces or (with `None`) removes a ResourceClaim. An assumed allocation is kept until
+    /// the stored one is observed, the pod is deleted or its binding fails, so that an older update
+    /// of the claim does not free the devices.
     pub fn set_claim(&mut self, key: (&str, &str), claim: Option<Arc<ResourceClaim>>) {
         let key = (key.0.to_owned(), key.1.to_owned());
         let claim = claim.map(|claim| Arc::new(Claim::new(claim)));
@@ -251,7 +255,8 @@ impl Devices {
         set_or_remove(&mut self.claims, key, claim);
     }
 
-    /// Forgets the assumed allocations of a pod that was deleted or failed to bind. Returns whether any devices were freed.
+    /// Forgets the assumed allocations of a pod that was deleted or failed to bind. Returns whether
+    /// any devices were freed.
     pub fn forget(&mut self, pod_uid: &str) -> bool {
         let n_before = self.assumed.len();
         self.assumed.retain(|_, it| &*it.pod_uid != pod_uid);

@@ -1,4 +1,5 @@
-//! An index of objects that are only reachable from nodes with a certain label, such as the volumes of a zone.
+//! An index of objects that are only reachable from nodes with a certain label, such as the volumes
+//! of a zone.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +41,8 @@ impl<T> LabelIndex<T> {
         }
     }
 
-    /// The items that a node with these labels may be able to reach. The caller must still check each one.
+    /// The items that a node with these labels may be able to reach. The caller must still check
+    /// each one.
     pub fn candidates<'a>(&'a self, labels: &Labels) -> impl Iterator<Item = &'a T> {
         let items = self.items.iter().filter_map(move |(key, values)| match key.as_str() {
             "" => values.get(""),

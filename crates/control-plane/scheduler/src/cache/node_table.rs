@@ -1,7 +1,8 @@
 //! Nodes as a struct of arrays, so that filters iterate over columns of integers.
 //!
-//! A node's index in the arrays is its slot. It keeps the slot until it is removed, after which the slot is reused. Caches of
-//! per-slot results read the two change logs to find out what to recompute.
+//! A node's index in the arrays is its slot. It keeps the slot until it is removed, after which the
+//! slot is reused. Caches of per-slot results read the two change logs to find out what to
+//! recompute.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -43,7 +44,8 @@ impl ChangeLog {
         self.base + self.slots.len() as u64
     }
 
-    /// The slots that have changed since `cursor`, or `None` if the log no longer reaches back that far.
+    /// The slots that have changed since `cursor`, or `None` if the log no longer reaches back that
+    /// far.
     pub fn since(&self, cursor: u64) -> Option<&[u32]> {
         let start = cursor.checked_sub(self.base)?;
         self.slots.get(start as usize..)
@@ -90,7 +92,8 @@ impl NodeTable {
         self.n_present
     }
 
-    /// Returns a node's slot, and allocates one if necessary, because pods may be observed before their node.
+    /// Returns a node's slot, and allocates one if necessary, because pods may be observed before
+    /// their node.
     pub fn slot(&mut self, name: &str) -> usize {
         if let Some(slot) = self.slots.get(name) {
             return *slot as usize;
@@ -268,7 +271,8 @@ fn allocatable(node: &Node) -> Option<&BTreeMap<String, Quantity>> {
     status.allocatable.as_ref().or(status.capacity.as_ref())
 }
 
-/// The fields of a node that affect scheduling. Heartbeats and conditions must not requeue pending pods.
+/// The fields of a node that affect scheduling. Heartbeats and conditions must not requeue pending
+/// pods.
 fn scheduling_fields(node: &Node) -> impl PartialEq + '_ {
     let spec = node.spec.as_ref();
     (

@@ -1,9 +1,10 @@
 //! Counts pods by node and topology, for affinity and spreading.
 //!
-//! Pods with the same namespace and labels form a group, so a selector matches either all pods of a group or none. A counter
-//! is created when a pending pod first needs it, and is then updated as pods are added and removed. Reading it takes time
-//! proportional to the nodes that have matching pods, not to the number of pods. The terms of placed pods are counted likewise.
-//! Groups, counters and terms find each other through a `selector_index`.
+//! Pods with the same namespace and labels form a group, so a selector matches either all pods of a
+//! group or none. A counter is created when a pending pod first needs it, and is then updated as
+//! pods are added and removed. Reading it takes time proportional to the nodes that have matching
+//! pods, not to the number of pods. The terms of placed pods are counted likewise. Groups, counters
+//! and terms find each other through a `selector_index`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -19,7 +20,8 @@ use crate::pod_info::{AffinityTerm, PodInfo, PodSet};
 
 /// Maximum number of counters. At this limit all are dropped, and rebuilt on demand.
 const MAX_COUNTERS: usize = 4096;
-/// Unused terms and empty groups are collected once there are twice as many as after the last collection, plus this many.
+/// Unused terms and empty groups are collected once there are twice as many as after the last
+/// collection, plus this many.
 const GC_THRESHOLD: usize = 1024;
 
 /// Selects the pods that are in all of `sets`.
@@ -142,7 +144,8 @@ impl PodCounters {
     }
 
     fn group(&mut self, group: &Arc<LabelGroup>) -> &mut GroupCounts {
-        // During the initial load, a pod's group is usually among the last ones, which saves hashing its labels.
+        // During the initial load, a pod's group is usually among the last ones, which saves
+        // hashing its labels.
         let mut last = self.groups.iter().enumerate().rev().take(RECENT_GROUPS);
         let recent = last.find(|(_, it)| Arc::ptr_eq(&it.group, group));
         let known = recent.map(|(id, _)| id as u32).or_else(|| self.group_ids.get(group).copied());
@@ -188,8 +191,8 @@ impl PodCounters {
         Anchor::of_sets(sets, |it| self.group_index.count(it) + index.count(it))
     }
 
-    /// Drops unused terms and empty groups once there may be many, and all counters once there are too many. This invalidates
-    /// ids, so it must only be called between scheduling cycles.
+    /// Drops unused terms and empty groups once there may be many, and all counters once there are
+    /// too many. This invalidates ids, so it must only be called between scheduling cycles.
     pub fn collect_garbage(&mut self) {
         if self.counters.len() >= MAX_COUNTERS {
             self.clear_counters();
@@ -197,7 +200,8 @@ impl PodCounters {
         if self.groups.len() + self.terms.len() < 2 * self.n_used + GC_THRESHOLD {
             return;
         }
-        // Rebuilding the indexes is only worth it if there is much to drop, which is not so after the initial load.
+        // Rebuilding the indexes is only worth it if there is much to drop, which is not so after
+        // the initial load.
         let has_pods = |counts: &GroupCounts| !counts.all.is_empty();
         let is_used = |term: &ExistingTerm| !term.pods.per_node.is_empty();
         self.n_used = self.groups.iter().filter(|it| has_pods(it)).count()

@@ -1,8 +1,9 @@
 //! Finds the label groups that a selector may match, and the selectors that may match a group,
 //! without a full scan.
 //!
-//! A group is listed under its namespace and under each of its labels. A selector is listed under its anchors: the values that
-//! it allows for one label, or its namespaces, whichever are the rarest. Callers check each candidate.
+//! A group is listed under its namespace and under each of its labels. A selector is listed under
+//! its anchors: the values that it allows for one label, or its namespaces, whichever are the
+//! rarest. Callers check each candidate.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};

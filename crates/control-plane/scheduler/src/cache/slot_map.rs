@@ -1,4 +1,5 @@
-//! A map from node slots to values that few nodes have. It is a sorted list, which is small and fast to iterate over.
+//! A map from node slots to values that few nodes have. It is a sorted list, which is small and
+//! fast to iterate over.
 #[derive(Debug, Clone)]
 pub struct SlotMap<T>(Vec<(u32, T)>);
 

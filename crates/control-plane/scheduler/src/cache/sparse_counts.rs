@@ -1,5 +1,6 @@
-//! Pod counts per node or per topology domain, stored as a sorted list while sparse and as an array once dense. Constraints
-//! that affect few nodes therefore need little memory, and those that affect most nodes get constant-time access.
+//! Pod counts per node or per topology domain, stored as a sorted list while sparse and as an array
+//! once dense. Constraints that affect few nodes therefore need little memory, and those that
+//! affect most nodes get constant-time access.
 
 /// Up to this many entries, the list is as fast as the array.
 const MAX_SPARSE_LEN: usize = 32;
@@ -62,7 +63,8 @@ impl SparseCounts {
             }
         } else {
             self.add_to_table(index, delta);
-            // The thresholds are half of those above, so that a single pod cannot flip the form back and forth.
+            // The thresholds are half of those above, so that a single pod cannot flip the form
+            // back and forth.
             if self.len < MAX_SPARSE_LEN / 2
                 || self.table.len() > 2 * self.len * MAX_CELLS_PER_ENTRY
             {

@@ -14,7 +14,8 @@ pub struct TopologyColumn {
     pub ids: Vec<u32>,
     /// Number of nodes per domain id. An id with 0 nodes is free for reuse.
     pub sizes: Vec<u32>,
-    /// Increases whenever a node with pods changes its domain, which invalidates pod counts per domain.
+    /// Increases whenever a node with pods changes its domain, which invalidates pod counts per
+    /// domain.
     pub version: u64,
     values: BTreeMap<Arc<str>, u32>,
     names: Vec<Arc<str>>,

@@ -1,4 +1,5 @@
-//! Counts pods per node and per topology domain, so that a constraint on a zone does not have to iterate over the zone's nodes.
+//! Counts pods per node and per topology domain, so that a constraint on a zone does not have to
+//! iterate over the zone's nodes.
 
 use crate::cache::sparse_counts::SparseCounts;
 use crate::cache::topology_column::{NO_DOMAIN, TopologyColumn};

@@ -1,4 +1,5 @@
-//! PersistentVolumeClaims, PersistentVolumes and StorageClasses, and the nodes that they restrict a pod to.
+//! PersistentVolumeClaims, PersistentVolumes and StorageClasses, and the nodes that they restrict a
+//! pod to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -143,7 +144,8 @@ impl Volumes {
         self.capacities.set(&name, capacity.and_then(parsed));
     }
 
-    /// Whether there is capacity for the claim on a node with these labels. True if the driver does not publish its capacity.
+    /// Whether there is capacity for the claim on a node with these labels. True if the driver does
+    /// not publish its capacity.
     pub fn has_capacity(&self, unbound: &UnboundClaim, labels: &Labels) -> bool {
         let class = unbound.class.metadata.name.as_deref().unwrap_or_default();
         let fits = |capacity: &StorageCapacity| {
@@ -155,7 +157,8 @@ impl Volumes {
             || self.capacities.candidates(labels).any(fits)
     }
 
-    /// Volumes that can still be bound to a claim. Most of those that a node with these labels cannot access are omitted.
+    /// Volumes that can still be bound to a claim. Most of those that a node with these labels
+    /// cannot access are omitted.
     pub fn free<'a>(&'a self, labels: &Labels) -> impl Iterator<Item = &'a PersistentVolume> {
         self.free.candidates(labels).map(|volume| &**volume)
     }
@@ -169,7 +172,8 @@ impl Volumes {
         self.limits.get(node)
     }
 
-    /// The driver and the handle of a claim's volume, or a placeholder for the handle if the volume does not exist yet.
+    /// The driver and the handle of a claim's volume, or a placeholder for the handle if the volume
+    /// does not exist yet.
     pub fn handle(&self, claim: &PersistentVolumeClaim) -> Option<(String, String)> {
         if let Some(volume) = self.volumes.get(claim_volume_name(claim)) {
             let source = volume.spec.as_ref()?.csi.as_ref()?;
@@ -181,7 +185,8 @@ impl Volumes {
         Some((class.provisioner.clone(), placeholder))
     }
 
-    /// Looks up a pod's claims, ordered by ascending size. The error is the reason why the pod cannot run on any node.
+    /// Looks up a pod's claims, ordered by ascending size. The error is the reason why the pod
+    /// cannot run on any node.
     pub fn pod_claims(&self, pod: &DecodedPod) -> Result<Vec<VolumeClaim>, String> {
         let mut claims = Vec::new();
         for name in &pod.claims {
@@ -231,7 +236,8 @@ fn is_free(volume: &PersistentVolume) -> bool {
     !matches!(phase, Some("Bound" | "Released" | "Failed"))
 }
 
-/// A label that every node with access to the volume has, usually its hostname or zone. Empty if there is no such label.
+/// A label that every node with access to the volume has, usually its hostname or zone. Empty if
+/// there is no such label.
 fn index_label(volume: &PersistentVolume) -> Label {
     let spec = volume.spec.as_ref();
     let affinity = spec.and_then(|it| it.node_affinity.as_ref());

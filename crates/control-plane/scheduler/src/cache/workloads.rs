@@ -1,5 +1,6 @@
-//! Services and controllers of pods, for spreading: a pod without constraints of its own is spread together with the pods that
-//! its Services and its controller select (upstream's `helper.DefaultSelector`).
+//! Services and controllers of pods, for spreading: a pod without constraints of its own is spread
+//! together with the pods that its Services and its controller select (upstream's
+//! `helper.DefaultSelector`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -84,7 +85,8 @@ impl Workloads {
         set_or_remove(&mut self.owners, key, selector);
     }
 
-    /// The pods that the default spread constraints count for `pod`. `None` if no Service or controller selects it.
+    /// The pods that the default spread constraints count for `pod`. `None` if no Service or
+    /// controller selects it.
     pub fn peers(&self, pod: &DecodedPod) -> Option<PodSet> {
         let namespace = pod.namespace();
         let mut service_labels = Labels::new();

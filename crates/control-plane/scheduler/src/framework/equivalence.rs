@@ -1,5 +1,5 @@
-//! The equivalence cache: keeps the results of node-local plugins for pods with the same signature, so that only nodes that
-//! have changed are evaluated again.
+//! The equivalence cache: keeps the results of node-local plugins for pods with the same signature,
+//! so that only nodes that have changed are evaluated again.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, DefaultHasher};
@@ -13,7 +13,8 @@ use crate::plugins::node_affinity::NodeAffinity;
 use crate::plugins::registry::{PLUGINS, plugin_index};
 use crate::plugins::{node_affinity, taint_toleration};
 
-/// Maximum number of cached results (classes times nodes). The cache is cleared when it is exceeded.
+/// Maximum number of cached results (classes times nodes). The cache is cleared when it is
+/// exceeded.
 const MAX_CACHED_RESULTS: usize = 4 << 20;
 
 /// Filter code of a slot without a node.
@@ -55,7 +56,8 @@ pub struct EquivalenceClass {
     pub eligible: Vec<u8>,
     /// Per slot: the weighted sum of the scores of `Scope::Usage` plugins.
     pub scores: Vec<i32>,
-    /// Raw scores per slot, for each of `node_scorers`. A vector stays empty while all of its scores are 0.
+    /// Raw scores per slot, for each of `node_scorers`. A vector stays empty while all of its
+    /// scores are 0.
     pub raw: [Vec<i32>; 2],
     /// Like `codes`, but only for `Scope::Node` plugins.
     node_codes: Vec<u16>,
@@ -71,7 +73,8 @@ pub fn node_scorers() -> impl Iterator<Item = usize> {
 }
 
 impl EquivalenceClass {
-    /// Evaluates the nodes that have changed since the last refresh, or all nodes if that is cheaper.
+    /// Evaluates the nodes that have changed since the last refresh, or all nodes if that is
+    /// cheaper.
     pub fn refresh(&mut self, cycle: &CycleState<'_>) {
         let table = &cycle.cache.table;
         let n_slots = table.n_slots();
@@ -112,8 +115,8 @@ impl EquivalenceClass {
         }
     }
 
-    /// Rejects all nodes, and returns the slots of those that the pod names, which the caller evaluates. `None` if the pod names
-    /// none, or has constraints that may depend on other nodes.
+    /// Rejects all nodes, and returns the slots of those that the pod names, which the caller
+    /// evaluates. `None` if the pod names none, or has constraints that may depend on other nodes.
     fn reject_unnamed(&mut self, cycle: &CycleState<'_>) -> Option<Vec<usize>> {
         let (pod, table) = (cycle.pod, &cycle.cache.table);
         let names = pod.node_names.as_ref()?;

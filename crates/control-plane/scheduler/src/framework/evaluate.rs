@@ -5,7 +5,8 @@ use crate::framework::score_groups::{INFEASIBLE, ScoreGroups};
 use crate::framework::{CycleState, Rejection, Scope};
 use crate::plugins::registry::PLUGINS;
 
-/// Nodes that only fail a filter when their nominated pods are counted, as (slot, (plugin index, rejection)).
+/// Nodes that only fail a filter when their nominated pods are counted, as (slot, (plugin index,
+/// rejection)).
 pub type NominatedRejections = Vec<(usize, (usize, Rejection))>;
 
 /// The rejection of every node, for a pod that fits nowhere.
@@ -46,7 +47,8 @@ impl NodeRejections {
     }
 }
 
-/// Finds the best node. Ties go to the first slot at or after `start`, so that equal nodes are used round-robin.
+/// Finds the best node. Ties go to the first slot at or after `start`, so that equal nodes are used
+/// round-robin.
 pub fn evaluate(
     cycle: &mut CycleState<'_>,
     class: &EquivalenceClass,
@@ -65,8 +67,8 @@ pub fn evaluate(
     best.ok_or_else(|| rejections(cycle, class, reserved))
 }
 
-/// Finds the best node when only the cached scores differ between nodes. Cluster-wide filters then only have to run for nodes
-/// that beat the best one so far.
+/// Finds the best node when only the cached scores differ between nodes. Cluster-wide filters then
+/// only have to run for nodes that beat the best one so far.
 fn best_by_cached_score(
     cycle: &CycleState<'_>,
     class: &EquivalenceClass,
@@ -122,7 +124,8 @@ fn rejections(
     rejections
 }
 
-/// Indexes of the plugins whose scores may differ between nodes, except for those whose scores the class has cached.
+/// Indexes of the plugins whose scores may differ between nodes, except for those whose scores the
+/// class has cached.
 fn scorers(cycle: &mut CycleState<'_>, class: &EquivalenceClass) -> Vec<usize> {
     let has_weight = |cycle: &CycleState<'_>, idx: usize| cycle.profile.weight(idx) > 0;
     let mut scorers = Vec::new();
@@ -166,7 +169,8 @@ fn best(
     slots.find(is_best).map(|slot| slot as usize)
 }
 
-/// Groups nodes by everything that these scores depend on, or puts each node in its own group if there would be too many.
+/// Groups nodes by everything that these scores depend on, or puts each node in its own group if
+/// there would be too many.
 fn groups(cycle: &CycleState<'_>, class: &EquivalenceClass, scorers: &[usize]) -> ScoreGroups {
     let n_slots = class.scores.len();
     let mut groups = ScoreGroups::one(n_slots);

@@ -17,7 +17,8 @@ pub enum FitError {
 }
 
 impl FitError {
-    /// A bit mask of the plugins that rejected the pod. If there were no nodes, all bits are set, because any event may help.
+    /// A bit mask of the plugins that rejected the pod. If there were no nodes, all bits are set,
+    /// because any event may help.
     pub fn plugins(&self) -> u32 {
         match self {
             Self::PreFilter(rejected) => 1 << rejected.plugin,

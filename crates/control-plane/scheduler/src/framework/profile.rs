@@ -1,5 +1,5 @@
-//! Scheduler profiles, selected by a pod's `schedulerName`: which plugins filter, the weights of the scores, and whether to
-//! prefer full or empty nodes.
+//! Scheduler profiles, selected by a pod's `schedulerName`: which plugins filter, the weights of
+//! the scores, and whether to prefer full or empty nodes.
 
 /// The default of `spec.schedulerName`.
 pub const DEFAULT_SCHEDULER_NAME: &str = "default-scheduler";

@@ -1,10 +1,11 @@
-//! Runs the registered plugins at the PreFilter and Filter extension points, and maps cluster events to plugins.
+//! Runs the registered plugins at the PreFilter and Filter extension points, and maps cluster
+//! events to plugins.
 
 use crate::framework::{ClusterEvent, CycleState, PreFilterRejection, Rejection, Scope};
 use crate::plugins::registry::PLUGINS;
 
-/// An extra bit in the mask of plugins that rejected a pod. It is set if placing another pod may help, because the pod's affinity
-/// or spread constraints refer to other pods.
+/// An extra bit in the mask of plugins that rejected a pod. It is set if placing another pod may
+/// help, because the pod's affinity or spread constraints refer to other pods.
 pub const DEPENDS_ON_PEERS: u32 = 1 << 31;
 
 impl ClusterEvent {

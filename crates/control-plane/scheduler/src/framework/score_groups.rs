@@ -1,5 +1,5 @@
-//! Groups nodes that would all get the same score, such as the nodes of a zone without pods of a Deployment. Of thousands of
-//! nodes, only one of each group has to be scored.
+//! Groups nodes that would all get the same score, such as the nodes of a zone without pods of a
+//! Deployment. Of thousands of nodes, only one of each group has to be scored.
 
 use crate::cache::topology_column::TopologyColumn;
 
@@ -26,8 +26,8 @@ impl ScoreGroups {
         Self { by_slot: (0..n_slots as u32).collect(), n_groups: n_slots }
     }
 
-    /// Splits the groups by one number per slot, each below `n_numbers`. Returns false if that makes too many groups, in which
-    /// case `self` must not be used any more.
+    /// Splits the groups by one number per slot, each below `n_numbers`. Returns false if that
+    /// makes too many groups, in which case `self` must not be used any more.
     pub fn split(&mut self, n_numbers: usize, numbers: impl Iterator<Item = u32>) -> bool {
         self.n_groups = self.n_groups.saturating_mul(n_numbers);
         if self.n_groups > MAX_GROUPS {
@@ -59,7 +59,8 @@ impl ScoreGroups {
         leaders.into_iter().map(|(_, slot)| slot).collect()
     }
 
-    /// Returns a predicate for slots that tie with one of `leaders`: they have the same group and the same score.
+    /// Returns a predicate for slots that tie with one of `leaders`: they have the same group and
+    /// the same score.
     pub fn equals(&self, leaders: &[u32], scores: &[i32]) -> impl Fn(&u32) -> bool {
         let mut best_scores = vec![INFEASIBLE; self.n_groups];
         for leader in leaders {

@@ -1,4 +1,5 @@
-//! Filters nodes by devices: each of the pod's ResourceClaims must be allocated on the node, or be allocatable there.
+//! Filters nodes by devices: each of the pod's ResourceClaims must be allocated on the node, or be
+//! allocatable there.
 
 use kontiki_apimachinery::scheduling::node_terms_match;
 

@@ -1,5 +1,5 @@
-//! Prefers nodes that already have the pod's images. Images count by their size, and less if only few nodes have them, so that
-//! a rare image does not attract all pods to one node.
+//! Prefers nodes that already have the pod's images. Images count by their size, and less if only
+//! few nodes have them, so that a rare image does not attract all pods to one node.
 
 use k8s_openapi::api::core::v1::Container;
 

@@ -1,4 +1,5 @@
-//! Affinity and anti-affinity between pods, including the rules of pods that are already running (symmetry).
+//! Affinity and anti-affinity between pods, including the rules of pods that are already running
+//! (symmetry).
 
 use std::borrow::Cow;
 
@@ -10,7 +11,8 @@ use crate::framework::{
     ClusterEvent, CycleState, MAX_SCORE, Plugin, Rejection, Scope, normalize_with,
 };
 
-/// The weight of a placed pod's required affinity term that matches the pending pod (upstream's `hardPodAffinityWeight`).
+/// The weight of a placed pod's required affinity term that matches the pending pod (upstream's
+/// `hardPodAffinityWeight`).
 const HARD_WEIGHT: i64 = 1;
 
 const AFFINITY_MISMATCH: &str = "node(s) didn't match pod affinity rules";
@@ -37,7 +39,8 @@ impl DomainCounts<'_> {
         (id != NO_DOMAIN).then(|| self.pods.get(id as usize))
     }
 
-    /// Keeps the slots whose domain satisfies `keep`, whose argument is whether the domain has matching pods.
+    /// Keeps the slots whose domain satisfies `keep`, whose argument is whether the domain has
+    /// matching pods.
     fn retain(&self, slots: &mut Vec<u32>, keep: impl Fn(bool) -> bool, keep_unlabeled: bool) {
         // A lookup table avoids searching the sparse counts once per node.
         let mut keep_domain = vec![keep(false); self.column.n_domain_ids()];
@@ -117,7 +120,8 @@ pub struct State<'a> {
     existing_anti_affinity: ByTopology<'a>,
     anti_affinity: ByTopology<'a>,
     affinity: ByTopology<'a>,
-    /// No placed pod matches the required affinity, but the pod matches it itself, so it may be the first of its group.
+    /// No placed pod matches the required affinity, but the pod matches it itself, so it may be the
+    /// first of its group.
     is_first_of_group: bool,
     weights: Vec<Weights<'a>>,
 }

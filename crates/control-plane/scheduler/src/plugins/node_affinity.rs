@@ -27,8 +27,8 @@ pub fn admits(table: &NodeTable, pod: &DecodedPod, slot: usize) -> bool {
     matches_node_affinity(&pod.pod, labels, table.name(slot))
 }
 
-/// False if the pod names specific nodes and this is not one of them. Such nodes skip the filters, and are all rejected with
-/// `NOT_NAMED` (upstream's `PreFilterResult`).
+/// False if the pod names specific nodes and this is not one of them. Such nodes skip the filters,
+/// and are all rejected with `NOT_NAMED` (upstream's `PreFilterResult`).
 pub fn is_named(table: &NodeTable, pod: &DecodedPod, slot: usize) -> bool {
     let name = table.name(slot);
     let is_listed = |names: &Vec<String>| names.binary_search_by_key(&name, |it| it).is_ok();

@@ -1,4 +1,5 @@
-//! Filters nodes without enough free resources. Prefers emptier nodes, or fuller ones if the profile says so.
+//! Filters nodes without enough free resources. Prefers emptier nodes, or fuller ones if the
+//! profile says so.
 
 use std::borrow::Cow;
 
@@ -81,7 +82,8 @@ impl Plugin for NodeResourcesFit {
         }
         for_each_insufficient(cycle, slot, |resource| {
             let name = resource.name;
-            // The request is rounded up and the free amount down, so that the request never seems to fit.
+            // The request is rounded up and the free amount down, so that the request never seems
+            // to fit.
             let request = amount(name, resource.request, MIB - 1);
             let free = amount(name, resource.free.max(0), 0);
             parts.push(format!("{request} {name} free, has {free}"));
@@ -126,7 +128,8 @@ fn insufficient_message(name: &str) -> Cow<'static, str> {
 
 const MIB: i64 = 1 << 20;
 
-/// An amount in the notation of manifests. Bytes are rounded down to whole MiB after `round_up` is added.
+/// An amount in the notation of manifests. Bytes are rounded down to whole MiB after `round_up` is
+/// added.
 fn amount(resource: &str, value: i64, round_up: i64) -> String {
     let n_mib = value.saturating_add(round_up) / MIB;
     match resource {

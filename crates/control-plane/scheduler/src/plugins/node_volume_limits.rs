@@ -35,7 +35,8 @@ impl Plugin for NodeVolumeLimits {
         let Some(limits) = cycle.cache.volumes.limits(cycle.cache.table.name(slot)) else {
             return Ok(());
         };
-        // Claims only have to be resolved to volumes and drivers on the few nodes that are close to a limit.
+        // Claims only have to be resolved to volumes and drivers on the few nodes that are close to
+        // a limit.
         let n_claims = cycle.cache.table.n_claims[slot] + cycle.pod.claims.len() as i64;
         if limits.values().all(|limit| n_claims <= *limit) {
             return Ok(());

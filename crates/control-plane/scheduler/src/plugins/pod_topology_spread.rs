@@ -1,5 +1,6 @@
-//! Spreads pods evenly over zones, hosts or other topologies: hard constraints filter nodes, soft ones score them. A pod
-//! without constraints is spread softly over hosts and zones, together with the pods of its Services and its controller.
+//! Spreads pods evenly over zones, hosts or other topologies: hard constraints filter nodes, soft
+//! ones score them. A pod without constraints is spread softly over hosts and zones, together with
+//! the pods of its Services and its controller.
 
 use std::borrow::Cow;
 
@@ -42,11 +43,13 @@ struct SoftConstraint<'a> {
 pub struct State<'a> {
     hard: Vec<HardConstraint<'a>>,
     soft: Vec<SoftConstraint<'a>>,
-    /// Whether nodes that lack any of the topology labels are ignored. True unless the default constraints apply.
+    /// Whether nodes that lack any of the topology labels are ignored. True unless the default
+    /// constraints apply.
     require_all_labels: bool,
 }
 
-/// The eligibility bits that a node needs in order to be counted, from `nodeAffinityPolicy` and `nodeTaintsPolicy`.
+/// The eligibility bits that a node needs in order to be counted, from `nodeAffinityPolicy` and
+/// `nodeTaintsPolicy`.
 fn required_bits(spread: &SpreadConstraint) -> u8 {
     u8::from(spread.honor_affinity) * MATCHES_NODE_AFFINITY
         + u8::from(spread.honor_taints) * TOLERATES_TAINTS
@@ -140,7 +143,8 @@ impl<'a> SoftConstraint<'a> {
         let scores_all = !require_all_labels || is_complete;
         let is_scored = |slot: usize| scores_all || has_all_labels(columns, slot);
         let scored = || feasible.iter().filter(|slot| is_scored(**slot as usize));
-        // For the hostname key, pods are counted per node, regardless of the node inclusion policies.
+        // For the hostname key, pods are counted per node, regardless of the node inclusion
+        // policies.
         let is_by_slot = &*spread.topology_key == HOSTNAME;
         let (pods, size) = if is_by_slot {
             let pods = cycle.cache.counters.pod_counts(counter.index);

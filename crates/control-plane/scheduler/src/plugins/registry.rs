@@ -8,7 +8,8 @@ use crate::framework::profile::{DEFAULT_SCHEDULER_NAME, Profile, ScoringStrategy
 /// The highest allowed score weight. It keeps sums of weighted scores within 32 bits.
 const MAX_WEIGHT: i64 = 1_000_000;
 
-/// All plugins in upstream's default order, with narrow scopes first. A node is reported with its first rejection.
+/// All plugins in upstream's default order, with narrow scopes first. A node is reported with its
+/// first rejection.
 pub static PLUGINS: &[&dyn Plugin] = &[
     &super::node_unschedulable::NodeUnschedulable,
     &super::taint_toleration::TaintToleration,

@@ -1,4 +1,5 @@
-//! Filters nodes with taints that the pod does not tolerate, and prefers nodes with fewer `PreferNoSchedule` taints.
+//! Filters nodes with taints that the pod does not tolerate, and prefers nodes with fewer
+//! `PreferNoSchedule` taints.
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 use kontiki_apimachinery::scheduling::any_tolerates;

@@ -1,4 +1,5 @@
-//! Filters nodes from which the pod's volumes cannot be reached, or where unbound claims cannot get a volume.
+//! Filters nodes from which the pod's volumes cannot be reached, or where unbound claims cannot get
+//! a volume.
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kontiki_apimachinery::volumes::{NodeRef, find_matching_volume, is_accessible_from};
@@ -15,7 +16,8 @@ const NOT_ENOUGH_STORAGE: &str = "node(s) did not have enough free storage";
 
 pub struct VolumeBinding;
 
-/// The reason why a claim cannot get a volume on a node, if any. `taken` holds the volumes of the pod's previous claims.
+/// The reason why a claim cannot get a volume on a node, if any. `taken` holds the volumes of the
+/// pod's previous claims.
 fn binding_failure<'a>(
     cycle: &'a CycleState<'_>,
     unbound: &UnboundClaim,
@@ -23,8 +25,9 @@ fn binding_failure<'a>(
     taken: &mut Vec<&'a PersistentVolume>,
 ) -> Option<&'static str> {
     let table = &cycle.cache.table;
-    // A claim that is being provisioned sticks to its selected node while that node exists. A static volume that was picked
-    // earlier may have been bound to another claim since, so it is searched for again.
+    // A claim that is being provisioned sticks to its selected node while that node exists. A
+    // static volume that was picked earlier may have been bound to another claim since, so it is
+    // searched for again.
     let selected_node = unbound.selected_node().filter(|_| unbound.is_dynamic());
     if let Some(selected_node) = selected_node.filter(|it| table.find(it).is_some()) {
         return (selected_node != node.name).then_some(NO_VOLUME_TO_BIND);

@@ -1,5 +1,5 @@
-//! Prevents conflicting use of volumes: a ReadWriteOncePod claim can only be used by one pod in the cluster, and some inline
-//! disks only by one pod per node.
+//! Prevents conflicting use of volumes: a ReadWriteOncePod claim can only be used by one pod in the
+//! cluster, and some inline disks only by one pod per node.
 
 use k8s_openapi::api::core::v1::Volume;
 
@@ -11,7 +11,8 @@ const DISK_CONFLICT: &str = "node(s) had no available disk";
 
 pub struct VolumeRestrictions;
 
-/// Whether two volumes are the same disk and cannot share it. All kinds except EBS can be shared read-only.
+/// Whether two volumes are the same disk and cannot share it. All kinds except EBS can be shared
+/// read-only.
 fn conflict(one: &Volume, other: &Volume) -> bool {
     let both_read_only = |one: Option<bool>, other: Option<bool>| one == Some(true) && one == other;
     if let (Some(one), Some(other)) = (&one.gce_persistent_disk, &other.gce_persistent_disk)

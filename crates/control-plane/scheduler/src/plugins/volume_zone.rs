@@ -9,7 +9,8 @@ const ZONE_CONFLICT: &str = "node(s) had no available volume zone";
 
 pub struct VolumeZone;
 
-/// Labels on which a volume and its node must agree if the volume has them, each with the key that the node may use instead.
+/// Labels on which a volume and its node must agree if the volume has them, each with the key that
+/// the node may use instead.
 const TOPOLOGY: [(&str, &str); 4] = [
     ("failure-domain.beta.kubernetes.io/zone", ZONE),
     ("failure-domain.beta.kubernetes.io/region", REGION),

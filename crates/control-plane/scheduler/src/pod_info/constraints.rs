@@ -36,7 +36,8 @@ pub struct PodConstraints {
     pub hard_spread: Vec<SpreadConstraint>,
     /// `ScheduleAnyway` spread constraints.
     pub soft_spread: Vec<SpreadConstraint>,
-    /// The sorted names of the only nodes that the node affinity allows, if it selects by name, as for DaemonSet pods.
+    /// The sorted names of the only nodes that the node affinity allows, if it selects by name, as
+    /// for DaemonSet pods.
     pub node_names: Option<Vec<String>>,
     /// Node-local plugins give the same results for pods with equal signatures.
     pub signature: Arc<str>,
@@ -104,8 +105,8 @@ fn or_empty<T>(list: Option<&Option<Vec<T>>>) -> &[T] {
     list.and_then(Option::as_deref).unwrap_or_default()
 }
 
-/// Whether two pods have equal constraints. This must compare everything that `PodConstraints::new` reads. Labels are only
-/// compared if a constraint uses them, because binding adds labels to a pod.
+/// Whether two pods have equal constraints. This must compare everything that `PodConstraints::new`
+/// reads. Labels are only compared if a constraint uses them, because binding adds labels to a pod.
 pub fn have_same_constraints(one: &Pod, other: &Pod) -> bool {
     let (Some(spec), Some(others)) = (&one.spec, &other.spec) else {
         return false;

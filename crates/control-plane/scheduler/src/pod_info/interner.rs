@@ -1,4 +1,5 @@
-//! Builds `PodInfo`s that share their labels and constraints. Of the pods with one digest, only the first is decoded.
+//! Builds `PodInfo`s that share their labels and constraints. Of the pods with one digest, only the
+//! first is decoded.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::Hash;
@@ -12,7 +13,8 @@ use crate::pod_info::constraints::{PodConstraints, have_same_constraints, uses_p
 use crate::pod_info::label_group::LabelGroup;
 use crate::pod_info::source::{PodHeader, PodSource};
 
-/// Maximum number of remembered digests. At this limit all are forgotten, and one pod of each is decoded again.
+/// Maximum number of remembered digests. At this limit all are forgotten, and one pod of each is
+/// decoded again.
 const MAX_DIGESTS: usize = 1 << 16;
 /// A pool drops its unused values once it has grown to twice its used size plus this many.
 const GC_THRESHOLD: usize = 1024;
@@ -58,7 +60,8 @@ pub struct PodInterner {
     by_digest: HashMap<Box<str>, Arc<PodConstraints>>,
     /// Like `by_digest`, for constraints that use the values of the pod's own labels.
     by_digest_and_group: HashMap<(Box<str>, Arc<LabelGroup>), Arc<PodConstraints>>,
-    /// The last decoded pod. Pods with the same template often arrive one after another, and need to be parsed only once.
+    /// The last decoded pod. Pods with the same template often arrive one after another, and need
+    /// to be parsed only once.
     last: Option<(Arc<Pod>, Arc<PodConstraints>)>,
 }
 

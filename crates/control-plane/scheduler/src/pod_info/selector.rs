@@ -32,7 +32,8 @@ enum Operator {
     DoesNotExist,
 }
 
-/// A label selector, whose requirements must all hold. `None` matches nothing, like an absent selector.
+/// A label selector, whose requirements must all hold. `None` matches nothing, like an absent
+/// selector.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Selector(Option<Vec<Requirement>>);
 
@@ -80,7 +81,8 @@ impl Selector {
         self.0.as_ref().is_some_and(Vec::is_empty)
     }
 
-    /// Requires `keys` to have the same values as in `labels` (`matchLabelKeys`), or other values (`mismatchLabelKeys`).
+    /// Requires `keys` to have the same values as in `labels` (`matchLabelKeys`), or other values
+    /// (`mismatchLabelKeys`).
     pub fn with_label_keys(self, keys: Option<&[String]>, labels: &Labels, same: bool) -> Self {
         let operator = if same { Operator::In } else { Operator::NotIn };
         let requirements = keys.into_iter().flatten().filter_map(|key| {

@@ -6,10 +6,12 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_apimachinery::pod::PodPhase;
 
-/// One version of a pod, which the scheduler holds on to and decodes when it needs more than its constraints.
+/// One version of a pod, which the scheduler holds on to and decodes when it needs more than its
+/// constraints.
 pub trait PodSource: Debug + Send + Sync {
     fn name(&self) -> &str;
-    /// `None` if it is not a valid pod. Implementations may skip the fields that the scheduler does not read.
+    /// `None` if it is not a valid pod. Implementations may skip the fields that the scheduler does
+    /// not read.
     fn decode(&self) -> Option<Arc<Pod>>;
 }
 
@@ -36,7 +38,8 @@ pub struct PodHeader<'a> {
     pub nominated_node: &'a str,
     pub phase: PodPhase,
     pub is_terminating: bool,
-    /// Pods with the same digest and labels must have the same requests, ports and constraints. A pod must have no digest if
-    /// its spec has changed, or if it has scheduling gates, claims or inline disks.
+    /// Pods with the same digest and labels must have the same requests, ports and constraints. A
+    /// pod must have no digest if its spec has changed, or if it has scheduling gates, claims or
+    /// inline disks.
     pub digest: Option<&'a str>,
 }

@@ -1,4 +1,5 @@
-//! Affinity terms and spread constraints in a comparable form, so that pods with equal ones share a counter.
+//! Affinity terms and spread constraints in a comparable form, so that pods with equal ones share a
+//! counter.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,7 +10,8 @@ use crate::pod_info::selector::{Labels, Selector};
 
 pub const HOSTNAME: &str = "kubernetes.io/hostname";
 pub const ZONE: &str = "topology.kubernetes.io/zone";
-/// The topology key and `maxSkew` of upstream's system default constraints, for pods that have none.
+/// The topology key and `maxSkew` of upstream's system default constraints, for pods that have
+/// none.
 const DEFAULTS: [(&str, i64); 2] = [(HOSTNAME, 3), (ZONE, 5)];
 
 /// Selects pods by namespace and labels.
@@ -83,7 +85,8 @@ impl SpreadConstraint {
         }
     }
 
-    /// The default constraints, all soft, over the pods that a pod's Services and controller select.
+    /// The default constraints, all soft, over the pods that a pod's Services and controller
+    /// select.
     pub fn defaults(peers: PodSet) -> Vec<Self> {
         let peers = Arc::new(peers);
         let default = |(key, max_skew): (&str, i64)| Self {

@@ -29,8 +29,8 @@ impl Budgets {
         set_or_remove(&mut self.0, (key.0.to_owned(), key.1.to_owned()), budget);
     }
 
-    /// Splits pods into those whose eviction would violate a budget if all preceding pods were evicted too, and the rest.
-    /// Both halves keep the order of `pods`.
+    /// Splits pods into those whose eviction would violate a budget if all preceding pods were
+    /// evicted too, and the rest. Both halves keep the order of `pods`.
     pub fn split_by_violation(
         &self,
         pods: &[Arc<PodInfo>],

@@ -1,4 +1,5 @@
-//! Event handlers: decodes the API objects that the scheduler watches, and passes them to the cache and the queue.
+//! Event handlers: decodes the API objects that the scheduler watches, and passes them to the cache
+//! and the queue.
 
 use std::sync::Arc;
 
@@ -17,7 +18,8 @@ use crate::framework::equivalence::EquivalenceCache;
 use crate::pod_info::selector::Labels;
 use crate::scheduler::Scheduler;
 
-/// The resources that the scheduler watches, in the order of the initial load. Pods come last because they refer to the rest.
+/// The resources that the scheduler watches, in the order of the initial load. Pods come last
+/// because they refer to the rest.
 pub const WATCHED_RESOURCES: [&ResourceId; 18] = [
     resources::NODES,
     resources::NAMESPACES,
@@ -69,7 +71,8 @@ impl<T> Selecting<T> {
     }
 }
 
-/// Decodes an object. The inner `None` means that it was deleted, and the outer one that decoding failed.
+/// Decodes an object. The inner `None` means that it was deleted, and the outer one that decoding
+/// failed.
 fn typed<T>(object: &impl Object, exists: bool) -> Option<Option<Arc<T>>>
 where
     T: DeserializeOwned + Send + Sync + 'static,
@@ -78,8 +81,9 @@ where
 }
 
 impl Scheduler {
-    /// Informs the scheduler that an object has changed or was deleted. An object that cannot be decoded keeps its last known
-    /// state: if it counted as deleted, its resources or devices would be given away.
+    /// Informs the scheduler that an object has changed or was deleted. An object that cannot be
+    /// decoded keeps its last known state: if it counted as deleted, its resources or devices would
+    /// be given away.
     pub fn observe(&mut self, object: &impl Object, exists: bool, now_ms: u64) {
         // The caller has logged the error.
         let _ = self.dispatch(object, exists, now_ms);

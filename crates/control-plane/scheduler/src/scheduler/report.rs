@@ -1,6 +1,8 @@
-//! Collects the results of all plugins for all nodes, to explain why a pod is on its node or cannot be scheduled.
+//! Collects the results of all plugins for all nodes, to explain why a pod is on its node or cannot
+//! be scheduled.
 //!
-//! This runs the same plugins as a scheduling cycle, but is slower: it uses no cached results, and continues after a rejection.
+//! This runs the same plugins as a scheduling cycle, but is slower: it uses no cached results, and
+//! continues after a rejection.
 
 use std::sync::Arc;
 
@@ -51,7 +53,8 @@ impl NodeReport {
 }
 
 impl Scheduler {
-    /// Runs all plugins on all nodes. A pod that is already bound is evaluated as if it were pending.
+    /// Runs all plugins on all nodes. A pod that is already bound is evaluated as if it were
+    /// pending.
     pub fn report(&mut self, pod: Arc<Pod>) -> Report {
         let info = DecodedPod { info: self.interner.intern_decoded(&pod), pod };
         let placed = self.cache.remove_pod(&info.uid);

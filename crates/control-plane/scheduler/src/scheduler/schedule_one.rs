@@ -1,4 +1,5 @@
-//! The scheduling cycle: pops the pod with the highest priority, picks a node or preempts, and assumes the pod at once.
+//! The scheduling cycle: pops the pod with the highest priority, picks a node or preempts, and
+//! assumes the pod at once.
 
 use std::sync::Arc;
 
@@ -24,7 +25,8 @@ pub struct PodRef {
 /// What to do with one pending pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// Bind the pod. Its resources stay reserved until the bound pod is observed or `bind_failed` is called.
+    /// Bind the pod. Its resources stay reserved until the bound pod is observed or `bind_failed`
+    /// is called.
     Bind { pod: PodRef, node: String },
     /// The pod currently fits on no node.
     Unschedulable {
@@ -38,7 +40,8 @@ pub enum Decision {
     },
 }
 
-/// Maximum number of unschedulable pods per batch. One preemption costs as much as hundreds of bindings, and delays them all.
+/// Maximum number of unschedulable pods per batch. One preemption costs as much as hundreds of
+/// bindings, and delays them all.
 const MAX_UNSCHEDULABLE_PER_BATCH: usize = 20;
 
 /// The selected slot, or the failure and the pod's eligibility bits per slot.
@@ -93,7 +96,8 @@ impl Scheduler {
             rejected_by |= DEPENDS_ON_PEERS;
         }
         self.queue.add_unschedulable(pod.info.clone(), attempts, rejected_by, now_ms);
-        // A victim that still waits for its volumes is not bound yet: releasing it frees its resources at once.
+        // A victim that still waits for its volumes is not bound yet: releasing it frees its
+        // resources at once.
         victims.retain(|victim| !self.release_if_waiting(&victim.uid, now_ms));
         Decision::Unschedulable {
             pod: pod_ref(&pod),
@@ -122,7 +126,8 @@ impl Scheduler {
         self.claim_updates.insert(pod.uid.clone(), claim_updates);
     }
 
-    /// The other nominated pods of equal or higher priority, with their slots. `pod` must leave room for them.
+    /// The other nominated pods of equal or higher priority, with their slots. `pod` must leave
+    /// room for them.
     pub(crate) fn competing_nominees(&self, pod: &PodInfo) -> Vec<(usize, Arc<PodInfo>)> {
         self.nominated
             .iter()
@@ -178,7 +183,8 @@ impl Scheduler {
         selection
     }
 
-    /// Runs preemption. Returns the nominated node, the victims, and the reason if preemption is not possible.
+    /// Runs preemption. Returns the nominated node, the victims, and the reason if preemption is
+    /// not possible.
     fn try_preemption(
         &mut self,
         preemptor: &Preemptor<'_>,
@@ -213,7 +219,8 @@ impl Scheduler {
             Preemption::None(reason) => (None, Vec::new(), reason),
             Preemption::Nominated { slot, victims } => {
                 let node = self.cache.table.name(slot).to_owned();
-                // Pods of lower priority that are nominated for the same node have to look for another one.
+                // Pods of lower priority that are nominated for the same node have to look for
+                // another one.
                 let keeps_nomination = |(other, info): &(String, Arc<PodInfo>)| {
                     *other != node || info.priority >= pod.priority
                 };

@@ -1,5 +1,5 @@
-//! Pods that are waiting for their volumes. A node is chosen first, so that the volumes can be created for it; its resources
-//! stay reserved meanwhile.
+//! Pods that are waiting for their volumes. A node is chosen first, so that the volumes can be
+//! created for it; its resources stay reserved meanwhile.
 
 use crate::cache::CounterLookups;
 use crate::cache::volumes::VolumeClaim;
@@ -11,14 +11,15 @@ use crate::scheduler::Scheduler;
 use crate::scheduler::schedule_one::{Decision, pod_ref};
 
 impl Scheduler {
-    /// Holds back the binding of an assumed pod whose claims have a selected node, until its volumes are bound.
+    /// Holds back the binding of an assumed pod whose claims have a selected node, until its
+    /// volumes are bound.
     pub fn wait_for_volumes(&mut self, uid: &str) {
         self.waiting.insert(uid.into());
         self.volumes_changed = true;
     }
 
-    /// Returns the bindings of waiting pods whose volumes are now ready. Pods that can no longer get their volumes on the
-    /// selected node are requeued.
+    /// Returns the bindings of waiting pods whose volumes are now ready. Pods that can no longer
+    /// get their volumes on the selected node are requeued.
     pub fn take_ready_bindings(&mut self, now_ms: u64) -> Vec<Decision> {
         let mut ready = Vec::new();
         if !std::mem::take(&mut self.volumes_changed) {
@@ -34,7 +35,8 @@ impl Scheduler {
         ready
     }
 
-    /// Releases a pod's node if the pod is still waiting for its volumes, and returns whether it was.
+    /// Releases a pod's node if the pod is still waiting for its volumes, and returns whether it
+    /// was.
     pub(crate) fn release_if_waiting(&mut self, uid: &str, now_ms: u64) -> bool {
         let was_waiting = self.waiting.remove(uid);
         if was_waiting {

@@ -65,7 +65,8 @@ fn gpu_request(mut request: Value) -> Value {
     json!({"requests": [{"name": "gpu", "exactly": request}]})
 }
 
-/// Schedules a pod that uses a claim. Returns its node and its claim updates, or the failure message.
+/// Schedules a pod that uses a claim. Returns its node and its claim updates, or the failure
+/// message.
 fn schedule(
     scheduler: &mut Scheduler,
     pod: &str,

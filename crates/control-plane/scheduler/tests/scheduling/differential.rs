@@ -1,5 +1,6 @@
-//! A differential test on random clusters. Every filter must agree with a naive reference implementation while nodes and pods
-//! are added, changed and removed, and the scheduler must pick a feasible node with the highest score.
+//! A differential test on random clusters. Every filter must agree with a naive reference
+//! implementation while nodes and pods are added, changed and removed, and the scheduler must pick
+//! a feasible node with the highest score.
 //!
 //! `KONTIKI_DIFFERENTIAL=10000` sets the number of clusters.
 
@@ -116,7 +117,8 @@ impl Harness {
         }
     }
 
-    /// Creates a pod, compares the filter results for every node, and binds the pod where the scheduler decides.
+    /// Creates a pod, compares the filter results for every node, and binds the pod where the
+    /// scheduler decides.
     fn step(&mut self, name: &str) {
         let mut pod = self.generator.pod(name);
         let report = self.scheduler.report(typed(&pod));

@@ -1,4 +1,5 @@
-//! Placement decisions and failure messages for each filter, and the consistency of the equivalence cache.
+//! Placement decisions and failure messages for each filter, and the consistency of the equivalence
+//! cache.
 
 use std::sync::Arc;
 
@@ -274,7 +275,8 @@ fn preemption_evicts_the_lowest_priority_pod() {
     );
 }
 
-/// Schedules each pod both in a long-lived scheduler and in a new one with an empty equivalence cache.
+/// Schedules each pod both in a long-lived scheduler and in a new one with an empty equivalence
+/// cache.
 #[test]
 fn equivalence_cache_agrees_with_a_fresh_scheduler() {
     let generator = SeededRandom::new(7);
@@ -320,7 +322,8 @@ fn equivalence_cache_agrees_with_a_fresh_scheduler() {
         };
         let from_cache = schedule(&mut cached, new.clone());
         match (from_cache, schedule(&mut fresh, new.clone())) {
-            // Ties are broken round-robin, so the two schedulers may pick different nodes with the same score.
+            // Ties are broken round-robin, so the two schedulers may pick different nodes with the
+            // same score.
             (Ok(node), Ok(fresh_node)) => {
                 assert_eq!(score(&node), score(&fresh_node), "pod {idx}: {report:#?}");
                 placed.push(bound(&new, &node));

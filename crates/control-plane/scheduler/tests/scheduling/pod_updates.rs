@@ -1,4 +1,5 @@
-//! Updates of placed pods: a resized pod uses its new requests, and one that fails to decode keeps its previous ones.
+//! Updates of placed pods: a resized pod uses its new requests, and one that fails to decode keeps
+//! its previous ones.
 
 use kontiki_base::resources::{NODES, PODS};
 use kontiki_scheduler::{Decision, Scheduler};

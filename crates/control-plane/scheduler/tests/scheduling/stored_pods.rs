@@ -1,4 +1,5 @@
-//! Stored pods: one is decoded per digest, and others only for their own scheduling cycle or for preemption.
+//! Stored pods: one is decoded per digest, and others only for their own scheduling cycle or for
+//! preemption.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -10,7 +10,8 @@ fn typed<T: DeserializeOwned>(object: Value) -> Arc<T> {
     Arc::new(serde_json::from_value(object).unwrap())
 }
 
-/// Two nodes in two zones, and the StorageClasses `later` (dynamic provisioning) and `static` (no provisioner).
+/// Two nodes in two zones, and the StorageClasses `later` (dynamic provisioning) and `static` (no
+/// provisioner).
 fn cluster() -> Scheduler {
     let mut scheduler = Scheduler::default();
     for (name, zone) in [("n1", "a"), ("n2", "b")] {

@@ -1,5 +1,5 @@
-//! Port-forward over SPDY. For each connection, the client opens an error stream and a data stream, which have the same
-//! `requestid` header.
+//! Port-forward over SPDY. For each connection, the client opens an error stream and a data stream,
+//! which have the same `requestid` header.
 
 use std::collections::HashMap;
 
@@ -14,7 +14,8 @@ use tokio::sync::mpsc;
 use super::Dial;
 use crate::spdy::{self, Disconnected, Event, Reader, Sender, StreamId, reset};
 
-/// The maximum number of a client's open connections, and of pairs that wait for their second stream.
+/// The maximum number of a client's open connections, and of pairs that wait for their second
+/// stream.
 const MAX_CONNECTIONS: usize = 256;
 
 /// Serves a client until it closes its connection.
@@ -96,7 +97,8 @@ impl<D: Dial> Session<D> {
         let (Some(kind), Some(port), true) = (kind, port, is_below_limit) else {
             return self.sender.reset(stream, reset::REFUSED_STREAM).await;
         };
-        // Old clients send no request id. They open the error stream first, and the data stream immediately after it.
+        // Old clients send no request id. They open the error stream first, and the data stream
+        // immediately after it.
         let request = match (header("requestid").filter(|id| !id.is_empty()), kind) {
             (Some(id), _) => id.to_owned(),
             (None, "error") => stream.to_string(),
@@ -147,7 +149,8 @@ impl Connection {
         self.sender.data(self.error, Bytes::from(message)).await
     }
 
-    /// Copies bytes in both directions until the pod closes the connection or the client disconnects.
+    /// Copies bytes in both directions until the pod closes the connection or the client
+    /// disconnects.
     async fn copy(
         &self,
         tunnel: Tunnel,

@@ -1,5 +1,5 @@
-//! Port-forward over the channels of a WebSocket: the n-th port uses channel 2n for data and 2n+1 for errors. The first message
-//! of each channel contains the port's number.
+//! Port-forward over the channels of a WebSocket: the n-th port uses channel 2n for data and 2n+1
+//! for errors. The first message of each channel contains the port's number.
 
 use bytes::Bytes;
 use futures::StreamExt as _;

@@ -1,4 +1,5 @@
-//! exec and attach over SPDY. The client opens one stream for each channel, and a header names the channel.
+//! exec and attach over SPDY. The client opens one stream for each channel, and a header names the
+//! channel.
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;

@@ -1,4 +1,5 @@
-//! The initial dictionary for the compression of headers (SPDY/3, 2.6.10.1): words with their lengths, followed by text.
+//! The initial dictionary for the compression of headers (SPDY/3, 2.6.10.1): words with their
+//! lengths, followed by text.
 
 use std::sync::LazyLock;
 

@@ -1,4 +1,5 @@
-//! Header blocks: length-prefixed names and values, compressed by one zlib stream for the whole connection.
+//! Header blocks: length-prefixed names and values, compressed by one zlib stream for the whole
+//! connection.
 
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, Status};
 
@@ -7,7 +8,8 @@ use super::dictionary::DICTIONARY;
 
 /// The maximum size of a decompressed block. A small frame could contain a much larger one.
 const MAX_BLOCK_BYTES: usize = 64 * 1024;
-/// The maximum ratio of decompressed to compressed bytes on a connection, beyond one block. Real clients stay below 10.
+/// The maximum ratio of decompressed to compressed bytes on a connection, beyond one block. Real
+/// clients stay below 10.
 const MAX_RATIO: u64 = 64;
 /// The number of bytes that are decompressed at once.
 const STEP_BYTES: usize = 4 * 1024;
@@ -112,7 +114,8 @@ impl Encoder {
             plain.extend_from_slice(&(text.len() as u32).to_be_bytes());
             plain.extend_from_slice(text.as_bytes());
         }
-        // Incompressible text grows by a few bytes. The flush and the header of the zlib stream need some more.
+        // Incompressible text grows by a few bytes. The flush and the header of the zlib stream
+        // need some more.
         let mut compressed = Vec::with_capacity(2 * plain.len() + 128);
         let done = self.0.compress_vec(&plain, &mut compressed, FlushCompress::Sync);
         debug_assert!(done.is_ok() && compressed.len() < compressed.capacity());

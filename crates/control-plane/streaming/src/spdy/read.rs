@@ -1,4 +1,5 @@
-//! Reads a client's frames. Data is returned as it arrives; control frames are collected, because they are small.
+//! Reads a client's frames. Data is returned as it arrives; control frames are collected, because
+//! they are small.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
@@ -36,7 +37,8 @@ pub struct Reader<R> {
     io: R,
     buffer: BytesMut,
     decoder: Decoder,
-    /// The data frame that is being read: its stream, the number of remaining bytes, and its FIN flag.
+    /// The data frame that is being read: its stream, the number of remaining bytes, and its FIN
+    /// flag.
     data: Option<(StreamId, usize, bool)>,
     last_stream: StreamId,
 }

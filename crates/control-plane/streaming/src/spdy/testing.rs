@@ -23,7 +23,8 @@ pub fn data(stream: u32, data: &[u8], is_last: bool) -> Vec<u8> {
     [&header.encode()[..], data].concat()
 }
 
-/// The data that a client has received on each stream, and the streams that the server has ended or reset.
+/// The data that a client has received on each stream, and the streams that the server has ended or
+/// reset.
 #[derive(Default)]
 pub struct Received {
     pub data: BTreeMap<StreamId, Vec<u8>>,

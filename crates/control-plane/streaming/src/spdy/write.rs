@@ -1,6 +1,8 @@
-//! Writes frames to a client. All tasks of a connection put their messages into one queue, and one task writes them.
+//! Writes frames to a client. All tasks of a connection put their messages into one queue, and one
+//! task writes them.
 //!
-//! Ping replies have their own queue, so that they do not wait behind data that the client does not read.
+//! Ping replies have their own queue, so that they do not wait behind data that the client does not
+//! read.
 
 use bytes::{Buf as _, Bytes};
 use kontiki_base::limits::TUNNEL_CHUNKS;
@@ -76,7 +78,8 @@ impl Sender {
         self.send(Message::GoAway(last_stream)).await
     }
 
-    /// Replies to a ping, unless an earlier reply is still queued. One reply is enough to show that the connection works.
+    /// Replies to a ping, unless an earlier reply is still queued. One reply is enough to show that
+    /// the connection works.
     pub fn pong(&self, id: u32) {
         let _ = self.pongs.try_send(id);
     }
@@ -122,7 +125,8 @@ impl Queue {
     }
 }
 
-/// Encodes a frame, except for the data of a stream. The data is returned, so that it can be written without copying it.
+/// Encodes a frame, except for the data of a stream. The data is returned, so that it can be
+/// written without copying it.
 fn encode_message(frame: &mut Vec<u8>, encoder: &mut Encoder, message: Message) -> Bytes {
     match message {
         Message::Reply(stream) => {

@@ -1,7 +1,8 @@
 //! Reads Kubernetes' channels, and combines data of the same channel that has already arrived.
 //!
-//! kubectl sends messages of 32 KiB, which arrive in several parts. Without this, every part would cause a separate message,
-//! frame and write on the whole way to the process. It never waits for more data, so characters from a terminal are not delayed.
+//! kubectl sends messages of 32 KiB, which arrive in several parts. Without this, every part would
+//! cause a separate message, frame and write on the whole way to the process. It never waits for
+//! more data, so characters from a terminal are not delayed.
 
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt as _;
@@ -24,8 +25,8 @@ impl<R: AsyncRead + Unpin> ChannelReader<R> {
         Self { reader, channels: ChannelDecoder::new(is_base64), next: None }
     }
 
-    /// The next data, at most `limits::TUNNEL_CHUNK_BYTES`, or the code to close the WebSocket with if there is no more. Answers
-    /// pings in the meantime.
+    /// The next data, at most `limits::TUNNEL_CHUNK_BYTES`, or the code to close the WebSocket with
+    /// if there is no more. Answers pings in the meantime.
     pub async fn next(
         &mut self,
         control_tx: &mpsc::Sender<ControlFrame>,

@@ -1,5 +1,5 @@
-//! Kubernetes' channel protocol over a WebSocket. The first byte of a message is the channel number. In the base64 variant, it is
-//! an ASCII digit.
+//! Kubernetes' channel protocol over a WebSocket. The first byte of a message is the channel
+//! number. In the base64 variant, it is an ASCII digit.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -8,7 +8,8 @@ use tokio::io::AsyncWrite;
 
 use super::{Chunk, Error, Writer};
 
-/// In v5, the client closes a channel by a message on this one: the second byte is the number of the channel to close.
+/// In v5, the client closes a channel by a message on this one: the second byte is the number of
+/// the channel to close.
 const CLOSE_CHANNEL: u8 = 255;
 /// Four base64 characters encode three bytes.
 const BASE64_GROUP: usize = 4;

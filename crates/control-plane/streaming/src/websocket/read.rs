@@ -78,7 +78,8 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         }
     }
 
-    /// The next chunk of a message, or the code to close the WebSocket with if there is none. Replies to pings in the meantime.
+    /// The next chunk of a message, or the code to close the WebSocket with if there is none.
+    /// Replies to pings in the meantime.
     pub async fn next_chunk(
         &mut self,
         control_tx: &mpsc::Sender<ControlFrame>,
@@ -247,7 +248,8 @@ mod tests {
         frame
     }
 
-    /// Reads a connection that delivers `step` bytes at a time, and returns its messages and control frames as text.
+    /// Reads a connection that delivers `step` bytes at a time, and returns its messages and
+    /// control frames as text.
     async fn read(bytes: &[u8], step: usize) -> Result<Vec<String>, Error> {
         let (mut client, server) = tokio::io::duplex(step);
         let bytes = bytes.to_vec();

@@ -31,7 +31,8 @@ async fn unwrap_messages<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     let close = loop {
         match reader.next_chunk(&control_tx).await {
             Ok(chunk) => {
-                // If this fails, the inner protocol has ended. Continue to read until the WebSocket is closed.
+                // If this fails, the inner protocol has ended. Continue to read until the WebSocket
+                // is closed.
                 let _ = inner.write_all(&chunk.data).await;
             }
             Err(code) => break code,

@@ -17,7 +17,8 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
         Self { io, head: Vec::new() }
     }
 
-    /// Sends a binary message, given in parts. Only the last part may be long, because the others are copied.
+    /// Sends a binary message, given in parts. Only the last part may be long, because the others
+    /// are copied.
     pub async fn binary(&mut self, parts: &[&[u8]]) -> std::io::Result<()> {
         self.send(BINARY, parts).await
     }
@@ -35,7 +36,8 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
         self.send(CLOSE, &[&code.to_be_bytes()]).await
     }
 
-    /// Sends the control frame that the reading side asks for. Returns whether the connection stays open.
+    /// Sends the control frame that the reading side asks for. Returns whether the connection stays
+    /// open.
     pub async fn send_control(&mut self, frame: Option<ControlFrame>) -> std::io::Result<bool> {
         match frame {
             Some(ControlFrame::Pong(data)) => self.pong(&data).await.map(|()| true),

@@ -16,8 +16,9 @@ pub fn write(path: &Path, server: &str, ca_pem: &str, identity: &CertKeyPair) ->
     write_with_replicas(path, server, &[], ca_pem, identity)
 }
 
-/// Like `write`, and adds a context `kontiki-NAME` for each replica, given by name and `host:port`. kubectl users can switch to
-/// these; Kontiki's commands fail over to them. Entries and namespaces that users have added to the file are kept.
+/// Like `write`, and adds a context `kontiki-NAME` for each replica, given by name and `host:port`.
+/// kubectl users can switch to these; Kontiki's commands fail over to them. Entries and namespaces
+/// that users have added to the file are kept.
 pub fn write_with_replicas(
     path: &Path,
     server: &str,
@@ -85,7 +86,8 @@ pub fn write_with_replicas(
     shared::write(path, &after)
 }
 
-/// The names of the entries that were written for replicas last time, some of which may have been removed since.
+/// The names of the entries that were written for replicas last time, some of which may have been
+/// removed since.
 fn previous_replicas(config: &Value) -> Vec<&Value> {
     let clusters = || items(&config["clusters"]).iter();
     let servers: Vec<String> = clusters()

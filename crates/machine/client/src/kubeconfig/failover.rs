@@ -22,7 +22,8 @@ impl KubeconfigArgs {
         grpc::cluster(&self.load_with_failover().await?).await
     }
 
-    /// Like [`load`](Self::load), but points to another replica if the kubeconfig's server is not serving.
+    /// Like [`load`](Self::load), but points to another replica if the kubeconfig's server is not
+    /// serving.
     pub async fn load_with_failover(&self) -> Result<ClientConfig> {
         Ok(self.find_replica().await?.0)
     }
@@ -62,7 +63,8 @@ impl KubeconfigArgs {
     }
 }
 
-/// Without a quorum, a replica that responds can still say what is wrong. And another Kubernetes API server may not speak gRPC.
+/// Without a quorum, a replica that responds can still say what is wrong. And another Kubernetes
+/// API server may not speak gRPC.
 fn last_resort(
     client_config: &ClientConfig,
     no_replica: NoReplica,
@@ -81,7 +83,8 @@ fn last_resort(
     }
 }
 
-/// Caches the members for a copied kubeconfig, which no replica keeps up to date. A local cluster needs no cache.
+/// Caches the members for a copied kubeconfig, which no replica keeps up to date. A local cluster
+/// needs no cache.
 fn cache_file(client_config: &ClientConfig) -> Option<PathBuf> {
     let variable =
         |name| Some(PathBuf::from(std::env::var_os(name)?)).filter(|it| it.is_absolute());

@@ -1,5 +1,5 @@
-//! Reads and merges kubeconfig files with `kube-client`, and resolves one context. As in kubectl, the first file that defines a
-//! name wins.
+//! Reads and merges kubeconfig files with `kube-client`, and resolves one context. As in kubectl,
+//! the first file that defines a name wins.
 
 use std::path::{Path, PathBuf};
 use std::sync::Once;
@@ -153,8 +153,9 @@ impl MergedKubeconfig {
         !server.starts_with("http://")
     }
 
-    /// The cluster's `proxy-url`. Unlike kubectl, commands never use `HTTPS_PROXY`: scripts that set it for other programs rely
-    /// on a direct connection. `kube-client` reads the variable only when it converts a kubeconfig itself.
+    /// The cluster's `proxy-url`. Unlike kubectl, commands never use `HTTPS_PROXY`: scripts that
+    /// set it for other programs rely on a direct connection. `kube-client` reads the variable only
+    /// when it converts a kubeconfig itself.
     pub fn proxy(&self) -> Result<Option<Uri>> {
         let Some(url) = non_empty(self.cluster.proxy_url.as_deref()) else {
             return Ok(None);
@@ -190,8 +191,9 @@ impl MergedKubeconfig {
         Ok(headers)
     }
 
-    /// Refuses a user with `auth-provider`, `username` or `password`. Beside a client certificate or `token`, and without
-    /// `exec`, these fields only cause a warning, because existing scripts rely on such entries.
+    /// Refuses a user with `auth-provider`, `username` or `password`. Beside a client certificate
+    /// or `token`, and without `exec`, these fields only cause a warning, because existing scripts
+    /// rely on such entries.
     pub fn check_unsupported_fields(&self, config: &ClientConfig) -> Result<()> {
         static WARNING: Once = Once::new();
         let user = serde_json::to_value(&self.user)?;
@@ -242,7 +244,8 @@ pub(super) fn read_file(path: &Path) -> Result<Kubeconfig> {
             other => anyhow!("{other}"),
         })
         .with_context(|| format!("failed to parse {} as a kubeconfig", path.display()))?;
-    // kubectl writes an empty name for "none", which must not hide the current context of a later file.
+    // kubectl writes an empty name for "none", which must not hide the current context of a later
+    // file.
     kubeconfig.current_context.take_if(|name| name.is_empty());
     Ok(kubeconfig)
 }

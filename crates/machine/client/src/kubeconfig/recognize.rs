@@ -35,7 +35,8 @@ pub(super) fn from_kubeconfig(merged: &MergedKubeconfig) -> Result<Option<bool>>
     if has_own_authority(&ca_pem) || merged.replicas()?.is_some() {
         return Ok(Some(true));
     }
-    // A proxy in front of a Kontiki cluster has a certificate of another authority, often a public one.
+    // A proxy in front of a Kontiki cluster has a certificate of another authority, often a public
+    // one.
     let may_be_proxied = ca_pem.is_empty() || merged.cluster_name().starts_with(CONTEXT);
     Ok((!may_be_proxied).then_some(false))
 }
@@ -47,7 +48,8 @@ pub(crate) fn has_own_authority(ca_pem: &str) -> bool {
         .any(|der| Subject::from_client_cert(&der).is_ok_and(|it| it.name == API_CA_NAME))
 }
 
-/// Reads the readiness report, which needs no credentials. It uses a thread, because callers may or may not run in a runtime.
+/// Reads the readiness report, which needs no credentials. It uses a thread, because callers may or
+/// may not run in a runtime.
 fn probe_server(config: ClientConfig) -> Result<bool> {
     let probe = move || {
         let mut builder = tokio::runtime::Builder::new_current_thread();

@@ -164,7 +164,8 @@ impl DefaultFiles {
     }
 }
 
-/// A file that is merely inaccessible counts as present, because skipping it would silently select another cluster.
+/// A file that is merely inaccessible counts as present, because skipping it would silently select
+/// another cluster.
 fn may_exist(path: &Path) -> bool {
     !matches!(path.try_exists(), Ok(false))
 }

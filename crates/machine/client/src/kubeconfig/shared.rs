@@ -1,7 +1,8 @@
-//! Maintains `~/.kube/config`, which kubectl uses by default: `up` adds its cluster to the existing ones, and `down --purge`
-//! removes it.
+//! Maintains `~/.kube/config`, which kubectl uses by default: `up` adds its cluster to the existing
+//! ones, and `down --purge` removes it.
 //!
-//! This only applies to the default cluster and to named ones. An entry with the same name for another machine is not changed.
+//! This only applies to the default cluster and to named ones. An entry with the same name for
+//! another machine is not changed.
 
 use std::path::Path;
 
@@ -12,7 +13,8 @@ use serde_json::{Value, json};
 use super::{CONTEXT, USER};
 
 const CURRENT: &str = "current-context";
-/// The addresses of clusters that `up` creates. Entries with the same name and another address belong to somebody else.
+/// The addresses of clusters that `up` creates. Entries with the same name and another address
+/// belong to somebody else.
 const LOCAL: &str = "https://127.0.0.1:";
 
 /// The entries of a cluster in a kubeconfig: the name of the list, and the name of the entry.
@@ -79,14 +81,15 @@ pub fn add_as(file: &Path, own: &Path, context: &str) -> Result<bool> {
     Ok(true)
 }
 
-/// Removes the entries of the kubeconfig `own` that `file` has under the name `context`, and deletes the file if nothing else
-/// is left. A symbolic link and its target are both kept.
+/// Removes the entries of the kubeconfig `own` that `file` has under the name `context`, and
+/// deletes the file if nothing else is left. A symbolic link and its target are both kept.
 pub fn remove_as(file: &Path, own: &Path, context: &str) -> Result<()> {
     if !file.exists() || !own.exists() {
         return Ok(());
     }
     let (own, mut all) = (read(own)?, read(file)?);
-    // The authorities are not compared, because a rotation only updates the kubeconfig with which it is run.
+    // The authorities are not compared, because a rotation only updates the kubeconfig with which
+    // it is run.
     if server(&own, CONTEXT).is_none_or(|own| server(&all, context) != Some(own)) {
         return Ok(());
     }

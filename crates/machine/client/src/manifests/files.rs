@@ -12,7 +12,8 @@ use super::{Manifests, kustomize};
 /// Far above the largest bundles of operators, which have some megabytes.
 const MAX_FILE_BYTES: usize = 128 << 20;
 
-// Where a command finds its manifests. With a doc comment, clap would use it as the help of the command.
+// Where a command finds its manifests. With a doc comment, clap would use it as the help of the
+// command.
 #[derive(Debug, Default, clap::Args)]
 pub struct ManifestArgs {
     /// Manifest files, directories, or - for standard input

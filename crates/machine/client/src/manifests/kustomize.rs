@@ -6,7 +6,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-/// Programs and their subcommands. kubectl comes first, because `kubectl apply -k` uses the version that is built into it.
+/// Programs and their subcommands. kubectl comes first, because `kubectl apply -k` uses the version
+/// that is built into it.
 const BUILDERS: [(&str, &str); 2] = [("kubectl", "kustomize"), ("kustomize", "build")];
 
 /// The objects of a kustomization as YAML.

@@ -1,4 +1,5 @@
-//! Repairs a gateway's certificate when an ordinary renewal cannot: it lacks a host, is out of date, or is refused.
+//! Repairs a gateway's certificate when an ordinary renewal cannot: it lacks a host, is out of
+//! date, or is refused.
 
 use std::sync::Arc;
 
@@ -44,7 +45,8 @@ impl GatewayRepair {
     }
 }
 
-/// Asks for the hosts that the certificate lacks. Without a token, replicas only add the address that the request comes from.
+/// Asks for the hosts that the certificate lacks. Without a token, replicas only add the address
+/// that the request comes from.
 async fn request_hosts(
     cert_files: &CertificateFiles,
     signer: &impl Signer,
@@ -79,8 +81,8 @@ async fn request_hosts(
     Ok(())
 }
 
-/// Whether a gateway has to serve `latest` instead of `served`. After a mere renewal it waits as long as it can, because
-/// clients may not know the newest authority yet.
+/// Whether a gateway has to serve `latest` instead of `served`. After a mere renewal it waits as
+/// long as it can, because clients may not know the newest authority yet.
 pub fn supersedes(latest: &super::Credentials, served_cert_pem: &str) -> Result<bool> {
     let hosts =
         |pem: &str| anyhow::Ok(Subject::from_client_cert(&kontiki_pki::first_der(pem)?)?.hosts);

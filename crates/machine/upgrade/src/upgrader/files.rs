@@ -190,7 +190,8 @@ impl Files {
         Ok(end)
     }
 
-    /// Checks a binary against its hash and this machine, and returns its path. A damaged one is removed.
+    /// Checks a binary against its hash and this machine, and returns its path. A damaged one is
+    /// removed.
     pub fn verify(&mut self, digest: &Digest) -> Result<PathBuf, Error> {
         let (found, partial) = (self.find(digest)?, self.folder.partial(digest));
         let path = found.clone().unwrap_or_else(|| partial.clone());

@@ -1,5 +1,5 @@
-//! Lets a new binary check the process's command line and config while the process keeps serving. Most binaries that cannot start
-//! are found this way, without any interruption.
+//! Lets a new binary check the process's command line and config while the process keeps serving.
+//! Most binaries that cannot start are found this way, without any interruption.
 
 use std::fs::File;
 use std::io::ErrorKind;

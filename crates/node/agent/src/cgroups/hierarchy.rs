@@ -1,4 +1,5 @@
-//! The kernel's cgroup file systems: one for each controller in cgroup v1, and one for all in cgroup v2.
+//! The kernel's cgroup file systems: one for each controller in cgroup v1, and one for all in
+//! cgroup v2.
 //!
 //! All paths of cgroups are relative to the root of a hierarchy.
 
@@ -13,7 +14,8 @@ use crate::files::{self, with_path};
 pub const ROOT: &str = "/sys/fs/cgroup";
 /// The controllers whose limits the agent sets. The OCI runtime adds the others.
 const CONTROLLERS: [&str; 2] = ["cpu", "memory"];
-/// The most cgroups that are visited below one cgroup, where privileged containers may create their own.
+/// The most cgroups that are visited below one cgroup, where privileged containers may create their
+/// own.
 const MAX_DESCENDANTS: usize = 100_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -110,8 +112,8 @@ impl Hierarchy {
         subtree(&self.main_dir(path)).iter().any(has_processes)
     }
 
-    /// Makes the kernel kill all processes of a container when it kills one of them for lack of memory, for each container
-    /// directly below a cgroup. Cgroup v1 has no such setting.
+    /// Makes the kernel kill all processes of a container when it kills one of them for lack of
+    /// memory, for each container directly below a cgroup. Cgroup v1 has no such setting.
     pub fn group_oom_kills(&self, path: &Path) {
         if self.version == Version::V1 {
             return;
@@ -133,7 +135,8 @@ impl Hierarchy {
         }
     }
 
-    /// Removes an empty cgroup and those below it. With cgroup v1, the OCI runtime has created it in every hierarchy.
+    /// Removes an empty cgroup and those below it. With cgroup v1, the OCI runtime has created it
+    /// in every hierarchy.
     pub fn remove(&self, path: &Path) -> Result<(), Error> {
         let mut roots = match self.version {
             Version::V1 => children(&self.root),

@@ -19,7 +19,8 @@ const MAX_WEIGHT: u64 = 10_000;
 const MIN_QUOTA_US: u64 = 1000;
 /// runc needs almost this much memory to start a container. It is also Docker's smallest limit.
 const MIN_MEMORY_BYTES: u64 = 6 << 20;
-/// Larger limits count as none. They are beyond any machine, and the kernel or systemd would refuse some of them.
+/// Larger limits count as none. They are beyond any machine, and the kernel or systemd would refuse
+/// some of them.
 const MAX_CPU_MILLI: u64 = 100_000_000;
 const MAX_MEMORY_BYTES: u64 = 1 << 60;
 
@@ -68,7 +69,8 @@ impl Limits {
         }
     }
 
-    /// A pod has a limit if it declares one for itself, or if each of its containers does. Its overhead is added.
+    /// A pod has a limit if it declares one for itself, or if each of its containers does. Its
+    /// overhead is added.
     pub fn of_pod(pod: &Pod) -> Self {
         if qos_class(pod) == "BestEffort" {
             return Self::weight(0);
@@ -113,7 +115,8 @@ impl Limits {
         }
     }
 
-    /// The weight in the unit of cgroup v2. Like the kubelet, this maps one range linearly onto the other.
+    /// The weight in the unit of cgroup v2. Like the kubelet, this maps one range linearly onto the
+    /// other.
     pub(super) fn cpu_weight(self) -> u64 {
         1 + (self.cpu_shares - MIN_SHARES) * (MAX_WEIGHT - 1) / (MAX_SHARES - MIN_SHARES)
     }

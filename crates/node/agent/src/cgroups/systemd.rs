@@ -1,7 +1,8 @@
 //! Cgroups as slices of systemd, for engines with the `systemd` cgroup driver.
 //!
-//! systemd overwrites the files of its cgroups whenever it is reloaded, so limits have to be properties of the units. Units and
-//! properties are kept below `/run`, and are gone after a reboot like the cgroups themselves.
+//! systemd overwrites the files of its cgroups whenever it is reloaded, so limits have to be
+//! properties of the units. Units and properties are kept below `/run`, and are gone after a reboot
+//! like the cgroups themselves.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -52,8 +53,8 @@ impl Systemd {
 
     /// Writes the unit file of a slice. Returns `false` if there is one already.
     pub fn define(&self, slice: &str, owner: &str) -> Result<bool, Error> {
-        // With its default dependencies, systemd would stop the slice and its containers at the start of a shutdown, while the
-        // agent still terminates pods in order.
+        // With its default dependencies, systemd would stop the slice and its containers at the
+        // start of a shutdown, while the agent still terminates pods in order.
         let text =
             format!("[Unit]\nDescription=Pods of Kontiki agent {owner}\nDefaultDependencies=no\n");
         let path = self.unit_file(slice);
@@ -117,7 +118,8 @@ impl Systemd {
 }
 
 fn properties(version: Version, limits: Limits) -> Vec<String> {
-    // Older versions of systemd store whole percents. The OCI runtime rounds the quotas of containers up to them too.
+    // Older versions of systemd store whole percents. The OCI runtime rounds the quotas of
+    // containers up to them too.
     let percent = |quota_us: u64| format!("{}%", quota_us.div_ceil(CPU_PERIOD_US / 100));
     let quota = limits.cpu_quota_us.map(percent).unwrap_or_default();
     let memory = limits.memory_bytes.map(|bytes| bytes.to_string());

@@ -1,4 +1,5 @@
-//! Tests on a directory that stands for `/sys/fs/cgroup`, with a script that stands for `systemctl`.
+//! Tests on a directory that stands for `/sys/fs/cgroup`, with a script that stands for
+//! `systemctl`.
 
 use std::fs;
 

@@ -1,8 +1,9 @@
 //! The cgroups of one agent: their names, and their creation and removal with either cgroup driver.
 //!
-//! The top one is `kubepods`, which monitoring tools expect. If a kubelet or another agent of the machine has that name, it is
-//! `kubepods_OWNER`. The owner of `kubepods` is recorded in the cgroup itself, so the record cannot outlive it: in the description
-//! of the slice, or as an empty cgroup `kontiki-OWNER`.
+//! The top one is `kubepods`, which monitoring tools expect. If a kubelet or another agent of the
+//! machine has that name, it is `kubepods_OWNER`. The owner of `kubepods` is recorded in the cgroup
+//! itself, so the record cannot outlive it: in the description of the slice, or as an empty cgroup
+//! `kontiki-OWNER`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

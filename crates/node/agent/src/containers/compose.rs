@@ -147,7 +147,8 @@ pub fn capped_ulimits(spec: &ContainerSpec, granted: &BTreeMap<String, (i64, i64
     messages.collect()
 }
 
-/// A message for each `VOLUME` of the image that a Compose service has no mount for. Compose would keep its files.
+/// A message for each `VOLUME` of the image that a Compose service has no mount for. Compose would
+/// keep its files.
 pub fn unmounted_volume_warnings(pod: &Pod, container: &Container, image: &Image) -> Vec<String> {
     if image.volumes.is_empty() || pod_options(pod).is_none() {
         return Vec::new();

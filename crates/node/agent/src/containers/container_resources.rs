@@ -1,5 +1,5 @@
-//! Translates a container's requests and limits into CPU shares, quotas and OOM scores (upstream `MilliCPUToShares`,
-//! `MilliCPUToQuota`, `GetContainerOOMScoreAdjust`).
+//! Translates a container's requests and limits into CPU shares, quotas and OOM scores (upstream
+//! `MilliCPUToShares`, `MilliCPUToQuota`, `GetContainerOOMScoreAdjust`).
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -30,7 +30,8 @@ pub fn limit_of<'a>(
     resources.as_ref()?.limits.as_ref()?.get(name)
 }
 
-/// A container's request. Containers without one split what is left of the pod-level request equally.
+/// A container's request. Containers without one split what is left of the pod-level request
+/// equally.
 fn request(pod: &Pod, container: &Container, name: &str, parse: Parse) -> Result<i128, Error> {
     let own = |Container { resources, .. }: &Container| {
         let amount = request_of(resources, name).or(limit_of(resources, name));
@@ -52,7 +53,8 @@ fn request(pod: &Pod, container: &Container, name: &str, parse: Parse) -> Result
     Ok(left.max(0) / sharers.max(1))
 }
 
-/// Translates requests into weights and limits into quotas. Pod-level limits apply to containers without their own.
+/// Translates requests into weights and limits into quotas. Pod-level limits apply to containers
+/// without their own.
 pub fn compute(pod: &Pod, container: &Container) -> Result<ContainerResources, Error> {
     let limit = |name: &str, parse: Parse| {
         let limit = limit_of(&container.resources, name).or(limit_of(&pod.spec().resources, name));
@@ -88,7 +90,8 @@ pub fn pause_oom_score() -> i64 {
     permitted(PAUSE)
 }
 
-/// Negative scores become 0 without the privilege to lower them, which is common in nested environments.
+/// Negative scores become 0 without the privilege to lower them, which is common in nested
+/// environments.
 fn permitted(score: i64) -> i64 {
     if score < 0 && !machine::may_protect_processes() { 0 } else { score }
 }

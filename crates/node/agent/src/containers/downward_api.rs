@@ -85,7 +85,8 @@ fn lines<'a>(map: impl Iterator<Item = (&'a String, &'a String)>) -> String {
     map.map(|(key, value)| format!("{key}={value:?}")).collect::<Vec<_>>().join("\n")
 }
 
-/// The value of a `resourceFieldRef`, divided and rounded up. Limits default to the node's allocatable resources.
+/// The value of a `resourceFieldRef`, divided and rounded up. Limits default to the node's
+/// allocatable resources.
 pub fn resource(
     node: &NodeInfo,
     container: &Container,

@@ -80,7 +80,8 @@ impl Builder<'_> {
     /// Adds Docker-link style variables for the Services in the pod's namespace, and always for the
     /// Service `kubernetes`.
     fn add_services(&mut self, cache: &ObjectCache) -> Result<(), Error> {
-        // Some programs behave differently when they find the variables of the Service `kubernetes`.
+        // Some programs behave differently when they find the variables of the Service
+        // `kubernetes`.
         if super::compose::pod_options(self.pod).is_some() {
             return Ok(());
         }

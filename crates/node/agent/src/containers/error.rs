@@ -1,4 +1,5 @@
-//! Why a container cannot be configured. The texts appear in events and in `CreateContainerConfigError` statuses.
+//! Why a container cannot be configured. The texts appear in events and in
+//! `CreateContainerConfigError` statuses.
 
 use std::io;
 use std::path::PathBuf;

@@ -1,4 +1,5 @@
-//! The links by which log collectors (Fluent Bit, Promtail, Vector) find the output of containers, as a kubelet makes them:
+//! The links by which log collectors (Fluent Bit, Promtail, Vector) find the output of containers,
+//! as a kubelet makes them:
 //!
 //! ```text
 //! /var/log/containers/POD_NAMESPACE_CONTAINER-ID.log
@@ -6,8 +7,8 @@
 //!            ─▶ the engine's own file, in Docker's JSON format
 //! ```
 //!
-//! Other agents on this machine, and even a kubelet, may use the same directories. Without knowing whose a link is, only
-//! links that lead nowhere are removed.
+//! Other agents on this machine, and even a kubelet, may use the same directories. Without knowing
+//! whose a link is, only links that lead nowhere are removed.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::symlink;
@@ -59,8 +60,8 @@ impl LogLinks {
         })
     }
 
-    /// Makes the links of a container that has started. Logs can also be read through the API, so a failure stops nothing; it is
-    /// logged once.
+    /// Makes the links of a container that has started. Logs can also be read through the API, so a
+    /// failure stops nothing; it is logged once.
     pub fn add(&self, found: &Container) {
         if found.log_path.is_empty() {
             return;
@@ -106,7 +107,8 @@ impl LogLinks {
         }
     }
 
-    /// Removes dangling links and the empty top-level directories, when the node is removed for good.
+    /// Removes dangling links and the empty top-level directories, when the node is removed for
+    /// good.
     pub fn clean(&self) {
         self.sweep();
         if let Some(root) = &self.root {
@@ -195,7 +197,8 @@ mod tests {
 
         links.remove(&found[0].id, &found[0].labels);
         assert_eq!(names(&by_pod.join("shop_web_u1/main")), ["1.log"]);
-        // A kubelet's logs are files. Its directories and those of other agents may be empty for a moment.
+        // A kubelet's logs are files. Its directories and those of other agents may be empty for a
+        // moment.
         fs::create_dir_all(by_pod.join("shop_other_u3/main")).unwrap();
         fs::remove_file(&logs[1]).unwrap();
         links.sweep();

@@ -2,7 +2,8 @@
 //! downward API volume (upstream `MakeNestedMountpoints`). The engine cannot create them, because
 //! these volumes are read-only in the container.
 //!
-//! Mount points in other volumes are left to the engine, which creates them inside the container's root.
+//! Mount points in other volumes are left to the engine, which creates them inside the container's
+//! root.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -17,7 +18,8 @@ use crate::volumes::dirs::make_dir;
 /// How many directories deep a mount point may be in its volume.
 const MAX_DEPTH: usize = 32;
 
-/// Creates the mount points. `written_sources` are the host paths of the mounts that [`atomic_writer`] fills.
+/// Creates the mount points. `written_sources` are the host paths of the mounts that
+/// [`atomic_writer`] fills.
 pub fn create(spec: &ContainerSpec, written_sources: &BTreeSet<String>) -> Result<(), Error> {
     // Images have no host path. The engine mounts `/etc/hostname` even if the agent does not.
     let mut sources = BTreeMap::from([(Path::new("/etc/hostname"), Source::File)]);

@@ -20,8 +20,8 @@ use crate::pod::{PodExt as _, is_read_only_volume};
 use crate::volumes::dirs::SUB_PATHS;
 use crate::volumes::{VolumeManager, atomic_writer, claims, image_volume, sub_path};
 
-/// Adds a container's `volumeMounts`. `lookup` resolves the environment variables in a `subPathExpr`. Returns the
-/// host paths of the mounts whose files the agent writes.
+/// Adds a container's `volumeMounts`. `lookup` resolves the environment variables in a
+/// `subPathExpr`. Returns the host paths of the mounts whose files the agent writes.
 pub fn add_volumes(
     spec: &mut ContainerSpec,
     volumes: &VolumeManager,
@@ -134,8 +134,8 @@ fn may_relabel(node: &NodeInfo, pod: &Pod, volume: &Volume, source: &Path) -> bo
     !is_foreign && is_managed && is_writable()
 }
 
-/// Mounts the files that the agent provides, except where a volume is mounted already: those of `/etc`, and an empty one for the
-/// termination message.
+/// Mounts the files that the agent provides, except where a volume is mounted already: those of
+/// `/etc`, and an empty one for the termination message.
 pub fn add_files(
     spec: &mut ContainerSpec,
     node: &NodeInfo,

@@ -28,7 +28,8 @@ pub fn reject_unsupported(container: &Container) -> Result<(), Error> {
     }
 }
 
-/// The mounts in a container's status. `is_applied` says whether the engine has made them recursively read-only.
+/// The mounts in a container's status. `is_applied` says whether the engine has made them
+/// recursively read-only.
 pub fn mount_statuses(container: &Container, is_applied: bool) -> Option<Vec<VolumeMountStatus>> {
     let status = |mount: &VolumeMount| {
         let is_read_only = mount.read_only == Some(true);

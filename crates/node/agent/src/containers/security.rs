@@ -76,8 +76,8 @@ pub fn selinux_label(options: Option<&SELinuxOptions>) -> Vec<String> {
     given.collect()
 }
 
-/// Whether a container has an SELinux label that its volumes need. The engine gives none to a privileged container, nor by
-/// default to one in the host's process or IPC namespace.
+/// Whether a container has an SELinux label that its volumes need. The engine gives none to a
+/// privileged container, nor by default to one in the host's process or IPC namespace.
 pub fn is_labelled(spec: &ContainerSpec) -> bool {
     let shares_host = spec.pid == Namespace::Host || spec.ipc == Namespace::Host;
     !spec.privileged && (!shares_host || !spec.selinux.is_empty())
@@ -138,7 +138,8 @@ fn user(
     })
 }
 
-/// Kubernetes defaults to unconfined. Docker's default profile would block system calls that images rely on.
+/// Kubernetes defaults to unconfined. Docker's default profile would block system calls that images
+/// rely on.
 fn seccomp(node: &NodeInfo, profile: Option<SeccompProfile>) -> Result<Seccomp, Error> {
     let Some(profile) = profile else {
         return Ok(Seccomp::Unconfined);

@@ -88,8 +88,8 @@ pub fn pause(
     }
 }
 
-/// A container of the pod, joined to the pause container `sandbox`. `can_recurse` says whether the engine can make mounts
-/// read-only including everything mounted below them.
+/// A container of the pod, joined to the pause container `sandbox`. `can_recurse` says whether the
+/// engine can make mounts read-only including everything mounted below them.
 pub fn container(
     volumes: &VolumeManager,
     pod: &Pod,

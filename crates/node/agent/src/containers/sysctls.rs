@@ -20,8 +20,8 @@ fn all(pod: &Pod) -> impl Iterator<Item = (String, String)> {
     sysctls.map(|sysctl| (path(&sysctl.name), sysctl.value.clone()))
 }
 
-/// The first separator in a name, dot or slash, separates its parts. The other character stands for a dot within a part, as in
-/// the interface `eth0.100`.
+/// The first separator in a name, dot or slash, separates its parts. The other character stands for
+/// a dot within a part, as in the interface `eth0.100`.
 fn path(name: &str) -> String {
     if name.chars().find(|c| matches!(c, '.' | '/')) == Some('/') {
         return name.to_owned();

@@ -1,5 +1,6 @@
-//! Executes a driver's controller calls for the control plane, which decides when to create, attach and expand volumes.
-//! Upstream runs sidecar containers for this; here the agent calls the driver's socket.
+//! Executes a driver's controller calls for the control plane, which decides when to create, attach
+//! and expand volumes. Upstream runs sidecar containers for this; here the agent calls the driver's
+//! socket.
 //!
 //! The endpoint is `POST /csi/DRIVER/METHOD` on the node proxy, with the request message as JSON.
 

@@ -1,5 +1,5 @@
-//! The messages of `csi.v1` and `pluginregistration` that the agent uses, and a client for them. Field numbers and names follow
-//! the specifications.
+//! The messages of `csi.v1` and `pluginregistration` that the agent uses, and a client for them.
+//! Field numbers and names follow the specifications.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

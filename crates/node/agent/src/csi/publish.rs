@@ -1,4 +1,5 @@
-//! Mounts the volumes of a pod: waits until they are attached, and lets their drivers stage and publish them.
+//! Mounts the volumes of a pod: waits until they are attached, and lets their drivers stage and
+//! publish them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,9 +24,9 @@ const ATTACH_POLL: Duration = Duration::from_millis(500);
 /// The number of checks before a volume is reported as not attached.
 const ATTACH_ATTEMPTS: usize = 20;
 
-/// Publishes the volumes of a pod that are not published yet. Returns whether a driver wants to be asked again from time to time,
-/// because what it shows changes. An error of one volume keeps no other from being published. The first error is returned, with
-/// the name of its volume.
+/// Publishes the volumes of a pod that are not published yet. Returns whether a driver wants to be
+/// asked again from time to time, because what it shows changes. An error of one volume keeps no
+/// other from being published. The first error is returned, with the name of its volume.
 pub async fn publish(volumes: &VolumeManager, pod: &Pod) -> Result<bool, VolumeError> {
     let mut all = Ok(false);
     for volume in pod.used_volumes() {

@@ -1,4 +1,5 @@
-//! Registers CSI drivers, DRA drivers and device plugins when their sockets appear in `plugins_registry`, and maintains the CSINode object.
+//! Registers CSI drivers, DRA drivers and device plugins when their sockets appear in
+//! `plugins_registry`, and maintains the CSINode object.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,7 +23,8 @@ use crate::session::api_client::{self, ApiClient, Objects as _};
 
 /// Interval at which the directory is scanned.
 const PERIOD: Duration = Duration::from_secs(5);
-/// The timeout of a registration, after which it is retried with the next scan. Other plugins have to wait in the meantime.
+/// The timeout of a registration, after which it is retried with the next scan. Other plugins have
+/// to wait in the meantime.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a CSIDriver without `nodeAllocatableUpdatePeriodSeconds` is read, to see whether that
 /// field has been set.
@@ -57,7 +59,8 @@ impl PluginWatcher {
     async fn scan(&self) {
         let dir = self.csi.root.join(kubelet_dir::PLUGINS_REGISTRY);
         let mut plugins: BTreeMap<Socket, Plugin> = BTreeMap::new();
-        // The uid of the Node whose CSINode object is up to date. After a restart, the object may list drivers that are gone.
+        // The uid of the Node whose CSINode object is up to date. After a restart, the object may
+        // list drivers that are gone.
         let mut synced_uid: Option<String> = None;
         let mut limits_due_ms = BTreeMap::new();
         loop {
@@ -208,7 +211,8 @@ impl PluginWatcher {
         }
     }
 
-    /// Updates the CSINode object, which lists the drivers. It is owned by the node, which has this uid.
+    /// Updates the CSINode object, which lists the drivers. It is owned by the node, which has this
+    /// uid.
     async fn update_csi_node(&self, own_uid: &str) -> Result<(), api_client::Error> {
         let registered = self.csi.registered.lock().clone();
         let topologies =

@@ -27,7 +27,8 @@ pub(super) struct VolumeRequest {
 }
 
 impl VolumeRequest {
-    /// Whether `fsGroup` applies, according to the driver's `fsGroupPolicy`. It never applies to a read-only volume.
+    /// Whether `fsGroup` applies, according to the driver's `fsGroupPolicy`. It never applies to a
+    /// read-only volume.
     pub(super) fn uses_fs_group(&self, driver_spec: &CSIDriverSpec) -> bool {
         match driver_spec.fs_group_policy.as_deref() {
             _ if self.is_read_only => false,

@@ -12,10 +12,11 @@ use crate::csi::messages::{PluginInfo, call, connect};
 
 #[derive(Default)]
 pub struct DraDrivers {
-    /// Keyed by registration socket, the newest last. A driver has two entries during a rolling update.
+    /// Keyed by registration socket, the newest last. A driver has two entries during a rolling
+    /// update.
     drivers: Mutex<Vec<(PathBuf, Driver)>>,
-    /// Serializes calls, so that a claim which two pods share is not released for one of them while it is being prepared for
-    /// the other.
+    /// Serializes calls, so that a claim which two pods share is not released for one of them while
+    /// it is being prepared for the other.
     lock: tokio::sync::Mutex<()>,
 }
 
@@ -29,7 +30,8 @@ struct Driver {
 
 const NO_RESULT: &str = "the driver's response has no result for it";
 
-/// Supported service versions with their prepare and unprepare paths, in order of preference. Their messages are the same.
+/// Supported service versions with their prepare and unprepare paths, in order of preference. Their
+/// messages are the same.
 const VERSIONS: [(&str, &str, &str); 2] = [
     (
         "v1.DRAPlugin",

@@ -1,10 +1,11 @@
-//! Device plugins (`v1beta1`): they advertise devices such as GPUs as extended resources, and say how a container gets them
-//! (upstream `pkg/kubelet/cm/devicemanager`).
+//! Device plugins (`v1beta1`): they advertise devices such as GPUs as extended resources, and say
+//! how a container gets them (upstream `pkg/kubelet/cm/devicemanager`).
 //!
-//! A plugin registers at `kubelet.sock` or through `plugins_registry`, and then streams the list of its devices. Devices are
-//! allocated before a pod's sandbox is created. The allocation is recorded in the pod's directory, and lasts until the pod has
-//! terminated, whatever happens to the agent or the plugin meanwhile. The names of the resources are recorded too, so that a
-//! restarted agent waits for their plugins instead of starting pods without devices.
+//! A plugin registers at `kubelet.sock` or through `plugins_registry`, and then streams the list of
+//! its devices. Devices are allocated before a pod's sandbox is created. The allocation is recorded
+//! in the pod's directory, and lasts until the pod has terminated, whatever happens to the agent or
+//! the plugin meanwhile. The names of the resources are recorded too, so that a restarted agent
+//! waits for their plugins instead of starting pods without devices.
 //!
 //! Not supported: NUMA topology hints, and the pod resources API.
 
@@ -45,8 +46,8 @@ use crate::node::NodeInfo;
 use crate::task::AbortOnDrop;
 
 const VERSION: &str = "v1beta1";
-/// How long the devices of a plugin that is gone still count as capacity, and pods wait for it (the kubelet's
-/// `endpointStopGracePeriod`).
+/// How long the devices of a plugin that is gone still count as capacity, and pods wait for it (the
+/// kubelet's `endpointStopGracePeriod`).
 const GRACE: Duration = Duration::from_secs(300);
 /// How long a plugin has to answer after it has registered.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -197,8 +198,8 @@ impl DevicePlugins {
         }
     }
 
-    /// A resource whose plugin is gone stays with a count of zero, because the control plane keeps extended resources that a
-    /// node does not mention.
+    /// A resource whose plugin is gone stays with a count of zero, because the control plane keeps
+    /// extended resources that a node does not mention.
     pub fn counts(&self) -> DeviceCounts {
         let mut counts = DeviceCounts::default();
         for (name, resource) in self.resources.lock().iter() {
@@ -213,7 +214,8 @@ impl DevicePlugins {
         self.is_serving.load(Ordering::Relaxed)
     }
 
-    /// Connects to a plugin and follows its devices. It replaces an earlier plugin of the same resource.
+    /// Connects to a plugin and follows its devices. It replaces an earlier plugin of the same
+    /// resource.
     pub async fn register(
         self: &Arc<Self>,
         name: &str,
@@ -339,7 +341,8 @@ impl Plugin {
     }
 }
 
-/// Upstream's `IsExtendedResourceName`. The name must also be valid with the prefix that quotas give it.
+/// Upstream's `IsExtendedResourceName`. The name must also be valid with the prefix that quotas
+/// give it.
 fn is_extended_resource(name: &str) -> bool {
     let is_native = !name.contains('/') || name.contains("kubernetes.io/");
     !is_native

@@ -1,5 +1,5 @@
-//! A hollow agent without a connection, whose caller delivers its messages. The simulation runs it with its own clock and
-//! randomness.
+//! A hollow agent without a connection, whose caller delivers its messages. The simulation runs it
+//! with its own clock and randomness.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Images of the node's engine: `GET /images` lists them, `POST /images` loads an archive of them, so that no registry is
-//! needed (`kontiki image load`).
+//! Images of the node's engine: `GET /images` lists them, `POST /images` loads an archive of them,
+//! so that no registry is needed (`kontiki image load`).
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use http::{Request, StatusCode};

@@ -1,6 +1,7 @@
 //! `GET /logs/`: serves the machine's log directory, like a kubelet.
 //!
-//! Pods can write there through a `hostPath`, so symbolic links are not followed: they could expose any file.
+//! Pods can write there through a `hostPath`, so symbolic links are not followed: they could expose
+//! any file.
 
 use std::fs::File;
 use std::os::fd::AsRawFd as _;
@@ -77,7 +78,8 @@ fn open(root: &Path, relative: &str) -> nix::Result<Entry> {
     Ok(Entry::Directory(page(relative, &names)))
 }
 
-/// A directory listing like that of Go's file server. Links are absolute, because the URL may lack its trailing slash.
+/// A directory listing like that of Go's file server. Links are absolute, because the URL may lack
+/// its trailing slash.
 fn page(dir: &str, names: &[String]) -> String {
     let mut page = String::from(
         "<!doctype html>\n<meta name=\"viewport\" content=\"width=device-width\">\n<pre>\n",

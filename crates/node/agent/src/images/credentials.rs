@@ -1,4 +1,5 @@
-//! The credentials for a registry: a pod's pull secrets, then those of the machine (upstream `pkg/credentialprovider`).
+//! The credentials for a registry: a pod's pull secrets, then those of the machine (upstream
+//! `pkg/credentialprovider`).
 
 mod helper;
 pub mod machine;
@@ -72,8 +73,8 @@ impl PullSecret {
     }
 }
 
-/// The credentials of a pod's pull secrets that may give access to an image, the most specific first; and the names of pull
-/// secrets that do not exist.
+/// The credentials of a pod's pull secrets that may give access to an image, the most specific
+/// first; and the names of pull secrets that do not exist.
 pub fn from_pull_secrets(
     cache: &ObjectCache,
     pod: &Pod,
@@ -164,7 +165,8 @@ fn decode(auth: &str) -> Option<(String, String)> {
     Some((username.to_owned(), password.to_owned()))
 }
 
-/// The repository prefix of a configuration key: `registry.example` for `https://registry.example/v1/`.
+/// The repository prefix of a configuration key: `registry.example` for
+/// `https://registry.example/v1/`.
 fn prefix(key: &str) -> String {
     let key = key
         .trim_start_matches("https://")
@@ -179,8 +181,8 @@ fn prefix(key: &str) -> String {
     }
 }
 
-/// Whether a repository matches `prefix`: the same port, a path that starts with the prefix's, and the same host labels, in
-/// which `*` is a wildcard.
+/// Whether a repository matches `prefix`: the same port, a path that starts with the prefix's, and
+/// the same host labels, in which `*` is a wildcard.
 fn covers(prefix: &str, repository: &str) -> bool {
     let split = |text: &str| {
         let (host, path) = text.split_once('/').unwrap_or((text, ""));

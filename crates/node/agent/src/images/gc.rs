@@ -1,7 +1,7 @@
 //! Deletes unused images when the disk fills up (kubelet's image garbage collection).
 //!
-//! Only images that this node has pulled are removed, because the store of the engine may also contain images of the machine's
-//! users.
+//! Only images that this node has pulled are removed, because the store of the engine may also
+//! contain images of the machine's users.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -75,7 +75,8 @@ impl ImageCollector {
 async fn remove(images: &ImageManager, id: &str, references: &BTreeSet<String>) -> Result<bool> {
     for reference in references {
         let named = images.runtime.image(reference).await?;
-        // The reference may point to a newer image by now. Legacy records are keyed by reference instead of id.
+        // The reference may point to a newer image by now. Legacy records are keyed by reference
+        // instead of id.
         if named.is_some_and(|named| named.id == id || reference == id) {
             images.runtime.remove_image(reference).await?;
         }

@@ -1,11 +1,13 @@
-//! The images that this node has pulled, and who may use them (upstream `pkg/kubelet/images/pullmanager`).
+//! The images that this node has pulled, and who may use them (upstream
+//! `pkg/kubelet/images/pullmanager`).
 //!
-//! An image that was pulled with a pull secret is only for pods with the same secret, and for pods whose own credentials the
-//! registry has accepted for it. Images that the machine's users have built or loaded are for all pods (upstream's
-//! `NeverVerifyPreloadedImages`).
+//! An image that was pulled with a pull secret is only for pods with the same secret, and for pods
+//! whose own credentials the registry has accepted for it. Images that the machine's users have
+//! built or loaded are for all pods (upstream's `NeverVerifyPreloadedImages`).
 //!
-//! If the records are corrupt, a private image looks like a preloaded one. From then on, the registry must confirm access to
-//! every image without a record, until an administrator removes the file.
+//! If the records are corrupt, a private image looks like a preloaded one. From then on, the
+//! registry must confirm access to every image without a record, until an administrator removes the
+//! file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -27,7 +29,8 @@ const MAX_IMAGES: usize = 4096;
 const SECRETS: usize = 100;
 const FILE: &str = "pulled-images.json";
 
-/// The key of a record that marks the earlier ones as lost. It is neither an image id nor a valid reference.
+/// The key of a record that marks the earlier ones as lost. It is neither an image id nor a valid
+/// reference.
 const LOST: &str = "<lost>";
 
 /// Keyed by image id. Records in the legacy format are keyed by reference.
@@ -44,8 +47,8 @@ struct Record {
 }
 
 impl Record {
-    /// Merges a legacy record. That may describe an older image with the same reference, so it never grants access to a
-    /// repository that is recorded as private.
+    /// Merges a legacy record. That may describe an older image with the same reference, so it
+    /// never grants access to a repository that is recorded as private.
     fn merge_legacy(&mut self, old: Self) {
         self.references.extend(old.references);
         for (repository, access) in old.access {
@@ -89,7 +92,8 @@ impl Access {
 pub struct PullRecords(Mutex<Option<Images>>);
 
 impl PullRecords {
-    /// Records a pull and the secret that it used, if any. This makes the image eligible for garbage collection.
+    /// Records a pull and the secret that it used, if any. This makes the image eligible for
+    /// garbage collection.
     pub fn pulled(&self, node: &NodeInfo, reference: &str, image: &Image, by: Option<&PullSecret>) {
         self.change(node, |all| {
             let record = all.entry(image.id.clone()).or_default();
@@ -146,8 +150,8 @@ impl PullRecords {
             };
             let key = access.key(auths);
             is_allowed = access.everyone || key.is_some();
-            // Record a secret that matched only by content or only by identity, so that it still matches after the other
-            // changes.
+            // Record a secret that matched only by content or only by identity, so that it still
+            // matches after the other changes.
             let new_secret = key.filter(|key| !access.everyone && !access.secrets.contains(key));
             let record = all.get_mut(&image.id).filter(|_| new_secret.is_some());
             let Some(existing) = record.and_then(|it| it.access.get_mut(&repository(reference)))
@@ -160,7 +164,8 @@ impl PullRecords {
         is_allowed
     }
 
-    /// Images that have not been used since a time, the longest unused first, with the references that they were pulled by.
+    /// Images that have not been used since a time, the longest unused first, with the references
+    /// that they were pulled by.
     pub(super) fn unused(&self, node: &NodeInfo, since_ms: u64) -> Vec<(String, BTreeSet<String>)> {
         let mut unused: Vec<(String, Record)> = Vec::new();
         self.change(node, |all| {
@@ -192,7 +197,8 @@ impl PullRecords {
     }
 }
 
-/// Who may use an image under this reference. `None` means everyone, because this node has not pulled it.
+/// Who may use an image under this reference. `None` means everyone, because this node has not
+/// pulled it.
 fn access(all: &Images, reference: &str, image: &Image) -> Option<Access> {
     let is_lost = all.contains_key(LOST);
     let Some(record) = all.get(&image.id) else {
@@ -200,12 +206,14 @@ fn access(all: &Images, reference: &str, image: &Image) -> Option<Access> {
     };
     let requested = repository(reference);
     let access = record.access.get(&requested).cloned();
-    // The engine also resolves image ids, which anyone may know. Any other tag was added by a local user.
+    // The engine also resolves image ids, which anyone may know. Any other tag was added by a local
+    // user.
     let is_named = image.tags.iter().any(|tag| repository(tag) == requested);
     access.or_else(|| (is_lost || !is_named).then(Access::default))
 }
 
-/// The same for all spellings of a reference: with or without a tag, a digest, or Docker Hub's name.
+/// The same for all spellings of a reference: with or without a tag, a digest, or Docker Hub's
+/// name.
 fn repository(reference: &str) -> String {
     let parsed = Reference::parse(reference);
     parsed.map_or_else(|| reference.to_owned(), |it| it.repository())
@@ -244,7 +252,8 @@ fn read(path: &Path) -> Images {
     records.collect()
 }
 
-/// Replaces the file atomically. Only the agent may read it, because it contains digests of credentials.
+/// Replaces the file atomically. Only the agent may read it, because it contains digests of
+/// credentials.
 fn write(path: &Path, all: &Images) -> io::Result<()> {
     let fresh = path.with_extension("new");
     let mut options = fs::OpenOptions::new();

@@ -1,4 +1,5 @@
-//! Keeps the proxy's default certificate up to date with its files, which a tool such as certbot may renew.
+//! Keeps the proxy's default certificate up to date with its files, which a tool such as certbot
+//! may renew.
 
 use std::fs::File;
 use std::io::{self, Read as _};

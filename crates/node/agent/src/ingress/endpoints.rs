@@ -1,5 +1,5 @@
-//! Finds the pods behind the backends of routes. The proxy connects to pods directly and not to a Service's address, so that
-//! each request goes to a pod that is ready now.
+//! Finds the pods behind the backends of routes. The proxy connects to pods directly and not to a
+//! Service's address, so that each request goes to a pod that is ready now.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};

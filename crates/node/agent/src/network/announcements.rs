@@ -11,8 +11,9 @@ use parking_lot::Mutex;
 /// cleared at this size, which drops the entries of deleted nodes.
 const MAX_REMEMBERED: usize = 50_000;
 
-/// The last announcement of each node, by name. Replicas that predate announcements send nodes without any annotations, and
-/// a failover to one of them during an upgrade must not change the paths.
+/// The last announcement of each node, by name. Replicas that predate announcements send nodes
+/// without any annotations, and a failover to one of them during an upgrade must not change the
+/// paths.
 #[derive(Default)]
 pub struct Announcements(Mutex<BTreeMap<String, Announcement>>);
 

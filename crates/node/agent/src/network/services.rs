@@ -1,7 +1,8 @@
 //! Translates Service, EndpointSlice and Node objects for the network crate.
 //!
-//! EndpointSlices are converted once and indexed by their Service, so the cost of a change does not depend on the number of Services.
-//! Each address family is tracked separately, and ignores addresses of the other one.
+//! EndpointSlices are converted once and indexed by their Service, so the cost of a change does not
+//! depend on the number of Services. Each address family is tracked separately, and ignores
+//! addresses of the other one.
 
 pub(crate) mod budget;
 mod hints;
@@ -143,7 +144,8 @@ impl<A: Address> Slices<A> {
         touched
     }
 
-    /// Fills in the endpoints of a Service's ports. Returns whether the Service had to be cut down to its budget.
+    /// Fills in the endpoints of a Service's ports. Returns whether the Service had to be cut down
+    /// to its budget.
     fn add_endpoints(&self, service: &mut Service<A>) -> bool {
         let slices = self.by_service.get(&service.name);
         let mut by_port: BTreeMap<(String, Protocol), Vec<Source<'_, A>>> = BTreeMap::new();
@@ -219,7 +221,8 @@ impl<A: Address> Slices<A> {
         Some(Service {
             name: name.clone(),
             target,
-            // A load balancer in `Proxy` mode terminates connections, so its address never arrives here.
+            // A load balancer in `Proxy` mode terminates connections, so its address never arrives
+            // here.
             ingress_ips: balancer
                 .into_iter()
                 .flatten()

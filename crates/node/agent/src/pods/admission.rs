@@ -1,7 +1,9 @@
-//! Pod admission: decides whether this node accepts a pod, however it was bound (upstream `pkg/kubelet/lifecycle`).
+//! Pod admission: decides whether this node accepts a pod, however it was bound (upstream
+//! `pkg/kubelet/lifecycle`).
 //!
-//! The scheduler makes the same checks, but pods with `spec.nodeName` bypass it, and two schedulers can overcommit a node. A pod
-//! keeps its allocation until it terminates. Pods that were started before the agent are counted without being checked again.
+//! The scheduler makes the same checks, but pods with `spec.nodeName` bypass it, and two schedulers
+//! can overcommit a node. A pod keeps its allocation until it terminates. Pods that were started
+//! before the agent are counted without being checked again.
 
 mod preemption;
 
@@ -83,7 +85,8 @@ impl InsufficientResource {
 struct AllocatedResources {
     requests: Resources,
     ports: Vec<HostPort>,
-    /// The pod is being evicted. Its resources count as free for critical pods, which wait until it has terminated.
+    /// The pod is being evicted. Its resources count as free for critical pods, which wait until it
+    /// has terminated.
     is_evicted: bool,
 }
 
@@ -123,7 +126,8 @@ impl PodAdmitter {
         }
     }
 
-    /// Allocates resources to a pod, or rejects it. A terminating pod keeps its allocation until it has stopped.
+    /// Allocates resources to a pod, or rejects it. A terminating pod keeps its allocation until it
+    /// has stopped.
     pub fn admit(&self, pod: &Pod) -> Result<(), Rejection> {
         let mut allocations = self.allocated.lock();
         // Unlike the other checks, the limits also apply to a pod that is already being deleted.
@@ -213,7 +217,8 @@ impl PodAdmitter {
         !is_evicted || fits()
     }
 
-    /// Rejects a pod because of node shutdown, node pressure, or a feature that the node does not support.
+    /// Rejects a pod because of node shutdown, node pressure, or a feature that the node does not
+    /// support.
     fn check_node_features(&self, pod: &Pod) -> Result<(), Rejection> {
         if *self.is_shutting_down.borrow() {
             let message = "Pod was rejected as the node is shutting down.";
@@ -288,7 +293,8 @@ fn others<'a>(
     others.map(|(_, allocated)| allocated)
 }
 
-/// The allocations that `pod` cannot take over. A critical pod may take those of pods that are being evicted.
+/// The allocations that `pod` cannot take over. A critical pod may take those of pods that are
+/// being evicted.
 fn unavailable<'a>(
     allocations: &'a BTreeMap<String, AllocatedResources>,
     pod: &'a Pod,
@@ -354,8 +360,8 @@ fn check_host_ports<'a>(
     Ok(())
 }
 
-/// Explains why a pod must not set a sysctl, or returns `None` if it may. Names may contain slashes instead of dots; a trailing
-/// `*` in `allowed` matches any suffix.
+/// Explains why a pod must not set a sysctl, or returns `None` if it may. Names may contain slashes
+/// instead of dots; a trailing `*` in `allowed` matches any suffix.
 fn forbidden_sysctl(pod: &Pod, sysctl: &Sysctl, allowed: &[String]) -> Option<String> {
     let name = sysctl.name.replace('/', ".");
     let is_allowed = allowed.iter().any(|pattern| match pattern.strip_suffix('*') {

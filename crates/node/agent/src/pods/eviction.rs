@@ -1,5 +1,5 @@
-//! Evicts pods when the node runs out of memory or disk, or when a pod uses more disk space than it may (upstream
-//! `pkg/kubelet/eviction`).
+//! Evicts pods when the node runs out of memory or disk, or when a pod uses more disk space than it
+//! may (upstream `pkg/kubelet/eviction`).
 //!
 //! One pod is evicted at a time, and the next only if the pressure persists.
 

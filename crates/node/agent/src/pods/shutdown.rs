@@ -1,5 +1,5 @@
-//! Stops pods in order when the machine shuts down, critical ones last (kubelet's graceful node shutdown). When only the agent
-//! restarts, pods keep running.
+//! Stops pods in order when the machine shuts down, critical ones last (kubelet's graceful node
+//! shutdown). When only the agent restarts, pods keep running.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ const CRITICAL_S: u64 = 10;
 /// Longest wait for systemd's answer to whether the machine is shutting down.
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(100);
-/// Longest wait after the grace period, for pods that have used all of it to be killed and for the last statuses to be committed.
+/// Longest wait after the grace period, for pods that have used all of it to be killed and for the
+/// last statuses to be committed.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns when the agent can exit: it was asked to stop, and has nothing left to do.

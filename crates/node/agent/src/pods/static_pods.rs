@@ -1,8 +1,8 @@
-//! Static pods: manifests in a directory of the machine, which run independently of the control plane (upstream
-//! `pkg/kubelet/config`, `pkg/kubelet/pod`).
+//! Static pods: manifests in a directory of the machine, which run independently of the control
+//! plane (upstream `pkg/kubelet/config`, `pkg/kubelet/pod`).
 //!
-//! Each is represented in the API by a mirror pod with a different uid. Statuses are reported for the mirror pod, and streams
-//! for it are served from the static pod.
+//! Each is represented in the API by a mirror pod with a different uid. Statuses are reported for
+//! the mirror pod, and streams for it are served from the static pod.
 
 mod manifest;
 mod mirror_pods;
@@ -36,7 +36,8 @@ pub async fn watch(
         let found = manifest::read(&node, &config, &mut logged_errors);
         let is_some = !found.is_empty();
         let before = cache.replace_static_pods(found);
-        // Also without a change: a pod whose manifest came back while it was terminating can start only now.
+        // Also without a change: a pod whose manifest came back while it was terminating can start
+        // only now.
         if is_some || !before.is_empty() {
             pods.assigned(ChangedResources { pods: true, ..ChangedResources::default() });
         }

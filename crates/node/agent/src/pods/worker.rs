@@ -1,4 +1,5 @@
-//! The worker of a pod: a task that makes the containers match the pod's spec and reports their status.
+//! The worker of a pod: a task that makes the containers match the pod's spec and reports their
+//! status.
 //!
 //! ```text
 //!  adopt what runs ─▶ look (inbox, touched containers) ─▶ plan ─▶ act ─▶ report ─▶ wait ─┐
@@ -7,8 +8,9 @@
 //!  deleted or removed:  end containers (hooks, SIGTERM, grace, SIGKILL) ─▶ report ─▶ remove all ─▶ done
 //! ```
 //!
-//! The worker plans from its record of the pod, which it checks against the engine. A container stays in the record when the
-//! engine loses it. When the agent dies, the next one restores the record from the pod's checkpoint and its status.
+//! The worker plans from its record of the pod, which it checks against the engine. A container
+//! stays in the record when the engine loses it. When the agent dies, the next one restores the
+//! record from the pod's checkpoint and its status.
 
 pub mod checkpoint;
 mod execute;
@@ -200,11 +202,13 @@ impl Worker {
         self.state.failed = Some((reason, format!("Pod was rejected: {message}")));
     }
 
-    /// Runs until the pod is gone. `self` is boxed so that the enclosing futures do not hold copies of the worker.
+    /// Runs until the pod is gone. `self` is boxed so that the enclosing futures do not hold copies
+    /// of the worker.
     pub async fn run(mut self: Box<Self>) {
         let mut relist = true;
         loop {
-            // Boxed, so that an idle worker does not hold the memory of this future, which is many times its own size.
+            // Boxed, so that an idle worker does not hold the memory of this future, which is many
+            // times its own size.
             let result = Box::pin(self.reconcile(relist)).await;
             relist = result.is_err();
             match result {
@@ -216,7 +220,8 @@ impl Worker {
                 Ok(None) => return,
                 Err(error) => {
                     tracing::warn!(%error, pod = %self.full_name(), "failed to reconcile a pod; retrying");
-                    // Only a deletion interrupts this pause: the containers of the failed attempt cause events too.
+                    // Only a deletion interrupts this pause: the containers of the failed attempt
+                    // cause events too.
                     tokio::select! {
                         biased;
                         () = self.mailbox.wait_for_end() => {}
@@ -227,7 +232,8 @@ impl Worker {
         }
     }
 
-    /// Reconciles the pod once. Returns how long to wait before the next time, or `None` when the pod is gone.
+    /// Reconciles the pod once. Returns how long to wait before the next time, or `None` when the
+    /// pod is gone.
     async fn reconcile(&mut self, relist: bool) -> Result<Option<Duration>, RuntimeError> {
         self.follow_host_address();
         self.refresh(relist).await?;
@@ -240,7 +246,8 @@ impl Worker {
         self.check_deadline();
         self.retry_resize();
         if let Some(wait) = self.provision().await {
-            // A new pod is not reported, because it can only be rejected while it has no start time.
+            // A new pod is not reported, because it can only be rejected while it has no start
+            // time.
             if !is_new(&self.pod) {
                 self.report_state().await?;
             }
@@ -324,8 +331,8 @@ impl Worker {
         let inbox = self.mailbox.take();
         let assigned = inbox.pod.as_ref().filter(|pod| !is_static(pod));
         if let Some(in_api) = inbox.mirror_pod.as_ref().or(assigned) {
-            // The status in the API may be outdated or changed by others: the control plane marks pods of lost nodes as not
-            // ready. In that case send ours again.
+            // The status in the API may be outdated or changed by others: the control plane marks
+            // pods of lost nodes as not ready. In that case send ours again.
             self.published &= status::is_up_to_date(in_api.status.as_ref(), &self.last);
         }
         if let Some(pod) = inbox.pod {

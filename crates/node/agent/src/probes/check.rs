@@ -1,4 +1,5 @@
-//! Executes a probe or a lifecycle hook once: a command, an HTTP request, a TCP connection or a gRPC health check.
+//! Executes a probe or a lifecycle hook once: a command, an HTTP request, a TCP connection or a
+//! gRPC health check.
 
 use std::collections::BTreeMap;
 
@@ -60,8 +61,9 @@ pub async fn hook(
     }
 }
 
-/// The command of a probe, with `$(VAR)` expanded. Like a kubelet, this knows only the literal values in `env`: a variable with
-/// `valueFrom` is empty, and one from `envFrom` is unknown. Commands of hooks are not expanded.
+/// The command of a probe, with `$(VAR)` expanded. Like a kubelet, this knows only the literal
+/// values in `env`: a variable with `valueFrom` is empty, and one from `envFrom` is unknown.
+/// Commands of hooks are not expanded.
 fn probe_command(
     pod: &Pod,
     container: &Container,

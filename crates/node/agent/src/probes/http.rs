@@ -1,7 +1,8 @@
 //! HTTP and HTTPS probes: a single GET request on a new connection, as a kubelet sends it.
 //!
-//! No client library is used, because a response must count even if the server closes the connection abruptly. Redirects are
-//! followed within the same host. One to another host is a success with a warning.
+//! No client library is used, because a response must count even if the server closes the
+//! connection abruptly. Redirects are followed within the same host. One to another host is a
+//! success with a warning.
 
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction};
 use kontiki_apimachinery::version::PROBE_USER_AGENT;

@@ -1,4 +1,5 @@
-//! TLS for probes. As upstream, certificates are not verified: a probe checks whether a container responds, not its identity.
+//! TLS for probes. As upstream, certificates are not verified: a probe checks whether a container
+//! responds, not its identity.
 
 use std::io;
 use std::sync::{Arc, LazyLock};

@@ -1,4 +1,5 @@
-//! Reads objects that are not part of assignments from the API, over the session's connection and with the node's own rights.
+//! Reads objects that are not part of assignments from the API, over the session's connection and
+//! with the node's own rights.
 
 use std::time::Duration;
 
@@ -87,7 +88,8 @@ impl ApiClient {
     }
 }
 
-/// Typed access to objects: the server, or a fake in tests. The namespace of a cluster-scoped object is empty.
+/// Typed access to objects: the server, or a fake in tests. The namespace of a cluster-scoped
+/// object is empty.
 pub trait Objects: Sync {
     fn find<T: Resource + DeserializeOwned>(
         &self,

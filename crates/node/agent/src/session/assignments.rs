@@ -1,4 +1,5 @@
-//! Reassembles assignments from their parts and detects gaps. It does no I/O, so that the simulation can use it too.
+//! Reassembles assignments from their parts and detects gaps. It does no I/O, so that the
+//! simulation can use it too.
 
 use kontiki_internal_proto::node::{Assignment, Change};
 

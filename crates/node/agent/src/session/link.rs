@@ -205,7 +205,8 @@ impl Server {
         })
     }
 
-    /// Runs `session` until it ends or the replica no longer serves. The next session then starts with another replica.
+    /// Runs `session` until it ends or the replica no longer serves. The next session then starts
+    /// with another replica.
     pub async fn while_serving<T>(
         mut self,
         config: &AgentConfig,

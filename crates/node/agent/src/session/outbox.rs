@@ -1,10 +1,12 @@
-//! Queues what the node has to report to the control plane: pod statuses, the node's status and Events.
+//! Queues what the node has to report to the control plane: pod statuses, the node's status and
+//! Events.
 //!
-//! A status replaces an unsent older one of the same pod. A batch is kept until the server acknowledges its commit, and is
-//! otherwise sent again in the next session. Events are best effort: the oldest are dropped when the queue is full.
+//! A status replaces an unsent older one of the same pod. A batch is kept until the server
+//! acknowledges its commit, and is otherwise sent again in the next session. Events are best
+//! effort: the oldest are dropped when the queue is full.
 //!
-//! The status of a pending pod is delayed briefly. It is usually superseded by `Running`, and every status costs a log entry and
-//! an event for all watchers of pods.
+//! The status of a pending pod is delayed briefly. It is usually superseded by `Running`, and every
+//! status costs a log entry and an event for all watchers of pods.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -122,7 +124,8 @@ impl Outbox {
         has_updates && inner.in_flight.len() < BATCHES_IN_FLIGHT
     }
 
-    /// The next batch, which stays in flight until it is committed. `None` if all queued updates are delayed.
+    /// The next batch, which stays in flight until it is committed. `None` if all queued updates
+    /// are delayed.
     pub fn take(&self) -> Option<StatusBatch> {
         if !self.sendable() {
             return None;
@@ -171,7 +174,8 @@ impl Outbox {
         self.inner.lock().in_flight.clear();
     }
 
-    /// Starts a new session: requeues the uncommitted batches of the previous one, except for superseded statuses.
+    /// Starts a new session: requeues the uncommitted batches of the previous one, except for
+    /// superseded statuses.
     pub fn restart(&self) {
         let mut inner = self.inner.lock();
         let open: Vec<StatusBatch> = inner.in_flight.drain(..).collect();

@@ -1,7 +1,7 @@
 //! Disk usage of containers and volumes, measured on request.
 //!
-//! Measuring disks is slower than measuring CPU and memory, so results are cached for a minute (upstream's
-//! `volumeStatsAggPeriod`).
+//! Measuring disks is slower than measuring CPU and memory, so results are cached for a minute
+//! (upstream's `volumeStatsAggPeriod`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -99,7 +99,8 @@ impl Disks {
         Ok(())
     }
 
-    /// Measures the volumes of running pods, except for host paths and volumes whose files the agent writes.
+    /// Measures the volumes of running pods, except for host paths and volumes whose files the
+    /// agent writes.
     pub async fn volumes(
         &self,
         runtime: &dyn Runtime,
@@ -160,8 +161,9 @@ fn volume_to_measure(
     Some((used, volumes.source(pod, volume)))
 }
 
-/// The paths that are being measured. An unreachable file server can block a measurement forever, so each runs on its own
-/// thread, and none starts while an earlier one of the same path still hangs.
+/// The paths that are being measured. An unreachable file server can block a measurement forever,
+/// so each runs on its own thread, and none starts while an earlier one of the same path still
+/// hangs.
 #[derive(Default)]
 struct PathProbes(Arc<Mutex<BTreeSet<PathBuf>>>);
 
@@ -196,7 +198,8 @@ impl PathProbes {
     }
 }
 
-/// The usage of the file system at a path. With `is_directory`, only the files below the path count as used.
+/// The usage of the file system at a path. With `is_directory`, only the files below the path count
+/// as used.
 fn space(path: &Path, is_directory: bool) -> Option<Space> {
     let found = statvfs(path).ok()?;
     let block = found.fragment_size();

@@ -1,4 +1,5 @@
-//! `/metrics/resource` and `/metrics/cadvisor`, in Prometheus' text form and under upstream's names.
+//! `/metrics/resource` and `/metrics/cadvisor`, in Prometheus' text form and under upstream's
+//! names.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -182,7 +183,8 @@ fn seconds(ns: u64) -> String {
     format!("{}.{:09}", ns / 1_000_000_000, ns % 1_000_000_000)
 }
 
-/// Appends metrics with one sample for each item, given as labels, timestamp and source of the value.
+/// Appends metrics with one sample for each item, given as labels, timestamp and source of the
+/// value.
 fn add<'a, T: 'a>(
     text: &mut String,
     metrics: &[Metric<T>],

@@ -24,7 +24,8 @@ pub fn has_own_namespace(pid: u32) -> bool {
     }
 }
 
-/// Parses `/proc/net/dev`: two header lines, then per interface its name, eight receive and eight transmit counters.
+/// Parses `/proc/net/dev`: two header lines, then per interface its name, eight receive and eight
+/// transmit counters.
 fn read(table: &str) -> Vec<Traffic> {
     let lines = table.lines().skip(2).filter_map(|line| {
         let (name, counters) = line.split_once(':')?;

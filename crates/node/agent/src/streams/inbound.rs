@@ -1,7 +1,8 @@
 //! Decodes the server's messages on a tunnel directly from HTTP/2 frames.
 //!
-//! tonic would copy each message into its own buffer, often twice, which costs a sixth of the agent's CPU time while it receives
-//! the input of a command. Here, only messages that span several frames are copied.
+//! tonic would copy each message into its own buffer, often twice, which costs a sixth of the
+//! agent's CPU time while it receives the input of a command. Here, only messages that span several
+//! frames are copied.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};

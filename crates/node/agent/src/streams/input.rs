@@ -1,7 +1,7 @@
 //! Writes the standard input of a process.
 //!
-//! Chunks that have arrived in the meantime are written together, because the engine and two more processes forward every write
-//! separately.
+//! Chunks that have arrived in the meantime are written together, because the engine and two more
+//! processes forward every write separately.
 
 use std::io::{self, IoSlice};
 

@@ -72,7 +72,8 @@ async fn container_id(server: &StreamServer, request: &LogRequest) -> Result<Str
     Err(Failure::new(Reason::BadRequest, reason))
 }
 
-/// The id of the previous container, according to the pod's status. While a restart is delayed, that is the newest container.
+/// The id of the previous container, according to the pod's status. While a restart is delayed,
+/// that is the newest container.
 fn previous_container_id(cache: &ObjectCache, request: &LogRequest) -> Option<String> {
     let pods = cache.pods();
     let status = pods.get(&request.pod_uid)?.status.as_ref()?;

@@ -1,4 +1,5 @@
-//! Connects to ports of a pod: on its loopback interface for port-forward, and on its address for the proxy subresource.
+//! Connects to ports of a pod: on its loopback interface for port-forward, and on its address for
+//! the proxy subresource.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -70,8 +71,8 @@ fn port(port: u32) -> Result<u16, Failure> {
     })
 }
 
-/// The address of a pod, according to its status. Addresses that only this machine can reach are refused, because users may be
-/// able to write a status.
+/// The address of a pod, according to its status. Addresses that only this machine can reach are
+/// refused, because users may be able to write a status.
 fn address(cache: &ObjectCache, pod_uid: &str) -> Result<IpAddr, Failure> {
     let pods = cache.pods();
     let status = pods.get(pod_uid).and_then(|pod| pod.status.as_ref());
@@ -129,8 +130,8 @@ async fn read_all(
     }
 }
 
-/// Writes what the client sends. When the client closes its side, closes that direction of the connection. Returns when the
-/// client disconnects.
+/// Writes what the client sends. When the client closes its side, closes that direction of the
+/// connection. Returns when the client disconnects.
 async fn write_all(stream: impl AsyncWrite + Unpin, inbound: &mut Inbound) {
     let mut stream = Some(stream);
     while let Some(Ok(message)) = inbound.next().await {

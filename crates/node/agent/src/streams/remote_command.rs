@@ -4,7 +4,8 @@
 //! server ─▶ 0 standard input ─▶ queue ─▶ process     process ─▶ 1 standard output, 2 standard error ─▶ server
 //!           4 sizes ─▶ latest size ─▶ terminal       exit code ─▶ 3 Status, then the end of the tunnel
 //! ```
-//! If a process does not read its input, the queue fills up and the tunnel takes no more input. Output continues.
+//! If a process does not read its input, the queue fills up and the tunnel takes no more input.
+//! Output continues.
 
 use std::time::Duration;
 
@@ -28,7 +29,8 @@ const STDOUT: u8 = 1;
 const STDERR: u8 = 2;
 const ERROR: u8 = 3;
 const RESIZE: u32 = 4;
-/// After the streams of a process have ended, its exit code is polled: the first and the longest interval.
+/// After the streams of a process have ended, its exit code is polled: the first and the longest
+/// interval.
 const FIRST_POLL: Duration = Duration::from_millis(5);
 const MAX_POLL: Duration = Duration::from_secs(1);
 
@@ -130,8 +132,9 @@ async fn copy_streams(
         let reading = take(inbound, input.is_some().then_some(stdin), size);
         let writing = input::write(queue, input);
         tokio::pin!(reading, writing);
-        // A process may continue after it has closed its input, but not without its client. `biased` polls the reading side
-        // first, so that everything that has arrived is written at once.
+        // A process may continue after it has closed its input, but not without its client.
+        // `biased` polls the reading side first, so that everything that has arrived is written at
+        // once.
         tokio::select! {
             biased;
             () = &mut reading => {}
@@ -154,7 +157,8 @@ async fn copy_streams(
     }
 }
 
-/// Receives the server's messages until the server closes the stream, which means that the client has disconnected.
+/// Receives the server's messages until the server closes the stream, which means that the client
+/// has disconnected.
 async fn take(
     inbound: &mut Inbound,
     mut stdin: Option<mpsc::Sender<Bytes>>,

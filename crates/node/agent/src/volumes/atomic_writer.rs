@@ -136,8 +136,9 @@ fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     io::Write::write_all(&mut file, bytes)
 }
 
-/// Makes the files of the current set visible, through links. Mount points stay, because removing one would unmount it in its
-/// container; a directory that leads to one gets links for its own entries.
+/// Makes the files of the current set visible, through links. Mount points stay, because removing
+/// one would unmount it in its container; a directory that leads to one gets links for its own
+/// entries.
 pub fn link_names(root: &Path) -> io::Result<()> {
     let mut pending = vec![PathBuf::new()];
     while let Some(dir) = pending.pop() {
@@ -168,7 +169,8 @@ pub fn link_names(root: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives a file that is a mount point the content of the file that it hides, for the containers that mount nothing on it.
+/// Gives a file that is a mount point the content of the file that it hides, for the containers
+/// that mount nothing on it.
 fn copy_in_place(original: &Path, mount_point: &Path) -> io::Result<()> {
     let Some(metadata) = fs::metadata(original).ok().filter(fs::Metadata::is_file) else {
         return fs::write(mount_point, b"");

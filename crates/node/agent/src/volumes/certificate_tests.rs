@@ -56,7 +56,8 @@ impl Objects for FakeApi {
 }
 
 impl FakeApi {
-    /// Answers the last request with a certificate that is renewed at `refresh_ms`, and expires an hour later.
+    /// Answers the last request with a certificate that is renewed at `refresh_ms`, and expires an
+    /// hour later.
     fn answer(&self, outcome: &str, der: &[u8], refresh_ms: u64) {
         self.requests.lock().last_mut().unwrap()["status"] = json!({
             "conditions": [{"type": outcome, "status": "True", "reason": "Policy", "message": "no", "lastTransitionTime": rfc3339(0)}],

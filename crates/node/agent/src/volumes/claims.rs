@@ -1,4 +1,5 @@
-//! PersistentVolumes of a pod: host paths, disks that an operator has mounted, and the directories of the built-in provisioner.
+//! PersistentVolumes of a pod: host paths, disks that an operator has mounted, and the directories
+//! of the built-in provisioner.
 
 use std::path::PathBuf;
 

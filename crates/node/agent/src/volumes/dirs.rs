@@ -1,6 +1,7 @@
 //! Creates and removes the directories of pods, and finds mounts in them.
 //!
-//! Everything below a directory is unmounted before it is removed, so that mounted data is never deleted.
+//! Everything below a directory is unmounted before it is removed, so that mounted data is never
+//! deleted.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -40,7 +41,8 @@ pub fn is_mounted(dir: &Path) -> io::Result<bool> {
     Ok(mounts_below(&dir)?.contains(&dir))
 }
 
-/// Like [`is_mounted`], but without accessing the directory itself, which blocks if its file server is unreachable.
+/// Like [`is_mounted`], but without accessing the directory itself, which blocks if its file server
+/// is unreachable.
 pub fn is_mount_point(dir: &Path) -> io::Result<bool> {
     let Some((parent, name)) = dir.parent().zip(dir.file_name()) else {
         return Ok(true);

@@ -42,7 +42,8 @@ pub fn ensure(
     Ok(())
 }
 
-/// Mounts a tmpfs for secrets. Falls back to the disk without the privilege to mount, as in this crate's tests.
+/// Mounts a tmpfs for secrets. Falls back to the disk without the privilege to mount, as in this
+/// crate's tests.
 pub(crate) fn in_memory(node: &NodeInfo, pod: &Pod, root: &Path) -> io::Result<()> {
     if is_mounted(root)? {
         return Ok(());
@@ -57,8 +58,8 @@ pub(crate) fn in_memory(node: &NodeInfo, pod: &Pod, root: &Path) -> io::Result<(
     }
 }
 
-/// The least of the node's allocatable memory, the limit of the pod's cgroup and the volume's `sizeLimit` (upstream
-/// `calculateEmptyDirMemorySize`).
+/// The least of the node's allocatable memory, the limit of the pod's cgroup and the volume's
+/// `sizeLimit` (upstream `calculateEmptyDirMemorySize`).
 fn size_bytes(node: &NodeInfo, pod: &Pod, size_limit: Option<i128>) -> i128 {
     let pod_limit = Limits::of_pod(pod).memory_bytes.map(i128::from);
     let limits = pod_limit.into_iter().chain(size_limit).filter(|it| *it > 0);

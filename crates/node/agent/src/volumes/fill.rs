@@ -35,7 +35,8 @@ fn lock_of(stage: &Path) -> Arc<Mutex<()>> {
     lock
 }
 
-/// The name of both the private directory and the container of a fill. It differs between nodes and between volumes.
+/// The name of both the private directory and the container of a fill. It differs between nodes and
+/// between volumes.
 fn name_of(fill: &Fill) -> String {
     let hash = Sha256::digest(format!("{}:{}", fill.container, fill.directory));
     format!("kontiki_fill_{}", hex::encode(&hash[..16]))
@@ -48,7 +49,8 @@ async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-/// Fills the volume at `fill.directory` if it is empty. Only the fills of one volume wait for each other.
+/// Fills the volume at `fill.directory` if it is empty. Only the fills of one volume wait for each
+/// other.
 pub async fn run(runtime: &dyn Runtime, stages: &Path, mut fill: Fill) -> io::Result<()> {
     let name = name_of(&fill);
     let stage = stages.join(&name);

@@ -1,7 +1,8 @@
 //! Read-only volumes with the contents of an image, without copying them.
 //!
-//! Docker 28 and newer can mount images themselves. Then only the image's id is recorded, so that all containers of the pod see
-//! the same image. For older engines, the agent mounts the layers as an overlay.
+//! Docker 28 and newer can mount images themselves. Then only the image's id is recorded, so that
+//! all containers of the pod see the same image. For older engines, the agent mounts the layers as
+//! an overlay.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -93,7 +94,8 @@ fn mount_layers(layers: &[PathBuf], target: &Path) -> std::io::Result<()> {
     let none = None::<&str>;
     if let [only] = layers {
         mount(Some(only), target, none, MsFlags::MS_BIND, none)?;
-        // A bind mount needs a remount to become read-only. Otherwise, a missing `subPath` would be created in the image.
+        // A bind mount needs a remount to become read-only. Otherwise, a missing `subPath` would be
+        // created in the image.
         let read_only = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
         mount(none, target, none, read_only, none)?;
         return Ok(());
@@ -119,7 +121,8 @@ fn short(layer: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-/// The images that a pod mounts as volumes. No container uses them, but they must not be garbage collected.
+/// The images that a pod mounts as volumes. No container uses them, but they must not be garbage
+/// collected.
 pub fn references(pod: &Pod) -> impl Iterator<Item = &str> {
     let volumes = pod.spec().volumes.iter().flatten();
     volumes.filter_map(|volume: &Volume| volume.image.as_ref()?.reference.as_deref())

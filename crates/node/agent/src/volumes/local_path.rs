@@ -22,8 +22,8 @@ use crate::pod::PodExt as _;
 
 /// The folder of the volumes, in the data directory.
 const VOLUMES: &str = "local-volumes";
-/// The folder with one file for each volume, which names the claim that used it last. It helps to identify a directory whose
-/// PersistentVolume is gone.
+/// The folder with one file for each volume, which names the claim that used it last. It helps to
+/// identify a directory whose PersistentVolume is gone.
 const LAST_CLAIMS: &str = "volume-claims";
 
 /// The handle of a local-path volume on this node.
@@ -32,7 +32,8 @@ pub fn handle<'a>(node: &NodeInfo, volume: &'a PersistentVolume) -> Option<&'a s
     (owner == node.name && is_plain(handle)).then_some(handle)
 }
 
-/// Whether a handle can be a directory's name. Names that begin with a dot are reserved for the agent.
+/// Whether a handle can be a directory's name. Names that begin with a dot are reserved for the
+/// agent.
 pub(super) fn is_plain(handle: &str) -> bool {
     !handle.is_empty() && !handle.starts_with('.') && !handle.contains('/')
 }
@@ -45,8 +46,8 @@ fn last_claim_path(node: &NodeInfo, handle: &str) -> PathBuf {
     node.data_dir.join(LAST_CLAIMS).join(handle)
 }
 
-/// Prepares a volume's directory for a pod. A directory that is known to have existed is not created again, because a database
-/// would take the empty one for a new installation.
+/// Prepares a volume's directory for a pod. A directory that is known to have existed is not
+/// created again, because a database would take the empty one for a new installation.
 pub(super) fn ensure(
     volumes: &VolumeManager,
     pod: &Pod,
@@ -106,7 +107,8 @@ fn delete(node: &NodeInfo, handle: &str) -> io::Result<()> {
     dirs::remove(&last_claim_path(node, handle))
 }
 
-/// The response to `GET /volumes`. A hollow node has no directories, not even those of its volumes, so its list is `null`.
+/// The response to `GET /volumes`. A hollow node has no directories, not even those of its volumes,
+/// so its list is `null`.
 pub fn list(node: &NodeInfo) -> io::Result<Value> {
     if !node.writes_files {
         return Ok(json!({"directories": null}));

@@ -1,4 +1,5 @@
-//! NFS volumes, of pods themselves and of PersistentVolumes. The machine's own `mount.nfs` mounts them, as with a kubelet.
+//! NFS volumes, of pods themselves and of PersistentVolumes. The machine's own `mount.nfs` mounts
+//! them, as with a kubelet.
 //!
 //! They are unmounted with the directory of their pod.
 
@@ -79,8 +80,9 @@ pub async fn ensure(node: &NodeInfo, cache: &ObjectCache, pod: &Pod) -> Result<(
     Ok(())
 }
 
-/// The process group of a mount in progress, which is killed on drop. Otherwise, the child `mount.nfs` would continue, and could
-/// mount the export while the pod's directory is being deleted, which would delete the export's files.
+/// The process group of a mount in progress, which is killed on drop. Otherwise, the child
+/// `mount.nfs` would continue, and could mount the export while the pod's directory is being
+/// deleted, which would delete the export's files.
 struct ProcessGroupGuard(Option<u32>);
 
 impl Drop for ProcessGroupGuard {

@@ -1,7 +1,8 @@
-//! Applies a pod's `fsGroup` to the existing files of persistent volumes, once per pod and before its first container starts
-//! (upstream `SetVolumeOwnership`).
+//! Applies a pod's `fsGroup` to the existing files of persistent volumes, once per pod and before
+//! its first container starts (upstream `SetVolumeOwnership`).
 //!
-//! Other pods may modify the volume concurrently. No file outside of it is changed, even if they swap paths for links.
+//! Other pods may modify the volume concurrently. No file outside of it is changed, even if they
+//! swap paths for links.
 
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, lchown};
@@ -16,7 +17,8 @@ use crate::csi;
 use crate::pod::{PodExt as _, is_read_only_volume};
 use crate::volumes::VolumeManager;
 
-/// Permissions that the group gets. Directories also get the setgid bit, so that new files inherit the group.
+/// Permissions that the group gets. Directories also get the setgid bit, so that new files inherit
+/// the group.
 const READ: u32 = 0o440;
 const WRITE: u32 = 0o220;
 const DIRECTORY: u32 = 0o2110;
@@ -25,8 +27,8 @@ struct OwnershipChange {
     root: PathBuf,
     group: u32,
     is_read_only: bool,
-    /// Whether the whole volume is skipped if its root directory already has the right group (`fsGroupChangePolicy:
-    /// OnRootMismatch`).
+    /// Whether the whole volume is skipped if its root directory already has the right group
+    /// (`fsGroupChangePolicy: OnRootMismatch`).
     trusts_root: bool,
 }
 
@@ -55,7 +57,8 @@ pub async fn apply_fs_group(volumes: &VolumeManager, pod: &Pod) -> Result<(), Vo
     Ok(())
 }
 
-/// Directories of the host and of NFS servers keep their owner, and drivers specify whether their volumes can be changed.
+/// Directories of the host and of NFS servers keep their owner, and drivers specify whether their
+/// volumes can be changed.
 fn supports_fs_group(volumes: &VolumeManager, pod: &Pod, volume: &Volume) -> bool {
     if claims::is_block(&volumes.cache, pod, volume) || nfs::is_nfs(&volumes.cache, pod, volume) {
         return false;

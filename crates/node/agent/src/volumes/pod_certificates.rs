@@ -2,8 +2,8 @@
 //! asks the signer with a PodCertificateRequest, and does both again at the refresh time that the
 //! signer has set.
 //!
-//! Keys are kept in memory, so a restarted agent asks for new certificates. This module writes no files: `projected` reads the
-//! cached credentials.
+//! Keys are kept in memory, so a restarted agent asks for new certificates. This module writes no
+//! files: `projected` reads the cached credentials.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -79,7 +79,8 @@ fn source_key(pod: &Pod, volume: &str, source: &PodCertificateProjection) -> Sou
 }
 
 impl PodCertificates {
-    /// Gets the certificates that are missing, and renews those that are due. Only fails if one is missing or has expired.
+    /// Gets the certificates that are missing, and renews those that are due. Only fails if one is
+    /// missing or has expired.
     pub async fn prepare(
         &self,
         api: &impl Objects,

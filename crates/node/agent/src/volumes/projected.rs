@@ -1,4 +1,5 @@
-//! The files of volumes that project API objects: ConfigMaps, Secrets, tokens, certificates and the downward API.
+//! The files of volumes that project API objects: ConfigMaps, Secrets, tokens, certificates and the
+//! downward API.
 
 use std::path::Path;
 

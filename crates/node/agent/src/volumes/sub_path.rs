@@ -1,8 +1,10 @@
-//! Mounts a path within a volume (`subPath`), and makes sure that it cannot lead outside of the volume.
+//! Mounts a path within a volume (`subPath`), and makes sure that it cannot lead outside of the
+//! volume.
 //!
-//! A process in a pod can replace directories of its volumes by symbolic links at any time. So the kernel resolves the path in
-//! one step, restricted to the volume, and the open file is mounted on a directory that pods cannot access. The engine gets the
-//! path of this directory, so later changes of the volume have no effect.
+//! A process in a pod can replace directories of its volumes by symbolic links at any time. So the
+//! kernel resolves the path in one step, restricted to the volume, and the open file is mounted on
+//! a directory that pods cannot access. The engine gets the path of this directory, so later
+//! changes of the volume have no effect.
 
 use std::fs;
 use std::io::{self, Read as _};
@@ -15,7 +17,8 @@ use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{Mode, fchmod, mkdirat};
 
-/// `openat2` fails with `EAGAIN` if a concurrent rename may have affected the lookup. It is retried this often.
+/// `openat2` fails with `EAGAIN` if a concurrent rename may have affected the lookup. It is retried
+/// this often.
 const ATTEMPTS: usize = 64;
 /// The most components of a path. Each missing directory is resolved from the volume's root.
 const MAX_DEPTH: usize = 64;
@@ -32,7 +35,8 @@ pub enum Error {
     Io(String, #[source] io::Error),
 }
 
-/// Opens a path beneath `root`. Symbolic links are followed, but one that leads outside is an error.
+/// Opens a path beneath `root`. Symbolic links are followed, but one that leads outside is an
+/// error.
 fn open(root: impl AsFd, path: &Path, flags: OFlag) -> nix::Result<OwnedFd> {
     let resolve = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS;
     open_by(root, path, flags, resolve)
@@ -60,7 +64,8 @@ fn open_by(
     Err(Errno::EAGAIN)
 }
 
-/// Reads the beginning of a regular file in a volume. Other file types are rejected, because they could block forever.
+/// Reads the beginning of a regular file in a volume. Other file types are rejected, because they
+/// could block forever.
 pub(crate) fn read(root: &Path, within: &str, bytes: u64) -> io::Result<Vec<u8>> {
     let root = fs::File::open(root)?;
     let flags = OFlag::O_RDONLY | OFlag::O_NONBLOCK;

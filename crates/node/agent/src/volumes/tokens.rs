@@ -1,5 +1,6 @@
-//! ServiceAccount tokens for the pods of this node. They are requested over the session's connection, kept in memory and
-//! renewed before they expire (upstream `pkg/kubelet/token`), and when the cluster rotates its keys.
+//! ServiceAccount tokens for the pods of this node. They are requested over the session's
+//! connection, kept in memory and renewed before they expire (upstream `pkg/kubelet/token`), and
+//! when the cluster rotates its keys.
 //!
 //! This module writes no files: `projected` reads the cached tokens.
 
@@ -27,14 +28,16 @@ use crate::session::api_client;
 
 /// The time after which a token is renewed even if it is valid for longer.
 const MAX_AGE_MS: u64 = 24 * 3600 * 1000;
-/// The maximum random delay of a renewal, because many tokens may have been issued at the same time.
+/// The maximum random delay of a renewal, because many tokens may have been issued at the same
+/// time.
 const JITTER_MS: u64 = 10_000;
 /// Pause after a renewal that failed.
 const RETRY_MS: u64 = 30_000;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The lifetime of a token if its volume does not specify one (the API's default).
 const DEFAULT_S: i64 = 3600;
-/// How long a step of a rotation waits for the pods' new tokens. Some may never come, for instance if the account is deleted.
+/// How long a step of a rotation waits for the pods' new tokens. Some may never come, for instance
+/// if the account is deleted.
 const ROTATION_WAIT: Duration = Duration::from_secs(30);
 const ROTATION_POLL: Duration = Duration::from_millis(100);
 
@@ -63,7 +66,8 @@ impl Issuer for NodeServiceClient<Channel> {
 pub struct TokenManager {
     issuer: Mutex<Option<Arc<dyn Issuer>>>,
     cached: Mutex<BTreeMap<TokenKey, CachedToken>>,
-    /// The digest of the cluster's authorities. It changes with each step of a rotation, which also replaces the tokens' key.
+    /// The digest of the cluster's authorities. It changes with each step of a rotation, which also
+    /// replaces the tokens' key.
     ca_digest: Mutex<Arc<str>>,
 }
 
@@ -134,21 +138,24 @@ impl TokenManager {
         Some(self.cached.lock().get(&key)?.token.clone())
     }
 
-    /// When the first of a pod's tokens is to be renewed, in Unix milliseconds; none while there is none.
+    /// When the first of a pod's tokens is to be renewed, in Unix milliseconds; none while there is
+    /// none.
     pub fn renew_at_ms(&self, pod: &Pod) -> Option<u64> {
         let cached = self.cached.lock();
         let pod_tokens = cached.iter().filter(|(key, _)| key.pod_uid == pod.uid());
         pod_tokens.map(|(_, cached)| cached.renew_at_ms).min()
     }
 
-    /// Whether the clock has been set back since one of the pod's tokens was requested. Such a token may not be valid yet.
+    /// Whether the clock has been set back since one of the pod's tokens was requested. Such a
+    /// token may not be valid yet.
     pub fn has_token_from_future(&self, pod: &Pod, now_ms: u64) -> bool {
         let cached = self.cached.lock();
         cached.iter().any(|(key, cached)| cached.requested_ms > now_ms && key.pod_uid == pod.uid())
     }
 
-    /// Fetches missing tokens for the pod's volumes, and renews those that are due. Fails, with the name of the first volume,
-    /// only if a token is missing: a failed renewal is retried later while the old token is still valid.
+    /// Fetches missing tokens for the pod's volumes, and renews those that are due. Fails, with the
+    /// name of the first volume, only if a token is missing: a failed renewal is retried later
+    /// while the old token is still valid.
     pub async fn prepare(&self, node: &NodeInfo, pod: &Pod) -> Result<(), VolumeError> {
         let mut all = Ok(());
         for (volume, projection) in sources(pod, |it| it.service_account_token.as_ref()) {
@@ -234,9 +241,10 @@ impl TokenManager {
         })
     }
 
-    /// Records the digest of the cluster's CA bundle. Returns whether it has changed, in which case all pods must refresh their
-    /// volumes to get new tokens. The node's certificate is renewed only after that, because its renewal tells the cluster that
-    /// this node is ready for the next step of the rotation, which may retire the old signing key.
+    /// Records the digest of the cluster's CA bundle. Returns whether it has changed, in which case
+    /// all pods must refresh their volumes to get new tokens. The node's certificate is renewed
+    /// only after that, because its renewal tells the cluster that this node is ready for the next
+    /// step of the rotation, which may retire the old signing key.
     pub fn set_ca_digest(
         self: &Arc<Self>,
         digest: String,

@@ -1,7 +1,8 @@
 //! Operations on directory trees whose content pods control.
 //!
-//! Each step acts on one name in an open directory and follows no symbolic link. Removal does not use `fs::remove_dir_all`, which
-//! takes stack and a file descriptor for each level, of which a pod can create any number.
+//! Each step acts on one name in an open directory and follows no symbolic link. Removal does not
+//! use `fs::remove_dir_all`, which takes stack and a file descriptor for each level, of which a pod
+//! can create any number.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
@@ -13,7 +14,8 @@ use nix::fcntl::{AtFlags, OFlag, openat, renameat};
 use nix::sys::stat::{Mode, fstatat};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
-/// How deeply a removal descends. Deeper directories are moved to the top of the tree, and removed by the next pass.
+/// How deeply a removal descends. Deeper directories are moved to the top of the tree, and removed
+/// by the next pass.
 const MAX_DEPTH: usize = 64;
 
 /// Removes an entry of `dir` and everything below it, if it exists.

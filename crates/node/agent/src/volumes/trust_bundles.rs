@@ -1,4 +1,5 @@
-//! The ClusterTrustBundles that the pods of this node mount. They are read from the API and shared by all pods for a minute.
+//! The ClusterTrustBundles that the pods of this node mount. They are read from the API and shared
+//! by all pods for a minute.
 //!
 //! This module writes no files: `projected` reads the cached bundles.
 
@@ -73,7 +74,8 @@ impl TrustBundles {
         all
     }
 
-    /// The content of a source's file: each certificate of its bundles once, without the text between them.
+    /// The content of a source's file: each certificate of its bundles once, without the text
+    /// between them.
     pub fn get(&self, source: &ClusterTrustBundleProjection) -> Result<String, Error> {
         let selector = field_selector(source);
         let cached = self.0.lock().get(&selector).map(|it| Arc::clone(&it.bundles));

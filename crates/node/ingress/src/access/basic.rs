@@ -1,7 +1,8 @@
 //! HTTP basic authentication (RFC 7617).
 //!
-//! Password hashes are slow on purpose, and anyone can make the proxy compute them. So they run outside of the agent's
-//! asynchronous threads, few at a time, and correct passwords are remembered.
+//! Password hashes are slow on purpose, and anyone can make the proxy compute them. So they run
+//! outside of the agent's asynchronous threads, few at a time, and correct passwords are
+//! remembered.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -28,7 +29,8 @@ const MAX_REMEMBERED: usize = 4096;
 const MAX_PASSWORD_BYTES: usize = 256;
 
 pub struct PasswordChecker {
-    /// Digests of a hash together with its password. A changed hash therefore invalidates its entry.
+    /// Digests of a hash together with its password. A changed hash therefore invalidates its
+    /// entry.
     correct: Mutex<HashSet<Vec<u8>>>,
     running: Arc<Semaphore>,
     waiting: Semaphore,
@@ -59,7 +61,8 @@ impl PasswordChecker {
             || respond(StatusCode::SERVICE_UNAVAILABLE, "too many passwords are being checked");
         let _waiting = self.waiting.try_acquire().map_err(|_| busy())?;
         let running = Arc::clone(&self.running).acquire_owned().await.map_err(|_| busy())?;
-        // A browser sends many requests at once, and one of the others may have finished in the meantime.
+        // A browser sends many requests at once, and one of the others may have finished in the
+        // meantime.
         if is_remembered() {
             return Ok(());
         }

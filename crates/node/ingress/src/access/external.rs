@@ -1,4 +1,5 @@
-//! External authentication: asks a service about each request, like nginx's `auth_request` in ingress-nginx.
+//! External authentication: asks a service about each request, like nginx's `auth_request` in
+//! ingress-nginx.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,6 +1,7 @@
 //! Limits each client's rate of requests and its requests in flight, for each Ingress.
 //!
-//! Rates follow nginx's `limit_req` with `nodelay`: a leaky bucket that refuses what would overflow it.
+//! Rates follow nginx's `limit_req` with `nodelay`: a leaky bucket that refuses what would overflow
+//! it.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -61,7 +62,8 @@ impl Limiter {
             let Some(interval) = period.checked_div(rate) else {
                 continue;
             };
-            // A burst of `rate * burst_multiplier` requests takes `burst_multiplier` periods to drain.
+            // A burst of `rate * burst_multiplier` requests takes `burst_multiplier` periods to
+            // drain.
             let backlog = empty_at.saturating_duration_since(now);
             if backlog > period.saturating_mul(limits.burst_multiplier) {
                 return None;

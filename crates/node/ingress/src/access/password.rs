@@ -35,7 +35,8 @@ pub fn verify(password: &[u8], hash: &str) -> bool {
     }
 }
 
-/// FreeBSD's MD5-based `crypt`. Apache's variant differs only in `magic`, and no maintained crate implements it.
+/// FreeBSD's MD5-based `crypt`. Apache's variant differs only in `magic`, and no maintained crate
+/// implements it.
 fn md5_crypt(password: &[u8], magic: &[u8], salt: &[u8]) -> [u8; 16] {
     let md5 = |input: &[u8]| -> [u8; 16] { Md5::digest(input).into() };
     let alternate = md5(&[password, salt, password].concat());
@@ -55,7 +56,8 @@ fn md5_crypt(password: &[u8], magic: &[u8], salt: &[u8]) -> [u8; 16] {
     })
 }
 
-/// The encoding of MD5-crypt: shuffled groups of bytes, each in base 64 with the lowest digit first.
+/// The encoding of MD5-crypt: shuffled groups of bytes, each in base 64 with the lowest digit
+/// first.
 fn encode(digest: &[u8; 16]) -> Vec<u8> {
     let groups: [&[usize]; 6] =
         [&[0, 6, 12], &[1, 7, 13], &[2, 8, 14], &[3, 9, 15], &[4, 10, 5], &[11]];

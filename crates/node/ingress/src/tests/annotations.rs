@@ -32,8 +32,8 @@ impl Resolver for Secrets {
     }
 }
 
-/// Returns the request's headers as `seen-NAME`, and its URI as the body. `/auth` admits requests with the cookie `session`,
-/// `/silent` never answers, and `/stall` never ends its answer.
+/// Returns the request's headers as `seen-NAME`, and its URI as the body. `/auth` admits requests
+/// with the cookie `session`, `/silent` never answers, and `/stall` never ends its answer.
 async fn mirror(
     request: Request<Incoming>,
     address: SocketAddr,
@@ -86,7 +86,8 @@ struct Site {
 }
 
 impl Site {
-    /// Serves `a.io` from two pods, with one Ingress for each path. Annotations are `NAME=VALUE`, separated by spaces.
+    /// Serves `a.io` from two pods, with one Ingress for each path. Annotations are `NAME=VALUE`,
+    /// separated by spaces.
     async fn new(ingresses: &[(&str, &str)]) -> Self {
         let pods = vec![mirror_pod(None).await, mirror_pod(None).await];
         Self::with_pods(ingresses, pods).await

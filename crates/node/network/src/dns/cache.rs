@@ -1,6 +1,7 @@
 //! Caches the responses of resolvers, as they were received.
 //!
-//! The key is the whole query (`Message::identity`), so a client never gets a response that was made for other flags or options.
+//! The key is the whole query (`Message::identity`), so a client never gets a response that was
+//! made for other flags or options.
 
 use std::collections::HashMap;
 

@@ -43,7 +43,8 @@ pub async fn exchange(
     if !response.has_flag(flag::TRUNCATED) {
         return Ok(response);
     }
-    // The whole response can be cached, and gives clients without TCP, such as older versions of musl, some of its records.
+    // The whole response can be cached, and gives clients without TCP, such as older versions of
+    // musl, some of its records.
     Ok(over_tcp(server, &query).await.unwrap_or(response))
 }
 
@@ -76,7 +77,8 @@ async fn receive(socket: &UdpSocket, query: &Message) -> io::Result<Message> {
     }
 }
 
-/// The header and question of a datagram that the resolver or our buffer has cut in the middle of a record, marked as truncated.
+/// The header and question of a datagram that the resolver or our buffer has cut in the middle of a
+/// record, marked as truncated.
 fn without_records(datagram: &[u8], fills_buffer: bool) -> Option<Message> {
     let mut bytes = datagram.to_vec();
     let header = bytes.first_chunk_mut::<HEADER_BYTES>()?;

@@ -115,7 +115,8 @@ impl Message {
         Self { question_end: bytes.len(), bytes }
     }
 
-    /// The same query for another name, in wire format. Of its records, only the OPT record is kept.
+    /// The same query for another name, in wire format. Of its records, only the OPT record is
+    /// kept.
     pub fn with_name(&self, name: &[u8]) -> Self {
         let kind = self.question_fields().map_or(0, |(kind, _)| kind);
         let mut query = Self::query(name, kind, self.flags());
@@ -213,7 +214,8 @@ impl Message {
         has_question && self.id() == query.id() && self.has_flag(flag::RESPONSE)
     }
 
-    /// Everything in this query that can influence its response: all but the id, the case of the name, and the size of datagrams.
+    /// Everything in this query that can influence its response: all but the id, the case of the
+    /// name, and the size of datagrams.
     pub fn identity(&self) -> Box<[u8]> {
         let mut query = self.clone();
         query.set_id(0);
@@ -243,8 +245,9 @@ impl Message {
         }
     }
 
-    /// Shortens a response to `max_bytes`, which is at least 512. It is marked as truncated unless only the additional section
-    /// is lost. The remaining records stay valid, because compression only points backwards.
+    /// Shortens a response to `max_bytes`, which is at least 512. It is marked as truncated unless
+    /// only the additional section is lost. The remaining records stay valid, because compression
+    /// only points backwards.
     pub fn fit(self, max_bytes: usize) -> Self {
         if self.bytes.len() <= max_bytes {
             return self;
@@ -274,7 +277,8 @@ impl Message {
     /// A record's name and data without compression, so that they can go into another message.
     pub fn expand(&self, record: &RecordView) -> Option<(Vec<u8>, Vec<u8>)> {
         let (owner, _) = read_name(&self.bytes, record.start)?;
-        // The bytes before the first name, and the number of names, for the types that may be compressed (RFC 3597, section 4).
+        // The bytes before the first name, and the number of names, for the types that may be
+        // compressed (RFC 3597, section 4).
         let (prefix, n_names) = match record.kind {
             // NS, MD, MF, CNAME; MB, MG, MR; PTR; DNAME
             2..=5 | 7..=9 | 12 | 39 => (0, 1),
@@ -309,7 +313,8 @@ impl Message {
         short
     }
 
-    /// Appends an OPT record. `ttl` holds the upper bits of the response code, the version and the flags.
+    /// Appends an OPT record. `ttl` holds the upper bits of the response code, the version and the
+    /// flags.
     pub fn push_opt(&mut self, payload: u16, ttl: u32, options: &[u8]) {
         self.bytes.push(0);
         self.bytes.extend(kind::OPT.to_be_bytes());

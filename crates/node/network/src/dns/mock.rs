@@ -26,7 +26,8 @@ pub fn chaos(query: &Message) -> Message {
     Message::parse(bytes).unwrap()
 }
 
-/// Builds a response whose records have the question's name. They must be added in the order of their sections.
+/// Builds a response whose records have the question's name. They must be added in the order of
+/// their sections.
 pub struct ResponseBuilder(Vec<u8>);
 
 impl ResponseBuilder {
@@ -88,7 +89,8 @@ pub struct MockResolver {
 }
 
 impl MockResolver {
-    /// `respond` returns `None` to stay silent. A datagram that is too long is cut in the middle of a record, as some servers do.
+    /// `respond` returns `None` to stay silent. A datagram that is too long is cut in the middle of
+    /// a record, as some servers do.
     pub async fn start(
         respond: impl Fn(&Message) -> Option<Message> + Send + Sync + 'static,
     ) -> Self {

@@ -1,5 +1,5 @@
-//! Names of the cluster, answered from the catalog of services (Kubernetes' DNS specification 1.1.0, and some additions of
-//! CoreDNS).
+//! Names of the cluster, answered from the catalog of services (Kubernetes' DNS specification
+//! 1.1.0, and some additions of CoreDNS).
 //!
 //! | name below the domain | stands for |
 //! |---|---|
@@ -9,7 +9,8 @@
 //! | `1-2-3-4.NAMESPACE.pod` | the address itself |
 //! | `NAME.SERVICE.NAMESPACE.compose` | `NAME`, as the Compose service `SERVICE` resolves it |
 //!
-//! In a dual-stack cluster, each address family answers from its own catalog, and the answers are merged.
+//! In a dual-stack cluster, each address family answers from its own catalog, and the answers are
+//! merged.
 
 mod compose;
 
@@ -26,7 +27,8 @@ use crate::services::catalog::Catalog;
 use crate::services::{Host, Port, Service, Target};
 use crate::{Address, Cidr};
 
-/// The TTL is short, so that names follow their Services closely. Repeated queries are cheap, because they stay on the node.
+/// The TTL is short, so that names follow their Services closely. Repeated queries are cheap,
+/// because they stay on the node.
 const TTL: u32 = 5;
 /// The maximum number of records in one family's answer. An answer this long already exceeds a
 /// message, so it is marked as truncated.
@@ -171,7 +173,8 @@ impl Zone {
         }
     }
 
-    /// A name below the cluster's domain. Object names are always valid labels; anything else yields the domain itself.
+    /// A name below the cluster's domain. Object names are always valid labels; anything else
+    /// yields the domain itself.
     fn below(&self, labels: &str) -> Name {
         name(&format!("{labels}.{}", self.domain))
             .unwrap_or_else(|_| simple_dns::Name::new_unchecked(&self.domain).into_owned())

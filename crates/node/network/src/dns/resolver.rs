@@ -33,7 +33,8 @@ pub enum Health {
 
 pub struct Resolver {
     pub address: SocketAddr,
-    /// A name in wire format that only the checks of this resolver ask for. If a query for it arrives here, there is a loop.
+    /// A name in wire format that only the checks of this resolver ask for. If a query for it
+    /// arrives here, there is a loop.
     probe_name: Vec<u8>,
     state: Mutex<State>,
 }

@@ -10,7 +10,8 @@ use crate::resolv_conf::ResolvConf;
 /// three fail.
 const MAX_RESOLVERS: usize = 15;
 
-/// Follows the file at `path`. `own` is the cluster's DNS address, which a machine may list to resolve the names of Services.
+/// Follows the file at `path`. `own` is the cluster's DNS address, which a machine may list to
+/// resolve the names of Services.
 pub fn file(path: PathBuf, own: Ipv4Addr) -> Source {
     let mut reported = None;
     Box::new(move || {

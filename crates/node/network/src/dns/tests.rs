@@ -192,7 +192,8 @@ async fn malformed_queries_get_an_error_or_no_response() {
     let second = two[12..].to_vec();
     two.extend(second);
     two[5] = 2;
-    // A response, a fragment, a header that announces a missing question, and a message with two questions.
+    // A response, a fragment, a header that announces a missing question, and a message with two
+    // questions.
     for message in [&[0, 1, 0x80, 0, 0, 0][..], &[0], &[0, 9, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0], &two] {
         socket.send_to(message, server.address).await.unwrap();
     }

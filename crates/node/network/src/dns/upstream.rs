@@ -1,7 +1,7 @@
 //! Forwards queries for names outside of the cluster to the resolvers of the machine.
 //!
-//! Identical queries share one exchange. That also ends every forwarding loop: a query that comes back waits for itself, until
-//! the next resolver answers or its time is up.
+//! Identical queries share one exchange. That also ends every forwarding loop: a query that comes
+//! back waits for itself, until the next resolver answers or its time is up.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -23,7 +23,8 @@ use super::resolver::{Health, Resolver};
 const MAX_QUERIES: usize = 1024;
 /// The time after which the next resolver is asked too.
 const NEXT_RESOLVER_DELAY: Duration = Duration::from_secs(2);
-/// The time for all resolvers together. A client of libc waits for 5 s, and should get the failure before it gives up.
+/// The time for all resolvers together. A client of libc waits for 5 s, and should get the failure
+/// before it gives up.
 const TIMEOUT: Duration = Duration::from_millis(4800);
 /// The minimum time between two reads of the settings.
 const RELOAD_PERIOD: Duration = Duration::from_secs(1);
@@ -56,8 +57,8 @@ struct Loader {
     pool: Arc<Pool>,
 }
 
-/// The resolvers of one version of the settings. They have their own cache, because other resolvers, such as those of a VPN,
-/// know other names.
+/// The resolvers of one version of the settings. They have their own cache, because other
+/// resolvers, such as those of a VPN, know other names.
 #[derive(Default)]
 struct Pool {
     settings: Settings,
@@ -146,7 +147,8 @@ impl Pool {
         if self.settings.prefers_tcp { Transport::Tcp } else { of_client }
     }
 
-    /// The resolvers in the order in which they are tried. Those that have failed are checked again, so that they can return.
+    /// The resolvers in the order in which they are tried. Those that have failed are checked
+    /// again, so that they can return.
     fn ranked(&self) -> Vec<(Health, &Arc<Resolver>)> {
         let mut ranked: Vec<_> = self.resolvers.iter().map(|it| (it.health(), it)).collect();
         ranked.sort_by_key(|(health, _)| *health);
@@ -156,8 +158,8 @@ impl Pool {
         ranked
     }
 
-    /// Asks one resolver after the other, and keeps listening to those that are slow. As with libc, SERVFAIL and REFUSED are
-    /// only passed on if no other resolver does better.
+    /// Asks one resolver after the other, and keeps listening to those that are slow. As with libc,
+    /// SERVFAIL and REFUSED are only passed on if no other resolver does better.
     async fn ask(&self, query: &Message, of_client: Transport) -> Option<Message> {
         let mut refusal = None;
         let attempts = async {

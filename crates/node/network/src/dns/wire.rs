@@ -92,7 +92,8 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// Appends a resolver's response for the target of an alias. Its AD flag is dropped, because the alias is not signed.
+    /// Appends a resolver's response for the target of an alias. Its AD flag is dropped, because
+    /// the alias is not signed.
     pub fn append(&mut self, response: &Message) {
         self.code = response.rcode();
         self.flags |= response.flags() & flag::TRUNCATED;

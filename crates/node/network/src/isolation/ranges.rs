@@ -1,4 +1,5 @@
-//! Sets of addresses or ports as disjoint ranges, which is how nftables wants the elements of a set.
+//! Sets of addresses or ports as disjoint ranges, which is how nftables wants the elements of a
+//! set.
 
 use ipnet::IpNet;
 
@@ -21,7 +22,8 @@ impl Ranges {
         Self(all)
     }
 
-    /// The addresses of the family `A` that any of the `ipBlock`s allows. A block with an invalid prefix allows nothing.
+    /// The addresses of the family `A` that any of the `ipBlock`s allows. A block with an invalid
+    /// prefix allows nothing.
     pub fn of_blocks<A: Address>(blocks: &[(String, Vec<String>)]) -> Self {
         let mut allowed = Vec::new();
         for (cidr, except) in blocks {

@@ -1,6 +1,7 @@
-//! Prevents the pods of a node from sending frames directly to one another. They are connected to the same bridge, which would
-//! deliver such frames without applying any IP rules, such as those of NetworkPolicies. Pods normally only send frames to the
-//! node, and only the node needs to send broadcasts to all pods: a pod that did could impersonate the gateway.
+//! Prevents the pods of a node from sending frames directly to one another. They are connected to
+//! the same bridge, which would deliver such frames without applying any IP rules, such as those of
+//! NetworkPolicies. Pods normally only send frames to the node, and only the node needs to send
+//! broadcasts to all pods: a pod that did could impersonate the gateway.
 
 use rtnetlink::Handle;
 use rtnetlink::packet_route::link::LinkAttribute;
@@ -10,8 +11,8 @@ use crate::Result;
 
 const FAMILY: &str = "bridge";
 
-/// The link group of a node's pods. Rules match on it instead of the bridge's name, which needs a module that not all kernels
-/// have.
+/// The link group of a node's pods. Rules match on it instead of the bridge's name, which needs a
+/// module that not all kernels have.
 pub fn group(hash: &str) -> u32 {
     // `ip` shows groups of 31 bits.
     u32::from_str_radix(hash, 16).unwrap_or_default() >> 1
@@ -22,7 +23,8 @@ pub async fn ensure(handle: &Handle, names: &Names) -> Result<()> {
     let Names { table, bridge, .. } = names;
     let found = links::find(handle, bridge).await?;
     let mut attributes = found.iter().flat_map(|link| &link.attributes);
-    // Use the bridge's actual address, because the node may have got another pod CIDR since the bridge was created.
+    // Use the bridge's actual address, because the node may have got another pod CIDR since the
+    // bridge was created.
     let address = attributes
         .find_map(|attribute| match attribute {
             LinkAttribute::Address(bytes) => Some(colons(bytes)),
@@ -32,8 +34,8 @@ pub async fn ensure(handle: &Handle, names: &Names) -> Result<()> {
     let group = group(&names.hash);
     let many = "ether daddr & 01:00:00:00:00:00 != 00:00:00:00:00:00";
     let one = "ether daddr & 01:00:00:00:00:00 == 00:00:00:00:00:00";
-    // Unicast frames are checked in prerouting: bridge netfilter, if loaded, may later redirect a frame for the node to a
-    // neighbouring pod, which is allowed.
+    // Unicast frames are checked in prerouting: bridge netfilter, if loaded, may later redirect a
+    // frame for the node to a neighbouring pod, which is allowed.
     let text = format!(
         "add table {FAMILY} {table}
 delete table {FAMILY} {table}

@@ -1,8 +1,10 @@
-//! Plugins of the Container Network Interface (specification 1.1), which can connect pods instead of our own links and routes.
+//! Plugins of the Container Network Interface (specification 1.1), which can connect pods instead
+//! of our own links and routes.
 //!
-//! The result of each ADD is recorded together with its configuration, so that DEL gets the same input even after a restart of
-//! the agent or a change of the configuration. The pod's network namespace is kept until then, because plugins need it to clean
-//! up the host. Plugins implement host ports; Services, DNS and NetworkPolicies remain in this crate.
+//! The result of each ADD is recorded together with its configuration, so that DEL gets the same
+//! input even after a restart of the agent or a change of the configuration. The pod's network
+//! namespace is kept until then, because plugins need it to clean up the host. Plugins implement
+//! host ports; Services, DNS and NetworkPolicies remain in this crate.
 
 mod netns;
 mod request;
@@ -95,7 +97,8 @@ impl Plugins {
         self.paths.state_dir.join(name)
     }
 
-    /// Whether the plugins were given a pod's host ports. If its record has no `ports`, nftables rules open them instead.
+    /// Whether the plugins were given a pod's host ports. If its record has no `ports`, nftables
+    /// rules open them instead.
     pub fn handles_ports(&self, attachment: &PodAttachment) -> bool {
         read(&self.record_path(attachment)).is_some_and(|record| record["ports"].is_array())
     }

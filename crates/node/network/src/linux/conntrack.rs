@@ -1,5 +1,5 @@
-//! Deletes entries of the kernel's connection tracking. An entry keeps sending a client's packets to the same endpoint, even
-//! after that endpoint is gone.
+//! Deletes entries of the kernel's connection tracking. An entry keeps sending a client's packets
+//! to the same endpoint, even after that endpoint is gone.
 
 use std::io;
 
@@ -25,7 +25,8 @@ const TYPE: u16 = 0x3fff;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 const SCTP: u8 = 132;
-/// Attributes of an entry: `CTA_TUPLE_ORIG`, `CTA_TUPLE_REPLY`, `CTA_STATUS`, `CTA_ID` and `CTA_ZONE`.
+/// Attributes of an entry: `CTA_TUPLE_ORIG`, `CTA_TUPLE_REPLY`, `CTA_STATUS`, `CTA_ID` and
+/// `CTA_ZONE`.
 const ORIGINAL: u16 = 1;
 const REPLY: u16 = 2;
 const STATUS: u16 = 3;
@@ -82,7 +83,8 @@ fn message<A: Address>(kind: u16, flags: u16, attributes: &[u8]) -> Vec<u8> {
     message
 }
 
-/// The attributes that select an entry for deletion. With its id, a newer entry of the same addresses is safe.
+/// The attributes that select an entry for deletion. With its id, a newer entry of the same
+/// addresses is safe.
 fn selector(entry: &[u8]) -> Vec<u8> {
     let mut selector = Vec::new();
     for kind in [ORIGINAL | NESTED, ID, ZONE] {
@@ -96,7 +98,8 @@ fn selector(entry: &[u8]) -> Vec<u8> {
     selector
 }
 
-/// Splits netlink messages or attributes, which start with a length and a type and are padded to four bytes.
+/// Splits netlink messages or attributes, which start with a length and a type and are padded to
+/// four bytes.
 fn parts(
     bytes: &[u8],
     head: usize,

@@ -34,7 +34,8 @@ pub struct Openings {
     pub ipv6: Option<Pods<Ipv6Addr>>,
 }
 
-/// The handle of each nftables table, by family and name. A table that is created again gets a new handle.
+/// The handle of each nftables table, by family and name. A table that is created again gets a new
+/// handle.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NftTables(BTreeMap<(u8, String), u64>);
 

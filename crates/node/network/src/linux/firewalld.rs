@@ -1,5 +1,5 @@
-//! firewalld rejects what its zones do not allow, whatever other tables accept. So the node's links join the zone `trusted`,
-//! and the tunnels' ports are opened in the zones of the uplinks.
+//! firewalld rejects what its zones do not allow, whatever other tables accept. So the node's links
+//! join the zone `trusted`, and the tunnels' ports are opened in the zones of the uplinks.
 //!
 //! Each entry is made in the running and in the permanent configuration, so that firewalld never
 //! has to be reloaded, and a reload changes nothing. Entries cannot be marked as ours, so a file
@@ -115,7 +115,8 @@ impl Firewalld {
         if self.added.len() > n_recorded {
             self.save()?;
         }
-        // One entry that is refused, such as a source that belongs to another zone, must not keep out the others.
+        // One entry that is refused, such as a source that belongs to another zone, must not keep
+        // out the others.
         let mut outcome = Ok(());
         for (present, is_permanent) in [(&running, false), (&permanent, true)] {
             let additions = desired.difference(present).map(|it| it.add(is_permanent));
@@ -192,7 +193,8 @@ impl Firewalld {
     }
 }
 
-/// The entries in the output of `--list-all-zones`, in which each zone's name is followed by indented lists.
+/// The entries in the output of `--list-all-zones`, in which each zone's name is followed by
+/// indented lists.
 fn parse_zones(listing: &str) -> BTreeSet<Entry> {
     let mut entries = BTreeSet::new();
     let mut zone = "";

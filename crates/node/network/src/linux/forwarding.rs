@@ -1,5 +1,6 @@
-//! Docker sets the policy of the FORWARD chain to DROP, and ufw does so for INPUT too. An accept in our own nftables table does
-//! not override this, so packets of pods have to be accepted in iptables. Machines without iptables don't have such a policy.
+//! Docker sets the policy of the FORWARD chain to DROP, and ufw does so for INPUT too. An accept in
+//! our own nftables table does not override this, so packets of pods have to be accepted in
+//! iptables. Machines without iptables don't have such a policy.
 //!
 //! Each rule contains the name of the node's bridge, by which it is found again.
 
@@ -66,8 +67,9 @@ struct Rules {
     raw: Vec<String>,
 }
 
-/// Accepts all packets from and to pods, those from pods to Services that the machine itself provides, such as the cluster's DNS,
-/// and those of tunnels. Everything else on the machine remains protected by its firewall.
+/// Accepts all packets from and to pods, those from pods to Services that the machine itself
+/// provides, such as the cluster's DNS, and those of tunnels. Everything else on the machine
+/// remains protected by its firewall.
 fn rules<A: Address>(
     family: &Family,
     openings: &Openings,
@@ -165,7 +167,8 @@ pub async fn remove(family: &Family, nft_tables: &NftTables, bridge: &str) -> Re
 struct Table {
     program: &'static str,
     name: &'static str,
-    /// Empty if the table cannot be listed, for example because another program has added rules that iptables cannot print.
+    /// Empty if the table cannot be listed, for example because another program has added rules
+    /// that iptables cannot print.
     listed: String,
 }
 
@@ -212,7 +215,8 @@ impl Table {
     }
 }
 
-/// Whether a rule has one of the forms that [`rules`] makes. An administrator's rules may name the bridge too.
+/// Whether a rule has one of the forms that [`rules`] makes. An administrator's rules may name the
+/// bridge too.
 fn is_ours(rule: &str, bridge: &str) -> bool {
     let Some((chain, matches)) = rule.strip_suffix(" -j ACCEPT").and_then(|it| it.split_once(' '))
     else {

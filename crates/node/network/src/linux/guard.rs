@@ -13,8 +13,8 @@ const FAMILY: &str = "inet";
 
 #[derive(Debug, Default)]
 pub struct Guard {
-    /// The node's VXLAN end, and the only addresses that may send to it. VXLAN has no authentication, and its port is open in
-    /// the machine's firewall.
+    /// The node's VXLAN end, and the only addresses that may send to it. VXLAN has no
+    /// authentication, and its port is open in the machine's firewall.
     pub vxlan_senders: Option<(VxlanEnd, BTreeSet<Ipv4Addr>)>,
     /// Sources whose packets must have come through WireGuard.
     pub encrypted: Vec<Cidr>,
@@ -45,7 +45,8 @@ impl Guard {
             clear_text += &refuse_clear_text(&self.encrypted_ipv6, ipv6.pod_cidr);
             own_sources += &masquerade_own(names, ipv6.cluster_cidr);
         }
-        // Clamping helps where ICMP is lost: on a link with a smaller MTU than the pods', and before pods have been resized.
+        // Clamping helps where ICMP is lost: on a link with a smaller MTU than the pods', and
+        // before pods have been resized.
         let clamp = "tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu";
         format!(
             "add table {FAMILY} {table}

@@ -42,7 +42,8 @@ impl AddressDetector {
         Self { interface, ..Self::default() }
     }
 
-    /// Reads the machine's addresses. Returns whether they, or the state of their interfaces, differ from the last poll.
+    /// Reads the machine's addresses. Returns whether they, or the state of their interfaces,
+    /// differ from the last poll.
     pub async fn poll(&mut self) -> Result<bool> {
         let handle = connect()?;
         let addresses = addresses(&handle).await?;
@@ -59,7 +60,8 @@ impl AddressDetector {
         Ok(has_changed)
     }
 
-    /// `None` until the machine has had a usable address. An address is never given up without a replacement.
+    /// `None` until the machine has had a usable address. An address is never given up without a
+    /// replacement.
     pub fn ipv4(&self) -> Option<Ipv4Addr> {
         self.ipv4.current().and_then(Address::from_ip)
     }
@@ -128,7 +130,8 @@ async fn addresses(handle: &Handle) -> Result<Vec<InterfaceAddress>> {
             interface: name(&link).to_owned(),
             is_up: link.header.flags.contains(LinkFlags::Up),
             has_carrier: link.header.flags.contains(LinkFlags::LowerUp),
-            // A virtual IP that moves between machines is a /32 next to the interface's own address.
+            // A virtual IP that moves between machines is a /32 next to the interface's own
+            // address.
             is_secondary: flags.intersects(second_choice)
                 || (ip.is_ipv4() && message.header.prefix_len == 32),
         });

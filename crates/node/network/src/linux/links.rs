@@ -11,8 +11,8 @@ use rtnetlink::{Handle, LinkBridge, LinkBridgePort, LinkUnspec};
 use super::{check, errno, kernel, programs, routes};
 use crate::{Cidr, Result};
 
-/// A hardware address that is derived from the IP address, like the CNI bridge plugin does. So if a new pod gets the address of
-/// an old one, the ARP caches of its neighbours are still right.
+/// A hardware address that is derived from the IP address, like the CNI bridge plugin does. So if a
+/// new pod gets the address of an old one, the ARP caches of its neighbours are still right.
 pub fn hardware_address(address: Ipv4Addr) -> Vec<u8> {
     let [a, b, c, d] = address.octets();
     vec![0x0a, 0x58, a, b, c, d]
@@ -25,7 +25,8 @@ pub async fn ensure_bridge(
     gateway: Ipv4Addr,
     pod_cidr: Cidr,
 ) -> Result<u32> {
-    // Fix the hardware address. By default it changes with the ports, which would leave stale ARP entries in pods.
+    // Fix the hardware address. By default it changes with the ports, which would leave stale ARP
+    // entries in pods.
     let bridge = LinkBridge::new(name).address(hardware_address(gateway)).build();
     let added = handle.link().add(bridge).execute().await;
     check(added, &[Errno::EEXIST], format!("create bridge {name}"))?;
@@ -36,8 +37,8 @@ pub async fn ensure_bridge(
     Ok(index)
 }
 
-/// Adds an address to a link if it is missing. IPv6 addresses are used immediately, without duplicate address detection,
-/// because nobody else can have them.
+/// Adds an address to a link if it is missing. IPv6 addresses are used immediately, without
+/// duplicate address detection, because nobody else can have them.
 pub async fn add_address(handle: &Handle, index: u32, address: IpAddr, length: u8) -> Result<()> {
     let mut request = handle.address().add(index, address, length);
     if address.is_ipv6() {
@@ -54,7 +55,8 @@ pub async fn join_bridge(handle: &Handle, link: &str, bridge: &str, group: u32) 
     let message =
         LinkUnspec::new_with_name(link).controller(bridge_index).link_group(group).up().build();
     check(handle.link().set(message).execute().await, &[], &what)?;
-    // With bridge netfilter, a pod's packets to itself through a Service leave by the port that they came from.
+    // With bridge netfilter, a pod's packets to itself through a Service leave by the port that
+    // they came from.
     let index = index_of(handle, link).await?.unwrap_or(0);
     let hairpin = LinkBridgePort::new(index).hairpin(true).build();
     check(handle.link().set_port(hairpin).execute().await, &[], what)
@@ -124,7 +126,8 @@ pub async fn set_mtu(handle: &Handle, name: &str, mtu: u32) -> Result<()> {
     check(changed, &[Errno::ENODEV], format!("set the MTU of {name} to {mtu}"))
 }
 
-/// Gives a tunnel its MTU and the first address of the pod CIDR, and brings it up. Returns its index.
+/// Gives a tunnel its MTU and the first address of the pod CIDR, and brings it up. Returns its
+/// index.
 pub async fn raise_tunnel(handle: &Handle, name: &str, pod_cidr: Cidr, mtu: u32) -> Result<u32> {
     let index = get(handle, name).await?.header.index;
     let own = IpAddr::from(pod_cidr.network());

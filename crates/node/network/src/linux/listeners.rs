@@ -1,4 +1,5 @@
-//! Finds the ports at which the machine's programs accept TCP connections or UDP datagrams, so that no Service takes them.
+//! Finds the ports at which the machine's programs accept TCP connections or UDP datagrams, so that
+//! no Service takes them.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -14,7 +15,8 @@ use crate::services::ownership::Socket;
 /// The states of a listening TCP socket and of an unconnected UDP socket, as `/proc` writes them.
 const TCP_LISTEN: &str = "0A";
 const UDP_UNCONNECTED: &str = "07";
-/// The control plane decides whether a Service or the Ingress proxy gets these ports. The proxy listens in either case.
+/// The control plane decides whether a Service or the Ingress proxy gets these ports. The proxy
+/// listens in either case.
 const PROXY_PORTS: [u16; 2] = [80, 443];
 
 /// The machine's listening sockets at the ports in `wanted`.
@@ -23,7 +25,8 @@ pub struct Listeners {
     /// The ports that were looked for.
     pub wanted: BTreeSet<(Protocol, u16)>,
     pub sockets: BTreeSet<Socket<IpAddr>>,
-    /// The addresses of the machine's interfaces, except for the link-local ones, which come and go with pods.
+    /// The addresses of the machine's interfaces, except for the link-local ones, which come and go
+    /// with pods.
     pub own_ips: BTreeSet<IpAddr>,
 }
 

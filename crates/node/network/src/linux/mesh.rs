@@ -1,5 +1,5 @@
-//! Connects the node to the pods of all other nodes: picks the path to each, and sets up the tunnels, routes and firewall rules
-//! that those paths need.
+//! Connects the node to the pods of all other nodes: picks the path to each, and sets up the
+//! tunnels, routes and firewall rules that those paths need.
 //!
 //! A node accepts packets on every clear-text path that a peer could choose, before it sends on any
 //! of them. So traffic between two nodes continues while one has changed paths and the other has
@@ -30,7 +30,8 @@ use crate::{
     Announcement, Backend, Cidr, Error, NodeNetwork, Obstacle, Path, Peer, Result, VxlanEnd,
 };
 
-/// Further nodes of a machine get a WireGuard port from this range, which lies above Linux's ephemeral ports.
+/// Further nodes of a machine get a WireGuard port from this range, which lies above Linux's
+/// ephemeral ports.
 const SPARE_PORTS: std::ops::Range<u16> = 61_000..65_000;
 
 /// The tunnels that the kernel supports.
@@ -49,7 +50,8 @@ pub struct Mesh {
     /// The configured MTU of pods.
     mtu: Option<u32>,
     tunnels: OnceCell<Tunnels>,
-    /// The pod CIDR and the peers of the last pass, whose tunnel entries need not be made again. Held during a pass.
+    /// The pod CIDR and the peers of the last pass, whose tunnel entries need not be made again.
+    /// Held during a pass.
     applied: tokio::sync::Mutex<Option<(Cidr, BTreeSet<Peer>)>>,
     /// By pod CIDR.
     paths: Mutex<BTreeMap<Cidr, Path>>,
@@ -175,7 +177,8 @@ impl Mesh {
     pub async fn connect(&self, node: Node<'_>, problems: &mut Vec<String>) -> Result<()> {
         let Node { handle, network, .. } = node;
         let mut applied = self.applied.lock().await;
-        // Another pod CIDR changes the hardware address of the VXLAN interface, which clears its neighbours.
+        // Another pod CIDR changes the hardware address of the VXLAN interface, which clears its
+        // neighbours.
         let last = applied.take().filter(|(own, _)| *own == network.pod_cidr);
         let unchanged = last.map(|(_, peers)| peers).unwrap_or_default();
         let tunnels = self.tunnels(handle).await;
@@ -315,7 +318,8 @@ impl Mesh {
         let mut devices = Devices::default();
         let mut outcomes = Vec::new();
         if let Some(vxlan) = &tunnels.vxlan {
-            // Even a node that only uses routes receives by VXLAN, because a peer can change to it at any time.
+            // Even a node that only uses routes receives by VXLAN, because a peer can change to it
+            // at any time.
             if self.backend != Backend::WireGuard && network.remote_peers().next().is_some() {
                 let source = uplinks.has_node_ip.then_some(network.node_ip);
                 let mtu = uplinks.tunnel_mtu(tunnel::OVERHEAD_BYTES, limits);

@@ -15,11 +15,14 @@ use crate::{NodeNetwork, Result};
 
 /// Ethernet's MTU, for a machine without any uplink.
 pub const DEFAULT: u32 = 1500;
-/// The kernel disables IPv6 on a link with a smaller MTU. Tunnels fragment their outer packets instead.
+/// The kernel disables IPv6 on a link with a smaller MTU. Tunnels fragment their outer packets
+/// instead.
 const IPV6_MIN: u32 = 1280;
-/// Stands for the Internet in a route lookup. It is reserved for documentation, and nothing is sent to it.
+/// Stands for the Internet in a route lookup. It is reserved for documentation, and nothing is sent
+/// to it.
 const INTERNET_ADDRESS: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
-/// The routes to this many peers are looked up. Large clusters reach all their nodes by the same few links.
+/// The routes to this many peers are looked up. Large clusters reach all their nodes by the same
+/// few links.
 const MAX_SAMPLED_PEERS: usize = 16;
 
 /// The machine's links to the outside.
@@ -71,7 +74,8 @@ impl Uplinks {
     }
 }
 
-/// `None` for the loopback interface and the links of nodes, whose MTU says nothing about the outside.
+/// `None` for the loopback interface and the links of nodes, whose MTU says nothing about the
+/// outside.
 async fn uplink(handle: &Handle, index: u32) -> Option<Link> {
     let link = links::by_index(handle, index).await?;
     let is_of_a_node = ["ktk", "ktv", "ktw"].iter().any(|it| link.name.starts_with(it));
@@ -153,8 +157,9 @@ impl PodLinks {
         self.resize(handle).await
     }
 
-    /// The bridge never has a larger MTU than a pod: the kernel answers a packet that is too large for the bridge with ICMP,
-    /// but silently drops one that is only too large for the pod. So the bridge shrinks first and grows last.
+    /// The bridge never has a larger MTU than a pod: the kernel answers a packet that is too large
+    /// for the bridge with ICMP, but silently drops one that is only too large for the pod. So the
+    /// bridge shrinks first and grows last.
     async fn resize(&self, handle: &Handle) -> Result<()> {
         let _guard = self.resizing.lock().await;
         let mtu = self.mtu();
@@ -204,7 +209,8 @@ mod tests {
     #[test]
     fn the_mtu_follows_the_smallest_link_unless_it_is_fixed() {
         let link = |mtu| Link { index: mtu, name: String::new(), mtu };
-        // The links to nodes and to the Internet, the overhead, the key `mtu`, IPv6; then the MTUs of tunnel and pods.
+        // The links to nodes and to the Internet, the overhead, the key `mtu`, IPv6; then the MTUs
+        // of tunnel and pods.
         for (nodes, internet, overhead, fixed, has_ipv6, expected) in [
             (&[][..], None, 0, None, false, (1500, 1500)),
             (&[], Some(1400), 50, None, false, (1350, 1350)),

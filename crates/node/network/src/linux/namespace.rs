@@ -1,6 +1,7 @@
 //! Runs code in the network namespace of a pod.
 //!
-//! A thread that has entered a namespace is never reused: each operation gets its own thread with a small executor.
+//! A thread that has entered a namespace is never reused: each operation gets its own thread with a
+//! small executor.
 
 use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -153,8 +154,8 @@ pub async fn connect_ipv6(pid: u32, address: Ipv6Addr, gateway: Ipv6Addr) -> Res
 }
 
 async fn add_ipv6(handle: &Handle, index: u32, address: Ipv6Addr, gateway: Ipv6Addr) -> Result<()> {
-    // The engine disables IPv6 in networks that it does not manage. Duplicate address detection is unnecessary, and a pod must
-    // ignore router advertisements.
+    // The engine disables IPv6 in networks that it does not manage. Duplicate address detection is
+    // unnecessary, and a pod must ignore router advertisements.
     for (setting, value) in
         [("disable_ipv6", "0"), ("accept_dad", "0"), ("accept_ra", "0"), ("accept_redirects", "0")]
     {
@@ -208,7 +209,8 @@ fn enter(pid: u32) -> Result<File> {
     Ok(host)
 }
 
-/// Runs `work` on a thread in the network namespace of a process. It also gets the host's namespace.
+/// Runs `work` on a thread in the network namespace of a process. It also gets the host's
+/// namespace.
 pub async fn within<T, W, F>(pid: u32, work: W) -> Result<T>
 where
     T: Send + 'static,

@@ -1,5 +1,5 @@
-//! Requests to the netlink families that `rtnetlink` does not cover: generic netlink and nftables. In both, a message has a
-//! header of four bytes, followed by attributes.
+//! Requests to the netlink families that `rtnetlink` does not cover: generic netlink and nftables.
+//! In both, a message has a header of four bytes, followed by attributes.
 
 use std::io;
 
@@ -12,7 +12,8 @@ const REQUEST: u16 = 0x1;
 pub const ACK: u16 = 0x4;
 /// Asks for all objects.
 pub const DUMP: u16 = 0x300;
-/// The types of the messages that end an answer. Both start with an error number, which is 0 on success.
+/// The types of the messages that end an answer. Both start with an error number, which is 0 on
+/// success.
 const ERROR: u16 = 2;
 const DONE: u16 = 3;
 const MESSAGE_HEADER_BYTES: usize = 16;
@@ -53,8 +54,8 @@ pub struct Message {
     pub attributes: Vec<u8>,
 }
 
-/// Sends a request with the flag [`ACK`] or [`DUMP`], and returns the messages of the answer. The kernel answers within the
-/// system calls, so this does not wait for anything.
+/// Sends a request with the flag [`ACK`] or [`DUMP`], and returns the messages of the answer. The
+/// kernel answers within the system calls, so this does not wait for anything.
 pub fn request(
     protocol: isize,
     kind: u16,
@@ -122,7 +123,8 @@ pub fn find(bytes: &[u8], kind: u16) -> Option<&[u8]> {
     attributes(bytes).find_map(|(found, value)| (found == kind).then_some(value))
 }
 
-/// The number of a generic netlink family, or `None` if the kernel does not have it. The kernel loads its module if necessary.
+/// The number of a generic netlink family, or `None` if the kernel does not have it. The kernel
+/// loads its module if necessary.
 pub fn generic_family(name: &str) -> io::Result<Option<u16>> {
     const CONTROLLER: u16 = 0x10;
     const GET_FAMILY: [u8; 4] = [3, 1, 0, 0];

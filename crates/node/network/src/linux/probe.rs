@@ -1,8 +1,9 @@
 //! Probes the pod network between this node and another one, and finds out where it is broken.
 //!
-//! Each node connects an empty network namespace like a pod, at the last address of its pod CIDR. ICMP echoes between two such
-//! namespaces take the path of pods' packets, including both firewalls' forwarding rules. The kernel answers them, so no port is
-//! open. If they get lost, echoes over shorter parts of the path show which part is to blame:
+//! Each node connects an empty network namespace like a pod, at the last address of its pod CIDR.
+//! ICMP echoes between two such namespaces take the path of pods' packets, including both
+//! firewalls' forwarding rules. The kernel answers them, so no port is open. If they get lost,
+//! echoes over shorter parts of the path show which part is to blame:
 //!
 //! ```text
 //!  namespace ─▶ bridge ─▶ tunnel or route ─▶ bridge ─▶ namespace
@@ -28,7 +29,8 @@ use crate::{Cidr, PodAttachment, PodNetwork, Result};
 /// Stands in for a pod's uid, from which the name of the link is derived.
 const UID: &str = "network-probe";
 const SMALL_BYTES: u16 = 64;
-/// The sizes that are tried when full-size packets are lost: common MTUs, with and without a tunnel's overhead.
+/// The sizes that are tried when full-size packets are lost: common MTUs, with and without a
+/// tunnel's overhead.
 const FALLBACK_BYTES: [u16; 10] = [1500, 1450, 1420, 1400, 1380, 1350, 1320, 1280, 1200, 576];
 
 /// Why packets do not reach the pods of another node.
@@ -61,8 +63,8 @@ pub fn address(pod_cidr: Cidr) -> Ipv4Addr {
     last.unwrap_or_else(|| pod_cidr.network())
 }
 
-/// The namespace that sends and answers a node's probes. The kernel removes it and its link when this is dropped, or when the
-/// process ends.
+/// The namespace that sends and answers a node's probes. The kernel removes it and its link when
+/// this is dropped, or when the process ends.
 pub struct Prober {
     pod_cidr: Cidr,
     namespace: Namespace,
@@ -128,8 +130,9 @@ impl Prober {
         network.release(UID);
     }
 
-    /// Probes peers, each given by its pod CIDR and its address. Returns the fault of each, or `None` if its pods are reachable.
-    /// This takes a few seconds at most, however many peers there are.
+    /// Probes peers, each given by its pod CIDR and its address. Returns the fault of each, or
+    /// `None` if its pods are reachable. This takes a few seconds at most, however many peers there
+    /// are.
     pub async fn probe(&self, peers: &[(Cidr, Ipv4Addr)]) -> Result<Vec<Option<Fault>>> {
         let targets: Vec<Ipv4Addr> = peers.iter().map(|(pods, _)| address(*pods)).collect();
         let small = self.echoes.ping(&targets, |_| SMALL_BYTES).await;
@@ -139,7 +142,8 @@ impl Prober {
             .filter(|(_, is_ok)| **is_ok)
             .map(|(target, _)| *target)
             .collect();
-        // The size is looked up for each attempt: a path that reports a smaller MTU works, because senders adapt.
+        // The size is looked up for each attempt: a path that reports a smaller MTU works, because
+        // senders adapt.
         let mut large = self.echoes.ping(&reached, |to| self.path_mtu(to)).await.into_iter();
         let diagnoses = peers.iter().zip(small).map(|(&(pods, node), is_reached)| {
             let is_healthy = is_reached && large.next() == Some(true);

@@ -1,4 +1,5 @@
-//! Runs the programs that configure the kernel (`nft`, `iptables`, `firewall-cmd`), never through a shell, and writes to `/proc/sys`.
+//! Runs the programs that configure the kernel (`nft`, `iptables`, `firewall-cmd`), never through a
+//! shell, and writes to `/proc/sys`.
 
 use std::io;
 use std::process::{Output, Stdio};
@@ -47,8 +48,8 @@ async fn run_nft(arguments: &[&str], text: &str) -> Result<()> {
     Err(failed(complaint.chars().take(MAX_COMPLAINT_CHARS).collect()))
 }
 
-/// Writes a child's input while it collects its output, so that neither pipe can block the other. A child that was spawned with
-/// `kill_on_drop` is killed after `limit`.
+/// Writes a child's input while it collects its output, so that neither pipe can block the other. A
+/// child that was spawned with `kill_on_drop` is killed after `limit`.
 pub async fn communicate(mut child: Child, input: &[u8], limit: Duration) -> io::Result<Output> {
     let stdin = child.stdin.take();
     let write = async move {
@@ -115,7 +116,8 @@ pub fn forward_ipv6() -> Result<()> {
     if std::fs::read_to_string(format!("/proc/sys/{all}")).is_ok_and(|now| now.trim() == "1") {
         return Ok(());
     }
-    // A machine with IPv6 forwarding ignores router advertisements by default, and would lose its default route.
+    // A machine with IPv6 forwarding ignores router advertisements by default, and would lose its
+    // default route.
     let links = std::fs::read_dir("/proc/sys/net/ipv6/conf");
     for link in links.into_iter().flatten().flatten() {
         let file = link.path().join("accept_ra");

@@ -1,8 +1,9 @@
 //! Ends TCP connections whose server is gone without having closed them.
 //!
-//! A client that only waits for data, like a watch, would never notice. Nobody can send it a reset either, because that needs the
-//! right sequence number. But a stray SYN makes the client send an ACK (RFC 5961, section 4.2). That ACK reaches the machine that
-//! now has the server's address, which does not know the connection and answers with the reset.
+//! A client that only waits for data, like a watch, would never notice. Nobody can send it a reset
+//! either, because that needs the right sequence number. But a stray SYN makes the client send an
+//! ACK (RFC 5961, section 4.2). That ACK reaches the machine that now has the server's address,
+//! which does not know the connection and answers with the reset.
 
 use std::net::SocketAddrV4;
 use std::os::fd::AsRawFd as _;
@@ -16,10 +17,12 @@ use crate::Result;
 
 const TCP: u8 = 6;
 const TCP_HEADER_BYTES: u8 = 20;
-/// With ACK set, conntrack treats the packet as invalid. A plain SYN would create an entry that diverts the client's reply.
+/// With ACK set, conntrack treats the packet as invalid. A plain SYN would create an entry that
+/// diverts the client's reply.
 const SYN_ACK: u8 = 0x12;
 
-/// Provokes the reset of connections, each given as server and client. Healthy connections are not affected.
+/// Provokes the reset of connections, each given as server and client. Healthy connections are not
+/// affected.
 pub fn provoke(connections: impl IntoIterator<Item = (SocketAddrV4, SocketAddrV4)>) -> Result<()> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let raw = socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Raw)
@@ -33,7 +36,8 @@ pub fn provoke(connections: impl IntoIterator<Item = (SocketAddrV4, SocketAddrV4
     Ok(())
 }
 
-/// An IPv4 packet with an empty segment. The kernel fills in the length, the id and the checksum of the IP header (raw(7)).
+/// An IPv4 packet with an empty segment. The kernel fills in the length, the id and the checksum of
+/// the IP header (raw(7)).
 fn packet(from: SocketAddrV4, to: SocketAddrV4) -> Vec<u8> {
     let addresses = [from.ip().octets(), to.ip().octets()].concat();
     let mut segment = [0; TCP_HEADER_BYTES as usize];

@@ -1,6 +1,7 @@
 //! Routes to the pods of other nodes and to services.
 //!
-//! Our routes are recognized by their protocol number, and by a metric that is specific to this node.
+//! Our routes are recognized by their protocol number, and by a metric that is specific to this
+//! node.
 
 mod rules;
 
@@ -41,7 +42,8 @@ pub enum Hop<A> {
     Unreachable,
 }
 
-/// One pass over the node's routes of a family: those that are neither set nor kept are removed at the end.
+/// One pass over the node's routes of a family: those that are neither set nor kept are removed at
+/// the end.
 pub struct Routes<A> {
     handle: Handle,
     metric: u32,
@@ -72,7 +74,8 @@ impl<A: Address> Routes<A> {
         })
     }
 
-    /// Makes the main table's routes within these networks win over a VPN that has a routing table of its own.
+    /// Makes the main table's routes within these networks win over a VPN that has a routing table
+    /// of its own.
     pub fn with_precedence(mut self, networks: [Cidr<A>; 2]) -> Self {
         self.networks = networks.into();
         self

@@ -27,8 +27,8 @@ impl Linux {
             localhost.lock().follow(ip, &catalog, &host_ports);
         }
         if self.plugins.is_none() && !self.host_ports.lock().is_empty() {
-            // Lets local programs reach host ports from 127.0.0.1. The rules that keep pods away from loopback addresses must
-            // be in place first.
+            // Lets local programs reach host ports from 127.0.0.1. The rules that keep pods away
+            // from loopback addresses must be in place first.
             let bridge = &self.names.bridge;
             programs::set_sysctl(&format!("net/ipv4/conf/{bridge}/route_localnet"), "1")?;
         }
@@ -93,7 +93,8 @@ impl Linux {
         let isolation = || {
             let ipam = self.ipam.lock();
             let pod = |uid: &str| ipam.ipv6_address(ipam.address(uid)?);
-            // A node's tunnels have its bridge's address, which policies name by its IPv4 counterpart.
+            // A node's tunnels have its bridge's address, which policies name by its IPv4
+            // counterpart.
             let tunnels = network
                 .remote_peers()
                 .filter_map(|it| Some((it.ipv6?.1, Ipam::gateway(it.pod_cidr))));
@@ -116,7 +117,8 @@ impl Linux {
         }
     }
 
-    /// The machine's sockets are only read again if Services ask for other ports, because that takes milliseconds.
+    /// The machine's sockets are only read again if Services ask for other ports, because that
+    /// takes milliseconds.
     fn machine_ports(&self, network: &NodeNetwork) -> Machine {
         let mut wanted = self.ipv4.external_ports();
         wanted.extend(self.ipv6.external_ports());
@@ -147,7 +149,8 @@ impl Linux {
         }
     }
 
-    /// Reads the machine's sockets again. Returns whether a program has opened or closed a port that a Service asks for.
+    /// Reads the machine's sockets again. Returns whether a program has opened or closed a port
+    /// that a Service asks for.
     pub(super) fn refresh_listeners(&self) -> bool {
         let mut listeners = self.listeners.lock();
         let now = Listeners::find(listeners.wanted.clone());

@@ -24,7 +24,8 @@ use crate::services::rules::Rules;
 use crate::services::table::Table;
 use crate::{Address, Change, Protocol, Result, Warning};
 
-/// The maximum number of transactions that one search for rejected objects checks. The next update continues the search.
+/// The maximum number of transactions that one search for rejected objects checks. The next update
+/// continues the search.
 const MAX_CHECKS: usize = 64;
 
 /// An object with rules of its own.
@@ -162,8 +163,8 @@ impl<A: Address> Stack<A> {
         touched: BTreeSet<ServiceName>,
         policies: PolicyRules,
     ) -> Option<Table<A>> {
-        // Adding an existing chain changes nothing, but fails if the table has been removed, which happens when a firewall is
-        // reloaded.
+        // Adding an existing chain changes nothing, but fails if the table has been removed, which
+        // happens when a firewall is reloaded.
         let mut text = format!("add chain {} {} refuse\n", A::NFT_FAMILY, table.frame().table);
         text += &table.update(&self.catalog.read(), machine, touched);
         text +=

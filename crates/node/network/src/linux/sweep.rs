@@ -65,8 +65,8 @@ impl<A> Default for Sweeper<A> {
 }
 
 impl<A: Address> Sweeper<A> {
-    /// Plans the sweep for a table that has just been applied. `is_new` means that it was created from scratch, and
-    /// `has_services` that it is based on a complete list of Services.
+    /// Plans the sweep for a table that has just been applied. `is_new` means that it was created
+    /// from scratch, and `has_services` that it is based on a complete list of Services.
     pub fn plan(&self, table: &Table<A>, is_new: bool, has_services: bool) -> Sweep<A> {
         let translation = Arc::new(table.translation());
         let mut state = self.state.lock();
@@ -105,14 +105,16 @@ impl<A: Address> Sweeper<A> {
         }
     }
 
-    /// Deletes all flows from and to a pod that is gone, so that the next pod with its address inherits none.
+    /// Deletes all flows from and to a pod that is gone, so that the next pod with its address
+    /// inherits none.
     pub async fn forget_pod(&self, pod: A) {
         self.state.lock().inherited.remove(&pod.into());
         let _turn = self.turn.lock().await;
         forget_pods(Cidr::new(pod, A::BITS)).await;
     }
 
-    /// Prepares an address for a new pod. Its previous pod may have ended while no agent was running.
+    /// Prepares an address for a new pod. Its previous pod may have ended while no agent was
+    /// running.
     pub async fn reclaim(&self, pod: A) {
         let has_flows = self.state.lock().inherited.contains(&pod.into());
         if has_flows {

@@ -1,7 +1,8 @@
 //! A VXLAN tunnel to the pods of other nodes.
 //!
-//! No addresses are learned or resolved. Each node's end has the first address of its pod prefix and a hardware address derived
-//! from it, so everything about a peer follows from its prefix, its address and its VXLAN ID.
+//! No addresses are learned or resolved. Each node's end has the first address of its pod prefix
+//! and a hardware address derived from it, so everything about a peer follows from its prefix, its
+//! address and its VXLAN ID.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -99,7 +100,8 @@ impl Vxlan {
     }
 }
 
-/// Adds the forwarding entry of a peer, and the neighbour entry of `gateway`, which stands for the peer in routes.
+/// Adds the forwarding entry of a peer, and the neighbour entry of `gateway`, which stands for the
+/// peer in routes.
 pub async fn add_peer(
     handle: &Handle,
     index: u32,

@@ -1,7 +1,7 @@
 //! An IPv4 address that moves between the machines of one link.
 //!
-//! The address is added with a lifetime, which its holder has to renew. So the kernel takes it away from a process that is killed
-//! or paused, and nothing is left to clean up.
+//! The address is added with a lifetime, which its holder has to renew. So the kernel takes it away
+//! from a process that is killed or paused, and nothing is left to clean up.
 
 mod arp;
 

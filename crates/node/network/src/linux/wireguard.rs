@@ -1,7 +1,8 @@
-//! A WireGuard tunnel to the pods of other nodes, configured by generic netlink (`linux/wireguard.h`).
+//! A WireGuard tunnel to the pods of other nodes, configured by generic netlink
+//! (`linux/wireguard.h`).
 //!
-//! The private key is never written to a disk. It lives in the interface, from which a restarted agent reads it back, and each
-//! boot makes a new one.
+//! The private key is never written to a disk. It lives in the interface, from which a restarted
+//! agent reads it back, and each boot makes a new one.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read as _};
@@ -40,7 +41,8 @@ const ALLOWED_PREFIX_LEN: u16 = 3;
 /// The type of the elements of a list.
 const ELEMENT: u16 = 0;
 
-/// This node's WireGuard interface, which serves all peers. It has no `Debug`, so that the key cannot reach a log.
+/// This node's WireGuard interface, which serves all peers. It has no `Debug`, so that the key
+/// cannot reach a log.
 pub struct WireGuard {
     name: String,
     /// The number of the generic netlink family.
@@ -50,7 +52,8 @@ pub struct WireGuard {
 }
 
 impl WireGuard {
-    /// Takes the key of the interface if that exists, and a new one otherwise. `None` if the kernel has no WireGuard.
+    /// Takes the key of the interface if that exists, and a new one otherwise. `None` if the kernel
+    /// has no WireGuard.
     pub fn open(name: &str, port: u16) -> Result<Option<Self>> {
         let family = netlink::generic_family("wireguard");
         let Some(family) = family.map_err(|error| kernel("look for WireGuard", &error))? else {
@@ -75,7 +78,8 @@ impl WireGuard {
         }
     }
 
-    /// Creates the interface with its key and brings it up. Removes all peers but `peers`. Returns its index.
+    /// Creates the interface with its key and brings it up. Removes all peers but `peers`. Returns
+    /// its index.
     pub async fn ensure(
         &self,
         handle: &Handle,
@@ -125,7 +129,8 @@ impl WireGuard {
 fn new_key() -> io::Result<[u8; 32]> {
     let mut key = [0; 32];
     std::fs::File::open("/dev/urandom")?.read_exact(&mut key)?;
-    // Clamped as the kernel stores it (RFC 7748, section 5), so that the kernel recognizes it when it is set again.
+    // Clamped as the kernel stores it (RFC 7748, section 5), so that the kernel recognizes it when
+    // it is set again.
     key[0] &= 0xf8;
     key[31] = key[31] & 0x7f | 0x40;
     Ok(key)

@@ -60,7 +60,8 @@ impl Chains {
         frontend.goto(rules, &chain);
     }
 
-    /// Adds a chain that sends known clients to their previous endpoint, and others to a random one.
+    /// Adds a chain that sends known clients to their previous endpoint, and others to a random
+    /// one.
     fn pick<A: Address>(&self, rules: &mut Rules, name: &str, ends: &[SocketAddress<A>]) {
         let (ip, kind) = (A::NFT_FAMILY, A::TYPE);
         let mut lines = Vec::new();
@@ -68,7 +69,8 @@ impl Chains {
         for (idx, end) in ends.iter().enumerate() {
             let hash = short_hash(&format!("{name}/{end}"), 12);
             let (chain, set) = (format!("end_{hash}"), format!("aff_{hash}"));
-            // This is a separate rule because it ends if the set is full; the client must be forwarded anyway.
+            // This is a separate rule because it ends if the set is full; the client must be
+            // forwarded anyway.
             let note = format!("update @{set} {{ {ip} saddr }}");
             let to = format!("meta l4proto {} dnat {ip} to {end}", self.protocol);
             rules.chains.insert(chain.clone(), vec![note, to]);

@@ -5,8 +5,8 @@
 //! is gone, or stay without an endpoint. As in kube-proxy, flows are compared with the desired
 //! state, so it does not matter which changes have led there, or whether an agent has seen them.
 //!
-//! Flows that are masqueraded need nothing here: the kernel deletes them when their address is removed or their route moves to
-//! another link.
+//! Flows that are masqueraded need nothing here: the kernel deletes them when their address is
+//! removed or their route moves to another link.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -56,7 +56,8 @@ pub enum Place {
 
 pub type Endpoints = Arc<BTreeSet<SocketAddr>>;
 
-/// The endpoints with which the flows of a Service's port may stay. `None` if there are none, or if its flows are left alone.
+/// The endpoints with which the flows of a Service's port may stay. `None` if there are none, or if
+/// its flows are left alone.
 ///
 /// Like TCP connections, flows stay with any endpoint that serves, whatever the traffic policy. TCP
 /// connections are left alone even after their endpoint is removed, except for those to the Service
@@ -117,7 +118,8 @@ impl<A: Address> Translation<A> {
         }
     }
 
-    /// The fronts that have appeared, disappeared or lost an endpoint. An additional endpoint outdates no flow.
+    /// The fronts that have appeared, disappeared or lost an endpoint. An additional endpoint
+    /// outdates no flow.
     pub fn changes_since(&self, before: &Self) -> BTreeSet<Front> {
         let has_lost = |(front, ends): &(&Front, &Endpoints)| {
             let now = self.fronts.get(front);
@@ -145,7 +147,8 @@ impl<A: Address> Translation<A> {
         if let Some((front, ends)) =
             candidates(flow, is_own).find_map(|it| self.fronts.get_key_value(&it))
         {
-            // Another agent on this machine translates the DNS address to a server on its own bridge.
+            // Another agent on this machine translates the DNS address to a server on its own
+            // bridge.
             let server = flow.endpoint.ip();
             let is_other_agents_dns = matches!(front.place, Place::Dns(_))
                 && own.contains(&server)

@@ -1,4 +1,5 @@
-//! The fixed part of a node's nftables rules: sets and maps, which `rules` fills, and the hooks that look packets up in them.
+//! The fixed part of a node's nftables rules: sets and maps, which `rules` fills, and the hooks
+//! that look packets up in them.
 
 use std::net::Ipv4Addr;
 
@@ -70,8 +71,9 @@ impl<A: Address> Frame<A> {
             ),
             None => String::new(),
         };
-        // Host ports are open at 127.0.0.1 too. The rest of the loopback range is left to local programs such as the machine's
-        // resolver, and a pod's reply cannot be routed back to `::1`.
+        // Host ports are open at 127.0.0.1 too. The rest of the loopback range is left to local
+        // programs such as the machine's resolver, and a pod's reply cannot be routed back to
+        // `::1`.
         let others = match A::BITS {
             32 => "127.0.0.2-127.255.255.255",
             _ => loopback,
@@ -96,12 +98,13 @@ impl<A: Address> Frame<A> {
         )
     }
 
-    /// The hooks that rewrite packets: destinations on the way in, sources on the way out. Before them, packets with forged
-    /// loopback addresses are dropped.
+    /// The hooks that rewrite packets: destinations on the way in, sources on the way out. Before
+    /// them, packets with forged loopback addresses are dropped.
     fn translation(&self) -> String {
         let (bridge, pod_cidr, cluster_cidr) = (&self.bridge, self.pod_cidr, self.cluster_cidr);
         let (ip, loopback) = (A::NFT_FAMILY, A::LOOPBACK);
-        // Links that CNI plugins create can have any name, and their host ports need the same protection as ours.
+        // Links that CNI plugins create can have any name, and their host ports need the same
+        // protection as ours.
         let from_pods = match self.n_pods {
             0 => "iifname != \"lo\"".to_owned(),
             _ => format!("iifname \"{bridge}\""),
@@ -155,7 +158,8 @@ impl<A: Address> Frame<A> {
         )
     }
 
-    /// The hooks that apply network policies: to what pods send, to what they receive, and to what they send to the node.
+    /// The hooks that apply network policies: to what pods send, to what they receive, and to what
+    /// they send to the node.
     fn isolation(&self) -> String {
         let ip = A::NFT_FAMILY;
         // IPv6 neighbour discovery passes this hook. Without it, even allowed traffic would fail.

@@ -1,4 +1,5 @@
-//! Decides which Service gets a port at an external address: that of a load balancer, or one of `externalIPs`.
+//! Decides which Service gets a port at an external address: that of a load balancer, or one of
+//! `externalIPs`.
 //!
 //! The control plane avoids conflicts between Services, but it does not know what runs on the
 //! machines, and its older versions grant conflicting ports. So a node checks for itself. Cluster
@@ -12,7 +13,8 @@ use super::catalog::Catalog;
 use super::{Protocol, Service, ServiceName, Target};
 use crate::{Address, Warning};
 
-/// The TCP ports of SSH and of the traffic between replicas. Other nodes may use them even if this one does not.
+/// The TCP ports of SSH and of the traffic between replicas. Other nodes may use them even if this
+/// one does not.
 const RESERVED_PORTS: [u16; 2] = [22, 6444];
 
 /// A port at an address.
@@ -72,7 +74,8 @@ pub fn assign<A: Address>(catalog: &Catalog<A>, machine: &Machine) -> Ownership<
     ownership
 }
 
-/// The granted ports at the addresses of a Service's load balancer, or all its ports at its `externalIPs`.
+/// The granted ports at the addresses of a Service's load balancer, or all its ports at its
+/// `externalIPs`.
 fn claims<A: Address>(service: &Service<A>, is_balancer: bool) -> impl Iterator<Item = Socket<A>> {
     let ips = if is_balancer { &service.ingress_ips } else { &service.external_ips };
     service

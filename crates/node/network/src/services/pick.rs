@@ -1,4 +1,5 @@
-//! Chains that choose one of N endpoints at random. All services with the same number of endpoints share them.
+//! Chains that choose one of N endpoints at random. All services with the same number of endpoints
+//! share them.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -8,7 +9,8 @@ use crate::{Address, Cidr};
 /// Bit of the packet mark that asks for masquerading.
 pub const MARK: &str = "0x00200000";
 pub const MARK_INVERSE: &str = "0xffdfffff";
-/// Marks from here on contain the number of the chosen endpoint. The mark is removed when the packet leaves.
+/// Marks from here on contain the number of the chosen endpoint. The mark is removed when the
+/// packet leaves.
 pub const PICKED: u32 = 0x0040_0000;
 /// Like `PICKED`, for the endpoints on this node.
 pub const PICKED_HERE: u32 = 0x0050_0000;
@@ -78,8 +80,8 @@ impl Pick {
         Self::new(kind, n, PickMode::Masqueraded(n))
     }
 
-    /// Clients within the cluster get any of the `all` endpoints, like in upstream. Other clients, whose addresses are
-    /// preserved, get one of the `here` endpoints on this node.
+    /// Clients within the cluster get any of the `all` endpoints, like in upstream. Other clients,
+    /// whose addresses are preserved, get one of the `here` endpoints on this node.
     pub fn by_origin<A: Address>(kind: &FrontendKind<A>, all: usize, here: usize) -> Option<Self> {
         Self::new(kind, all, PickMode::ByOrigin(all, here))
     }

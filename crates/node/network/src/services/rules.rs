@@ -1,10 +1,12 @@
-//! The nftables rules of the services of a node: elements for the maps of the fixed `frame`, and chains of their own.
+//! The nftables rules of the services of a node: elements for the maps of the fixed `frame`, and
+//! chains of their own.
 //!
-//! A packet finds its Service by one lookup in a verdict map, and an endpoint by a second one, in a map whose keys end in the
-//! slot number. So a Service is only a few map elements, which the kernel changes in microseconds, and chains are shared by all
-//! Services with the same number of endpoints. Only session affinity needs separate chains (`affinity`). Connections to Services
-//! without endpoints are rejected in the filter hooks, after all other tables have had their chance to translate them, because
-//! agents on one machine share the hooks.
+//! A packet finds its Service by one lookup in a verdict map, and an endpoint by a second one, in a
+//! map whose keys end in the slot number. So a Service is only a few map elements, which the kernel
+//! changes in microseconds, and chains are shared by all Services with the same number of
+//! endpoints. Only session affinity needs separate chains (`affinity`). Connections to Services
+//! without endpoints are rejected in the filter hooks, after all other tables have had their chance
+//! to translate them, because agents on one machine share the hooks.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,8 +42,9 @@ impl Rules {
         self.picks.extend(other.picks);
     }
 
-    /// Adds the chain that drops clients outside a Service's `loadBalancerSourceRanges`, and returns its name. All frontends share
-    /// it, so that the ranges are not repeated for each address and port.
+    /// Adds the chain that drops clients outside a Service's `loadBalancerSourceRanges`, and
+    /// returns its name. All frontends share it, so that the ranges are not repeated for each
+    /// address and port.
     fn add_source_filter<A: Address>(&mut self, service: &Service<A>) -> Option<String> {
         if service.ingress_sources.is_empty() {
             return None;
@@ -186,9 +189,9 @@ impl<A: Address> Frontend<'_, A> {
         rules.elements.insert(key, verdict);
     }
 
-    /// Handles connections without a usable endpoint. If there are no endpoints at all, they are rejected immediately. If there
-    /// are some on other nodes that the traffic policy excludes, packets are dropped silently, so that a load balancer tries
-    /// another node.
+    /// Handles connections without a usable endpoint. If there are no endpoints at all, they are
+    /// rejected immediately. If there are some on other nodes that the traffic policy excludes,
+    /// packets are dropped silently, so that a load balancer tries another node.
     pub fn refuse(&self, rules: &mut Rules) {
         let has_no_endpoints = self.slots.all.is_empty();
         let verdict = if has_no_endpoints { "goto refuse" } else { "drop" };

@@ -1,4 +1,5 @@
-//! Assigns a number to each endpoint of a service, so that a change affects as few numbers as possible.
+//! Assigns a number to each endpoint of a service, so that a change affects as few numbers as
+//! possible.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -30,7 +31,8 @@ impl<A: Address> Slots<A> {
     }
 }
 
-/// Remaining endpoints keep their number, unless it is beyond the new end. New ones get the free numbers.
+/// Remaining endpoints keep their number, unless it is beyond the new end. New ones get the free
+/// numbers.
 fn assign_slots<A: Address>(
     before: &[SocketAddress<A>],
     mut desired: BTreeSet<SocketAddress<A>>,

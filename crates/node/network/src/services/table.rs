@@ -1,7 +1,8 @@
-//! Compares the rules in the kernel with the desired ones, and creates the smallest `nft -f` transaction that updates them.
+//! Compares the rules in the kernel with the desired ones, and creates the smallest `nft -f`
+//! transaction that updates them.
 //!
-//! Chains and sets are created before anything refers to them, and removed after nothing does. Established connections are not
-//! affected, because conntrack keeps their translation.
+//! Chains and sets are created before anything refers to them, and removed after nothing does.
+//! Established connections are not affected, because conntrack keeps their translation.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Write as _;
@@ -65,7 +66,8 @@ impl<A: Address> Table<A> {
         &self.warnings
     }
 
-    /// Updates Services from the catalog. Returns the transaction, which is empty if nothing has changed.
+    /// Updates Services from the catalog. Returns the transaction, which is empty if nothing has
+    /// changed.
     pub fn update(
         &mut self,
         catalog: &Catalog<A>,

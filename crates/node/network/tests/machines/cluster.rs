@@ -1,4 +1,5 @@
-//! A small cluster of network namespaces: machines on one switch, each with a node's network and a pod.
+//! A small cluster of network namespaces: machines on one switch, each with a node's network and a
+//! pod.
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};

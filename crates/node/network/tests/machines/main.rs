@@ -197,7 +197,8 @@ fn pods_cannot_bypass_the_node_on_the_bridge() {
         ..PodAttachment::default()
     };
     let ports = vec![port(2, &processes[0]), port(3, &processes[1])];
-    // The kernel sends redirects if either this setting or the bridge's allows it, and the pod would follow them.
+    // The kernel sends redirects if either this setting or the bridge's allows it, and the pod
+    // would follow them.
     let silence = || std::fs::write("/proc/sys/net/ipv4/conf/all/send_redirects", "0").unwrap();
     machine.run(silence).join().unwrap();
     machine.run(move || connect(ports)).join().unwrap();

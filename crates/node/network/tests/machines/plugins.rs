@@ -1,4 +1,5 @@
-//! Tests the calls of CNI plugins and their cleanup. Needs root, like the agent, to bind-mount network namespaces.
+//! Tests the calls of CNI plugins and their cleanup. Needs root, like the agent, to bind-mount
+//! network namespaces.
 
 use std::collections::BTreeSet;
 use std::fs;

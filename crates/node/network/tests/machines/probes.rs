@@ -1,4 +1,5 @@
-//! Probes between two machines behind a router, in the real kernel. Each of them is a network namespace.
+//! Probes between two machines behind a router, in the real kernel. Each of them is a network
+//! namespace.
 
 use std::fs::File;
 use std::net::Ipv4Addr;

@@ -1,6 +1,8 @@
-//! Tests in the real kernel that flows follow changes of address translation. The node and each pod are network namespaces.
+//! Tests in the real kernel that flows follow changes of address translation. The node and each pod
+//! are network namespaces.
 //!
-//! Every client keeps its port, so its datagrams only change direction if their conntrack entry is deleted.
+//! Every client keeps its port, so its datagrams only change direction if their conntrack entry is
+//! deleted.
 
 use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
@@ -155,7 +157,8 @@ fn service<A: Address>(ip: A, pod: A) -> Change<A> {
     (name, Some(service))
 }
 
-/// Sends `message` until `receiver` gets a datagram that starts with its first two bytes, as a DNS response does.
+/// Sends `message` until `receiver` gets a datagram that starts with its first two bytes, as a DNS
+/// response does.
 #[track_caller]
 fn assert_arrives(
     message: &[u8],

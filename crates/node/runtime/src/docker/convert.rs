@@ -34,7 +34,8 @@ pub fn container(found: ContainerInspectResponse) -> Container {
             oom: state.oom_killed.unwrap_or(false),
             started_ms,
             finished_ms: match unix_ms(state.finished_at.as_deref()) {
-                // A container that never ran has no finish time, so its back-off counts from its creation.
+                // A container that never ran has no finish time, so its back-off counts from its
+                // creation.
                 0 => created_ms,
                 finished_ms => finished_ms,
             },
@@ -111,7 +112,8 @@ fn is_at_least(version: &str, least: (u32, u32)) -> bool {
     (number(), number()) >= least
 }
 
-/// The directories of an image's layers. This needs the storage driver `overlay2`, which nearly all older engines use.
+/// The directories of an image's layers. This needs the storage driver `overlay2`, which nearly all
+/// older engines use.
 pub fn layers(found: ImageInspect) -> Result<Vec<PathBuf>> {
     let driver = found.graph_driver.unwrap_or_default();
     let all: Vec<PathBuf> = ["UpperDir", "LowerDir"]
@@ -155,10 +157,12 @@ pub fn loaded(line: &str) -> Option<String> {
     Some(name.to_owned())
 }
 
-/// The socket and the data directory of the system's containerd, in which Docker 29 stores images and containers.
+/// The socket and the data directory of the system's containerd, in which Docker 29 stores images
+/// and containers.
 const CONTAINERD: (&str, &str) = ("/run/containerd/containerd.sock", "/var/lib/containerd");
 
-/// The directory of images and containers. A containerd that the engine starts itself keeps them below the engine's root.
+/// The directory of images and containers. A containerd that the engine starts itself keeps them
+/// below the engine's root.
 fn root_dir(found: &SystemInfo) -> String {
     let mut status = found.driver_status.iter().flatten().flatten();
     let is_by_containerd = status.any(|word| word == "io.containerd.snapshotter.v1");
@@ -180,8 +184,8 @@ fn runtimes(found: &SystemInfo) -> BTreeSet<String> {
 /// The key under which Docker 25 and newer report the features of a runtime.
 const FEATURES: &str = "org.opencontainers.runtime-spec.features";
 
-/// The runtimes that support recursive read-only mounts. Like the engine, this requires Linux 5.12 and the runtime's mount
-/// option `rro`.
+/// The runtimes that support recursive read-only mounts. Like the engine, this requires Linux 5.12
+/// and the runtime's mount option `rro`.
 fn recursive_read_only(found: &SystemInfo) -> BTreeSet<String> {
     let kernel_version = found.kernel_version.as_deref().unwrap_or_default();
     if !is_at_least(kernel_version, (5, 12)) {

@@ -109,8 +109,8 @@ fn host_config(spec: &ContainerSpec) -> HostConfig {
     }
 }
 
-/// The request for an in-place resize. Docker keeps absent values as they are. A CPU limit can be removed with -1; a memory
-/// limit cannot, but no resize removes one.
+/// The request for an in-place resize. Docker keeps absent values as they are. A CPU limit can be
+/// removed with -1; a memory limit cannot, but no resize removes one.
 pub fn update(resources: ContainerResources) -> ContainerUpdateBody {
     let resources = resources.effective();
     ContainerUpdateBody {
@@ -136,7 +136,8 @@ fn mounts(spec: &ContainerSpec) -> Vec<DockerMount> {
     spec.mounts.iter().map(mount).chain(images).collect()
 }
 
-/// Has the engine give mounts the container's SELinux label. Only the older form of bind mounts can ask for that.
+/// Has the engine give mounts the container's SELinux label. Only the older form of bind mounts can
+/// ask for that.
 fn relabel(spec: &ContainerSpec, config: &mut HostConfig) {
     let mut binds = Vec::new();
     for mount in &spec.mounts {
@@ -155,7 +156,8 @@ fn labelled_bind(mount: &Mount) -> Option<String> {
     if source.contains(':') || target.contains(':') {
         return None;
     }
-    // With this form, the engine makes submounts read-only if it can, which also satisfies `RecursiveReadOnly::Enabled`.
+    // With this form, the engine makes submounts read-only if it can, which also satisfies
+    // `RecursiveReadOnly::Enabled`.
     let access = if mount.read_only { "ro" } else { "rw" };
     let options = [access, "Z", mount.propagation].join(",");
     let options = options.trim_end_matches(',');

@@ -1,4 +1,5 @@
-//! Settings that every container gets explicitly, because it would otherwise inherit them from the engine's configuration.
+//! Settings that every container gets explicitly, because it would otherwise inherit them from the
+//! engine's configuration.
 
 use std::path::Path;
 
@@ -58,7 +59,8 @@ impl Defaults {
         // The container's users are the machine's (`hostUsers`).
         config.userns_mode = Some("host".into());
         config.shm_size = Some(SHM_BYTES);
-        // As with containerd, only unprivileged containers get a cgroup namespace, and only with cgroup v2.
+        // As with containerd, only unprivileged containers get a cgroup namespace, and only with
+        // cgroup v2.
         config.cgroupns_mode = Some(if self.has_cgroup_v2 && config.privileged != Some(true) {
             HostConfigCgroupnsModeEnum::PRIVATE
         } else {

@@ -1,8 +1,8 @@
 //! HTTP connections that Docker upgrades to the streams of a process.
 //!
-//! This does not use bollard's implementation, which interprets the first byte of a terminal's output as a frame header, and
-//! buffers whole frames. Here, the content of frames is passed on as it arrives, that of consecutive frames together, and at
-//! most one read is buffered.
+//! This does not use bollard's implementation, which interprets the first byte of a terminal's
+//! output as a frame header, and buffers whole frames. Here, the content of frames is passed on as
+//! it arrives, that of consecutive frames together, and at most one read is buffered.
 
 use std::time::Duration;
 
@@ -131,10 +131,12 @@ struct Demux {
 }
 
 impl Demux {
-    /// Takes the output of one stream from the beginning of the buffer. Consecutive frames are combined, because the engine
-    /// creates small ones, and every piece has a cost on its way to the client. `None` if there is only an incomplete header.
+    /// Takes the output of one stream from the beginning of the buffer. Consecutive frames are
+    /// combined, because the engine creates small ones, and every piece has a cost on its way to
+    /// the client. `None` if there is only an incomplete header.
     fn take(&mut self, buffer: &mut BytesMut) -> Option<Output> {
-        // The range of the collected content, and the position up to which the buffer has been parsed.
+        // The range of the collected content, and the position up to which the buffer has been
+        // parsed.
         let (mut start, mut end, mut seen) = (0, 0, 0);
         while seen < buffer.len() {
             if self.n_left == 0 {

@@ -13,8 +13,8 @@ use bollard::models::{Mount, MountImageOptions, MountType};
 use crate::Error;
 use crate::types::ImageMount;
 
-/// The bytes that source and target may have together in Docker 29.0 to 29.1.3: half of the longest file name, less the
-/// container's id and the separators.
+/// The bytes that source and target may have together in Docker 29.0 to 29.1.3: half of the longest
+/// file name, less the container's id and the separators.
 const SOURCE_AND_TARGET_BYTES: usize = 255 / 2 - 64 - ",src=,dst=".len();
 /// The shortest prefix. The engine rejects a prefix that two images share, which happens for one
 /// pair in 16 million.
@@ -56,8 +56,8 @@ pub fn limits_length(version: &str) -> bool {
     matches!(numbers[..], [29, 0, _] | [29, 1, 0..=3])
 }
 
-/// Adds the remedy to the engine's error about a target that leaves no room for a source. Depending on the image store, that
-/// error comes from the container's creation or from its start.
+/// Adds the remedy to the engine's error about a target that leaves no room for a source. Depending
+/// on the image store, that error comes from the container's creation or from its start.
 pub fn explain(error: Error) -> Error {
     match error {
         Error::Refused(message) if is_about_length(&message) => Error::Refused(format!(

@@ -70,7 +70,8 @@ fn api_options(options: &LogOptions) -> LogsOptions {
     }
 }
 
-/// Streams a log. If `ended` is given, the stream waits for new records until that future completes.
+/// Streams a log. If `ended` is given, the stream waits for new records until that future
+/// completes.
 fn read(reader: Reader, ended: Option<BoxFuture<'static, ()>>) -> Log {
     let chunks = stream::try_unfold(Some((reader, ended)), |state| async move {
         let Some((mut reader, mut ended)) = state else {

@@ -1,7 +1,8 @@
 //! Kills a command that was run in a container, with all processes that it has started.
 //!
-//! The engine has no call for this. The OCI runtime makes the command the leader of a session, so its processes are the members
-//! of that session and their descendants. Only a daemon, which has left both its session and its parent, is not found.
+//! The engine has no call for this. The OCI runtime makes the command the leader of a session, so
+//! its processes are the members of that session and their descendants. Only a daemon, which has
+//! left both its session and its parent, is not found.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,7 +14,8 @@ use nix::unistd::Pid;
 
 /// How often the processes are listed again, because some were forking while they were stopped.
 const MAX_ROUNDS: usize = 16;
-/// The generations of processes that are killed one after another. The remaining ones are killed together.
+/// The generations of processes that are killed one after another. The remaining ones are killed
+/// together.
 const MAX_GENERATIONS: usize = 8;
 /// How many times `REAP_PAUSE` a parent gets to reap its killed children.
 const REAP_PAUSES: usize = 100;
@@ -67,7 +69,8 @@ impl ProcessTree {
         signal(&stopped, Signal::SIGKILL);
     }
 
-    /// The processes, parents before their children. Those in `known` belong to the tree even if their parent has ended.
+    /// The processes, parents before their children. Those in `known` belong to the tree even if
+    /// their parent has ended.
     fn generations(&self, known: &BTreeSet<i32>) -> Vec<Vec<i32>> {
         let mut others = list();
         let is_member = |it: &Process| it.session == self.leader || known.contains(&it.pid);

@@ -18,15 +18,16 @@ use crate::{AttachSpec, Error, ExecResult, ExecSpec, Result, Size, Streams};
 const EXEC_OUTPUT_BYTES: usize = 10 * 1024;
 /// The pause between checks whether a command has started or ended.
 const EXEC_POLL: Duration = Duration::from_millis(100);
-/// How often an abandoned command is checked until it has started. A busy engine can take longer than a probe's timeout.
+/// How often an abandoned command is checked until it has started. A busy engine can take longer
+/// than a probe's timeout.
 const START_POLLS: usize = 300;
 
-/// Docker detaches from a terminal when it reads a sequence of keys, by default two that shells use. Kubernetes has no such
-/// feature, so this sequence is chosen such that nobody types it.
+/// Docker detaches from a terminal when it reads a sequence of keys, by default two that shells
+/// use. Kubernetes has no such feature, so this sequence is chosen such that nobody types it.
 const DETACH_KEYS: &str = "ctrl-^,ctrl-^,ctrl-^,ctrl-^,ctrl-^,ctrl-^";
 
-/// A command whose caller waits for its result. Docker would let it continue without the caller, for example after the timeout
-/// of a probe, so dropping this kills it.
+/// A command whose caller waits for its result. Docker would let it continue without the caller,
+/// for example after the timeout of a probe, so dropping this kills it.
 struct KillOnDrop {
     client: bollard::Docker,
     exec: String,
@@ -52,13 +53,15 @@ impl Drop for KillOnDrop {
     }
 }
 
-/// The processes of a command, once it has started. `None` if it never does, or if they are not processes of this machine.
+/// The processes of a command, once it has started. `None` if it never does, or if they are not
+/// processes of this machine.
 async fn process_tree(client: &bollard::Docker, exec: &str) -> Result<Option<ProcessTree>> {
     for _ in 0..START_POLLS {
         let found = client.inspect_exec(exec).await?;
         if let (Some(leader), Some(id)) = (pid(&found), &found.container_id) {
             let container = convert::container(client.inspect_container(id, None).await?);
-            // A runtime with virtual machines reports the same process for the container and for all of its commands.
+            // A runtime with virtual machines reports the same process for the container and for
+            // all of its commands.
             let is_own = container.pid != leader.unsigned_abs() && !container.id.is_empty();
             let cgroup = container.id;
             return Ok(is_own.then_some(ProcessTree { leader, cgroup }));
@@ -75,7 +78,8 @@ fn pid(found: &ExecInspectResponse) -> Option<i32> {
     i32::try_from(found.pid?).ok().filter(|pid| *pid > 1)
 }
 
-/// The engine reports a command that could not be started like one that has failed, with its own message as the output.
+/// The engine reports a command that could not be started like one that has failed, with its own
+/// message as the output.
 fn exec_result(ended: &ExecInspectResponse, output: String) -> Result<ExecResult> {
     if pid(ended).is_none() && output.starts_with("OCI runtime exec failed") {
         return Err(Error::Refused(output.trim_end().to_owned()));

@@ -1,7 +1,8 @@
 //! Pulls an image, and gives up when the pull stops making progress.
 //!
-//! The engine itself waits for a silent registry for ever. It cancels a download once no client is waiting for it, so dropping the
-//! progress stream frees the download's slot, and the next pull starts on a new connection.
+//! The engine itself waits for a silent registry for ever. It cancels a download once no client is
+//! waiting for it, so dropping the progress stream frees the download's slot, and the next pull
+//! starts on a new connection.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,10 +13,11 @@ use tokio::time::Instant;
 
 use crate::{Error, Result};
 
-/// How long a pull may wait for its registry without receiving anything, unless configured otherwise.
+/// How long a pull may wait for its registry without receiving anything, unless configured
+/// otherwise.
 pub const DEFAULT_PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
-/// The timeout is this many times as long while a pull only waits for the engine, which unpacks a layer or has queued the
-/// download behind others (`max-concurrent-downloads`).
+/// The timeout is this many times as long while a pull only waits for the engine, which unpacks a
+/// layer or has queued the download behind others (`max-concurrent-downloads`).
 const ENGINE_FACTOR: u32 = 30;
 
 /// The last status and byte count of each layer, and of the pull as a whole.

@@ -16,8 +16,9 @@ pub(super) fn docker_credentials(credentials: &Credentials) -> DockerCredentials
     }
 }
 
-/// Converts the header from standard base64, which bollard writes, to base64url. The engine reads only the latter, and silently
-/// pulls without credentials if it meets a `+` or `/`. Those appear if a password has `~`, `?`, `>` or letters beyond ASCII.
+/// Converts the header from standard base64, which bollard writes, to base64url. The engine reads
+/// only the latter, and silently pulls without credentials if it meets a `+` or `/`. Those appear
+/// if a password has `~`, `?`, `>` or letters beyond ASCII.
 pub(super) fn use_url_alphabet<B>(mut request: Request<B>) -> Request<B> {
     if let Some(header) = request.headers_mut().get_mut("x-registry-auth") {
         let translate = |byte: &u8| match byte {

@@ -1,4 +1,5 @@
-//! The containers, networks, volumes and images that a local cluster needs for itself if its nodes run in containers.
+//! The containers, networks, volumes and images that a local cluster needs for itself if its nodes
+//! run in containers.
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;

@@ -1,4 +1,5 @@
-//! Keeps the limits that a container asks for within those of its node, unless it has the capability to exceed them anyway.
+//! Keeps the limits that a container asks for within those of its node, unless it has the
+//! capability to exceed them anyway.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +7,8 @@ use nix::sys::resource::{Resource, getrlimit};
 
 use crate::ContainerSpec;
 
-/// The soft and hard limits to set; -1 for none. `open_files` is the limit that containers get by default, or 0.
+/// The soft and hard limits to set; -1 for none. `open_files` is the limit that containers get by
+/// default, or 0.
 pub(super) fn granted(spec: &ContainerSpec, open_files: u64) -> BTreeMap<String, (i64, i64)> {
     let limits = spec.ulimits.iter();
     limits.map(|(name, wanted)| (name.clone(), allowed(spec, name, *wanted, open_files))).collect()

@@ -1,4 +1,5 @@
-//! The images of a simulated engine, and the registry that it pulls them from. Every image exists unless a test says otherwise.
+//! The images of a simulated engine, and the registry that it pulls them from. Every image exists
+//! unless a test says otherwise.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,14 +16,16 @@ pub(super) struct Images {
     stalling: BTreeSet<String>,
     pulled: BTreeSet<String>,
     removed: BTreeSet<String>,
-    /// How often the images of references were replaced in their registry, and which of these versions was pulled last.
+    /// How often the images of references were replaced in their registry, and which of these
+    /// versions was pulled last.
     versions: BTreeMap<String, (u32, u32)>,
     /// The registry user who may pull each private image.
     owners: BTreeMap<String, String>,
 }
 
 impl Images {
-    /// The image that the engine has by a reference or an id. With `has_all`, it also has those that it never pulled.
+    /// The image that the engine has by a reference or an id. With `has_all`, it also has those
+    /// that it never pulled.
     pub(super) fn find(&self, name: &str, has_all: bool) -> Option<Image> {
         let is_there = has_all || self.pulled.contains(name);
         let is_present = is_there && !self.absent.contains(name);

@@ -54,7 +54,8 @@ pub(crate) fn load(dir: DataDir) -> Result<Disk, Box<dyn std::error::Error + Sen
     let store = Store::new(State::load(meta.position, state.objects()?)?);
     dir.raise_format(store.snapshot().format())?;
     let snapshot = SnapshotDir::newest(&dir)?.map(shared);
-    // Saved only after everything could be read: a new keyring must not replace a missing one that the data needs.
+    // Saved only after everything could be read: a new keyring must not replace a missing one that
+    // the data needs.
     let encryptor = dir.encryptor().clone();
     encryptor.save()?;
     if log.last().is_none() && meta.applied.is_none() {

@@ -1,12 +1,13 @@
 //! Starts an election immediately when the leader's process has exited.
 //!
-//! Normally, followers wait for the leader's whole lease, because silence may just mean load or a slow network. But if the
-//! leader's connections break and nobody listens at its address any more, its process has certainly ended. Then a follower
-//! gives up the lease and asks for a pre-vote. If only one follower observes this, nothing happens, because the others still
-//! honour the lease. A paused or overloaded leader still accepts connections, so it is not affected.
+//! Normally, followers wait for the leader's whole lease, because silence may just mean load or a
+//! slow network. But if the leader's connections break and nobody listens at its address any more,
+//! its process has certainly ended. Then a follower gives up the lease and asks for a pre-vote. If
+//! only one follower observes this, nothing happens, because the others still honour the lease. A
+//! paused or overloaded leader still accepts connections, so it is not affected.
 //!
-//! Not here: elections after a time-out (openraft does these), and anything that safety depends on: votes and quorums work as
-//! always.
+//! Not here: elections after a time-out (openraft does these), and anything that safety depends on:
+//! votes and quorums work as always.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,8 +23,8 @@ use crate::replica::Replica;
 
 /// Capacity of the queue of broken connections. Each replica has two connections.
 pub(crate) const QUEUE: usize = 64;
-/// A process that exits closes its connections slightly earlier than the port that it listens on, so the port is checked
-/// repeatedly.
+/// A process that exits closes its connections slightly earlier than the port that it listens on,
+/// so the port is checked repeatedly.
 const PROBES: usize = 20;
 const PROBE_PAUSE: Duration = Duration::from_millis(10);
 /// Followers become candidates one after the other, so that they do not split the votes.
@@ -51,7 +52,8 @@ async fn replace_leader(replica: &Replica, term: Term, leader: ReplicaId) {
     if vote.leader_id.term != term {
         return;
     }
-    // A request to transfer leadership to another replica has just one effect here: it ends the lease.
+    // A request to transfer leadership to another replica has just one effect here: it ends the
+    // lease.
     let release = TransferLeaderRequest::new(vote, leader, None);
     if replica.raft.handle_transfer_leader(release).await.is_err() {
         return;
@@ -61,8 +63,8 @@ async fn replace_leader(replica: &Replica, term: Term, leader: ReplicaId) {
     let n_before = voters.filter(|id| *id != leader && *id < me).count();
     sleep(STAGGER * n_before as u32).await;
     for _ in 0..ROUNDS {
-        // In a higher term there is a candidate already, perhaps this replica. Another pre-vote would only disturb the
-        // election.
+        // In a higher term there is a candidate already, perhaps this replica. Another pre-vote
+        // would only disturb the election.
         if !is_term(replica, term) || replica.raft.trigger().elect(true).await.is_err() {
             return;
         }

@@ -97,7 +97,8 @@ impl Client {
         if let Some(connection) = connections.get(&key) {
             return connection.clone();
         }
-        // Drop the connections to a peer's old address. Only Raft traffic proves a move: calls also probe other endpoints.
+        // Drop the connections to a peer's old address. Only Raft traffic proves a move: calls also
+        // probe other endpoints.
         if traffic == Traffic::Raft {
             connections.retain(|(peer, _), _| peer.id != to.id || peer.endpoint == to.endpoint);
         }
@@ -260,7 +261,8 @@ impl Transport for Client {
     }
 }
 
-/// A named type, because the compiler cannot prove that the future is `Send` if the stream's type involves lifetimes.
+/// A named type, because the compiler cannot prove that the future is `Send` if the stream's type
+/// involves lifetimes.
 struct AppendStream(BoxStream<'static, Bytes>);
 
 impl futures::Stream for AppendStream {
@@ -324,7 +326,8 @@ fn kind_to_proto(kind: RequestKind) -> proto::RequestKind {
     }
 }
 
-/// If a server answers `FailedPrecondition`, `PermissionDenied` or `InvalidArgument`, it has not executed the request.
+/// If a server answers `FailedPrecondition`, `PermissionDenied` or `InvalidArgument`, it has not
+/// executed the request.
 pub(super) fn transport_error(status: &Status) -> TransportError {
     let mut source = std::error::Error::source(status);
     while let Some(error) = source {

@@ -1,8 +1,9 @@
-//! Sends the most frequent requests, proposals and read indexes, over a single stream per replica. A separate gRPC call for
-//! each would cost several times as much.
+//! Sends the most frequent requests, proposals and read indexes, over a single stream per replica.
+//! A separate gRPC call for each would cost several times as much.
 //!
-//! Responses arrive in any order and are matched by number. If the stream breaks, the outcome of pending requests is unknown,
-//! and the next request opens a new stream. Replicas of older versions do not support the stream, and get unary calls instead.
+//! Responses arrive in any order and are matched by number. If the stream breaks, the outcome of
+//! pending requests is unknown, and the next request opens a new stream. Replicas of older versions
+//! do not support the stream, and get unary calls instead.
 
 use std::collections::HashMap;
 use std::iter;
@@ -84,7 +85,8 @@ impl Multiplexer {
                     }
                 }
                 Err(status) => {
-                    // Requests are only sent once the other side has accepted the stream, so none of these was.
+                    // Requests are only sent once the other side has accepted the stream, so none
+                    // of these was.
                     let reason = not_sent(&transport_error(&status));
                     for pending in self.drain_queue(pending) {
                         let _ = pending.response.send(Err(reason.clone()));
@@ -94,7 +96,8 @@ impl Multiplexer {
         }
     }
 
-    /// Sends requests and delivers responses until the stream ends. Callers that are still waiting then see their channel close.
+    /// Sends requests and delivers responses until the stream ends. Callers that are still waiting
+    /// then see their channel close.
     async fn run_stream(
         &mut self,
         first: PendingRequest,
@@ -173,7 +176,8 @@ mod tests {
 
     use super::*;
 
-    /// Echoes requests. On a stream it responds in pairs, the later request first, and rejects empty payloads.
+    /// Echoes requests. On a stream it responds in pairs, the later request first, and rejects
+    /// empty payloads.
     struct Peer {
         supports_streams: bool,
     }

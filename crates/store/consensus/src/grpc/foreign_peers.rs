@@ -1,5 +1,5 @@
-//! Detects replicas of another cluster that connect to this machine's peer port. Such connections show that the machine was a
-//! member of that cluster before it lost its data directory.
+//! Detects replicas of another cluster that connect to this machine's peer port. Such connections
+//! show that the machine was a member of that cluster before it lost its data directory.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -21,8 +21,8 @@ const PENDING_CONNECTIONS: usize = 64;
 /// Replicas reconnect several times a second; their failures are logged at most this often.
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 
-/// Listens on the peer port for `window`, and returns the address of the first client that expects a replica there. The client is
-/// not authenticated, because this machine has no keys yet.
+/// Listens on the peer port for `window`, and returns the address of the first client that expects
+/// a replica there. The client is not authenticated, because this machine has no keys yet.
 pub async fn await_peer_call(
     address: SocketAddr,
     window: Duration,
@@ -43,7 +43,8 @@ pub async fn await_peer_call(
     }
 }
 
-/// Distinguishes replicas from port scanners and health checks by the server name in their TLS ClientHello.
+/// Distinguishes replicas from port scanners and health checks by the server name in their TLS
+/// ClientHello.
 async fn expects_replica(tcp: TcpStream) -> bool {
     let hello = LazyConfigAcceptor::new(Acceptor::default(), tcp).await;
     hello.is_ok_and(|hello| hello.client_hello().server_name() == Some(tls::SERVER_NAME))
@@ -76,7 +77,8 @@ impl HandshakeFailureLog {
     }
 }
 
-/// The CAs of all clusters have the same name, so a client usually reports a bad signature rather than an unknown issuer.
+/// The CAs of all clusters have the same name, so a client usually reports a bad signature rather
+/// than an unknown issuer.
 fn rejects_our_ca(error: &std::io::Error) -> bool {
     matches!(
         error.get_ref().and_then(|inner| inner.downcast_ref()),

@@ -1,4 +1,5 @@
-//! The server side: accepts connections, checks the certificate and the cluster, and passes requests to `Inbound`.
+//! The server side: accepts connections, checks the certificate and the cluster, and passes
+//! requests to `Inbound`.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -39,8 +40,8 @@ type ResponseStream<T> = BoxStream<'static, Result<T, Status>>;
 const CONNECTIONS: usize = 256;
 const KEEPALIVE: Duration = Duration::from_secs(10);
 const WINDOW_BYTES: u32 = 4 << 20;
-/// Large enough for everything that a busy leader sends to a follower at once. With frames of the default 16 KiB, each would be
-/// written separately and wake the follower again.
+/// Large enough for everything that a busy leader sends to a follower at once. With frames of the
+/// default 16 KiB, each would be written separately and wake the follower again.
 const FRAME_BYTES: u32 = 256 << 10;
 
 pub(crate) async fn bind(address: SocketAddr) -> Result<TcpListener, StartError> {
@@ -232,7 +233,8 @@ async fn handle_exchange(
     Ok(proto::ExchangeResponse { number, payload, refusal })
 }
 
-/// Accepts connections. Each handshake runs in its own task, so that a slow or hostile one does not delay others.
+/// Accepts connections. Each handshake runs in its own task, so that a slow or hostile one does not
+/// delay others.
 async fn accept(
     listener: TcpListener,
     keys: Arc<Keys>,

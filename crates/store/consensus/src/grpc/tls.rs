@@ -1,7 +1,8 @@
 //! TLS configuration of both directions, and the replica id in a certificate.
 //!
-//! A valid certificate is signed by the replicas' own CA, its organization is `kontiki:peer` and its common name is
-//! `replica-<id>`. That CA signs no other certificates, so checking the organization is only an additional safeguard.
+//! A valid certificate is signed by the replicas' own CA, its organization is `kontiki:peer` and
+//! its common name is `replica-<id>`. That CA signs no other certificates, so checking the
+//! organization is only an additional safeguard.
 
 use std::io;
 use std::sync::Arc;

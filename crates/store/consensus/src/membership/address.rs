@@ -1,8 +1,9 @@
 //! Lets a replica whose address has changed return to its cluster.
 //!
-//! The replica can still call the others, so it announces its new endpoints to all of them. Each checks that the caller answers
-//! at the new peer endpoint and that no other process with its id answers at the old one, and redirects its own messages. The
-//! leader also records the endpoints in the membership. The voters stay the same throughout.
+//! The replica can still call the others, so it announces its new endpoints to all of them. Each
+//! checks that the caller answers at the new peer endpoint and that no other process with its id
+//! answers at the old one, and redirects its own messages. The leader also records the endpoints in
+//! the membership. The voters stay the same throughout.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -38,7 +39,8 @@ struct Announcement {
 enum Accepted {
     /// The leader has recorded the endpoints in the membership.
     Recorded,
-    /// A follower has reached the caller at the new endpoint. It includes the leader's id and endpoint, if known.
+    /// A follower has reached the caller at the new endpoint. It includes the leader's id and
+    /// endpoint, if known.
     Verified(Option<(ReplicaId, String)>),
 }
 
@@ -65,8 +67,8 @@ impl Addresses {
         addresses
     }
 
-    /// Whether any replica reaches this process at `endpoint`. The others are asked too, because a machine behind NAT may be
-    /// unable to reach its own public address.
+    /// Whether any replica reaches this process at `endpoint`. The others are asked too, because a
+    /// machine behind NAT may be unable to reach its own public address.
     pub(crate) async fn is_reachable_at(&self, replica: &Replica, endpoint: &str) -> bool {
         let me = Peer { id: replica.config.replica_id, endpoint: endpoint.to_owned() };
         let others = others(replica);
@@ -76,8 +78,8 @@ impl Addresses {
         relayed.chain([own]).any(|probe_result| is_instance(&probe_result, self.instance))
     }
 
-    /// Announces this replica's endpoints. If it turns out to be a copy, it stops voting and campaigning: two replicas under one
-    /// id could vote twice in a term.
+    /// Announces this replica's endpoints. If it turns out to be a copy, it stops voting and
+    /// campaigning: two replicas under one id could vote twice in a term.
     pub(crate) async fn announce(
         &self,
         replica: &Replica,
@@ -128,7 +130,8 @@ impl Addresses {
             Some(error @ MoveError::Copy(_)) => Err(error),
             Some(error) if !is_verified || !is_leader(replica) => Err(error),
             _ if is_leader(replica) => {
-                // Followers of an older version cannot verify the endpoint, and a single replica does not need to be reachable.
+                // Followers of an older version cannot verify the endpoint, and a single replica
+                // does not need to be reachable.
                 if !is_verified {
                     let must_be_reachable = !others.is_empty();
                     self.verify(replica, &announcement, must_be_reachable).await?;
@@ -174,7 +177,8 @@ impl Addresses {
         Ok(Accepted::Verified(leader))
     }
 
-    /// Checks a change of the peer endpoint, and returns the old one. Returns `None` if it has not changed.
+    /// Checks a change of the peer endpoint, and returns the old one. Returns `None` if it has not
+    /// changed.
     async fn verify(
         &self,
         replica: &Replica,

@@ -1,7 +1,7 @@
 //! Rejects membership changes that would make the cluster unavailable.
 //!
-//! Raft uses a new set of voters as soon as it is in the log. If that set has no running majority, nothing can be committed any
-//! more, not even the change back.
+//! Raft uses a new set of voters as soon as it is in the log. If that set has no running majority,
+//! nothing can be committed any more, not even the change back.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,7 +15,8 @@ use crate::replica::Replica;
 use crate::transport::Peer;
 use crate::{MembershipError, format};
 
-/// A replica that does not receive the leader's current entries within this time counts as unavailable.
+/// A replica that does not receive the leader's current entries within this time counts as
+/// unavailable.
 const LAG_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Checks a change. Only on the leader does this include whether replicas are up to date.

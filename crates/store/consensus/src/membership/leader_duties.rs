@@ -1,5 +1,5 @@
-//! Changes that a leader makes on its own: it transfers leadership while its disk is nearly full, and completes an interrupted
-//! change of the voters.
+//! Changes that a leader makes on its own: it transfers leadership while its disk is nearly full,
+//! and completes an interrupted change of the voters.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,8 +25,9 @@ pub(crate) async fn run(replica: Arc<Replica>) {
         let Ok(term) = leading.map(|now| now.term) else {
             return;
         };
-        // The joint configuration needs majorities of the old and the new voters, so it survives fewer failures than either.
-        // It remains if its leader fails or its caller cancels between the two steps. A change in progress holds the lock.
+        // The joint configuration needs majorities of the old and the new voters, so it survives
+        // fewer failures than either. It remains if its leader fails or its caller cancels between
+        // the two steps. A change in progress holds the lock.
         if voter_sets(&replica).len() > 1
             && let Ok(Ok(())) = timeout(ATTEMPT_TIMEOUT, leave_joint_configuration(&replica)).await
         {

@@ -1,6 +1,8 @@
-//! Health probes between replicas: direct ones, and relayed ones that test whether a replica can reach a third.
+//! Health probes between replicas: direct ones, and relayed ones that test whether a replica can
+//! reach a third.
 //!
-//! Older versions do not implement these calls. Their `UnknownMethod` response still proves that they are reachable.
+//! Older versions do not implement these calls. Their `UnknownMethod` response still proves that
+//! they are reachable.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -36,7 +38,8 @@ pub(crate) struct Health {
     pub is_disk_full: bool,
 }
 
-/// The result of a probe: `Ok(None)` for a replica of an older version. The error text is sent between replicas.
+/// The result of a probe: `Ok(None)` for a replica of an older version. The error text is sent
+/// between replicas.
 pub(crate) type ProbeResult = Result<Option<Health>, String>;
 
 /// Registers the probe handlers. `direct` is the transport without redirects.
@@ -49,7 +52,8 @@ pub(super) fn serve(replica: &Arc<Replica>, direct: Arc<dyn Transport>, instance
 }
 
 fn health(replica: &Replica, instance: u64) -> Health {
-    // Measured afresh: replicas that share a disk must not hand leadership to one that has not noticed yet that it is full.
+    // Measured afresh: replicas that share a disk must not hand leadership to one that has not
+    // noticed yet that it is full.
     let free_bytes = replica.machine.host.free_bytes().ok();
     let applied = replica.machine.progress.borrow().next_index;
     let logged = replica.log.last().map_or(0, |id| id.index);
@@ -62,7 +66,8 @@ fn health(replica: &Replica, instance: u64) -> Health {
     }
 }
 
-/// Probes a member, which may be this replica. The response's `instance` is not meaningful in that case.
+/// Probes a member, which may be this replica. The response's `instance` is not meaningful in that
+/// case.
 pub(crate) async fn member(replica: &Replica, id: ReplicaId) -> ProbeResult {
     if id == replica.config.replica_id {
         return Ok(Some(health(replica, 0)));
@@ -77,7 +82,8 @@ pub(super) async fn peer(transport: &dyn Transport, peer: &Peer) -> ProbeResult 
     response.map_err(|error| error.to_string())
 }
 
-/// Asks `from` to probe `to`. The error concerns the call to `from`; `Ok(None)` means that its version cannot relay probes.
+/// Asks `from` to probe `to`. The error concerns the call to `from`; `Ok(None)` means that its
+/// version cannot relay probes.
 pub(super) async fn relayed(
     transport: &dyn Transport,
     from: &Peer,

@@ -1,7 +1,8 @@
 //! A transport that reaches replicas at their new addresses before the membership has them.
 //!
-//! Recording an address needs a quorum, and the quorum may need the replica that has moved. Redirects break this cycle. They
-//! are kept in memory only, and dropped when the new address fails: the replica announces itself again if it has to.
+//! Recording an address needs a quorum, and the quorum may need the replica that has moved.
+//! Redirects break this cycle. They are kept in memory only, and dropped when the new address
+//! fails: the replica announces itself again if it has to.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,10 +1,12 @@
-//! The registry of replica ids: every id that was ever assigned, kept in the replicated state even after its replica is gone.
+//! The registry of replica ids: every id that was ever assigned, kept in the replicated state even
+//! after its replica is gone.
 //!
-//! A replica that has lost its disk does not remember its votes and the entries that it acknowledged. Under its old id it could
-//! vote twice in one term, or help to elect a leader that lacks acknowledged writes. Therefore ids are never reused, and a
-//! founder (an initial member) with an empty disk does not take part until it is certain that it never did before. That is the
-//! case if the disks of all other founders are empty too, or if a quorum confirms that the registry does not contain its id. If
-//! the registry does contain its id, it refuses to start.
+//! A replica that has lost its disk does not remember its votes and the entries that it
+//! acknowledged. Under its old id it could vote twice in one term, or help to elect a leader that
+//! lacks acknowledged writes. Therefore ids are never reused, and a founder (an initial member)
+//! with an empty disk does not take part until it is certain that it never did before. That is the
+//! case if the disks of all other founders are empty too, or if a quorum confirms that the registry
+//! does not contain its id. If the registry does contain its id, it refuses to start.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -36,7 +38,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How often a waiting founder logs which others it is waiting for.
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 
-/// Whether the caller's id is registered. It is sent between replicas, so keep the order of the variants.
+/// Whether the caller's id is registered. It is sent between replicas, so keep the order of the
+/// variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum Registration {
     /// The callee's disk is empty too.

@@ -1,8 +1,9 @@
 //! Reduces the number of messages that only announce a commit.
 //!
-//! openraft sends one after every commit, and it wakes the follower once more for each write. While writes follow each other
-//! closely, such a message is held back for a moment, and dropped if entries follow, which carry the commit too. A follower that
-//! waits for a commit, because it has forwarded a proposal or asked for a read index, gets the message at once.
+//! openraft sends one after every commit, and it wakes the follower once more for each write. While
+//! writes follow each other closely, such a message is held back for a moment, and dropped if
+//! entries follow, which carry the commit too. A follower that waits for a commit, because it has
+//! forwarded a proposal or asked for a read index, gets the message at once.
 //!
 //! This is safe, because Raft already tolerates delayed and lost messages.
 
@@ -114,9 +115,11 @@ struct Coalescer {
     delay: Duration,
     /// The latest message without entries, and the timer of the first one that it has replaced.
     held: Option<(Request, Pin<Box<Sleep>>)>,
-    /// When a message without entries was last sent without being held, if no entries have followed yet.
+    /// When a message without entries was last sent without being held, if no entries have followed
+    /// yet.
     passed_at: Option<Instant>,
-    /// Whether entries followed in time after the last commit. If not, waiting for them would only delay the follower.
+    /// Whether entries followed in time after the last commit. If not, waiting for them would only
+    /// delay the follower.
     expects_entries: bool,
     /// The follower has been told that the entries below this index are committed.
     announced: u64,
@@ -154,7 +157,8 @@ impl Coalescer {
         let Some((_, timer)) = &mut self.held else {
             return Poll::Pending;
         };
-        // Registered before the check, so that a follower that begins to wait in between is not missed.
+        // Registered before the check, so that a follower that begins to wait in between is not
+        // missed.
         self.awaited.waker.register(context.waker());
         if !self.awaited.is_waiting(self.announced) {
             ready!(timer.poll_unpin(context));

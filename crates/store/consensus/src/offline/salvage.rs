@@ -1,7 +1,8 @@
 //! Reads what is left of a damaged log.
 //!
-//! Storage refuses to open a log that ends before its watermark. So the log's files are copied to a scratch directory with an
-//! empty watermark and opened there, which also keeps the original for a later, better attempt.
+//! Storage refuses to open a log that ends before its watermark. So the log's files are copied to a
+//! scratch directory with an empty watermark and opened there, which also keeps the original for a
+//! later, better attempt.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -22,11 +23,13 @@ impl Drop for Salvaged {
     }
 }
 
-/// Whether stored data is damaged or missing, as opposed to locked, unreadable for this user, or encrypted with a missing key.
+/// Whether stored data is damaged or missing, as opposed to locked, unreadable for this user, or
+/// encrypted with a missing key.
 pub fn is_damage(error: &Error) -> bool {
     match error {
         Error::Damaged { .. } | Error::LogLost { .. } => true,
-        // RocksDB's errors begin with their kind. A file that its manifest lists may also be reported as an I/O error.
+        // RocksDB's errors begin with their kind. A file that its manifest lists may also be
+        // reported as an I/O error.
         Error::Database { reason, .. } => {
             reason.starts_with("Corruption") || reason.contains("No such file")
         }

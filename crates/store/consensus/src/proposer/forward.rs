@@ -1,9 +1,10 @@
-//! Forwards proposals to a leader on another replica. Proposals share a request as `pacer` decides, because requests cost
-//! more than their contents. Requests do not wait for one another: an urgent proposal must not wait behind a lane that is full
-//! of others.
+//! Forwards proposals to a leader on another replica. Proposals share a request as `pacer` decides,
+//! because requests cost more than their contents. Requests do not wait for one another: an urgent
+//! proposal must not wait behind a lane that is full of others.
 //!
-//! A request consists of several encoded `Forward`s, and its response of their outcomes in the same order. A leader of an older
-//! version only reads the first one and responds for that alone; the others were then definitely not proposed.
+//! A request consists of several encoded `Forward`s, and its response of their outcomes in the same
+//! order. A leader of an older version only reads the first one and responds for that alone; the
+//! others were then definitely not proposed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -37,8 +38,9 @@ struct Forward {
     lane: u8,
     /// How long the sender waits.
     timeout_ms: u32,
-    /// `Bytes`, because serde decodes a `Vec<u8>` byte by byte. Decoding copies them on purpose: a slice of the message would
-    /// keep the whole message in memory while the proposal waits in its lane.
+    /// `Bytes`, because serde decodes a `Vec<u8>` byte by byte. Decoding copies them on purpose: a
+    /// slice of the message would keep the whole message in memory while the proposal waits in its
+    /// lane.
     proposal: Bytes,
 }
 
@@ -53,7 +55,8 @@ pub(crate) struct Item {
     pub deadline: Instant,
     pub proposal: Bytes,
     pub outcome: oneshot::Sender<Outcome>,
-    /// The trace context, if the request is traced. Such a proposal shares its request only with others of the same trace.
+    /// The trace context, if the request is traced. Such a proposal shares its request only with
+    /// others of the same trace.
     pub trace: Option<String>,
 }
 
@@ -171,7 +174,8 @@ async fn send(replica: &Replica, batch: Vec<Item>) {
     }
 }
 
-/// Accepts forwarded proposals on the leader, and answers once the outcomes of all of them are known.
+/// Accepts forwarded proposals on the leader, and answers once the outcomes of all of them are
+/// known.
 pub(crate) async fn accept(
     replica: &Replica,
     from: ReplicaId,

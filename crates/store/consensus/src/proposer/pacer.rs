@@ -34,7 +34,8 @@ pub(crate) struct Backlog {
 }
 
 impl Backlog {
-    /// Whether there is no reason to wait for more, given the number of writes that a batch should have.
+    /// Whether there is no reason to wait for more, given the number of writes that a batch should
+    /// have.
     pub(crate) fn is_enough(&self, wanted: usize) -> bool {
         self.writes >= wanted.max(1) || self.bytes >= limits::ENTRY_SOFT_BYTES
     }

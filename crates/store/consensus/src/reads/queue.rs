@@ -52,7 +52,8 @@ pub(crate) fn channel() -> (Sender, Receiver) {
 }
 
 impl Sender {
-    /// Joins the next round, and waits until this replica has applied the log up to that round's index.
+    /// Joins the next round, and waits until this replica has applied the log up to that round's
+    /// index.
     pub(crate) async fn read(&self) -> Result<(), ReadError> {
         let deadline = Instant::now() + limits::READ_TIMEOUT;
         let (response, response_rx) = oneshot::channel();
@@ -72,7 +73,8 @@ impl Receiver {
             round.push(self.readers.recv().await?);
         }
         loop {
-            // Stored before the queue is measured, so that a reader that arrives in between is not missed.
+            // Stored before the queue is measured, so that a reader that arrives in between is not
+            // missed.
             let missing = self.pacer.wanted().saturating_sub(round.len());
             self.threshold.length.store(missing, Ordering::SeqCst);
             let backlog = backlog(round.len() + self.readers.len());
@@ -91,7 +93,8 @@ impl Receiver {
         Some(())
     }
 
-    /// Records the end of the round that `fill` has started. Call it before its readers are answered and can return.
+    /// Records the end of the round that `fill` has started. Call it before its readers are
+    /// answered and can return.
     pub(super) fn finish(&mut self, round: &[Reader]) {
         self.pacer.observe(backlog(self.readers.len()));
         self.pacer.answered(round.len(), Instant::now());

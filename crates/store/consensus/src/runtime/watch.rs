@@ -1,7 +1,8 @@
 //! A watch channel that wakes its receivers in the order in which they began to wait.
 //!
-//! tokio's watch channel spreads waiting receivers over several lists at random, from a generator that cannot be seeded. With
-//! it, two simulations of the same seed would diverge. This channel stores its value in tokio's, but waits on a single list.
+//! tokio's watch channel spreads waiting receivers over several lists at random, from a generator
+//! that cannot be seeded. With it, two simulations of the same seed would diverge. This channel
+//! stores its value in tokio's, but waits on a single list.
 
 use std::sync::Arc;
 
@@ -77,7 +78,8 @@ impl<T> Receiver<T> {
         self.value.mark_changed();
     }
 
-    /// Waits for a value that this receiver has not seen. Fails if there is none and all senders are gone.
+    /// Waits for a value that this receiver has not seen. Fails if there is none and all senders
+    /// are gone.
     pub(crate) async fn changed(&mut self) -> Result<(), RecvError> {
         cooperative(async {
             loop {

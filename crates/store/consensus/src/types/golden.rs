@@ -1,7 +1,8 @@
 //! The bytes of every type of openraft that we store or send to other replicas.
 //!
-//! Older versions read and write exactly these. If an update of openraft changes one, do not change the bytes here: convert
-//! to a type of our own that keeps them, or rolling upgrades and rollbacks break.
+//! Older versions read and write exactly these. If an update of openraft changes one, do not change
+//! the bytes here: convert to a type of our own that keeps them, or rolling upgrades and rollbacks
+//! break.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;

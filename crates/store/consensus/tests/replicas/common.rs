@@ -1,4 +1,5 @@
-//! A test cluster of replicas in one process: real RocksDB in temporary directories, and real TLS on ephemeral loopback ports.
+//! A test cluster of replicas in one process: real RocksDB in temporary directories, and real TLS
+//! on ephemeral loopback ports.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -58,8 +59,9 @@ pub struct Cluster {
     addresses: Vec<Option<SocketAddr>>,
 }
 
-/// Stops the replicas before their directories are deleted. A replica that is still flushing its state or building a snapshot
-/// would take the missing directory for a disk failure, and abort the process.
+/// Stops the replicas before their directories are deleted. A replica that is still flushing its
+/// state or building a snapshot would take the missing directory for a disk failure, and abort the
+/// process.
 impl Drop for Cluster {
     fn drop(&mut self) {
         let stopping = futures::future::join_all(self.running().map(Consensus::shutdown));

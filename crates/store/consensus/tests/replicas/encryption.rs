@@ -1,4 +1,5 @@
-//! Encryption at rest in a cluster: no plaintext on disk, key rotation under load, replicas that join later, missing keys.
+//! Encryption at rest in a cluster: no plaintext on disk, key rotation under load, replicas that
+//! join later, missing keys.
 
 use std::path::Path;
 

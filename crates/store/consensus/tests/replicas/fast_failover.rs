@@ -17,7 +17,8 @@ const NO_TIMEOUTS: Timing = Timing {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exited_leader_is_replaced_before_its_lease_expires() {
     let mut cluster = Cluster::empty(NO_TIMEOUTS);
-    // Shutting this runtime down drops the leader's tasks and sockets, as killing its process would.
+    // Shutting this runtime down drops the leader's tasks and sockets, as killing its process
+    // would.
     let process =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let starting = process.handle().spawn(Consensus::start(cluster.config(1)));

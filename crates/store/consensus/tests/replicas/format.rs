@@ -5,7 +5,8 @@ use kontiki_state::format::{FIRST, NEWEST};
 
 use crate::common::{Cluster, TIMEOUT};
 
-/// Tries to raise the format until the result is as expected. A busy machine can cause elections and time-outs.
+/// Tries to raise the format until the result is as expected. A busy machine can cause elections
+/// and time-outs.
 async fn raise_until(
     cluster: &Cluster,
     is_expected: impl Fn(&Consensus, Option<FormatError>) -> bool,

@@ -1,4 +1,5 @@
-//! Prints the throughput and latency of proposals and reads, and asserts only what must hold on any machine.
+//! Prints the throughput and latency of proposals and reads, and asserts only what must hold on any
+//! machine.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Membership changes, catching up by snapshot, address changes, restore and recovery, and authentication of peers.
+//! Membership changes, catching up by snapshot, address changes, restore and recovery, and
+//! authentication of peers.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! One-way partitions: a leader that can send but not receive is replaced, although its heartbeats still arrive. Delayed
-//! responses must not make it believe that it is still the leader.
+//! One-way partitions: a leader that can send but not receive is replaced, although its heartbeats
+//! still arrive. Delayed responses must not make it believe that it is still the leader.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -161,8 +161,8 @@ async fn start() -> (Cluster, Arc<Network>, ReplicaId, Vec<ReplicaId>) {
     for id in ids {
         cluster.read(id).await;
     }
-    // A new leader waits for each response of a follower before it sends more. It only streams once the follower has caught up,
-    // which the write proves.
+    // A new leader waits for each response of a follower before it sends more. It only streams once
+    // the follower has caught up, which the write proves.
     let all_acknowledged = || {
         let status = cluster.get(leader).status();
         let has_acknowledged =
@@ -186,7 +186,8 @@ async fn leader_that_cannot_receive_is_replaced() {
     let term = cluster.get(isolated).leadership().borrow().term;
 
     network.cut.write().extend(others.iter().map(|id| (*id, isolated)));
-    // The isolated leader accepts the write but cannot commit it, so the write is retried with the next leader.
+    // The isolated leader accepts the write but cannot commit it, so the write is retried with the
+    // next leader.
     let written = timeout(TIMEOUT, cluster.write(others[0], "after")).await;
     assert!(written.unwrap().unwrap()[0].is_done());
     let now = *cluster.get(others[0]).leadership().borrow();
@@ -264,7 +265,8 @@ async fn delayed_responses_do_not_let_a_deposed_leader_serve_stale_reads() {
     let before = last(isolated);
     network.cut.write().extend(others.iter().map(|id| (*id, isolated)));
 
-    // Both followers receive this entry from the isolated leader, and then elect a leader and write without it.
+    // Both followers receive this entry from the isolated leader, and then elect a leader and write
+    // without it.
     let old = cluster.write(isolated, "old");
     let fail_over = async {
         until("the entry", || others.iter().all(|id| last(*id) > before)).await;
@@ -287,7 +289,8 @@ async fn delayed_responses_do_not_let_a_deposed_leader_serve_stale_reads() {
             let response = inbound.request(others[0], request).await.unwrap();
             postcard::from_bytes::<Option<u64>>(&response).unwrap()
         };
-        // The first response commits the entry. The old leader would announce that to the other follower before its response.
+        // The first response commits the entry. The old leader would announce that to the other
+        // follower before its response.
         let delayed_responses = async {
             network.responding.write().insert((others[0], isolated));
             until("a commit", || cluster.get(isolated).status().committed_index > before).await;

@@ -1,8 +1,10 @@
-//! Compressed commands, since format 3: a version byte, a `Head`, and the encoded command as one LZ4 block.
+//! Compressed commands, since format 3: a version byte, a `Head`, and the encoded command as one
+//! LZ4 block.
 //!
-//! A log decides whether to encrypt an entry by searching it for the names of resources. Replicas may encrypt different
-//! resources, and may change their list while the entry is in their log. So the head names all resources of the command
-//! uncompressed, and the search finds them as it does in any other entry.
+//! A log decides whether to encrypt an entry by searching it for the names of resources. Replicas
+//! may encrypt different resources, and may change their list while the entry is in their log. So
+//! the head names all resources of the command uncompressed, and the search finds them as it does
+//! in any other entry.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +20,8 @@ use crate::resource_set::ResourceSet;
 pub(super) const VERSION: u8 = 3;
 /// Smaller commands are not worth compressing.
 const MIN_BYTES: usize = 512;
-/// The largest command that may be compressed. It is part of the format: replicas refuse to expand more.
+/// The largest command that may be compressed. It is part of the format: replicas refuse to expand
+/// more.
 const EXPANDED_BYTES: usize = 8 << 20;
 
 /// Persisted.
@@ -30,9 +33,10 @@ struct Head<'a> {
 }
 
 impl Command {
-    /// Compresses an encoded batch. The result begins with `prefix_bytes` bytes for the caller to fill, and may only be proposed
-    /// from [`format::COMPRESSION`](crate::format::COMPRESSION) on. `resources` must contain the
-    /// [`Proposal::resources`](super::Proposal::resources) of every proposal in it, or a log may fail to encrypt it.
+    /// Compresses an encoded batch. The result begins with `prefix_bytes` bytes for the caller to
+    /// fill, and may only be proposed from [`format::COMPRESSION`](crate::format::COMPRESSION) on.
+    /// `resources` must contain the [`Proposal::resources`](super::Proposal::resources) of every
+    /// proposal in it, or a log may fail to encrypt it.
     ///
     /// Returns `None` if the result would not be smaller, or if the batch has a confidential or an
     /// `encrypted` resource. In that case, the length of the result would reveal how much their
@@ -108,7 +112,8 @@ mod tests {
         }])
     }
 
-    /// A batch in which the name of each resource first occurs inside an object, so that LZ4 replaces it in the key.
+    /// A batch in which the name of each resource first occurs inside an object, so that LZ4
+    /// replaces it in the key.
     fn batch(resources: &[&str]) -> Command {
         let mention = create("pods", resources.join(" ").repeat(200));
         let creates = resources.iter().map(|resource| create(resource, "{}"));

@@ -39,8 +39,8 @@ fn golden(name: &str, encoded: &[u8]) -> Vec<u8> {
     golden_file(&format!("state-v1-{name}.bin"), encoded)
 }
 
-/// Compares with a file in `tests/golden`. Only `KONTIKI_GOLDEN=write` writes a file that is missing; one that
-/// exists is never rewritten.
+/// Compares with a file in `tests/golden`. Only `KONTIKI_GOLDEN=write` writes a file that is
+/// missing; one that exists is never rewritten.
 pub(crate) fn golden_file(name: &str, encoded: &[u8]) -> Vec<u8> {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../../tests/golden");
     let path = folder.join(name);

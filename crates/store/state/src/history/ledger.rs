@@ -67,7 +67,8 @@ impl<K: Ord + Clone> Sizes<K> {
 }
 
 impl Ledger {
-    /// Records an event that `snapshot` already contains. Nothing is recorded once an object is marked for deletion.
+    /// Records an event that `snapshot` already contains. Nothing is recorded once an object is
+    /// marked for deletion.
     pub(crate) fn record(&mut self, snapshot: &mut Snapshot, by: &Attribution, event: &Event) {
         let Some(before) = event.previous.as_ref().filter(|it| !it.header.deleting) else {
             return;

@@ -74,7 +74,8 @@ impl State {
 }
 
 impl Snapshot {
-    /// Dry-runs `ops` as a transaction. Returns the index and the result of the first operation that would fail.
+    /// Dry-runs `ops` as a transaction. Returns the index and the result of the first operation
+    /// that would fail.
     pub fn first_failure(&self, ops: &[Op]) -> Option<(usize, OpResult)> {
         let mut written = BTreeSet::new();
         ops.iter().enumerate().find_map(|(idx, op)| {

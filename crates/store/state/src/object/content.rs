@@ -1,11 +1,13 @@
 //! The JSON of an object as it is kept in memory: whole, or as a delta against a similar object.
 //!
-//! The pods of one owner only differ in a tenth of their bytes, and so do Events and Nodes. The first object of such a family is
-//! kept whole and becomes its *base*. The others are kept as their difference to it (`delta`). Like `intern`, this
-//! only affects memory: the log, the disk and every response contain whole objects, whichever base a replica has chosen.
+//! The pods of one owner only differ in a tenth of their bytes, and so do Events and Nodes. The
+//! first object of such a family is kept whole and becomes its *base*. The others are kept as their
+//! difference to it (`delta`). Like `intern`, this only affects memory: the log, the disk and every
+//! response contain whole objects, whichever base a replica has chosen.
 //!
-//! A base stays in memory as long as a delta refers to it, even if its own object is gone. So in the worst case, where a single
-//! object is left of each family, objects take one and a half times their size.
+//! A base stays in memory as long as a delta refers to it, even if its own object is gone. So in
+//! the worst case, where a single object is left of each family, objects take one and a half times
+//! their size.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -23,8 +25,8 @@ use crate::{Header, Key, strings, wire};
 
 /// Sizes of the objects that are delta-compressed. Smaller ones would gain little.
 const SHARED_BYTES: RangeInclusive<usize> = 512..=delta::MAX_BYTES;
-/// Objects only belong to one family if their sizes are equal after division by this. So a running pod does not get a pending
-/// one as its base, which lacks most of its status.
+/// Objects only belong to one family if their sizes are equal after division by this. So a running
+/// pod does not get a pending one as its base, which lacks most of its status.
 const SIZE_STEP_BYTES: usize = 256;
 /// The smallest table that is swept for families whose bases have been freed.
 const MIN_SWEPT_FAMILIES: usize = 1 << 12;
@@ -58,7 +60,8 @@ impl Bases {
     }
 }
 
-/// A hash of what makes objects similar. If two families have the same hash, that only costs memory.
+/// A hash of what makes objects similar. If two families have the same hash, that only costs
+/// memory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Family(u64);
 
@@ -99,8 +102,8 @@ impl Content {
         Self { base: Arc::new(bytes), delta: None, expanded_bytes: 0, header_bytes: 0 }
     }
 
-    /// Keeps the bytes of a stored object as a delta, if that takes at most half their size. Otherwise they become the
-    /// base of their family.
+    /// Keeps the bytes of a stored object as a delta, if that takes at most half their size.
+    /// Otherwise they become the base of their family.
     pub(super) fn shared(key: &Key, header: &Header, bytes: Bytes) -> Self {
         if !SHARED_BYTES.contains(&bytes.len()) {
             return Self::whole(bytes);
@@ -131,7 +134,8 @@ impl Content {
         whole
     }
 
-    /// Keeps other bytes as a delta against this content's base, if that takes at most half their size.
+    /// Keeps other bytes as a delta against this content's base, if that takes at most half their
+    /// size.
     pub(super) fn share_base(&self, bytes: &[u8]) -> Option<Self> {
         if !SHARED_BYTES.contains(&bytes.len()) || !SHARED_BYTES.contains(&self.base.len()) {
             return None;

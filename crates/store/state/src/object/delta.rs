@@ -1,13 +1,16 @@
-//! Encodes bytes as their difference to a similar *base*. Deltas only live in memory, so the encoding is free to change.
+//! Encodes bytes as their difference to a similar *base*. Deltas only live in memory, so the
+//! encoding is free to change.
 //!
-//! Similar objects have long equal runs in the same order, with names, uids and times in between. A general compressor has to
-//! find its place in the base again after each of those. Here both sides keep track of the *aligned* position, at which the base
-//! continues if the differing bytes have the same length, so most copies need neither a search nor an address.
+//! Similar objects have long equal runs in the same order, with names, uids and times in between. A
+//! general compressor has to find its place in the base again after each of those. Here both sides
+//! keep track of the *aligned* position, at which the base continues if the differing bytes have
+//! the same length, so most copies need neither a search nor an address.
 //!
 //! A delta alternates between literals and copies, and begins and ends with literals:
 //!
 //! - Literals are their number, followed by the bytes.
-//! - A copy is twice its length if it starts at the aligned position. Otherwise it is one more, followed by its source.
+//! - A copy is twice its length if it starts at the aligned position. Otherwise it is one more,
+//!   followed by its source.
 //!
 //! A source is a position in the base followed by the output. Numbers are LEB128.
 
@@ -15,7 +18,8 @@
 pub(super) const MAX_BYTES: usize = 30 << 10;
 /// The length of the words that are looked up, and of the shortest copy.
 const WORD_BYTES: usize = 8;
-/// A shorter copy from elsewhere in the base may be a coincidence, so it does not move the aligned position.
+/// A shorter copy from elsewhere in the base may be a coincidence, so it does not move the aligned
+/// position.
 const ALIGNING_BYTES: usize = 16;
 const SLOT_BITS: u32 = 12;
 

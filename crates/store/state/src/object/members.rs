@@ -1,5 +1,5 @@
-//! The members of a stored JSON object, each as text. A write usually changes only a few of them; the others are copied to the
-//! next revision as they are, without decoding and encoding them.
+//! The members of a stored JSON object, each as text. A write usually changes only a few of them;
+//! the others are copied to the next revision as they are, without decoding and encoding them.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -117,7 +117,8 @@ impl<'a> JsonMembers<'a> {
         Ok(())
     }
 
-    /// The JSON of the whole object. These are exactly the bytes that decoding and encoding everything would produce.
+    /// The JSON of the whole object. These are exactly the bytes that decoding and encoding
+    /// everything would produce.
     pub fn bytes(&self) -> Result<Bytes> {
         self.to_vec().map(Bytes::from)
     }

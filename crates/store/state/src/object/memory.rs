@@ -13,7 +13,8 @@ const COUNTS_BYTES: usize = 6 * size_of::<usize>();
 const DECODED_FACTOR: usize = 2;
 
 impl Object {
-    /// The memory of this object, without what many objects share: interned strings, and the base of a delta.
+    /// The memory of this object, without what many objects share: interned strings, and the base
+    /// of a delta.
     pub(crate) fn memory_bytes(&self) -> usize {
         match self.content.delta_bytes() {
             Some(_) => self.unshared_bytes(),
@@ -31,7 +32,8 @@ impl Object {
         size_of::<Self>() + COUNTS_BYTES + lists + strings + self.content.delta_bytes().unwrap_or(0)
     }
 
-    /// An allowance for typed values. Those of namespaced objects are dropped instead (`drop_decoded`).
+    /// An allowance for typed values. Those of namespaced objects are dropped instead
+    /// (`drop_decoded`).
     pub(crate) fn decoded_bytes(&self) -> usize {
         if self.key.namespace.is_empty() { DECODED_FACTOR * self.size_bytes() } else { 0 }
     }

@@ -1,5 +1,5 @@
-//! Finds positions in an object's stored bytes without decoding them: where `resourceVersion` is inserted, and where the
-//! managed fields are.
+//! Finds positions in an object's stored bytes without decoding them: where `resourceVersion` is
+//! inserted, and where the managed fields are.
 
 use std::ops::Range;
 
@@ -10,7 +10,8 @@ pub(crate) fn metadata_offset(json: &[u8]) -> Option<usize> {
     (end < json.len()).then_some(end)
 }
 
-/// The range of `"managedFields":[..]` and one adjacent comma, in the metadata whose members start at `from`.
+/// The range of `"managedFields":[..]` and one adjacent comma, in the metadata whose members start
+/// at `from`.
 pub(crate) fn managed_fields(json: &[u8], from: usize) -> Option<Range<usize>> {
     const NEEDLE: &[u8] = b"\"managedFields\":[";
     let start = find_member(json, from, NEEDLE)?;
@@ -32,8 +33,8 @@ pub(crate) fn managed_fields(json: &[u8], from: usize) -> Option<Range<usize>> {
     }
 }
 
-/// Finds a member by the bytes that it begins with, among the members that start at `from` (1 for those of the outermost
-/// object). Deeper members and text inside strings are skipped.
+/// Finds a member by the bytes that it begins with, among the members that start at `from` (1 for
+/// those of the outermost object). Deeper members and text inside strings are skipped.
 pub fn find_member(json: &[u8], from: usize, needle: &[u8]) -> Option<usize> {
     let (mut depth, mut pos) = (0usize, from);
     while pos < json.len() {

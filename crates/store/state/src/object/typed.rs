@@ -1,5 +1,6 @@
-//! Typed values that were decoded from an object's bytes, shared by all readers. The number of objects with such values is
-//! limited: decoded, a pod takes several times the memory of its bytes, and most pods are read once and then left alone.
+//! Typed values that were decoded from an object's bytes, shared by all readers. The number of
+//! objects with such values is limited: decoded, a pod takes several times the memory of its bytes,
+//! and most pods are read once and then left alone.
 //!
 //! The limits do not apply to cluster-scoped objects. Controllers iterate over all nodes
 //! frequently, and look up a pod's node at every change of the pod. With a limit, a large cluster
@@ -11,7 +12,8 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, RwLock};
 
-/// The maximum number of namespaced objects with cached values. The oldest values are dropped first, and decoded again if needed.
+/// The maximum number of namespaced objects with cached values. The oldest values are dropped
+/// first, and decoded again if needed.
 const MAX_CACHED: usize = 1 << 14;
 /// The limit of `DecodedCache::Large`. A decoded pod takes 13 KB or more. This leaves room for a
 /// DaemonSet on 5,000 nodes, whose pods are all read in each reconcile.

@@ -1,4 +1,5 @@
-//! Holds keep the events after a revision from expiring, for clients that will watch from there once they have read all objects.
+//! Holds keep the events after a revision from expiring, for clients that will watch from there
+//! once they have read all objects.
 //!
 //! They have their own lock, so that taking one never waits for `apply`, nor the other way round.
 
@@ -13,11 +14,12 @@ use parking_lot::Mutex;
 use super::WATCH_HISTORY;
 use crate::Revision;
 
-/// How long a hold stays in effect after it is dropped: the client still has to process its list and to start its watch.
+/// How long a hold stays in effect after it is dropped: the client still has to process its list
+/// and to start its watch.
 const LINGER: Duration = WATCH_HISTORY;
 
-/// Keeps the events of a resource after a revision from expiring, until a while after it is dropped. The limits of size still
-/// apply.
+/// Keeps the events of a resource after a revision from expiring, until a while after it is
+/// dropped. The limits of size still apply.
 #[must_use]
 pub struct Hold {
     holds: Arc<Holds>,
@@ -48,7 +50,8 @@ impl Holds {
         Hold { holds: Arc::clone(self), resource: resource.clone(), revision }
     }
 
-    /// Forgets the holds that have run out, and returns the lowest revision of the others for each resource.
+    /// Forgets the holds that have run out, and returns the lowest revision of the others for each
+    /// resource.
     pub(crate) fn lowest(&self, now: Duration) -> BTreeMap<ResourceId, Revision> {
         let mut lowest = BTreeMap::new();
         self.0.lock().retain(|resource, held| {

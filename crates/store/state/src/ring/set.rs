@@ -11,8 +11,9 @@ use kontiki_base::resources::ResourceId;
 use super::{EVENT_BYTES, Event, EventKind, Ring, TooOld, WATCH_HISTORY};
 use crate::{Revision, Snapshot};
 
-/// A hold only exists on the replica that serves the list, but the watch may go to another. So every replica keeps events longer
-/// by the time that a slow client needs for a list: this much for each object, up to `MAX_LIST_TIME`.
+/// A hold only exists on the replica that serves the list, but the watch may go to another. So
+/// every replica keeps events longer by the time that a slow client needs for a list: this much for
+/// each object, up to `MAX_LIST_TIME`.
 const LIST_TIME_PER_OBJECT: Duration = Duration::from_micros(500);
 const MAX_LIST_TIME: Duration = Duration::from_secs(75);
 
@@ -76,8 +77,8 @@ impl Rings {
         }
     }
 
-    /// Removes the ring with the oldest last event, to make room for another resource. `floor` rises accordingly, so that no
-    /// watch misses an event unnoticed.
+    /// Removes the ring with the oldest last event, to make room for another resource. `floor`
+    /// rises accordingly, so that no watch misses an event unnoticed.
     fn evict_least_recent(&mut self) {
         let least_recent = self
             .rings
@@ -96,7 +97,8 @@ impl Rings {
         self.size_bytes = self.count_bytes();
     }
 
-    /// Removes and returns the events that have expired. `held` has the lowest revision that is held of each resource.
+    /// Removes and returns the events that have expired. `held` has the lowest revision that is
+    /// held of each resource.
     pub(crate) fn trim(
         &mut self,
         now: Duration,

@@ -16,7 +16,8 @@ fn event(resource: &str, revision: Revision) -> Event {
     Event { revision, kind: EventKind::Added, object: Arc::new(object), previous: None }
 }
 
-/// Creates or updates the only object of a resource, with content that differs from that of any other write.
+/// Creates or updates the only object of a resource, with content that differs from that of any
+/// other write.
 fn write(store: &Store, resource: &ResourceId, size_bytes: usize) {
     let snapshot = store.snapshot();
     let mut bytes = snapshot.revision().to_string().into_bytes();
@@ -31,7 +32,8 @@ fn write(store: &Store, resource: &ResourceId, size_bytes: usize) {
     store.apply(snapshot.index() + 1, 1, &Command::Batch { proposals });
 }
 
-/// A store with 12 events of pods, of which all but the first take a little over 1 MiB. They date from the time zero.
+/// A store with 12 events of pods, of which all but the first take a little over 1 MiB. They date
+/// from the time zero.
 fn store_with_large_events() -> Store {
     let store = Store::default();
     (0..12).for_each(|_| write(&store, PODS, MIB));

@@ -1,4 +1,5 @@
-//! Checks the invariants of a snapshot. This reads every object, so it is meant for tests and the simulation.
+//! Checks the invariants of a snapshot. This reads every object, so it is meant for tests and the
+//! simulation.
 
 use std::sync::Arc;
 

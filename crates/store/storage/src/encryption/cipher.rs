@@ -1,12 +1,13 @@
-//! Encrypts single records with AES-256-GCM. Every record has its own key, derived from a key of the keyring and a random salt
-//! that is stored with the record. So a nonce is never used twice with the same key, however many records are written and
-//! however often the replica restarts, and no counter has to be kept.
+//! Encrypts single records with AES-256-GCM. Every record has its own key, derived from a key of
+//! the keyring and a random salt that is stored with the record. So a nonce is never used twice
+//! with the same key, however many records are written and however often the replica restarts, and
+//! no counter has to be kept.
 //!
 //! ```text
 //! id of the keyring's key (8) · salt (24) · ciphertext · tag (16)
 //! ```
-//! The location of a record (its key in the database or its index in the log) is authenticated as associated data, so a record
-//! that was moved cannot be decrypted.
+//! The location of a record (its key in the database or its index in the log) is authenticated as
+//! associated data, so a record that was moved cannot be decrypted.
 
 use std::fmt;
 

@@ -1,4 +1,5 @@
-//! A keyring contains the keys of a replica. The first one encrypts; all of them decrypt. Its file looks like this:
+//! A keyring contains the keys of a replica. The first one encrypts; all of them decrypt. Its file
+//! looks like this:
 //!
 //! ```text
 //! kontiki-keyring 1
@@ -6,8 +7,9 @@
 //! settled 5f1c0a1b2c3d4e5f secrets
 //! key 5f1c0a1b2c3d4e5f SECRET-IN-HEX CREATED-UNIX-MS
 //! ```
-//! `settled` records the key and the encrypted resources that all records on disk last complied with. If this line is missing
-//! or differs from the configuration, records still have to be rewritten, which also resumes the work after a crash.
+//! `settled` records the key and the encrypted resources that all records on disk last complied
+//! with. If this line is missing or differs from the configuration, records still have to be
+//! rewritten, which also resumes the work after a crash.
 
 use std::path::Path;
 
@@ -18,7 +20,8 @@ use super::{CryptoError, KeyId};
 use crate::Error;
 
 const TITLE: &str = "kontiki-keyring 1";
-/// Largest number of keys. There are two during a rotation, and snapshots from other replicas bring further ones.
+/// Largest number of keys. There are two during a rotation, and snapshots from other replicas bring
+/// further ones.
 pub(super) const MAX_KEYS: usize = 16;
 
 #[derive(Debug, Clone, PartialEq, Eq)]

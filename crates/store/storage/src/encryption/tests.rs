@@ -1,4 +1,5 @@
-//! Tests of the keyring's life cycle: creation, rotation, keys of received snapshots, and deletion of old keys.
+//! Tests of the keyring's life cycle: creation, rotation, keys of received snapshots, and deletion
+//! of old keys.
 
 use std::os::unix::fs::PermissionsExt;
 

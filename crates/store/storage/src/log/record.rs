@@ -1,7 +1,8 @@
-//! The format of entries on disk: `e` + index → version, CRC-32 of the rest, index, term, payload. In version 2 the payload is
-//! encrypted and bound to index and term.
+//! The format of entries on disk: `e` + index → version, CRC-32 of the rest, index, term, payload.
+//! In version 2 the payload is encrypted and bound to index and term.
 //!
-//! Both key and value contain the index, so a value with the wrong key is detected. Golden files contain both versions.
+//! Both key and value contain the index, so a value with the wrong key is detected. Golden files
+//! contain both versions.
 
 use std::path::Path;
 

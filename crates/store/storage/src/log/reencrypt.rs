@@ -1,5 +1,6 @@
-//! Rewrites log entries that are not encrypted as configured, in place. Index, term and payload stay the same, so neither Raft
-//! nor followers notice, and no entry has to be purged before a key can be deleted.
+//! Rewrites log entries that are not encrypted as configured, in place. Index, term and payload
+//! stay the same, so neither Raft nor followers notice, and no entry has to be purged before a key
+//! can be deleted.
 
 use std::sync::mpsc::{Sender, channel};
 
@@ -17,7 +18,8 @@ pub(super) type ReencryptReply = Sender<Result<Option<u64>, Error>>;
 const STEP_BYTES: usize = 2 << 20;
 
 impl LogStore {
-    /// Rewrites a limited number of entries, starting at `from`. Returns where to continue; `None` at the end.
+    /// Rewrites a limited number of entries, starting at `from`. Returns where to continue; `None`
+    /// at the end.
     pub fn reencrypt(&self, from: u64) -> Result<Option<u64>, Error> {
         let (reply, step) = channel();
         self.writer.send(Request::Reencrypt(from, reply));

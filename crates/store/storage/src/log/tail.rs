@@ -1,4 +1,5 @@
-//! The newest entries, in memory: those that are not on disk yet, and some more for replication and for applying them.
+//! The newest entries, in memory: those that are not on disk yet, and some more for replication and
+//! for applying them.
 
 use std::collections::VecDeque;
 use std::ops::Range;

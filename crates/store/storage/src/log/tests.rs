@@ -67,7 +67,8 @@ fn entries_are_readable_at_once_and_after_a_restart() {
     );
 }
 
-/// Only a few large entries fit into memory, so a lagging reader asks for entries that are moving to disk.
+/// Only a few large entries fit into memory, so a lagging reader asks for entries that are moving
+/// to disk.
 #[test]
 fn reader_misses_nothing_while_entries_move_to_disk() {
     const ENTRIES: u64 = 200;
@@ -90,7 +91,8 @@ fn reader_misses_nothing_while_entries_move_to_disk() {
     });
 }
 
-/// A deposed leader may still be reading for its followers while the next leader replaces the end of its log.
+/// A deposed leader may still be reading for its followers while the next leader replaces the end
+/// of its log.
 #[test]
 fn reader_never_mixes_entries_from_before_and_after_a_truncation() {
     const TERMS: u64 = 20;
@@ -248,7 +250,8 @@ fn older_versions_can_read_the_watermark() {
     assert_eq!((last, vote_term), (id(1, 4), 0));
 }
 
-/// Otherwise each new file of entries would overlap with the last one, and compaction would rewrite all entries.
+/// Otherwise each new file of entries would overlap with the last one, and compaction would rewrite
+/// all entries.
 #[test]
 fn compaction_keeps_the_vote_in_a_separate_file() {
     let temp = tempfile::tempdir().unwrap();
@@ -323,7 +326,8 @@ fn mixed(range: Range<u64>) -> Vec<Entry> {
         id: LogId { term: 1, index },
         payload: match index % 2 {
             0 => Bytes::from(format!("canary {index} \x07secrets")),
-            // Long enough that compression, which may replace its beginning by a back reference, leaves the rest readable.
+            // Long enough that compression, which may replace its beginning by a back reference,
+            // leaves the rest readable.
             _ => Bytes::from(format!("in the open {index}")),
         },
     };

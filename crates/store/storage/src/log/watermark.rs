@@ -1,8 +1,10 @@
-//! The last acknowledged entry and vote, stored in a file separate from the log, and the committed index.
+//! The last acknowledged entry and vote, stored in a file separate from the log, and the committed
+//! index.
 //!
-//! The watermark detects a log that has lost a large part of its end, for example because its file was truncated or replaced by
-//! an old copy; RocksDB's recovery would not notice. For this purpose it may lag, so it is written at most once per second or
-//! per thousand entries. Two slots are written alternately, so an interrupted write leaves the other one intact.
+//! The watermark detects a log that has lost a large part of its end, for example because its file
+//! was truncated or replaced by an old copy; RocksDB's recovery would not notice. For this purpose
+//! it may lag, so it is written at most once per second or per thousand entries. Two slots are
+//! written alternately, so an interrupted write leaves the other one intact.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};

@@ -1,4 +1,5 @@
-//! The thread that writes the log: it takes all waiting requests, writes them in one batch, syncs once and calls back.
+//! The thread that writes the log: it takes all waiting requests, writes them in one batch, syncs
+//! once and calls back.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -187,7 +188,8 @@ impl Worker {
         }
     }
 
-    /// Lowers the watermark before deleting the entries; otherwise a crash in between would look like a loss of data.
+    /// Lowers the watermark before deleting the entries; otherwise a crash in between would look
+    /// like a loss of data.
     fn truncate(&mut self, after: Option<LogId>, done: Done) {
         let keep = after.or_else(|| self.shared.memory.lock().purged);
         self.last = self.last.min(keep);
@@ -199,7 +201,8 @@ impl Worker {
         done();
     }
 
-    /// Re-encrypts a bounded part of the log. It runs between appends and truncations, so that it cannot resurrect an entry.
+    /// Re-encrypts a bounded part of the log. It runs between appends and truncations, so that it
+    /// cannot resurrect an entry.
     fn reencrypt(&self, from: u64) -> Result<Option<u64>, Error> {
         let (batch, next) = self.shared.stale(from)?;
         if !batch.is_empty() {
@@ -221,15 +224,16 @@ impl Worker {
         METRICS.log_syncs_total.add(u64::from(sync));
     }
 
-    /// Whether the watermark must be written. A change of the committed index alone does not count: it follows every write
-    /// immediately, and would cause another timer and sync.
+    /// Whether the watermark must be written. A change of the committed index alone does not count:
+    /// it follows every write immediately, and would cause another timer and sync.
     fn watermark_lags(&self) -> bool {
         let saved = self.watermark.mark();
         (saved.last, saved.vote_term) != (self.last, self.vote_term)
     }
 
     fn mark(&self) -> Mark {
-        // Other replicas may have committed entries that are not on this disk yet, and the next start could not replay those.
+        // Other replicas may have committed entries that are not on this disk yet, and the next
+        // start could not replay those.
         let committed = self.shared.memory.lock().committed;
         let is_on_disk = committed <= self.last;
         Mark {

@@ -1,5 +1,6 @@
-//! Reads all objects of a database. Several threads take turns to read a chunk of records, and decode their chunks at the same
-//! time: decoding is most of what a replica with many objects does before it can serve.
+//! Reads all objects of a database. Several threads take turns to read a chunk of records, and
+//! decode their chunks at the same time: decoding is most of what a replica with many objects does
+//! before it can serve.
 
 use std::num::NonZero;
 use std::path::Path;

@@ -1,6 +1,6 @@
-//! The changes since the last flush, with the latest version of each object. They are written to the database as one sorted
-//! table. So an object that changes often is written only once, and RocksDB merges a few large tables instead of many small
-//! ones.
+//! The changes since the last flush, with the latest version of each object. They are written to
+//! the database as one sorted table. So an object that changes often is written only once, and
+//! RocksDB merges a few large tables instead of many small ones.
 //!
 //! Until the flush, these changes are only durable in Raft's log.
 
@@ -14,7 +14,8 @@ use rocksdb::{DB, IngestExternalFileOptions, SstFileWriter};
 use super::{META, Meta, encode_meta, record};
 use crate::{Encryptor, Error, files, options};
 
-/// If there are this many bytes of changes, `apply` has to wait for a flush. Normally the periodic flush comes much earlier.
+/// If there are this many bytes of changes, `apply` has to wait for a flush. Normally the periodic
+/// flush comes much earlier.
 const PENDING_BYTES: usize = 64 << 20;
 
 /// Objects by the key of their record (`None` if they were deleted), and the position of the state.
@@ -50,12 +51,14 @@ impl Pending {
         self.bytes >= PENDING_BYTES
     }
 
-    /// Writes all changes to the database atomically. `table` is the path of a temporary file on the same file system.
+    /// Writes all changes to the database atomically. `table` is the path of a temporary file on
+    /// the same file system.
     pub(super) fn write(&self, db: &DB, encryptor: &Encryptor, table: &Path) -> Result<(), Error> {
         let Some(meta) = &self.meta else {
             return Ok(());
         };
-        // A leftover file may be a hard link to a table in use, so it is removed and not overwritten.
+        // A leftover file may be a hard link to a table in use, so it is removed and not
+        // overwritten.
         files::remove(table)?;
         let write = || -> Result<(), rocksdb::Error> {
             let options = options::state();

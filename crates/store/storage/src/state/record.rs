@@ -1,5 +1,5 @@
-//! The format of objects in the database: `o` + resource + 0 + namespace + 0 + name → the encoded object, which begins with its
-//! version, or `S` and the encrypted encoding.
+//! The format of objects in the database: `o` + resource + 0 + namespace + 0 + name → the encoded
+//! object, which begins with its version, or `S` and the encrypted encoding.
 
 use std::borrow::Cow;
 use std::path::Path;
@@ -45,7 +45,8 @@ pub(super) fn from_plain(encryptor: &Encryptor, key: &[u8], plain: Vec<u8>) -> V
     record
 }
 
-/// Returns the encoded object in a record, decrypting it if necessary. `path` is only used in errors.
+/// Returns the encoded object in a record, decrypting it if necessary. `path` is only used in
+/// errors.
 pub(super) fn plain<'a>(
     encryptor: &Encryptor,
     path: &Path,

@@ -1,6 +1,6 @@
-//! Rewrites records of the state that are not encrypted as configured: after a key rotation, a change of the configuration, or
-//! a snapshot from another replica. Objects and revisions stay the same. If a crash undoes a rewrite, it is repeated, because
-//! the old key is kept until a flush.
+//! Rewrites records of the state that are not encrypted as configured: after a key rotation, a
+//! change of the configuration, or a snapshot from another replica. Objects and revisions stay the
+//! same. If a crash undoes a rewrite, it is repeated, because the old key is kept until a flush.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,11 +34,12 @@ impl KeyUsage {
 }
 
 impl StateStore {
-    /// Rewrites a limited number of records, starting at `from`. Returns where to continue; `None` at the end.
+    /// Rewrites a limited number of records, starting at `from`. Returns where to continue; `None`
+    /// at the end.
     pub fn reencrypt(&self, from: Option<&[u8]>) -> Result<Option<Vec<u8>>, Error> {
         let _working = self.0.working.lock();
-        // Otherwise a simultaneous flush could write a newer version of a record that was read here, or encrypt with the
-        // previous key.
+        // Otherwise a simultaneous flush could write a newer version of a record that was read
+        // here, or encrypt with the previous key.
         let _flushing = self.0.flushing.lock();
         let (stale, next) = self.stale(from)?;
         if stale.is_empty() {
@@ -77,7 +78,8 @@ impl StateStore {
         Ok((stale, None))
     }
 
-    /// Rewrites the files of encrypted resources, so that they contain no overwritten data. This takes long if they are large.
+    /// Rewrites the files of encrypted resources, so that they contain no overwritten data. This
+    /// takes long if they are large.
     pub fn compact_encrypted(&self) -> Result<(), Error> {
         let _working = self.0.working.lock();
         let db = self.shared_db()?;
@@ -87,8 +89,8 @@ impl StateStore {
         Ok(())
     }
 
-    /// Counts the records by encryption key. Reads all records that may be encrypted: those of the configured resources, or
-    /// all of them during a migration.
+    /// Counts the records by encryption key. Reads all records that may be encrypted: those of the
+    /// configured resources, or all of them during a migration.
     pub fn key_usage(&self) -> Result<KeyUsage, Error> {
         let _working = self.0.working.lock();
         self.flush();
@@ -104,7 +106,8 @@ impl StateStore {
         Ok(usage)
     }
 
-    /// The key ranges of the configured resources if `encrypted_only` is set and there are no wildcards; otherwise all keys.
+    /// The key ranges of the configured resources if `encrypted_only` is set and there are no
+    /// wildcards; otherwise all keys.
     fn ranges(&self, encrypted_only: bool) -> Vec<record::Range> {
         match self.0.encryptor.resources().names().filter(|_| encrypted_only) {
             Some(names) => names.into_iter().map(record::range).collect(),

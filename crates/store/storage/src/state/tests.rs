@@ -1,4 +1,5 @@
-//! Tests of restarts and of installing snapshots. The tests of other modules use `apply`, `create` and `dir` too.
+//! Tests of restarts and of installing snapshots. The tests of other modules use `apply`, `create`
+//! and `dir` too.
 
 use kontiki_base::resources::CONFIG_MAPS;
 use kontiki_state::{Command, Header, Key, Op, Precondition, Proposal, State};

@@ -1,4 +1,5 @@
-//! The record of the last applied manifest, in kubectl's annotation. It decides which fields an apply removes.
+//! The record of the last applied manifest, in kubectl's annotation. It decides which fields an
+//! apply removes.
 
 use kontiki_apimachinery::schema::{ListKind, Schema};
 use kontiki_base::limits::ANNOTATION_BYTES;
@@ -29,7 +30,9 @@ pub(crate) fn stored(object: &Value) -> Option<&str> {
     object["metadata"]["annotations"][ANNOTATION].as_str()
 }
 
-/// Returns the manifest with its last-applied annotation. kubectl fails on a manifest that is too large for an annotation, as some CRDs are. This function records its outline instead, or an empty string if even the outline is too large.
+/// Returns the manifest with its last-applied annotation. kubectl fails on a manifest that is too
+/// large for an annotation, as some CRDs are. This function records its outline instead, or an
+/// empty string if even the outline is too large.
 pub(super) fn annotate(manifest: &Value, current: &Value, schema: Option<&Schema>) -> Value {
     let mut manifest = manifest.clone();
     let annotations = &mut manifest["metadata"]["annotations"];
@@ -97,8 +100,9 @@ fn outline(value: &Value, schema: Option<&Schema>) -> Value {
     }
 }
 
-/// The previously applied fields of an object: those in the last-applied annotation, and the fields that Kontiki has set by server-side apply, as it did up to
-/// version 0.1. Null if there is neither.
+/// The previously applied fields of an object: those in the last-applied annotation, and the fields
+/// that Kontiki has set by server-side apply, as it did up to version 0.1. Null if there is
+/// neither.
 pub(super) fn original(current: &Value, schema: Option<&Schema>) -> Value {
     let record = stored(current).and_then(|it| serde_json::from_str(it).ok());
     let mut original: Value = record.unwrap_or_default();
@@ -110,7 +114,8 @@ pub(super) fn original(current: &Value, schema: Option<&Schema>) -> Value {
             add_fields(&mut original, &entry["fieldsV1"], current, schema);
         }
     }
-    // An exported manifest has these fields, and removing them from the file must not remove them from the object.
+    // An exported manifest has these fields, and removing them from the file must not remove them
+    // from the object.
     if let Some(Value::Object(metadata)) = original.get_mut("metadata") {
         metadata.retain(|name, _| {
             !["resourceVersion", "uid", "managedFields"].contains(&name.as_str())
@@ -119,7 +124,8 @@ pub(super) fn original(current: &Value, schema: Option<&Schema>) -> Value {
     original
 }
 
-/// Adds a set of managed fields to an outline: `f:` names a field, `k:` the keys of a list's item, and `v:` a value of a set.
+/// Adds a set of managed fields to an outline: `f:` names a field, `k:` the keys of a list's item,
+/// and `v:` a value of a set.
 fn add_fields(outline: &mut Value, set: &Value, current: &Value, schema: Option<&Schema>) {
     for (element, below) in set.as_object().into_iter().flatten() {
         match element.split_once(':') {
@@ -164,7 +170,8 @@ fn add_fields(outline: &mut Value, set: &Value, current: &Value, schema: Option<
     }
 }
 
-/// Whether server-side apply owns a field as a whole, like the selector of a Service, and so does not list its keys.
+/// Whether server-side apply owns a field as a whole, like the selector of a Service, and so does
+/// not list its keys.
 fn is_single_value(parent: Option<&Schema>, name: &str) -> bool {
     let Some(Schema::Object(parent)) = parent.map(Schema::resolved) else {
         return true;

@@ -1,4 +1,5 @@
-//! Plain messages for a wrong kind, field or type. The server's own messages mention Go structs, and may quote the whole object.
+//! Plain messages for a wrong kind, field or type. The server's own messages mention Go structs,
+//! and may quote the whole object.
 
 use kontiki_apimachinery::messages::{CANNOT_BE_HANDLED_AS, STRICT_DECODING_ERROR};
 use kontiki_apimachinery::schema::Schema;
@@ -52,7 +53,8 @@ impl Rejection {
     }
 }
 
-/// The server quotes the patched object, with the values of a Secret, in `patch: Invalid value: "…": cause`.
+/// The server quotes the patched object, with the values of a Secret, in
+/// `patch: Invalid value: "…": cause`.
 fn without_quoted_patch(message: &str) -> String {
     let Some((_, quoted)) = message.split_once("patch: Invalid value: \"") else {
         return message.to_owned();
@@ -104,7 +106,8 @@ fn undecodable(message: &str) -> Option<String> {
     Some(wrong_type(cause).unwrap_or_else(|| format!("a value is invalid: {cause}")))
 }
 
-/// Rewords `cannot unmarshal number into Go struct field EnvVar.spec.containers.env.value of type string`.
+/// Rewords `cannot unmarshal number into Go struct field EnvVar.spec.containers.env.value of type
+/// string`.
 fn wrong_type(cause: &str) -> Option<String> {
     let (_, cause) = cause.split_once("cannot unmarshal ")?;
     let (found, rest) = cause.split_once(" into Go struct field ")?;

@@ -67,7 +67,8 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Whether the manifest was exported from another version or incarnation of the object, so that every attempt conflicts.
+    /// Whether the manifest was exported from another version or incarnation of the object, so that
+    /// every attempt conflicts.
     pub fn is_outdated(&self) -> bool {
         let differs = |current: &Value, field: &str| {
             let named = text(&self.manifest["metadata"][field]);
@@ -80,7 +81,8 @@ impl<'a> Request<'a> {
         self.body.as_object().is_some_and(Map::is_empty)
     }
 
-    /// Estimates the result when a dry run is not possible yet: a new object with its defaults, or a patched custom resource.
+    /// Estimates the result when a dry run is not possible yet: a new object with its defaults, or
+    /// a patched custom resource.
     pub fn estimate(self) -> Value {
         let kind =
             kontiki_kinds::by_gvk(text(&self.manifest["apiVersion"]), text(&self.manifest["kind"]));

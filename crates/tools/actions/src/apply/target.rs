@@ -1,4 +1,5 @@
-//! Finds out where each manifest goes: its namespace, and the URL of its kind, which an earlier manifest may define.
+//! Finds out where each manifest goes: its namespace, and the URL of its kind, which an earlier
+//! manifest may define.
 
 use std::collections::HashMap;
 
@@ -33,7 +34,8 @@ pub(crate) struct Endpoint {
     pub resource: ResourceId,
     pub collection: String,
     pub object: String,
-    /// False if the kind, or this version of it, is only defined by an earlier manifest of the same apply.
+    /// False if the kind, or this version of it, is only defined by an earlier manifest of the same
+    /// apply.
     pub is_served: bool,
 }
 
@@ -44,8 +46,8 @@ struct Names {
     is_served: bool,
 }
 
-/// `namespace` is for objects that do not specify one. An object that occurs twice keeps its first place and its last content,
-/// which is what applying both would leave.
+/// `namespace` is for objects that do not specify one. An object that occurs twice keeps its first
+/// place and its last content, which is what applying both would leave.
 pub(crate) fn resolve(objects: &ObjectClient, manifests: &[Value], namespace: &str) -> Vec<Target> {
     let mut targets: Vec<Target> = Vec::new();
     let mut positions = HashMap::new();
@@ -193,7 +195,8 @@ impl Target {
         format!("{plural}/{}", text(&self.manifest["metadata"]["name"]))
     }
 
-    /// The stored object, before anything is applied. It may be stored in another version than that of the manifest.
+    /// The stored object, before anything is applied. It may be stored in another version than that
+    /// of the manifest.
     pub async fn read(&self, objects: &ObjectClient) -> Result<Option<Value>> {
         match self.served_path(objects) {
             Some(path) => objects.get(&path).await,

@@ -1,7 +1,8 @@
-//! Computes the patch of an apply from three versions of an object: the last applied manifest (`original`), the new manifest (`modified`), and the stored object (`current`).
+//! Computes the patch of an apply from three versions of an object: the last applied manifest
+//! (`original`), the new manifest (`modified`), and the stored object (`current`).
 //!
-//! With the schema of a built-in kind, the result is a strategic merge patch. Without one it is a JSON merge patch, in which lists
-//! are single values.
+//! With the schema of a built-in kind, the result is a strategic merge patch. Without one it is a
+//! JSON merge patch, in which lists are single values.
 
 use std::collections::{HashMap, HashSet};
 
@@ -41,7 +42,8 @@ impl<'a> Versions<'a> {
         }
     }
 
-    /// With `retains_keys`, the fields are alternatives, like the sources of a volume: those that the manifest does not name are removed.
+    /// With `retains_keys`, the fields are alternatives, like the sources of a volume: those that
+    /// the manifest does not name are removed.
     fn patch_object(&self, schema: Option<&Schema>, retains_keys: bool) -> Fields {
         let mut patch = Fields::new();
         for (name, _) in self.originals.iter().copied().flat_map(fields) {
@@ -160,7 +162,9 @@ impl<'a> Versions<'a> {
         add_list(patch, name.to_owned(), changes);
     }
 
-    /// A patch cannot tell items with the same key apart, such as port 53 for TCP and for UDP, and kubectl's patch changes the wrong item. So the list is replaced: by the file's items, and those that others have added.
+    /// A patch cannot tell items with the same key apart, such as port 53 for TCP and for UDP, and
+    /// kubectl's patch changes the wrong item. So the list is replaced: by the file's items, and
+    /// those that others have added.
     fn replace_items(&self, list: &List) -> Vec<Value> {
         let (modified, current) = (items(self.modified), items(self.current));
         let mut originals: HashMap<_, Vec<&Value>> = HashMap::new();

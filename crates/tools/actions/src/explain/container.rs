@@ -1,4 +1,5 @@
-//! Why a pod's containers are not ready: their images, their configuration, their exits and their probes.
+//! Why a pod's containers are not ready: their images, their configuration, their exits and their
+//! probes.
 
 use k8s_openapi::api::core::v1::{
     self, ContainerStateTerminated, ContainerStatus, Event, Pod, Probe, ResourceRequirements,
@@ -15,7 +16,8 @@ use serde_json::{Value, json};
 use super::Cause;
 use super::reader::{Reader, newest};
 
-/// The longest run that counts as part of a crash loop, and by how much the runs of one crash loop may differ.
+/// The longest run that counts as part of a crash loop, and by how much the runs of one crash loop
+/// may differ.
 const MAX_LOOP_RUN_MS: u64 = 120_000;
 const RUN_MARGIN_MS: u64 = 10_000;
 
@@ -89,7 +91,8 @@ impl Container<'_> {
     async fn cause(&self, reader: &Reader<'_>) -> Option<Cause> {
         let last_exit = last_terminated(self.status);
         if let Some(exit) = terminated(self.status) {
-            // A container that has finished its work is only a problem if the pod keeps restarting it.
+            // A container that has finished its work is only a problem if the pod keeps restarting
+            // it.
             let is_done = exit.exit_code == 0 && !self.is_always_restarted();
             if is_done {
                 return None;
@@ -97,7 +100,8 @@ impl Container<'_> {
             return Some(self.exit(reader, exit, false).await);
         }
         if let Some(run) = running(self.status) {
-            // A container in a crash loop runs for a moment each time, and fails its readiness probe on the way.
+            // A container in a crash loop runs for a moment each time, and fails its readiness
+            // probe on the way.
             if let Some(exit) = last_exit.filter(|_| has_just_restarted(self.status, reader.now_ms))
             {
                 return Some(self.exit(reader, exit, true).await);

@@ -1,5 +1,5 @@
-//! Why an Ingress does not answer: no controller serves its class, its spec has a problem, or one of its
-//! Services has no endpoints.
+//! Why an Ingress does not answer: no controller serves its class, its spec has a problem, or one
+//! of its Services has no endpoints.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -40,7 +40,8 @@ pub async fn explain(reader: &Reader<'_>, ingress: &Ingress) -> Result<Explanati
             }
         }
     } else {
-        // The control plane reports the same problems as events, although these outlast their cause.
+        // The control plane reports the same problems as events, although these outlast their
+        // cause.
         let events = reader.events(&ingress.metadata).await;
         let warnings = events.iter().filter(|it| is_warning(it));
         causes.extend(warnings.map(|it| Cause::new(it.message.or_empty())));

@@ -1,4 +1,5 @@
-//! Why a pod does not run: it has no node, its node is down, its volumes or its sandbox fail, or one of its containers does.
+//! Why a pod does not run: it has no node, its node is down, its volumes or its sandbox fail, or
+//! one of its containers does.
 
 use k8s_openapi::api::core::v1::{Event, Node, PersistentVolumeClaim, Pod};
 use kontiki_apimachinery::field_path::OrEmpty as _;
@@ -110,7 +111,8 @@ async fn unscheduled(reader: &Reader<'_>, pod: &Pod) -> Vec<Cause> {
     }]
 }
 
-/// The cause if the node has evicted or rejected the pod, or enforced its deadline. The containers of such a pod were killed, and are not at fault.
+/// The cause if the node has evicted or rejected the pod, or enforced its deadline. The containers
+/// of such a pod were killed, and are not at fault.
 fn ended_by_node(pod: &Pod) -> Option<Cause> {
     let status = pod.status.as_ref()?;
     let reason = status.reason.or_empty();
@@ -129,7 +131,8 @@ fn closed_readiness_gates(pod: &Pod) -> impl Iterator<Item = Cause> {
         .map(|gate| Cause::new(format!("The pod waits for its readiness gate {gate}.")))
 }
 
-/// The cause if no container shows a problem: the pod is held up by a volume or its sandbox, or has only just been scheduled.
+/// The cause if no container shows a problem: the pod is held up by a volume or its sandbox, or has
+/// only just been scheduled.
 fn not_started(pod: &Pod, events: &[Event], now_ms: u64) -> Cause {
     let is_relevant = |it: &Event| is_warning(it) && it.reason.or_empty() != "FailedScheduling";
     let Some(warning) = newest(events, is_relevant) else {

@@ -1,5 +1,5 @@
-//! Reads the objects, events and logs around the object that is explained. A read that is forbidden becomes a note, so that
-//! the rest of the explanation still appears.
+//! Reads the objects, events and logs around the object that is explained. A read that is forbidden
+//! becomes a note, so that the rest of the explanation still appears.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -83,8 +83,8 @@ impl<'a> Reader<'a> {
         self.items(&format!("{pods}?labelSelector={selector}")).await
     }
 
-    /// The events of an object. Many users may not read events, and every cause has a plainer form without them, so a failure
-    /// leaves no note.
+    /// The events of an object. Many users may not read events, and every cause has a plainer form
+    /// without them, so a failure leaves no note.
     pub async fn events(&self, object: &ObjectMeta) -> Vec<Event> {
         self.events_by_uid(object.namespace.or_empty(), object.uid.or_empty()).await
     }

@@ -1,4 +1,5 @@
-//! Why a Service has no endpoints: its selector matches no pod, its pods are not ready, or they lack its target port.
+//! Why a Service has no endpoints: its selector matches no pod, its pods are not ready, or they
+//! lack its target port.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -111,7 +112,8 @@ fn near_miss(selector: &BTreeMap<String, String>, pods: &[Pod]) -> Option<String
     is_near.then(|| format!("Pod {pod} comes closest, but has {}.", differences.join(" and ")))
 }
 
-/// A port that is given by number need not be declared, so it is only suspect if the pods declare others and no probe uses it.
+/// A port that is given by number need not be declared, so it is only suspect if the pods declare
+/// others and no probe uses it.
 fn missing_target_port(service: &str, port: &ServicePort, pods: &[Pod]) -> Option<Cause> {
     let all = || pods.iter().flat_map(|pod| containers(pod).iter().chain(init_containers(pod)));
     let declared: Vec<&ContainerPort> = all().flat_map(|it| it.ports.or_empty()).collect();

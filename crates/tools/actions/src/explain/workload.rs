@@ -1,4 +1,5 @@
-//! Why a Deployment, a Job or another kind that selects pods is not healthy: it cannot create pods, or one of them does not run.
+//! Why a Deployment, a Job or another kind that selects pods is not healthy: it cannot create pods,
+//! or one of them does not run.
 
 use std::collections::BTreeMap;
 
@@ -72,8 +73,8 @@ pub async fn active_pods(
     Ok(pods)
 }
 
-/// The most informative unhealthy pod: one that is still trying before one that has failed, and then the newest, which has the
-/// current template.
+/// The most informative unhealthy pod: one that is still trying before one that has failed, and
+/// then the newest, which has the current template.
 pub fn unhealthy_pod(pods: Vec<Pod>, now_ms: u64) -> Option<Pod> {
     let unhealthy = pods.into_iter().filter(|pod| !pod::is_healthy(pod, now_ms));
     unhealthy.max_by_key(|pod| {
@@ -82,8 +83,8 @@ pub fn unhealthy_pod(pods: Vec<Pod>, now_ms: u64) -> Option<Pod> {
     })
 }
 
-/// Why the workload cannot create pods. Only Deployments and ReplicaSets have a condition for that. Other kinds record an event, which may be old, so it only counts
-/// while pods are missing.
+/// Why the workload cannot create pods. Only Deployments and ReplicaSets have a condition for that.
+/// Other kinds record an event, which may be old, so it only counts while pods are missing.
 async fn creation_failure(
     reader: &Reader<'_>,
     workload: &Value,

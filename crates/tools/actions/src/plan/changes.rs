@@ -1,5 +1,5 @@
-//! Determines what applying an object would change, by a dry run on the server, which includes defaults, admission and
-//! validation.
+//! Determines what applying an object would change, by a dry run on the server, which includes
+//! defaults, admission and validation.
 
 use anyhow::Result;
 use kontiki_base::resources::{ResourceId, SERVICES};
@@ -97,7 +97,8 @@ impl Change {
         Self { action: Action::Rejected(reason), is_malformed, ..self }
     }
 
-    /// Whether the object was written between reading it and the dry run, so that the differences may include that write.
+    /// Whether the object was written between reading it and the dry run, so that the differences
+    /// may include that write.
     pub(super) fn has_concurrent_write(&self) -> bool {
         let version = |object: &Value| object["metadata"]["resourceVersion"].clone();
         self.action == Action::Update && self.old.as_ref().map(version) != Some(version(&self.new))
@@ -173,7 +174,8 @@ fn without_identity(manifest: &Value) -> Value {
     shown
 }
 
-/// Replaces the addresses and node ports of a Service's spec that none of the `known` specs has. An apply would allocate different ones.
+/// Replaces the addresses and node ports of a Service's spec that none of the `known` specs has. An
+/// apply would allocate different ones.
 fn hide_allocations(spec: &mut Value, known: [&Value; 2]) {
     for field in ["clusterIP", "clusterIPs", "healthCheckNodePort"] {
         if let Some(value) = spec.get_mut(field)

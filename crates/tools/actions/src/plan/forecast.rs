@@ -1,5 +1,5 @@
-//! Predicts what happens to new pods: which ones a quota refuses, where the others are scheduled, and which pods they preempt.
-//! It runs the real scheduler on a copy of the cluster.
+//! Predicts what happens to new pods: which ones a quota refuses, where the others are scheduled,
+//! and which pods they preempt. It runs the real scheduler on a copy of the cluster.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,7 +27,8 @@ use crate::placement;
 const BATCH: usize = 500;
 /// Simulated time between two rounds. It is longer than any back-off.
 const ROUND_MS: u64 = 60_000;
-/// A pod needs one round to preempt and one to be bound. The other rounds allow for pods that take the freed space first.
+/// A pod needs one round to preempt and one to be bound. The other rounds allow for pods that take
+/// the freed space first.
 const MAX_ROUNDS: u64 = 5;
 /// A DaemonSet creates no pod for a node that one of these filters rejects.
 const DAEMON_SET_FILTERS: [&str; 3] = ["NodeUnschedulable", "TaintToleration", "NodeAffinity"];
@@ -71,7 +72,8 @@ pub struct Forecast {
 type Quotas = BTreeMap<String, Vec<ResourceQuota>>;
 
 impl Forecast {
-    /// Fails if the JSON of all new pods would be larger than `max_pod_bytes`. Reads that are forbidden are reported in `notes`.
+    /// Fails if the JSON of all new pods would be larger than `max_pod_bytes`. Reads that are
+    /// forbidden are reported in `notes`.
     pub async fn predict(
         objects: &ObjectClient,
         changes: &[Change],
@@ -161,7 +163,8 @@ impl Forecast {
             if let Some(spec) = pod["spec"].as_object_mut() {
                 // Profiles are configured on the servers, so the forecast uses the default one.
                 spec.remove("schedulerName");
-                // Claims from templates are only created once the pod exists, and must not block it here.
+                // Claims from templates are only created once the pod exists, and must not block it
+                // here.
                 for (list, template) in
                     [("volumes", "ephemeral"), ("resourceClaims", "resourceClaimTemplateName")]
                 {
@@ -255,7 +258,8 @@ async fn quotas(objects: &ObjectClient, notes: &mut Vec<String>) -> Quotas {
     quotas
 }
 
-/// Informs the scheduler of a changed object. A Deployment also gets a ReplicaSet, by which its pods are spread.
+/// Informs the scheduler of a changed object. A Deployment also gets a ReplicaSet, by which its
+/// pods are spread.
 fn observe(scheduler: &mut Scheduler, change: &Change) {
     if change.resource != PODS {
         placement::observe(scheduler, &change.resource, &change.new);

@@ -1,4 +1,5 @@
-//! Compares values that do not fit on one line, such as a config file in a ConfigMap or a list of containers, line by line.
+//! Compares values that do not fit on one line, such as a config file in a ConfigMap or a list of
+//! containers, line by line.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ const CONTEXT_LINES: usize = 3;
 /// After this time, the diff is still correct but may not be the shortest.
 const TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The lines of a difference, each beginning with `+`, `-` or a space; `None` if its values are short.
+/// The lines of a difference, each beginning with `+`, `-` or a space; `None` if its values are
+/// short.
 pub fn line_diff(difference: &Difference) -> Option<Vec<String>> {
     let values = [&difference.old, &difference.new];
     if !values.into_iter().flatten().any(is_long) {

@@ -61,7 +61,8 @@ fn new_pods(change: &Change) -> Option<(Option<u64>, bool)> {
 }
 
 impl Batch {
-    /// `None` if the change creates no pods. A controller retries until it succeeds, so its pods can rely on every object of `plan`, even on later ones.
+    /// `None` if the change creates no pods. A controller retries until it succeeds, so its pods
+    /// can rely on every object of `plan`, even on later ones.
     pub(super) async fn from_change(
         objects: &ObjectClient,
         change: &Change,
@@ -145,14 +146,16 @@ fn add_claims(pod: &mut Value, claims: &[Value]) {
     }
 }
 
-/// Whether a rejection would also apply to the real pods, which a controller creates with other names and with its own permissions.
+/// Whether a rejection would also apply to the real pods, which a controller creates with other
+/// names and with its own permissions.
 fn is_about_the_pod(rejection: &Rejection) -> bool {
     rejection.code < 500
         && rejection.code != 409
         && !rejection.message.contains(&not_authorized("create"))
 }
 
-/// Sets a pod's priority from a PriorityClass that the plan creates, as admission does from an existing class.
+/// Sets a pod's priority from a PriorityClass that the plan creates, as admission does from an
+/// existing class.
 fn set_new_priority(pod: &mut Value, plan: PrecedingChanges<'_>) {
     if let Some(class) = plan.created("PriorityClass", &pod["spec"]["priorityClassName"], pod) {
         pod["spec"]["priority"] = class["value"].clone();

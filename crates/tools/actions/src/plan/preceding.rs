@@ -1,4 +1,6 @@
-//! Dry runs of objects that need an earlier object of the same plan: a namespace, a kind, an account, a class or a role. The earlier object does not exist yet, so the server rejects a dry run that it would accept during the apply.
+//! Dry runs of objects that need an earlier object of the same plan: a namespace, a kind, an
+//! account, a class or a role. The earlier object does not exist yet, so the server rejects a dry
+//! run that it would accept during the apply.
 
 use anyhow::Result;
 use kontiki_apimachinery::messages::{
@@ -14,7 +16,8 @@ use crate::apply::messages::Rejection;
 use crate::apply::request::{Answer, Request};
 use crate::apply::target::{self, Endpoint};
 
-/// The fields of a pod's spec that name an object which must exist: its kind, and how admission says that it is missing.
+/// The fields of a pod's spec that name an object which must exist: its kind, and how admission
+/// says that it is missing.
 const POD_REFERENCES: [(&[&str], &str, &str); 3] = [
     (&["serviceAccountName", "serviceAccount"], "ServiceAccount", MISSING_SERVICE_ACCOUNT),
     (&["priorityClassName"], "PriorityClass", MISSING_PRIORITY_CLASS),
@@ -36,7 +39,8 @@ pub(super) enum Verdict {
 }
 
 impl PrecedingChanges<'_> {
-    /// The object of this kind and name, if the plan creates it. `user` is an object that refers to it.
+    /// The object of this kind and name, if the plan creates it. `user` is an object that refers to
+    /// it.
     pub fn created(&self, kind: &str, name: &Value, user: &Value) -> Option<&Value> {
         let created = self.0.iter().filter(|it| it.action == Action::Create);
         created.map(|it| &it.new).find(|new| {
@@ -77,13 +81,16 @@ impl PrecedingChanges<'_> {
         Ok((verdict, warnings))
     }
 
-    /// Whether a binding was only rejected because the plan has yet to create its role. Unless a user may bind any role, the server reads the role to compare its rules with the user's permissions.
+    /// Whether a binding was only rejected because the plan has yet to create its role. Unless a
+    /// user may bind any role, the server reads the role to compare its rules with the user's
+    /// permissions.
     fn creates_role(&self, binding: &Value, rejection: &Rejection) -> bool {
         let (kind, name) = (text(&binding["roleRef"]["kind"]), &binding["roleRef"]["name"]);
         rejection.is_not_found(text(name)) && self.created(kind, name, binding).is_some()
     }
 
-    /// Repeats the dry run of a new object without each reference that fails only because the plan has yet to create its target.
+    /// Repeats the dry run of a new object without each reference that fails only because the plan
+    /// has yet to create its target.
     async fn check_the_rest(
         &self,
         objects: &ObjectClient,
@@ -115,7 +122,8 @@ impl PrecedingChanges<'_> {
                 break;
             }
         }
-        // The quotas, policies, rights and objects of another namespace say nothing about the new one.
+        // The quotas, policies, rights and objects of another namespace say nothing about the new
+        // one.
         let applies_in_any_namespace = rejection.is_malformed
             || rejection.is_invalid()
             || POD_REFERENCES.iter().any(|(.., words)| rejection.message.contains(words));
@@ -139,7 +147,8 @@ impl PrecedingChanges<'_> {
         })
     }
 
-    /// Removes the reference that a pod was rejected for, if the plan creates the object that it names.
+    /// Removes the reference that a pod was rejected for, if the plan creates the object that it
+    /// names.
     fn remove_reference(&self, pod: &mut Value, rejection: &Rejection) -> bool {
         let found = POD_REFERENCES.iter().find(|(fields, kind, words)| {
             let is_created = |field: &&str| self.created(kind, &pod["spec"][*field], pod).is_some();

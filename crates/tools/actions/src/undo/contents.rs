@@ -82,8 +82,9 @@ impl Contents {
     }
 }
 
-/// Restores what was deleted with the object at `path`, which exists again. Objects that exist are left alone. A dry run only
-/// lists them, as the server cannot check objects whose namespace or definition is missing.
+/// Restores what was deleted with the object at `path`, which exists again. Objects that exist are
+/// left alone. A dry run only lists them, as the server cannot check objects whose namespace or
+/// definition is missing.
 pub(super) async fn restore(
     objects: &ObjectClient,
     path: &str,
@@ -205,8 +206,9 @@ impl Restorer<'_> {
         self.report(change, outcome, notes);
     }
 
-    /// Restores the content, such as pull secrets, of the `default` ServiceAccount, which a controller adds to each new namespace. Returns false
-    /// for any other object, and if somebody has already changed the account.
+    /// Restores the content, such as pull secrets, of the `default` ServiceAccount, which a
+    /// controller adds to each new namespace. Returns false for any other object, and if somebody
+    /// has already changed the account.
     async fn replace_default_account(
         &self,
         collection: &str,

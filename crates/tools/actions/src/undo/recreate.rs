@@ -93,8 +93,8 @@ pub(super) fn fresh(deleted: &Value, notes: &mut Vec<String>) -> Value {
     object
 }
 
-/// The volume of a deleted claim, if it is retained and still reserved for that claim. If the volume's data is lost, `claim` is
-/// changed to ask for a new one.
+/// The volume of a deleted claim, if it is retained and still reserved for that claim. If the
+/// volume's data is lost, `claim` is changed to ask for a new one.
 async fn retained_volume(
     objects: &ObjectClient,
     deleted: &Value,

@@ -27,7 +27,8 @@ impl Trend {
         }
     }
 
-    /// The last and the largest sample of each process, and its growth in the last third of the time.
+    /// The last and the largest sample of each process, and its growth in the last third of the
+    /// time.
     pub fn rows(&self) -> Vec<(String, Row)> {
         let row = |points: &[(f64, f64)]| {
             let sizes = points.iter().map(|(_, bytes)| *bytes);

@@ -1,4 +1,5 @@
-//! The last phase: the leader is killed during rollouts, and started again once its nodes have moved to other replicas.
+//! The last phase: the leader is killed during rollouts, and started again once its nodes have
+//! moved to other replicas.
 
 use std::time::Duration;
 

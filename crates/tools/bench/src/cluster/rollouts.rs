@@ -47,7 +47,8 @@ impl<'a> Rollouts<'a> {
         self.first_failure.lock().clone()
     }
 
-    /// Runs until it is dropped. It keeps its pace even if the cluster falls behind, or a request fails.
+    /// Runs until it is dropped. It keeps its pace even if the cluster falls behind, or a request
+    /// fails.
     pub async fn run(&self) -> Infallible {
         let n_apps = self.workloads.n_apps;
         let stride = STRIDES[usize::from(n_apps.is_multiple_of(STRIDES[0]))];

@@ -1,4 +1,5 @@
-//! Reads the few fields of Kubernetes' protobuf messages that an informer needs, and skips the others.
+//! Reads the few fields of Kubernetes' protobuf messages that an informer needs, and skips the
+//! others.
 
 /// Precedes the envelope of every object.
 const MAGIC: &[u8] = b"k8s\0";

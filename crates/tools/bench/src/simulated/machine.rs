@@ -19,7 +19,8 @@ pub fn address(idx: usize) -> Ipv4Addr {
     Ipv4Addr::from(FIRST_ADDRESS.wrapping_add(idx as u32))
 }
 
-/// A ready node with one core and 1 GiB for each of its `max_pods`. The server adds the times of the conditions.
+/// A ready node with one core and 1 GiB for each of its `max_pods`. The server adds the times of
+/// the conditions.
 pub fn node(owner: &str, idx: usize, max_pods: usize) -> Value {
     let name = name(owner, idx);
     let resources = json!({

@@ -1,8 +1,9 @@
-//! Hands out the addresses of pods, and measures for a sample of them the time from the report of the pod's readiness until the
-//! last node has received its endpoint.
+//! Hands out the addresses of pods, and measures for a sample of them the time from the report of
+//! the pod's readiness until the last node has received its endpoint.
 //!
-//! Decoding the feed for each of thousands of nodes would cost more than sending it. So sampled pods get addresses from a range
-//! of their own, and nodes only search the encoded feed for that range.
+//! Decoding the feed for each of thousands of nodes would cost more than sending it. So sampled
+//! pods get addresses from a range of their own, and nodes only search the encoded feed for that
+//! range.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -16,10 +17,12 @@ use tokio::time::Instant;
 use crate::progress::drain;
 use crate::report::{Row, latency_stats};
 
-/// The first bytes of the addresses of ordinary and of sampled pods. Both are in the unused range 240.0.0.0/4.
+/// The first bytes of the addresses of ordinary and of sampled pods. Both are in the unused range
+/// 240.0.0.0/4.
 const ORDINARY_NETWORK: u8 = 240;
 const SAMPLED_NETWORK: [u8; 2] = [241, 0];
-/// The start of an encoded `FeedEndpoint` of a sampled pod: the tag and length of `address`, and its network.
+/// The start of an encoded `FeedEndpoint` of a sampled pod: the tag and length of `address`, and
+/// its network.
 const ENDPOINT_START: [u8; 4] = [0x0a, 4, SAMPLED_NETWORK[0], SAMPLED_NETWORK[1]];
 /// The field `ready`, which follows the address of a ready endpoint.
 const READY: [u8; 2] = [0x20, 1];

@@ -1,5 +1,6 @@
-//! The TCP connection of a simulated node. rustls reads 4 KiB at a time, which would be several system calls for each round of
-//! the feed, and a `BufReader` would keep a buffer for each of thousands of nodes.
+//! The TCP connection of a simulated node. rustls reads 4 KiB at a time, which would be several
+//! system calls for each round of the feed, and a `BufReader` would keep a buffer for each of
+//! thousands of nodes.
 
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
@@ -11,7 +12,8 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// The largest size that the allocator caches for each thread, so that one node after another uses the same memory.
+/// The largest size that the allocator caches for each thread, so that one node after another uses
+/// the same memory.
 const READ_BYTES: usize = 32 << 10;
 
 /// Reads ahead, into a buffer that only exists while it has unread bytes.

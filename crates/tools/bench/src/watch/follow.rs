@@ -1,4 +1,5 @@
-//! The watchers. They do as little work per event as possible, because the client shares the CPU with the server.
+//! The watchers. They do as little work per event as possible, because the client shares the CPU
+//! with the server.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -133,7 +134,8 @@ async fn follow(mut body: Incoming, latencies: Arc<Latencies>) {
     }
 }
 
-/// Finds sequence numbers without decoding the JSON. Each comes with its range, from the key to the closing quote.
+/// Finds sequence numbers without decoding the JSON. Each comes with its range, from the key to the
+/// closing quote.
 fn numbers(key: &Finder<'_>, text: &[u8]) -> impl Iterator<Item = (Range<usize>, usize)> {
     key.find_iter(text).filter_map(move |start| {
         let from = start + key.needle().len();

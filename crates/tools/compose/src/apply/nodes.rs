@@ -1,4 +1,5 @@
-//! Checks that the nodes know the annotations of Compose projects. Older agents, and kubelets, would ignore them.
+//! Checks that the nodes know the annotations of Compose projects. Older agents, and kubelets,
+//! would ignore them.
 
 use anyhow::{Result, bail};
 use k8s_openapi::api::core::v1::Node;
@@ -12,10 +13,12 @@ use crate::names::{NAME, label_of, name_of};
 use crate::project::Project;
 use crate::service::Service;
 
-/// Agents that report at least this minor version of Kubernetes support the annotations. Unlike a label, the version is reverted by a rollback.
+/// Agents that report at least this minor version of Kubernetes support the annotations. Unlike a
+/// label, the version is reverted by a rollback.
 const FIRST_MINOR: u32 = 37;
 
-/// Fails if an older node would run a service wrongly, and otherwise warns about such nodes. Returns whether there are any nodes.
+/// Fails if an older node would run a service wrongly, and otherwise warns about such nodes.
+/// Returns whether there are any nodes.
 pub async fn check(cluster: &Cluster, project: &Project) -> Result<bool> {
     let response = cluster.objects.send("GET", "/api/v1/nodes", None).await?;
     if response.code == 403 {

@@ -17,11 +17,13 @@ use crate::project::Project;
 use crate::workload::{Record, mounted};
 
 const CLAIM: &str = "PersistentVolumeClaim";
-/// How long after their grace period pods may take to be gone. Those of a node that is down never are.
+/// How long after their grace period pods may take to be gone. Those of a node that is down never
+/// are.
 const STOP_MARGIN: Duration = Duration::from_secs(30);
 
-/// Deletes a project's objects, and waits until its containers have stopped. Returns how many objects there were. Volumes that
-/// `file` marks as external stay, even if the project has created them.
+/// Deletes a project's objects, and waits until its containers have stopped. Returns how many
+/// objects there were. Volumes that `file` marks as external stay, even if the project has created
+/// them.
 pub async fn down(cluster: &Cluster, with_volumes: bool, file: Option<&Loaded>) -> Result<usize> {
     let volumes = file.map_or(&Value::Null, |file| &file.volumes);
     let external = external_claims(volumes, &cluster.existing.label);
@@ -35,7 +37,8 @@ pub async fn down(cluster: &Cluster, with_volumes: bool, file: Option<&Loaded>) 
     Ok(objects.len())
 }
 
-/// The claim names of a file's external `volumes`, including the names that they had before they became external.
+/// The claim names of a file's external `volumes`, including the names that they had before they
+/// became external.
 fn external_claims(volumes: &Value, label: &str) -> BTreeSet<String> {
     let mut claims = BTreeSet::new();
     for (key, volume) in volumes.as_object().into_iter().flatten() {

@@ -1,4 +1,5 @@
-//! Refuses keys that contradict each other and references to what is not defined, and drops what nothing refers to.
+//! Refuses keys that contradict each other and references to what is not defined, and drops what
+//! nothing refers to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -184,7 +185,8 @@ fn check_references(
     Ok(())
 }
 
-/// Searches depth first with a stack of its own, because a chain of dependencies can be of any length.
+/// Searches depth first with a stack of its own, because a chain of dependencies can be of any
+/// length.
 fn check_cycles(services: &Value) -> Result<()> {
     let dependencies =
         |name: &str| fields(&services[name]["depends_on"]).map(|(other, _)| other.as_str());
@@ -213,7 +215,8 @@ fn check_cycles(services: &Value) -> Result<()> {
     Ok(())
 }
 
-/// Drops the networks, volumes, secrets, configs and models that no enabled service uses, which Compose does not create.
+/// Drops the networks, volumes, secrets, configs and models that no enabled service uses, which
+/// Compose does not create.
 pub fn drop_unused(document: &mut Value) {
     let mut used: BTreeMap<&str, BTreeSet<String>> =
         references(&Value::Null).map(|(section, _)| (section, BTreeSet::new())).into();

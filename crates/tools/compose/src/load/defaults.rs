@@ -1,4 +1,5 @@
-//! Makes the implicit values of a checked document explicit: defaults, the default network, implied dependencies and names.
+//! Makes the implicit values of a checked document explicit: defaults, the default network, implied
+//! dependencies and names.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,5 @@
-//! Finds a project's files, variables, folder and name from the flags, the `COMPOSE_*` variables and the usual names.
+//! Finds a project's files, variables, folder and name from the flags, the `COMPOSE_*` variables
+//! and the usual names.
 
 use std::path::{Path, PathBuf};
 
@@ -20,7 +21,8 @@ const OVERRIDE_FILES: [&str; 4] = [
     "docker-compose.override.yaml",
 ];
 
-/// The Compose files and the project's folder. Adds the variables of `.env`, or of the files that replace it.
+/// The Compose files and the project's folder. Adds the variables of `.env`, or of the files that
+/// replace it.
 pub fn files(
     options: &Options,
     variables: &mut Variables,
@@ -72,7 +74,8 @@ pub fn files(
             None => default_files(&start, reader)?,
         };
     }
-    // The first `.env` can lead to a project in another folder, whose own `.env` then adds what is still unset.
+    // The first `.env` can lead to a project in another folder, whose own `.env` then adds what is
+    // still unset.
     let folder = folder_of(&files);
     if uses_default && folder != start {
         add_variables(default_env_file(&folder), variables, reader)?;
@@ -80,7 +83,8 @@ pub fn files(
     Ok((files, folder))
 }
 
-/// The current directory as the shell names it, since a project in a linked folder is named after the link.
+/// The current directory as the shell names it, since a project in a linked folder is named after
+/// the link.
 fn current_dir(variables: &Variables) -> Result<PathBuf> {
     let real = std::env::current_dir().context("cannot find the current directory")?;
     let logical = variables.get("PWD").map(|it| paths::clean(Path::new(it)));

@@ -1,4 +1,5 @@
-//! Parses `.env`, `env_file` and `label_file`: quotes, escapes, values of several lines, and variables in values.
+//! Parses `.env`, `env_file` and `label_file`: quotes, escapes, values of several lines, and
+//! variables in values.
 
 use std::path::Path;
 
@@ -15,7 +16,8 @@ pub enum Format {
     Raw,
 }
 
-/// Adds the variables of a file to `into`. Variables in its values are looked up in `outer` first, and then in `into`.
+/// Adds the variables of a file to `into`. Variables in its values are looked up in `outer` first,
+/// and then in `into`.
 pub fn read(
     path: &Path,
     format: Format,
@@ -54,7 +56,8 @@ pub fn read(
     }
 }
 
-/// Replaces each byte that is not UTF-8, as Compose does. Usually such bytes are in comments, where they do no harm.
+/// Replaces each byte that is not UTF-8, as Compose does. Usually such bytes are in comments, where
+/// they do no harm.
 fn decode(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {

@@ -1,4 +1,5 @@
-//! Gives services the variables and labels that they take from files, or from the environment of the command.
+//! Gives services the variables and labels that they take from files, or from the environment of
+//! the command.
 
 use std::path::Path;
 
@@ -9,10 +10,12 @@ use super::dotenv::{self, Format};
 use super::reader::Reader;
 use super::{Variables, tree};
 
-/// The key that holds the content of a secret or config from a variable until the last step. It is an extension, so that the schema accepts it.
+/// The key that holds the content of a secret or config from a variable until the last step. It is
+/// an extension, so that the schema accepts it.
 const PENDING_CONTENT: &str = "x-#content";
 
-/// Resolves what an included project takes from its own variables: `environment: [NAME]`, secrets and configs.
+/// Resolves what an included project takes from its own variables: `environment: [NAME]`, secrets
+/// and configs.
 pub fn pass_on(document: &mut Value, variables: &Variables, reader: &Reader<'_>) -> Result<()> {
     tree::visit(document, "services.*.environment", |environment| {
         for entry in environment.as_array_mut().into_iter().flatten() {
@@ -86,7 +89,8 @@ fn take_resolved(
     Ok(own)
 }
 
-/// Sets a key to the entries `from_files`, overridden by the Compose file's `own`, unless both are empty.
+/// Sets a key to the entries `from_files`, overridden by the Compose file's `own`, unless both are
+/// empty.
 fn put(parent: &mut Value, key: &str, from_files: Variables, own: Map<String, Value>) {
     let all: Map<String, Value> =
         from_files.into_iter().map(|(name, value)| (name, value.into())).chain(own).collect();
@@ -95,7 +99,8 @@ fn put(parent: &mut Value, key: &str, from_files: Variables, own: Map<String, Va
     }
 }
 
-/// Reads a service's env files, which can refer to the project's variables, to the service's, and to earlier lines.
+/// Reads a service's env files, which can refer to the project's variables, to the service's, and
+/// to earlier lines.
 fn read_env_files(
     files: &Value,
     own: &Map<String, Value>,

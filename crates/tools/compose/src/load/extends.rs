@@ -1,4 +1,5 @@
-//! Resolves `extends`: a service is merged over another one, of the same file or of a different one.
+//! Resolves `extends`: a service is merged over another one, of the same file or of a different
+//! one.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -100,7 +101,8 @@ impl Resolver<'_> {
     }
 }
 
-/// Reads a file of base services. It need not be a valid project, since only the merged services are checked.
+/// Reads a file of base services. It need not be a valid project, since only the merged services
+/// are checked.
 fn read(path: &Path, scope: Scope<'_>) -> Result<Source> {
     let (mut model, mut last_resets) = (json!({}), Resets::default());
     for Document { mut value, resets } in File::read(path, scope.reader)?.documents {

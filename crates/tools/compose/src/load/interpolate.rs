@@ -1,4 +1,5 @@
-//! Replaces `$NAME` and `${NAME}`, with all forms of default values, in Compose files and env files.
+//! Replaces `$NAME` and `${NAME}`, with all forms of default values, in Compose files and env
+//! files.
 
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
@@ -136,8 +137,8 @@ fn split_name(text: &str) -> (&str, &str) {
     text.split_at(end.unwrap_or(text.len()))
 }
 
-/// The brace that ends a default value: the matching one, or else the last of the line. Like Compose, this does not
-/// count a brace that directly follows an opening one.
+/// The brace that ends a default value: the matching one, or else the last of the line. Like
+/// Compose, this does not count a brace that directly follows an opening one.
 fn closing_brace(text: &str) -> Option<usize> {
     let (mut open, mut last, mut is_counted) = (1, None, true);
     for (idx, byte) in text.bytes().enumerate().take_while(|(_, byte)| *byte != b'\n') {

@@ -1,4 +1,5 @@
-//! Rewrites the short forms of a document as long ones. Malformed values are left for the schema to refuse.
+//! Rewrites the short forms of a document as long ones. Malformed values are left for the schema to
+//! refuse.
 
 use anyhow::{Context, Result, bail};
 use serde_json::{Map, Value, json};

@@ -33,7 +33,8 @@ const NAMED_LISTS: [&str; 20] = [
 ];
 
 enum Rule {
-    /// Mappings are merged key by key, lists get the entries that they lack, and scalars are replaced.
+    /// Mappings are merged key by key, lists get the entries that they lack, and scalars are
+    /// replaced.
     ByType,
     Replace,
     /// Both sides become lists of `NAME=value` first.
@@ -153,7 +154,8 @@ fn merge_subnets(pools: &[Value], overlays: Vec<Value>, path: &[&str]) -> Result
     Ok(merged)
 }
 
-/// In lists whose entries have an identity, such as the target of a mount, lets the last entry replace the first.
+/// In lists whose entries have an identity, such as the target of a mount, lets the last entry
+/// replace the first.
 pub fn deduplicate(document: &mut Value) {
     for pattern in NAMED_LISTS {
         keep_last(document, pattern, |entry| Some(entry.as_str()?.split('=').next()?.to_owned()));

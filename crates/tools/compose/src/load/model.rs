@@ -44,7 +44,8 @@ pub struct Scope<'a> {
     pub reader: &'a Reader<'a>,
 }
 
-/// Merges files into a document in long form with absolute paths. `including` are the files that led to these.
+/// Merges files into a document in long form with absolute paths. `including` are the files that
+/// led to these.
 pub fn build(files: Vec<File>, scope: Scope<'_>, including: &[&Path]) -> Result<Value> {
     let mut model = json!({});
     for File { path, documents } in files {
@@ -122,7 +123,8 @@ fn include(entry: Value, scope: Scope<'_>, including: &[&Path]) -> Result<Value>
     build(files, Scope { folder, variables: &variables, reader }, including)
 }
 
-/// Adds the definitions of an included project to a document. The document's own definition of the same name overrides the included one.
+/// Adds the definitions of an included project to a document. The document's own definition of the
+/// same name overrides the included one.
 fn import(mut included: Value, document: &mut Value, resets: &Resets) -> Result<()> {
     for section in SECTIONS {
         let Some(entries) = tree::take(&mut included, section) else {

@@ -1,4 +1,5 @@
-//! Makes the paths of a project absolute, each relative to the folder of the file that it belongs to.
+//! Makes the paths of a project absolute, each relative to the folder of the file that it belongs
+//! to.
 
 use std::path::{Component, Path, PathBuf};
 

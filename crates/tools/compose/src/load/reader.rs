@@ -1,4 +1,5 @@
-//! Reads a project's files in UTF-8 or UTF-16, and enforces limits that only malicious input, such as a YAML bomb, reaches.
+//! Reads a project's files in UTF-8 or UTF-16, and enforces limits that only malicious input, such
+//! as a YAML bomb, reaches.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -15,7 +16,8 @@ use crate::mapping::Warnings;
 const MAX_FILE_BYTES: u64 = 16 << 20;
 /// Maximum number of times that a project reads a file.
 const MAX_READS: usize = 10_000;
-/// Maximum number of values in a project, once aliases, `extends`, `include` and port ranges are expanded.
+/// Maximum number of values in a project, once aliases, `extends`, `include` and port ranges are
+/// expanded.
 const MAX_VALUES: usize = 2_000_000;
 /// Maximum size of the text that a project reads and that its aliases and variables expand to.
 const MAX_TEXT_BYTES: usize = 256 << 20;
@@ -92,7 +94,8 @@ impl<'a> Reader<'a> {
         Ok(variables.clone())
     }
 
-    /// Reads a file as UTF-8 without a byte order mark. UTF-16 is converted; other bytes are left as they are.
+    /// Reads a file as UTF-8 without a byte order mark. UTF-16 is converted; other bytes are left
+    /// as they are.
     pub fn bytes(&self, path: &Path) -> Result<Vec<u8>> {
         let read = || {
             if add(&self.reads, 1) > MAX_READS {

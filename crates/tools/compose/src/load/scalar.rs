@@ -1,6 +1,8 @@
-//! What an unquoted YAML scalar means to Compose, and the text that it becomes again in a variable or label.
+//! What an unquoted YAML scalar means to Compose, and the text that it becomes again in a variable
+//! or label.
 //!
-//! Compose's parser mixes YAML 1.2 (`yes` is a string) with 1.1 (`022` is octal, `1_000` a number, `2024-01-31` a time).
+//! Compose's parser mixes YAML 1.2 (`yes` is a string) with 1.1 (`022` is octal, `1_000` a number,
+//! `2024-01-31` a time).
 
 use std::sync::LazyLock;
 

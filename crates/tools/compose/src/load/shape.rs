@@ -1,6 +1,8 @@
-//! The kinds of values in a Compose file: how each is checked after every file, and converted after the last one.
+//! The kinds of values in a Compose file: how each is checked after every file, and converted after
+//! the last one.
 //!
-//! The two are separate because a later file may replace a value that cannot be converted, such as an unset variable.
+//! The two are separate because a later file may replace a value that cannot be converted, such as
+//! an unset variable.
 
 use std::collections::HashSet;
 
@@ -13,7 +15,8 @@ use super::{scalar, tree, values};
 /// A key of a mapping and the shape of its value.
 pub type Field = (&'static str, Shape);
 
-/// What a value in long form may be. Because of interpolation, flags and numbers may also be strings.
+/// What a value in long form may be. Because of interpolation, flags and numbers may also be
+/// strings.
 pub enum Shape {
     Text,
     /// A string or a number, which becomes a string.
@@ -60,7 +63,8 @@ pub enum Shape {
     Nullable(&'static Shape),
     /// A field that must be there.
     Required(&'static Shape),
-    /// A field whose zero value differs from its absence. Other fields are left out if they are zero.
+    /// A field whose zero value differs from its absence. Other fields are left out if they are
+    /// zero.
     Kept(&'static Shape),
     /// A field that is in the result even if it is absent.
     Always(&'static Shape),

@@ -1,4 +1,5 @@
-//! Parses the entries of `ports`, `volumes` and `devices` that are written as one string with colons.
+//! Parses the entries of `ports`, `volumes` and `devices` that are written as one string with
+//! colons.
 
 use std::net::IpAddr;
 
@@ -90,7 +91,8 @@ pub fn mount(text: &str) -> Result<Value> {
             "private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave" => {
                 mount["bind"]["propagation"] = option.into()
             }
-            // Compose drops the others too, such as `cached` and `delegated` of old versions of Docker Desktop.
+            // Compose drops the others too, such as `cached` and `delegated` of old versions of
+            // Docker Desktop.
             _ => {}
         }
     }

@@ -1,7 +1,9 @@
-//! Compares the loader with `docker-compose config`, whose answers to `tests/*.txt` are recorded in `tests/*.json`.
+//! Compares the loader with `docker-compose config`, whose answers to `tests/*.txt` are recorded in
+//! `tests/*.json`.
 //!
-//! Where Docker Compose 5 is in `PEER_BIN` or on `PATH`, it is asked again, and `UPDATE_GOLDEN=1` records its answers.
-//! `COMPOSE_PROJECTS` can name a folder of further projects, or of links to them, to compare on.
+//! Where Docker Compose 5 is in `PEER_BIN` or on `PATH`, it is asked again, and `UPDATE_GOLDEN=1`
+//! records its answers. `COMPOSE_PROJECTS` can name a folder of further projects, or of links to
+//! them, to compare on.
 
 mod case;
 mod limits;
@@ -18,7 +20,8 @@ use super::*;
 /// The answer to a project that is not valid.
 const REFUSED: &str = "refused";
 
-/// What the loader says about a project, in the form of [`Oracle::answer`], and its error or its warnings.
+/// What the loader says about a project, in the form of [`Oracle::answer`], and its error or its
+/// warnings.
 fn answer(options: &Options) -> (Value, String) {
     let warnings = Warnings::default();
     match load(options, &warnings) {
@@ -181,7 +184,8 @@ fn env_files_in_utf16_are_read() {
     assert_eq!(loaded.document["services"]["a"]["environment"]["CITY"], "Zürich");
 }
 
-/// Without a line break after the last name, Compose makes that name the value of a variable that has no name.
+/// Without a line break after the last name, Compose makes that name the value of a variable that
+/// has no name.
 #[test]
 fn a_name_alone_at_the_end_of_an_env_file_is_passed_on() {
     let loaded = load_case(

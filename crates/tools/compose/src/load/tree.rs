@@ -1,4 +1,5 @@
-//! Walks documents whose shape is not checked yet: whatever has another type than expected counts as empty.
+//! Walks documents whose shape is not checked yet: whatever has another type than expected counts
+//! as empty.
 
 use anyhow::{Context, Result};
 pub use kontiki_apimachinery::json::lenient::{fields, items, text};
@@ -10,8 +11,8 @@ pub fn join(path: &str, key: &str) -> String {
     format!("{path}{separator}{}", key.escape_debug())
 }
 
-/// Calls `action` on each value at a pattern such as `services.*.ports`, where `*` is every key or item. Errors get
-/// the value's path.
+/// Calls `action` on each value at a pattern such as `services.*.ports`, where `*` is every key or
+/// item. Errors get the value's path.
 pub fn visit(
     value: &mut Value,
     pattern: &str,

@@ -1,4 +1,5 @@
-//! Parses the strings that stand for flags, durations, sizes, commands and hosts, by the rules of Compose's libraries.
+//! Parses the strings that stand for flags, durations, sizes, commands and hosts, by the rules of
+//! Compose's libraries.
 
 use anyhow::{Context, Result, bail};
 use kontiki_apimachinery::duration::{format as format_duration, parse_nanos_with_units};
@@ -55,8 +56,9 @@ enum Quote {
     Substitution,
 }
 
-/// Splits a command into words, and returns the operator at which it was cut off, if any. No shell is involved:
-/// Compose ends a command at an unquoted `;`, `&`, `|`, `<` or `>`, and keeps substitutions as they are written.
+/// Splits a command into words, and returns the operator at which it was cut off, if any. No shell
+/// is involved: Compose ends a command at an unquoted `;`, `&`, `|`, `<` or `>`, and keeps
+/// substitutions as they are written.
 pub fn words(command: &str) -> Result<(Vec<String>, Option<char>)> {
     let (mut words, mut word) = (Vec::new(), None::<String>);
     let (mut quote, mut chars) = (Quote::None, command.chars());

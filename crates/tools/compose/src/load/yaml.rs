@@ -1,4 +1,5 @@
-//! Parses YAML as Compose does: with anchors, merge keys, several documents, and the tags `!reset` and `!override`.
+//! Parses YAML as Compose does: with anchors, merge keys, several documents, and the tags `!reset`
+//! and `!override`.
 
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
@@ -62,7 +63,8 @@ pub fn parse(text: &str, reader: &Reader<'_>) -> Result<Vec<Document>> {
     Ok(documents)
 }
 
-/// A node as it is written. Nodes refer to each other by index, so that an alias costs nothing until it is expanded.
+/// A node as it is written. Nodes refer to each other by index, so that an alias costs nothing
+/// until it is expanded.
 struct Node<'a> {
     content: Content<'a>,
     /// `!!str` for a tag of YAML itself, or else as written.

@@ -1,5 +1,5 @@
-//! Checks what the page sends: queries, names, and pasted manifests. Manifests are only ever text: no tag, variable or reference
-//! in them is resolved.
+//! Checks what the page sends: queries, names, and pasted manifests. Manifests are only ever text:
+//! no tag, variable or reference in them is resolved.
 
 use anyhow::{Context as _, Result, bail};
 use axum::extract::{Query, Request};

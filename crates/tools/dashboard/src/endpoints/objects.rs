@@ -1,4 +1,5 @@
-//! The endpoints about one object: `explain`, `history`, `diff` and `undo`. None of them returns a whole object.
+//! The endpoints about one object: `explain`, `history`, `diff` and `undo`. None of them returns a
+//! whole object.
 
 use anyhow::Result;
 use kontiki_actions::explain::Explanation;
@@ -16,7 +17,8 @@ use super::{differences_json, input};
 
 /// The number of the newest versions that `history` returns.
 const MAX_VERSIONS: usize = 100;
-/// How much of a history is read. A replica decodes it in its own memory, for each viewer every few seconds.
+/// How much of a history is read. A replica decodes it in its own memory, for each viewer every few
+/// seconds.
 const LIMITS: Limits = Limits { n_changes: MAX_VERSIONS, size_bytes: 2 << 20 };
 
 #[derive(Deserialize)]

@@ -1,7 +1,8 @@
 //! Exchanges the code in a link for the session's token.
 //!
-//! A link is not secret enough to be the token: it stays in the browser's history, and other users see it among the arguments of
-//! the process that opens it. So a code works once, and not for a process of another user.
+//! A link is not secret enough to be the token: it stays in the browser's history, and other users
+//! see it among the arguments of the process that opens it. So a code works once, and not for a
+//! process of another user.
 
 use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_base::status::{Reason, Status};
@@ -28,8 +29,8 @@ impl Login {
         is_equal(token, &self.token)
     }
 
-    /// Returns the token. `owner` finds the user of the connecting process; there is none for a browser outside this kernel, as
-    /// with WSL.
+    /// Returns the token. `owner` finds the user of the connecting process; there is none for a
+    /// browser outside this kernel, as with WSL.
     pub fn redeem(&self, code: &str, owner: impl FnOnce() -> Option<u32>) -> Result<&str, Status> {
         // Another user's attempt consumes the code too. Otherwise that user could retry until the
         // lookup of the socket's owner happens to fail.

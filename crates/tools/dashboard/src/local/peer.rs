@@ -1,4 +1,5 @@
-//! Finds the user who owns the other end of a loopback connection, in the kernel's tables of sockets.
+//! Finds the user who owns the other end of a loopback connection, in the kernel's tables of
+//! sockets.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
@@ -30,7 +31,8 @@ fn search(peer: SocketAddr, listener: SocketAddr) -> Option<u32> {
     })
 }
 
-/// Parses `ADDRESS:PORT` in hexadecimal, where the address consists of 32-bit words in the machine's byte order.
+/// Parses `ADDRESS:PORT` in hexadecimal, where the address consists of 32-bit words in the
+/// machine's byte order.
 fn address(text: &str) -> Option<SocketAddr> {
     let (words, port) = text.split_once(':')?;
     let mut bytes = Vec::new();

@@ -1,5 +1,6 @@
-//! The connection of `kontiki dashboard` to the cluster. It moves to another replica when one fails, and then ends the requests
-//! and streams at the old one, so that the page reconnects instead of waiting for a replica that hangs.
+//! The connection of `kontiki dashboard` to the cluster. It moves to another replica when one
+//! fails, and then ends the requests and streams at the old one, so that the page reconnects
+//! instead of waiting for a replica that hangs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +38,8 @@ use crate::respond::{self, to_status};
 /// The time limit until a response begins. It is longer than the API server's own.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(70);
 
-/// The only headers that are forwarded. In particular, the page cannot change the kubeconfig's impersonation.
+/// The only headers that are forwarded. In particular, the page cannot change the kubeconfig's
+/// impersonation.
 const REQUEST_HEADERS: [HeaderName; 7] = [
     ACCEPT,
     CONTENT_TYPE,
@@ -77,7 +79,8 @@ impl Replica {
         }))
     }
 
-    /// Awaits an exchange with this replica. Its failure means that the cluster is unavailable, not that the request was bad.
+    /// Awaits an exchange with this replica. Its failure means that the cluster is unavailable, not
+    /// that the request was bad.
     async fn exchange<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         let work = tokio::time::timeout(RESPONSE_TIMEOUT, work);
         let message = match self.replaced.run_until_cancelled(work).await {
@@ -197,7 +200,8 @@ async fn splice(browser: OnUpgrade, replica: OnUpgrade) {
     }
 }
 
-/// Ends a body with an error when its replica is replaced, so that the page does not take it for complete.
+/// Ends a body with an error when its replica is replaced, so that the page does not take it for
+/// complete.
 fn until_replaced(body: Body, replaced: CancellationToken) -> Body {
     let chunks = futures::stream::try_unfold((body, replaced), |(mut body, replaced)| async move {
         let frame = replaced

@@ -1,4 +1,5 @@
-//! The broken paths of the pod network in the output of `kontiki status`. They are read from the conditions of the nodes.
+//! The broken paths of the pod network in the output of `kontiki status`. They are read from the
+//! conditions of the nodes.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use kontiki_routes::reachability::broken_pod_network;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// The time limit for listing nodes. It is short, because the rest of the status is most needed when the cluster is in trouble.
+/// The time limit for listing nodes. It is short, because the rest of the status is most needed
+/// when the cluster is in trouble.
 const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of nodes that get a line. One blocked port affects all nodes.
 const PRINTED_NODES: usize = 5;

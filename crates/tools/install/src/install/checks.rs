@@ -1,4 +1,5 @@
-//! Checks a machine and a config before anything is written, so that the usual mistakes leave nothing behind.
+//! Checks a machine and a config before anything is written, so that the usual mistakes leave
+//! nothing behind.
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
@@ -48,7 +49,9 @@ pub async fn server(
     Ok(())
 }
 
-/// Fails if this machine's existing replica is told to join a cluster that a restore or recovery has separated from its own. The token does not show that, because both clusters have the same certificate authority.
+/// Fails if this machine's existing replica is told to join a cluster that a restore or recovery
+/// has separated from its own. The token does not show that, because both clusters have the same
+/// certificate authority.
 async fn check_same_generation(draft: &Draft<ServerConfig>) -> Result<()> {
     let dir = &draft.config.data_dir;
     let Some(endpoint) = draft.join_endpoint.as_ref().filter(|_| draft.has_joined) else {
@@ -177,7 +180,8 @@ fn check_space(data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Prints how to open a service's ports if the machine has a firewall. Whom to let in is the administrator's decision.
+/// Prints how to open a service's ports if the machine has a firewall. Whom to let in is the
+/// administrator's decision.
 pub async fn advise_on_firewall(machine: &Machine, addresses: &[SocketAddr]) {
     let ports: Vec<String> = addresses
         .iter()

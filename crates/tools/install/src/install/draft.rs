@@ -1,4 +1,5 @@
-//! Derives the config of a service from the installed one, from `--config` and from the flags, and saves it.
+//! Derives the config of a service from the installed one, from `--config` and from the flags, and
+//! saves it.
 
 use std::fs::File;
 use std::io::Read;
@@ -33,7 +34,8 @@ pub struct Draft<T> {
 }
 
 impl<T: RoleConfig> Draft<T> {
-    /// Starts from `file`, or else from the installed config, or else from the defaults, and applies the flags.
+    /// Starts from `file`, or else from the installed config, or else from the defaults, and
+    /// applies the flags.
     pub fn new(
         machine: &Machine,
         file: Option<&Path>,
@@ -50,7 +52,8 @@ impl<T: RoleConfig> Draft<T> {
         }
         let mut config = machine.resolve(config);
         if config.configured_name().is_empty() {
-            // The name is written down, so that a new host name does not change the machine's identity in the cluster.
+            // The name is written down, so that a new host name does not change the machine's
+            // identity in the cluster.
             let name = installed.as_ref().map(|it| it.configured_name().to_owned());
             config.set_name(name.unwrap_or_else(kontiki_config::host_name));
         }
@@ -92,7 +95,8 @@ impl<T: RoleConfig> Draft<T> {
         Ok(())
     }
 
-    /// Reads a token that the installed config does not refer to, and points the config to the file in which it will be saved.
+    /// Reads a token that the installed config does not refer to, and points the config to the file
+    /// in which it will be saved.
     fn take_token(&mut self, machine: &Machine) -> Result<()> {
         let installed = self.installed.as_ref().and_then(T::join).cloned();
         let join = self.config.join().cloned();
@@ -131,8 +135,9 @@ impl<T: RoleConfig> Draft<T> {
         Ok(())
     }
 
-    /// Saves the token, and the config unless the installed one means the same. Returns whether the config has changed. A file
-    /// that is replaced is kept, with its comments, as the previous config.
+    /// Saves the token, and the config unless the installed one means the same. Returns whether the
+    /// config has changed. A file that is replaced is kept, with its comments, as the previous
+    /// config.
     pub fn save(&self, machine: &Machine) -> Result<bool> {
         if let Some(token) = &self.token {
             machine.save_token(T::ROLE, &token.to_string())?;
@@ -165,7 +170,8 @@ impl Draft<AgentConfig> {
     }
 }
 
-/// Reads the first line that is not empty, so that the whole output of `kontiki token create` works too.
+/// Reads the first line that is not empty, so that the whole output of `kontiki token create` works
+/// too.
 fn read_token(source: impl Read) -> Result<Token> {
     let mut bytes = Vec::new();
     source.take(MAX_TOKEN_BYTES).read_to_end(&mut bytes)?;

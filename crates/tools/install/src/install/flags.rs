@@ -113,7 +113,8 @@ impl NodeFlags {
         if !self.labels.is_empty() {
             config.labels = self.labels;
         }
-        // The environment only counts for a new node. An existing one would lose its containers with its engine.
+        // The environment only counts for a new node. An existing one would lose its containers
+        // with its engine.
         let is_new = config.join.is_none() && config.servers.is_empty();
         match self.docker_host {
             Some(host) => config.docker_host = host,

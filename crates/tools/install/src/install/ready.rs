@@ -1,4 +1,5 @@
-//! Finds out whether a replica, a node or a gateway serves. Each probe returns a description, or an error that says what is missing.
+//! Finds out whether a replica, a node or a gateway serves. Each probe returns a description, or an
+//! error that says what is missing.
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use futures::future::join_all;
@@ -49,9 +50,11 @@ async fn check_readyz(config: &ClientConfig) -> Result<()> {
 /// Asks the cluster about a node, with the node's own certificate.
 pub struct Node<'a> {
     config: &'a AgentConfig,
-    /// A Node stays `Ready` for a while after its agent has stopped, so a restarted one has to send a new heartbeat.
+    /// A Node stays `Ready` for a while after its agent has stopped, so a restarted one has to send
+    /// a new heartbeat.
     needs_heartbeat: bool,
-    /// The node's latest heartbeat when the cluster first answered. It is not compared with this machine's clock, which may differ.
+    /// The node's latest heartbeat when the cluster first answered. It is not compared with this
+    /// machine's clock, which may differ.
     first_heartbeat: Option<u64>,
 }
 
@@ -65,7 +68,8 @@ impl<'a> Node<'a> {
         let read = async |config: &ClientConfig| {
             access::get::<v1::Node>(&ApiClient::new(config)?, &path).await
         };
-        // All replicas are asked, because only the leader and the replica with the node's session know its last heartbeat.
+        // All replicas are asked, because only the leader and the replica with the node's session
+        // know its last heartbeat.
         let replicas = access::node(self.config)?;
         let answers = join_all(replicas.iter().map(read)).await;
         let nodes = answers.iter().flatten();

@@ -1,4 +1,5 @@
-//! `kontiki install server --sample`: runs the sample web server, whose image is part of this binary, on the new node.
+//! `kontiki install server --sample`: runs the sample web server, whose image is part of this
+//! binary, on the new node.
 
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Creates a Deployment and a Service unless they exist, waits until a pod is ready, and returns the sample's URL.
+/// Creates a Deployment and a Service unless they exist, waits until a pod is ready, and returns
+/// the sample's URL.
 pub async fn deploy(admin: &ClientConfig, node: &AgentConfig, timeout: Duration) -> Result<String> {
     let engine = Docker::new(&node.docker_host);
     let loaded = engine.load(archive_stream(build_sample(VERSION))).await;

@@ -13,7 +13,8 @@ use crate::machine::{Machine, Role, RoleConfig};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often the user is told what the command is waiting for.
 const NOTE_INTERVAL: Duration = Duration::from_secs(15);
-/// How often the journal is read until it has the error message of a process that has exited. The journal stores that a moment after the exit.
+/// How often the journal is read until it has the error message of a process that has exited. The
+/// journal stores that a moment after the exit.
 const JOURNAL_READS: usize = 8;
 
 /// A service that has been started, or was running already.
@@ -38,7 +39,8 @@ enum AfterExit {
 }
 
 impl<'a> Service<'a> {
-    /// Saves the config and enables the unit. It is only restarted if the config has changed, or it does not run.
+    /// Saves the config and enables the unit. It is only restarted if the config has changed, or it
+    /// does not run.
     pub async fn start<T: RoleConfig>(machine: &'a Machine, draft: &Draft<T>) -> Result<Self> {
         let (systemd, unit) = (machine.systemd(), T::ROLE.unit());
         let since_unix_ms = SystemClock::shared().unix_ms();
@@ -60,7 +62,8 @@ impl<'a> Service<'a> {
         Ok(Self { machine, role: T::ROLE, is_restarted, after_exit, pid: state.pid, since_unix_ms })
     }
 
-    /// Repeats a probe until it returns the result of the current step. The probe's error says what is still missing.
+    /// Repeats a probe until it returns the result of the current step. The probe's error says what
+    /// is still missing.
     pub async fn wait(
         &self,
         progress: &mut Progress,

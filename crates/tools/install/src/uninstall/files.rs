@@ -9,9 +9,10 @@ use kontiki_config::{AgentConfig, GatewayConfig, PKI, ServerConfig};
 use crate::machine::{CONFIG_DIR, Machine, Role, RoleConfig, STATE_DIR, remove_file};
 use crate::units::{LOCAL_PROGRAM, LOCAL_UNITS, PACKAGED_PROGRAM, TEMPLATE};
 
-/// The files that a replica creates in its data directory, up to the first dot of the name. Only a role's own files are deleted from a
-/// directory that an administrator has chosen, because it may be shared, like `/srv`. The identity and the keys come last: as long
-/// as they exist, a repeated `uninstall` knows what the directory is.
+/// The files that a replica creates in its data directory, up to the first dot of the name. Only a
+/// role's own files are deleted from a directory that an administrator has chosen, because it may
+/// be shared, like `/srv`. The identity and the keys come last: as long as they exist, a repeated
+/// `uninstall` knows what the directory is.
 const SERVER_FILES: &[&str] = &[
     "had-store",
     "had-vote",
@@ -38,7 +39,8 @@ const AGENT_FILES: &[&str] = &[
     "static-pods",
     "volume-claims",
 ];
-/// The files that all roles create. If several roles share a directory, these files are removed with the last role.
+/// The files that all roles create. If several roles share a directory, these files are removed
+/// with the last role.
 const COMMON_FILES: &[&str] = &["config-checked", "upgrade", "replicas", "pki"];
 /// The suffixes that may follow the names above.
 const DATA_SUFFIXES: [&str; 5] = ["", ".json", ".toml", ".before-recovery", ".recovered"];
@@ -110,7 +112,8 @@ fn records(machine: &Machine) -> Result<Vec<PathBuf>> {
     Ok(paths.filter_map(|path| path.canonicalize().ok()).collect())
 }
 
-/// Deletes a data directory: everything in it if it `is_own`, and otherwise the files with these names.
+/// Deletes a data directory: everything in it if it `is_own`, and otherwise the files with these
+/// names.
 fn remove_data(dir: &Path, names: &[&str], is_own: bool, left: &mut Vec<String>) -> Result<()> {
     let Ok(real) = dir.canonicalize() else {
         return Ok(());
@@ -189,7 +192,8 @@ pub fn local_program(machine: &Machine) -> Option<PathBuf> {
     Some(machine.path(LOCAL_PROGRAM)).filter(|path| path.exists())
 }
 
-/// Deletes the files that the services have shared. The files of a package are left to the package manager.
+/// Deletes the files that the services have shared. The files of a package are left to the package
+/// manager.
 pub async fn remove_shared(
     machine: &Machine,
     keep_program: bool,

@@ -1,4 +1,5 @@
-//! Removes the node of this machine: evicts its pods, removes its containers and networks, and deletes its Node.
+//! Removes the node of this machine: evicts its pods, removes its containers and networks, and
+//! deletes its Node.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -119,7 +120,8 @@ impl Node {
         Ok(())
     }
 
-    /// A client of the first replica that knows the node. A node may cordon itself and evict its own pods.
+    /// A client of the first replica that knows the node. A node may cordon itself and evict its
+    /// own pods.
     async fn connect(&self) -> Option<ApiClient> {
         let mut configs = access::node(&self.config).unwrap_or_default();
         configs.extend(self.admin.clone());
@@ -185,7 +187,8 @@ fn certified_name(config: &AgentConfig) -> Option<String> {
     Some(subject.name.strip_prefix("system:node:")?.to_owned())
 }
 
-/// Like `kubectl drain`: cordons the node, evicts its pods as their disruption budgets allow, and waits until they have ended.
+/// Like `kubectl drain`: cordons the node, evicts its pods as their disruption budgets allow, and
+/// waits until they have ended.
 async fn drain(client: &ApiClient, node: &str, timeout: Duration) -> Result<()> {
     let (path, cordon) =
         (format!("/api/v1/nodes/{node}"), json!({"spec": {"unschedulable": true}}));
@@ -205,7 +208,8 @@ async fn drain(client: &ApiClient, node: &str, timeout: Duration) -> Result<()> 
     }
 }
 
-/// Requests the evictions that are still due. Fails, with a refusal if there was one, as long as a pod remains.
+/// Requests the evictions that are still due. Fails, with a refusal if there was one, as long as a
+/// pod remains.
 async fn evict_all(client: &ApiClient, node: &str) -> Result<()> {
     let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}");
     let pods = Pod::decode_items(&access::with_timeout(client.get(&path)).await?.json()?)?;
@@ -230,7 +234,8 @@ async fn evict_all(client: &ApiClient, node: &str) -> Result<()> {
     }
 }
 
-/// Pods of DaemonSets and static pods would come back at once, and finished pods have nothing to stop.
+/// Pods of DaemonSets and static pods would come back at once, and finished pods have nothing to
+/// stop.
 fn must_move(pod: &Pod) -> bool {
     let metadata = &pod.metadata;
     let is_daemon = metadata.owner_references.or_empty().iter().any(|it| it.kind == "DaemonSet");

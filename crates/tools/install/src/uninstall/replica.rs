@@ -1,4 +1,5 @@
-//! Takes the replica of this machine out of its cluster, unless that would cost the cluster its quorum.
+//! Takes the replica of this machine out of its cluster, unless that would cost the cluster its
+//! quorum.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,9 +24,11 @@ use serde_json::Value;
 use crate::access;
 use crate::machine::RoleConfig as _;
 
-/// How often the removal is tried. It fails while a leader is being elected, or another change of members is under way.
+/// How often the removal is tried. It fails while a leader is being elected, or another change of
+/// members is under way.
 const ATTEMPTS: u32 = 10;
-/// How many times the cluster is checked before a risk is reported, so that an election or one late answer does not count as a risk.
+/// How many times the cluster is checked before a risk is reported, so that an election or one late
+/// answer does not count as a risk.
 const MAX_RISK_CHECKS: u32 = 3;
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -118,7 +121,8 @@ impl Departure {
             departure.admin = later.map(|(admin, _)| admin);
             return departure;
         }
-        // The leader knows best who is a member. A replica that was removed may not have heard of it.
+        // The leader knows best who is a member. A replica that was removed may not have heard of
+        // it.
         match same.into_iter().max_by_key(|(_, it)| (it.term, it.replica_id == it.leader_id)) {
             Some((admin, status)) => {
                 departure.effect = Effect::of(identity.replica_id, status);
@@ -192,7 +196,8 @@ impl Departure {
         }
     }
 
-    /// Removes the replica from the cluster if that is possible, and returns the outcome. The replica may still be running.
+    /// Removes the replica from the cluster if that is possible, and returns the outcome. The
+    /// replica may still be running.
     pub async fn leave(&self, force: bool, left: &mut Vec<String>) -> Result<String> {
         let remove_later = match self.id {
             0 => "kontiki member remove ID".to_owned(),
@@ -224,7 +229,8 @@ impl Departure {
     }
 }
 
-/// Asks the other replicas to remove this one. The leader checks the quorum again, and refuses if it would be lost.
+/// Asks the other replicas to remove this one. The leader checks the quorum again, and refuses if
+/// it would be lost.
 async fn remove(admin: &ClientConfig, id: u64, others: &[Member]) -> Result<()> {
     let running = others.iter().filter(|it| it.voter && !it.away);
     let mut replicas = running.map(|it| admin.at(&it.api_endpoint)).cycle();
@@ -258,14 +264,15 @@ async fn try_remove(other: &ClientConfig, id: u64) -> Result<()> {
     access::with_timeout(grpc::call(remove)).await.map(drop)
 }
 
-/// Whether the replica's kubeconfig can be trusted to list its peers. The first release did not list them, and did not write the marker `config-checked` either.
+/// Whether the replica's kubeconfig can be trusted to list its peers. The first release did not
+/// list them, and did not write the marker `config-checked` either.
 fn lists_members(config: &ServerConfig) -> bool {
     let is_readable = kontiki_client::kubeconfig::read(&access::kubeconfig(config)).is_ok();
     is_readable && config.data_dir.join("config-checked").exists()
 }
 
-/// The API endpoints of the replicas that this one has last known. Its kubeconfig only lists them if there is more than one
-/// address.
+/// The API endpoints of the replicas that this one has last known. Its kubeconfig only lists them
+/// if there is more than one address.
 fn known_replicas(config: &ServerConfig) -> BTreeSet<String> {
     let joined: Vec<String> = config.join.iter().map(|it| it.endpoint.clone()).collect();
     let mut known = BTreeSet::from_iter(replica_picker(&joined, &config.data_dir).candidates());
@@ -285,7 +292,8 @@ fn known_replicas(config: &ServerConfig) -> BTreeSet<String> {
 mod tests {
     use super::*;
 
-    /// Each letter is a member: a voter that is `u`p or `a`way, or a `l`earner. The ids count from 1.
+    /// Each letter is a member: a voter that is `u`p or `a`way, or a `l`earner. The ids count
+    /// from 1.
     fn effect(id: u64, members: &str) -> Effect {
         let member = |(id, state)| Member {
             id,

@@ -1,4 +1,5 @@
-//! The image of node containers. Nothing is pulled: it is made of this program and this machine's `nft`, with their libraries.
+//! The image of node containers. Nothing is pulled: it is made of this program and this machine's
+//! `nft`, with their libraries.
 
 use std::fs::File;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -60,7 +61,8 @@ impl NodeImage {
             files.push((at(dir), program));
             files.extend(by_name.into_iter().map(|(name, path)| (at(&name), path)));
             files.extend(loader.map(|loader| match loader.strip_prefix("/") {
-                // The engine starts this program, so its loader must be where the kernel looks for it.
+                // The engine starts this program, so its loader must be where the kernel looks for
+                // it.
                 Ok(usual) if dir == PROGRAM_DIR => (usual.to_owned(), loader.clone()),
                 _ => (at("ld.so"), loader.clone()),
             }));
@@ -85,7 +87,8 @@ impl NodeImage {
         let (sender, mut receiver) = mpsc::channel(QUEUED_CHUNKS);
         tokio::task::spawn_blocking(move || {
             let writer = BufWriter::with_capacity(CHUNK_BYTES, Chunks(sender.clone()));
-            // An error must reach the engine, which would otherwise make an image of the files so far.
+            // An error must reach the engine, which would otherwise make an image of the files so
+            // far.
             if let Err(error) = write_archive(&files, writer) {
                 let _ = sender.blocking_send(Err(error));
             }

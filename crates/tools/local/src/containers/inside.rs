@@ -45,12 +45,14 @@ pub struct ContainerFiles {
     _namespace: File,
 }
 
-/// Moves this thread, and those that it starts, to the file system of the engine. The engine can only give pods the mounts and
-/// files that it sees itself, and the agent needs its logs and cgroups.
+/// Moves this thread, and those that it starts, to the file system of the engine. The engine can
+/// only give pods the mounts and files that it sees itself, and the agent needs its logs and
+/// cgroups.
 pub fn enter_engine_file_system() -> Result<ContainerFiles> {
     let enter = || -> std::io::Result<ContainerFiles> {
         let (root, namespace) = (File::open("/")?, File::open("/proc/self/ns/mnt")?);
-        // The parent is the engine's supervisor of this container, which sets up the mounts of all containers.
+        // The parent is the engine's supervisor of this container, which sets up the mounts of all
+        // containers.
         let engine = File::open(format!("/proc/{}/ns/mnt", nix::unistd::getppid()))?;
         unshare(CloneFlags::CLONE_FS)?;
         setns(engine, CloneFlags::CLONE_NEWNS)?;
@@ -98,8 +100,8 @@ pub async fn serve_ports() -> Result<()> {
     tunnel::serve(standard_streams()?, |_| true).await
 }
 
-/// Opens the ports of the API in the nodes' network, and passes their connections to the relay until it closes standard input.
-/// Pods use `pod_api`, and agents the loopback address.
+/// Opens the ports of the API in the nodes' network, and passes their connections to the relay
+/// until it closes standard input. Pods use `pod_api`, and agents the loopback address.
 pub async fn offer_api(pod_api: SocketAddr, ports: &[u16]) -> Result<()> {
     let (tunnel, closed) = Tunnel::open(standard_streams()?).await?;
     let mut forwarders = Vec::new();

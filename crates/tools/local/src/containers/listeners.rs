@@ -8,7 +8,8 @@ use std::time::Duration;
 
 /// How often the kernel's counters of sockets are compared.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// The ports are read at least at this interval, because the counters stay the same if one port replaces another.
+/// The ports are read at least at this interval, because the counters stay the same if one port
+/// replaces another.
 const MAX_WAIT: Duration = Duration::from_secs(2);
 /// The state of a listening socket in `/proc/net/tcp`.
 const LISTEN: &str = "0A";

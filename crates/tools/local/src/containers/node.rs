@@ -41,7 +41,8 @@ impl Containers {
         SystemMount { source: self.name(), target: DATA.into() }
     }
 
-    /// Runs the agent until it ends or `stop` completes, and copies its log to standard error. Returns its exit code.
+    /// Runs the agent until it ends or `stop` completes, and copies its log to standard error.
+    /// Returns its exit code.
     pub async fn run_node(
         &self,
         config: AgentConfig,

@@ -35,7 +35,8 @@ enum Port {
     Forwarded {
         _task: AbortOnDropHandle<()>,
     },
-    /// Only root may open the port, so the engine has opened it, for a container that forwards to the nodes.
+    /// Only root may open the port, so the engine has opened it, for a container that forwards to
+    /// the nodes.
     Published,
     Closed {
         retry_at: Instant,
@@ -78,7 +79,8 @@ impl Containers {
         }
     }
 
-    /// Runs `kontiki local VERB ARGUMENTS` in the nodes' network, and returns its standard input and output.
+    /// Runs `kontiki local VERB ARGUMENTS` in the nodes' network, and returns its standard input
+    /// and output.
     async fn exec(&self, verb: &str, arguments: Vec<String>) -> Result<impl Io + use<>> {
         let spec = ExecSpec {
             argv: [command(&[verb]), arguments].concat(),

@@ -1,4 +1,5 @@
-//! Carries many TCP connections over one byte stream, such as the standard streams of a command in a container.
+//! Carries many TCP connections over one byte stream, such as the standard streams of a command in
+//! a container.
 //!
 //! The protocol is HTTP/2: `CONNECT` connects to a port at the other end's 127.0.0.1, and `POST`
 //! waits for a change of the ports there.
@@ -35,14 +36,16 @@ const WINDOW_BYTES: u32 = 256 * 1024;
 const BUFFER_BYTES: usize = 32 * 1024;
 /// Enough for a list of all ports.
 const MAX_LIST_BYTES: usize = 512 * 1024;
-/// Pause after an accept error such as running out of file descriptors, so that the loop does not spin.
+/// Pause after an accept error such as running out of file descriptors, so that the loop does not
+/// spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
 
-/// Serves the other end until it closes the stream. It may only connect to the ports that `is_open` accepts.
+/// Serves the other end until it closes the stream. It may only connect to the ports that `is_open`
+/// accepts.
 pub(super) async fn serve(io: impl Io, is_open: impl Fn(u16) -> bool + Send) -> Result<()> {
     let service = hyper::service::service_fn(move |request: Request<Incoming>| {
         let port = request.uri().port_u16().filter(|port| is_open(*port));
@@ -121,7 +124,8 @@ impl Tunnel {
         Ok(TokioIo::new(hyper::upgrade::on(response).await?))
     }
 
-    /// Passes a listener's connections to a port at the other end, until the handle is dropped. Established ones then stay open.
+    /// Passes a listener's connections to a port at the other end, until the handle is dropped.
+    /// Established ones then stay open.
     pub fn forward(&self, listener: TcpListener, port: u16) -> AbortOnDropHandle<()> {
         let tunnel = self.clone();
         let accepting = accept(listener, move || tunnel.clone().connect(port));

@@ -1,13 +1,15 @@
 //! Remembers the last values of each field together with their translations.
 //!
-//! Neighbours in a list mostly have the same owner, and a watch sends several revisions of each object. So most of an object's
-//! text was translated a moment ago, and comparing and copying it is much cheaper than reading it again.
+//! Neighbours in a list mostly have the same owner, and a watch sends several revisions of each
+//! object. So most of an object's text was translated a moment ago, and comparing and copying it is
+//! much cheaper than reading it again.
 
 use std::ops::RangeInclusive;
 
 use crate::protobuf::table::Field;
 
-/// The number of values that are remembered for each field. One object may have several, as in its containers or managed fields.
+/// The number of values that are remembered for each field. One object may have several, as in its
+/// containers or managed fields.
 const VALUES_PER_FIELD: usize = 4;
 /// The sizes of the JSON texts that are remembered. Shorter texts are read as quickly as they are
 /// compared.
@@ -49,8 +51,8 @@ impl RecentValues {
         values.first()
     }
 
-    /// Remembers a value in place of the least recently used one. It must be an object, an array or a string: unlike a number,
-    /// these are never the beginning of a longer value.
+    /// Remembers a value in place of the least recently used one. It must be an object, an array or
+    /// a string: unlike a number, these are never the beginning of a longer value.
     pub fn insert(&mut self, field: &Field, depth: usize, json: &[u8], encoded: &[u8]) {
         if !TEXT_BYTES.contains(&json.len()) {
             return;

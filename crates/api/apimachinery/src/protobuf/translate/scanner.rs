@@ -76,7 +76,8 @@ impl<'a> Scanner<'a> {
         Ok(has_items)
     }
 
-    /// Moves to the next member or item. Returns false, and leaves the object or array, after the last one.
+    /// Moves to the next member or item. Returns false, and leaves the object or array, after the
+    /// last one.
     #[inline]
     pub fn advance(&mut self, closing: u8) -> Result<bool, Declined> {
         if self.eat(b',') {
@@ -258,7 +259,8 @@ fn unescaped_prefix(bytes: &[u8]) -> usize {
     bytes.len() - rest.len() + rest.iter().position(is_special).unwrap_or(rest.len())
 }
 
-/// Decodes the escape that `bytes` start with, if `serde_json` writes it like that. Returns its byte and its length.
+/// Decodes the escape that `bytes` start with, if `serde_json` writes it like that. Returns its
+/// byte and its length.
 #[inline]
 fn unescape(bytes: &[u8]) -> Option<(u8, usize)> {
     let byte = match *bytes.strip_prefix(b"\\")? {

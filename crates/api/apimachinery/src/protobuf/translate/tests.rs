@@ -1,4 +1,5 @@
-//! Compares the translator with the encoder of trees, on samples of all messages and on mutated input.
+//! Compares the translator with the encoder of trees, on samples of all messages and on mutated
+//! input.
 
 use serde_json::{Value, json};
 

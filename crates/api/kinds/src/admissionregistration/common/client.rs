@@ -1,4 +1,5 @@
-//! Validation of a webhook's `clientConfig`: a URL or a Service reference (upstream `apiserver/pkg/util/webhook`).
+//! Validation of a webhook's `clientConfig`: a URL or a Service reference (upstream
+//! `apiserver/pkg/util/webhook`).
 
 use k8s_openapi::api::admissionregistration::v1::{ServiceReference, WebhookClientConfig};
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};

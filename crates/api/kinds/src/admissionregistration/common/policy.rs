@@ -33,8 +33,9 @@ pub struct SharedFields<'a> {
     pub variables: &'a [Variable],
 }
 
-/// Validates the shared fields of a policy. Returns the environment of its other expressions, or `None` if the spec is
-/// unchanged: such an update must not fail on expressions that were accepted earlier.
+/// Validates the shared fields of a policy. Returns the environment of its other expressions, or
+/// `None` if the spec is unchanged: such an update must not fail on expressions that were accepted
+/// earlier.
 pub fn validate_policy(
     errors: &mut Errors,
     new: &Value,

@@ -1,6 +1,8 @@
-//! Validation of webhook configurations. Mutating and validating ones differ only in the reinvocation policy.
+//! Validation of webhook configurations. Mutating and validating ones differ only in the
+//! reinvocation policy.
 //!
-//! As upstream does, an update may keep violating a rule that the old configuration already violated.
+//! As upstream does, an update may keep violating a rule that the old configuration already
+//! violated.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +24,8 @@ const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const NO_SIDE_EFFECTS: &[&str] = &["None", "NoneOnDryRun"];
 const SIDE_EFFECTS: &[&str] = &["None", "NoneOnDryRun", "Some", "Unknown"];
 
-/// The optional checks to enforce: all on create, and on update those that the old configuration passed.
+/// The optional checks to enforce: all on create, and on update those that the old configuration
+/// passed.
 struct EnforcedChecks {
     validate_side_effects: bool,
     versions: bool,

@@ -1,4 +1,5 @@
-//! Checks that all expressions of a policy compile, each with the variables that are available to it.
+//! Checks that all expressions of a policy compile, each with the variables that are available to
+//! it.
 
 use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicySpec;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty};

@@ -1,5 +1,5 @@
-//! Type-checks a policy's expressions against the kinds that it matches (upstream's `TypeChecker`). Errors are only reported in
-//! the policy's status.
+//! Type-checks a policy's expressions against the kinds that it matches (upstream's `TypeChecker`).
+//! Errors are only reported in the policy's status.
 //!
 //! Only kinds that the rules name explicitly are checked; wildcards and subresources are skipped.
 

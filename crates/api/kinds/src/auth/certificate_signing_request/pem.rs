@@ -1,6 +1,7 @@
 //! Parses PEM blocks: certificate requests, whose signatures are verified, and certificate chains.
 //!
-//! String arguments are base64-encoded PEM, as in the API. Error texts become validation messages and follow Go's.
+//! String arguments are base64-encoded PEM, as in the API. Error texts become validation messages
+//! and follow Go's.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -12,7 +13,8 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 const REQUEST_LABEL: &str = "CERTIFICATE REQUEST";
 const CERTIFICATE_LABEL: &str = "CERTIFICATE";
 
-/// The subject of a certificate request and the number of its subject alternative names by type, which signers check.
+/// The subject of a certificate request and the number of its subject alternative names by type,
+/// which signers check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Request {
     pub common_name: String,

@@ -1,4 +1,5 @@
-//! The table cell with an autoscaler's metrics: current value and target of the first two, and the number of others.
+//! The table cell with an autoscaler's metrics: current value and target of the first two, and the
+//! number of others.
 
 use kontiki_apimachinery::json::{list, text};
 use serde_json::Value;

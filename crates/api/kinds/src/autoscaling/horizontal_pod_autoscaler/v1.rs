@@ -1,6 +1,8 @@
-//! Converts between the stored `autoscaling/v2` and `v1`. As upstream does, fields that v1 lacks are kept in annotations.
+//! Converts between the stored `autoscaling/v2` and `v1`. As upstream does, fields that v1 lacks
+//! are kept in annotations.
 //!
-//! A client that reads v1, changes a field and writes it back loses nothing. Annotations that do not parse are dropped.
+//! A client that reads v1, changes a field and writes it back loses nothing. Annotations that do
+//! not parse are dropped.
 
 use k8s_openapi::api::autoscaling::v1::HorizontalPodAutoscaler;
 use kontiki_apimachinery::json::{Fields, default_if_null, ensure_object, list, object_mut};
@@ -71,7 +73,8 @@ fn from_stored(object: &mut Value) {
         if let Some(percent) = cpu {
             status.insert("currentCPUUtilizationPercentage".to_owned(), percent);
         }
-        // Keep the annotation even if CPU utilization is the only metric: v1 has no field for the raw value.
+        // Keep the annotation even if CPU utilization is the only metric: v1 has no field for the
+        // raw value.
         let current: Vec<Value> =
             current.iter().map(|metric| metric_to_v1(metric, "current")).collect();
         if !current.is_empty() {
@@ -158,7 +161,8 @@ fn utilization(metric: &Value, part: &str) -> Option<Value> {
     percent.is_number().then(|| percent.clone())
 }
 
-/// Converts a v2 metric to v1's flat form. `part` is `target` for a spec and `current` for a status.
+/// Converts a v2 metric to v1's flat form. `part` is `target` for a spec and `current` for a
+/// status.
 fn metric_to_v1(metric: &Value, part: &str) -> Value {
     let mut old = json!({"type": metric["type"]});
     for source in &SOURCES {

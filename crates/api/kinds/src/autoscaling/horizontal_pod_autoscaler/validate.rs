@@ -1,4 +1,5 @@
-//! Validation of a HorizontalPodAutoscaler in its storage version (upstream `pkg/apis/autoscaling/validation`).
+//! Validation of a HorizontalPodAutoscaler in its storage version (upstream
+//! `pkg/apis/autoscaling/validation`).
 
 use k8s_openapi::api::autoscaling::v2::{
     CrossVersionObjectReference, HPAScalingRules, HorizontalPodAutoscalerSpec, MetricIdentifier,

@@ -1,4 +1,5 @@
-//! Validation of the spec of a Job or of a CronJob's job template (upstream `pkg/apis/batch/validation`).
+//! Validation of the spec of a Job or of a CronJob's job template (upstream
+//! `pkg/apis/batch/validation`).
 
 use std::collections::BTreeMap;
 
@@ -50,7 +51,8 @@ pub fn is_indexed(spec: &JobSpec) -> bool {
     spec.completion_mode.or_empty() == "Indexed"
 }
 
-/// Unless `manualSelector` is set, the template must carry the labels that make the selector unique.
+/// Unless `manualSelector` is set, the template must carry the labels that make the selector
+/// unique.
 fn validate_generated_selector(errors: &mut Errors, spec: &JobSpec, meta: Meta<'_>) {
     if spec.manual_selector == Some(true) {
         return;
@@ -230,8 +232,8 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value, spec: &JobSpec
     }
 }
 
-/// The template is immutable, except for the scheduling directives and the resources while the Job is suspended and has
-/// no pods.
+/// The template is immutable, except for the scheduling directives and the resources while the Job
+/// is suspended and has no pods.
 fn validate_template_unchanged(errors: &mut Errors, new: &Value, old: &Value) {
     let template = |object: &Value| object["spec"]["template"].clone();
     let (new_template, mut old_template) = (template(new), template(old));

@@ -1,4 +1,5 @@
-//! Event of `events.k8s.io/v1`: the stored event of the core group with other field names and stricter validation.
+//! Event of `events.k8s.io/v1`: the stored event of the core group with other field names and
+//! stricter validation.
 
 use k8s_openapi::api::events::v1::Event;
 use kontiki_apimachinery::field_error::FieldError;
@@ -60,7 +61,8 @@ const RENAMED: &[(&str, &str)] = &[
     ("deprecatedCount", "count"),
 ];
 
-/// Go's zero time. An event of the core group needs no `eventTime`, but typed clients of this version reject null.
+/// Go's zero time. An event of the core group needs no `eventTime`, but typed clients of this
+/// version reject null.
 const NO_EVENT_TIME: &str = "0001-01-01T00:00:00.000000Z";
 
 fn from_stored(object: &mut Value) {

@@ -1,4 +1,5 @@
-//! Validates the source of a persistent volume: there must be exactly one, with its required fields.
+//! Validates the source of a persistent volume: there must be exactly one, with its required
+//! fields.
 
 use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::json::text;

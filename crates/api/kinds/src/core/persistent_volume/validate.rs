@@ -1,4 +1,5 @@
-//! Validation of a PersistentVolume (upstream `ValidatePersistentVolumeSpec` and `ValidatePersistentVolumeUpdate`).
+//! Validation of a PersistentVolume (upstream `ValidatePersistentVolumeSpec` and
+//! `ValidatePersistentVolumeUpdate`).
 
 use k8s_openapi::api::core::v1::PersistentVolumeSpec;
 use kontiki_apimachinery::field_error::FieldError;

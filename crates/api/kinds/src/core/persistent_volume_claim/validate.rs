@@ -129,7 +129,8 @@ fn amount(object: &Value, pointer: &str) -> Option<Quantity> {
     text(object, pointer).parse().ok()
 }
 
-/// The spec is immutable, except that `volumeName` may be set once and a bound claim's size and attributes class may change.
+/// The spec is immutable, except that `volumeName` may be set once and a bound claim's size and
+/// attributes class may change.
 fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
     let mut spec = new.get("spec").cloned().unwrap_or_default();
     let mut previous = old.get("spec").cloned().unwrap_or_default();
@@ -158,7 +159,8 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
     // A missing amount is less than any other.
     let size = amount(new, STORAGE);
     if size < amount(old, STORAGE) {
-        // A failed expansion may be rolled back, but not below the volume's capacity: volumes do not shrink.
+        // A failed expansion may be rolled back, but not below the volume's capacity: volumes do
+        // not shrink.
         if size <= amount(old, "/status/capacity/storage") {
             let detail = "field can not be less than status.capacity";
             errors.forbidden(SPEC.child("resources.requests.storage"), detail);
@@ -183,8 +185,8 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
     }
 }
 
-/// `storageClassName` may be set once if there was no class, or to the value of the deprecated annotation. Except for that
-/// migration, the annotation is immutable.
+/// `storageClassName` may be set once if there was no class, or to the value of the deprecated
+/// annotation. Except for that migration, the annotation is immutable.
 fn class_may_change(errors: &mut Errors, new: &Value, old: &Value) -> bool {
     let annotation = |object: &Value| {
         let class = Meta::new(object).annotation(CLASS_ANNOTATION);

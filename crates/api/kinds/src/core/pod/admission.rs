@@ -1,8 +1,9 @@
 //! The admission plugins DefaultTolerationSeconds and Priority, which upstream enables by default.
 //!
-//! Default tolerations are added when a create is prepared and when an update is admitted. Priority is a separate step because it
-//! looks up the PriorityClass; it also applies to pods that controllers create. The ServiceAccount plugin may have to wait for
-//! the account, so it lives in the API server.
+//! Default tolerations are added when a create is prepared and when an update is admitted. Priority
+//! is a separate step because it looks up the PriorityClass; it also applies to pods that
+//! controllers create. The ServiceAccount plugin may have to wait for the account, so it lives in
+//! the API server.
 
 use kontiki_apimachinery::json::{
     Fields, default_if_null, ensure_object, find, int, is_unset, object_mut, text,
@@ -26,7 +27,8 @@ pub fn add_default_tolerations(spec: &mut Fields) {
     }
 }
 
-/// Sets a new pod's priority from its class. An update that omits the priority or the default tolerations keeps them.
+/// Sets a new pod's priority from its class. An update that omits the priority or the default
+/// tolerations keeps them.
 pub fn admit_priority(
     pod: &mut Value,
     old: Option<&Value>,

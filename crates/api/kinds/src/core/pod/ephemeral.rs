@@ -1,4 +1,5 @@
-//! The `ephemeralcontainers` subresource of a pod: debug containers, which can be added but never changed or removed.
+//! The `ephemeralcontainers` subresource of a pod: debug containers, which can be added but never
+//! changed or removed.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The `resize` subresource of a pod: changes the CPU and memory of running containers (upstream `ValidatePodResize`).
+//! The `resize` subresource of a pod: changes the CPU and memory of running containers (upstream
+//! `ValidatePodResize`).
 
 use std::collections::BTreeMap;
 
@@ -18,8 +19,8 @@ use crate::validation::{OBJECT, SPEC, decode_new, decode_old};
 
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 
-/// Copies the containers' resources from the request into the stored pod. If containers were added, removed or renamed, they
-/// are copied whole, so that validation rejects them.
+/// Copies the containers' resources from the request into the stored pod. If containers were added,
+/// removed or renamed, they are copied whole, so that validation rejects them.
 pub(super) fn apply(stored: &mut Value, requested: &mut Value) {
     let mut lists = Vec::new();
     for name in ["containers", "initContainers"] {

@@ -1,4 +1,5 @@
-//! Applies a RuntimeClass to a pod: overhead, a node selector, tolerations (upstream plugin `RuntimeClass`).
+//! Applies a RuntimeClass to a pod: overhead, a node selector, tolerations (upstream plugin
+//! `RuntimeClass`).
 
 use k8s_openapi::api::core::v1::Toleration;
 use k8s_openapi::api::node::v1::RuntimeClass;
@@ -11,7 +12,8 @@ use kontiki_scheme::admission::{Denied, ObjectReader};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-/// The most tolerations to deduplicate, which takes quadratic time. A longer list keeps its redundant items.
+/// The most tolerations to deduplicate, which takes quadratic time. A longer list keeps its
+/// redundant items.
 const MAX_DEDUPLICATED_TOLERATIONS: usize = 256;
 
 /// Applies the RuntimeClass of a new pod.

@@ -17,7 +17,8 @@ use crate::validation::{decode_new, decode_old};
 
 const STATUS: Path<'_> = Path::root("status");
 
-/// Validates a status update. The spec is large, so the few fields needed are read from the JSON without decoding it.
+/// Validates a status update. The spec is large, so the few fields needed are read from the JSON
+/// without decoding it.
 pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     validate_immutable_annotations(&mut errors, new, old);

@@ -1,4 +1,5 @@
-//! Defaults of a pod, and the preparation of creates and status updates (upstream `registry/core/pod/strategy.go`).
+//! Defaults of a pod, and the preparation of creates and status updates (upstream
+//! `registry/core/pod/strategy.go`).
 
 use std::collections::HashSet;
 
@@ -77,8 +78,8 @@ pub fn prepare_status(new: &mut Value, old: &Value) {
     }
 }
 
-/// Makes `podIP` the first of `podIPs`, whichever of them the node set. If they differ, `podIP` wins, because old nodes only know
-/// that field. Endpoints and the node's networking read the list.
+/// Makes `podIP` the first of `podIPs`, whichever of them the node set. If they differ, `podIP`
+/// wins, because old nodes only know that field. Endpoints and the node's networking read the list.
 fn sync_pod_ips(pod: &mut Value) {
     let first = text(pod, "/status/podIPs/0/ip");
     let (field, value) = match text(pod, "/status/podIP") {
@@ -89,9 +90,11 @@ fn sync_pod_ips(pod: &mut Value) {
     ensure_object(object_mut(pod), "status").insert(field.to_owned(), value);
 }
 
-/// Translates `matchLabelKeys` and `mismatchLabelKeys` into requirements of the selector, with the values of the pod's labels.
+/// Translates `matchLabelKeys` and `mismatchLabelKeys` into requirements of the selector, with the
+/// values of the pod's labels.
 fn merge_label_keys(spec: &mut Fields, labels: &Value) {
-    // Stop adding requirements once they alone exceed the object size limit: the pod will be rejected anyway.
+    // Stop adding requirements once they alone exceed the object size limit: the pod will be
+    // rejected anyway.
     let budget = &mut Budget::new("the label requirements", OBJECT_BYTES, usize::MAX);
     for constraint in items_mut(spec, "topologySpreadConstraints") {
         merge_into_selector(constraint, labels, "matchLabelKeys", "In", budget);
@@ -147,7 +150,8 @@ fn merge_into_selector(
         if let Some(list) = list.as_array_mut()
             && !present.contains(&requirement)
         {
-            // The requirement that exceeds the budget is added too, so that the pod is too large to be stored.
+            // The requirement that exceeds the budget is added too, so that the pod is too large to
+            // be stored.
             let _ = budget.charge(Size::measure(&requirement));
             list.push(requirement);
         }
@@ -185,7 +189,8 @@ mod tests {
         assert_eq!(retried.pointer(selector), Some(&expected));
     }
 
-    /// If a stored pod were not canonical, writing it back unchanged would count as a change of its immutable spec.
+    /// If a stored pod were not canonical, writing it back unchanged would count as a change of its
+    /// immutable spec.
     #[test]
     fn stored_pod_is_already_in_canonical_form() {
         let claim = json!({"spec": {"accessModes": ["ReadWriteOnce"],

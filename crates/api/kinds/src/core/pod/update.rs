@@ -46,7 +46,8 @@ fn validate_new_pod(errors: &mut Errors, pod: &Value) -> Option<(Annotations, Po
     Some((annotations, spec))
 }
 
-/// Runs the checks shared by creates and updates. Returns the decoded annotations and spec, or `None` if they do not decode.
+/// Runs the checks shared by creates and updates. Returns the decoded annotations and spec, or
+/// `None` if they do not decode.
 pub(super) fn validate_metadata_and_spec(
     errors: &mut Errors,
     pod: &Value,

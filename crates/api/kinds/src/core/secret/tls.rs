@@ -1,6 +1,8 @@
-//! Upstream's warning about TLS Secrets that contain no certificate with a matching key (`tls.X509KeyPair` in Go).
+//! Upstream's warning about TLS Secrets that contain no certificate with a matching key
+//! (`tls.X509KeyPair` in Go).
 //!
-//! Private keys are parsed only to extract the public key. One that does not embed it, such as Ed25519, is assumed to match.
+//! Private keys are parsed only to extract the public key. One that does not embed it, such as
+//! Ed25519, is assumed to match.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -15,7 +17,8 @@ use x509_parser::public_key::PublicKey;
 
 use super::TLS;
 
-/// Unlike upstream, the warning does not list the types of skipped PEM blocks: they are secret content of unbounded length.
+/// Unlike upstream, the warning does not list the types of skipped PEM blocks: they are secret
+/// content of unbounded length.
 pub fn warnings(secret: &Value, _: Option<&Value>) -> Vec<String> {
     if secret["type"] != TLS {
         return Vec::new();
@@ -122,7 +125,8 @@ impl<'a> EmbeddedPublicKey<'a> {
             |part: &&Any<'a>| (part.class(), part.tag().0) == (Class::ContextSpecific, 1);
         let point = rest.iter().find(is_point).and_then(|part| {
             let (_, bits) = next(part.data)?;
-            // Skip the count of unused bits. A leading 4 marks an uncompressed point, as certificates use.
+            // Skip the count of unused bits. A leading 4 marks an uncompressed point, as
+            // certificates use.
             bits.data.get(1..).filter(|point| point.first() == Some(&4))
         });
         is_ec.then_some(Self::Ec(point))

@@ -1,4 +1,5 @@
-//! Defaults of a Service, and the preparation of creates and updates (upstream `SetDefaults_Service`, `registry/core/service`).
+//! Defaults of a Service, and the preparation of creates and updates (upstream
+//! `SetDefaults_Service`, `registry/core/service`).
 //!
 //! A Service defaults to IPv4. The API server checks whether the cluster supports IPv6.
 
@@ -85,7 +86,8 @@ pub fn prepare_update(new: &mut Value, old: &Value) {
     default_ip_families(new);
 }
 
-/// Setting the policy to `SingleStack` releases the secondary IP and family, even if the update leaves both lists unchanged.
+/// Setting the policy to `SingleStack` releases the secondary IP and family, even if the update
+/// leaves both lists unchanged.
 fn release_secondary_family(new: &mut Value, old: &Value) {
     if !needs_cluster_ip(new) || text(new, "/spec/ipFamilyPolicy") != "SingleStack" {
         return;
@@ -112,7 +114,8 @@ fn default_ip_families(service: &mut Value) {
     if !needs_cluster_ip(service) {
         return;
     }
-    // The endpoints of a headless Service without a selector are managed by the user, and may have both families.
+    // The endpoints of a headless Service without a selector are managed by the user, and may have
+    // both families.
     let selector = service.pointer("/spec/selector").and_then(Value::as_object);
     let has_manual_endpoints =
         is_headless(service) && selector.is_none_or(|selector| selector.is_empty());

@@ -1,4 +1,5 @@
-//! Validates updates of a Service: addresses, families and the load balancer class cannot be changed once they are set.
+//! Validates updates of a Service: addresses, families and the load balancer class cannot be
+//! changed once they are set.
 
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
@@ -37,7 +38,8 @@ pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     errors.0
 }
 
-/// The primary item is immutable. A secondary one may be added, and removed if the policy is `SingleStack`.
+/// The primary item is immutable. A secondary one may be added, and removed if the policy is
+/// `SingleStack`.
 fn validate_dual_stack_list(
     errors: &mut Errors,
     new: &Value,

@@ -1,5 +1,5 @@
-//! Upstream's warnings about Services (`pkg/api/service/warnings.go`): addresses that later versions will reject, and fields
-//! that have no effect or are deprecated.
+//! Upstream's warnings about Services (`pkg/api/service/warnings.go`): addresses that later
+//! versions will reject, and fields that have no effect or are deprecated.
 
 use kontiki_apimachinery::ip;
 use kontiki_apimachinery::json::{list, text};

@@ -1,10 +1,12 @@
-//! Size limits of a new schema. They are checked first, because the other checks would be expensive on a larger schema.
+//! Size limits of a new schema. They are checked first, because the other checks would be expensive
+//! on a larger schema.
 
 use kontiki_apimachinery::field_error::FieldError;
 use serde_json::Value;
 
 const MAX_DEPTH: usize = 64;
-/// The total length of the property names that lead to a schema. They are repeated in the field path of everything below it.
+/// The total length of the property names that lead to a schema. They are repeated in the field
+/// path of everything below it.
 const MAX_PATH_BYTES: usize = 4096;
 /// The number of `x-kubernetes-list-map-keys`. Each key is looked up in each item.
 const MAX_LIST_KEYS: usize = 64;

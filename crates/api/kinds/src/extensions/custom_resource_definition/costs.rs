@@ -1,7 +1,8 @@
-//! Limits the estimated cost of a definition's CEL rules, for each expression and for all of a version together (upstream's
-//! `StaticEstimatedCostLimit` and `StaticEstimatedCRDCostLimit`).
+//! Limits the estimated cost of a definition's CEL rules, for each expression and for all of a
+//! version together (upstream's `StaticEstimatedCostLimit` and `StaticEstimatedCRDCostLimit`).
 //!
-//! A rule below a list is evaluated once per item, so its cost is multiplied by the list's maximum length.
+//! A rule below a list is evaluated once per item, so its cost is multiplied by the list's maximum
+//! length.
 
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_scheme::custom::rules::{ExpressionCost, max_cardinality, max_elements};

@@ -39,7 +39,8 @@ enum Place {
     /// In the metadata of a resource, whose unknown fields are allowed, because this schema does
     /// not prune it.
     Metadata,
-    /// In the values of a map. Upstream does not check these defaults, so only their size is limited.
+    /// In the values of a map. Upstream does not check these defaults, so only their size is
+    /// limited.
     MapValue,
 }
 

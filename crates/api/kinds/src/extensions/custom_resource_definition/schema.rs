@@ -97,7 +97,8 @@ pub(super) fn drop_empty_keywords(schema: &mut Value, is_root_with_status: bool)
     }
 }
 
-/// Whether `has` is true for a schema or any schema in it. Parents are visited before their children.
+/// Whether `has` is true for a schema or any schema in it. Parents are visited before their
+/// children.
 pub(super) fn any_schema<'s>(schema: &'s Value, has: &mut impl FnMut(&'s Value) -> bool) -> bool {
     let properties = schema["properties"].as_object().into_iter().flatten();
     let alternatives = ["allOf", "anyOf", "oneOf"].map(|keyword| schema[keyword].as_array());

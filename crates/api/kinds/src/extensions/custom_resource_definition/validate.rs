@@ -60,7 +60,8 @@ fn validate_spec(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 fn validate_immutable_fields(new: &Value, old: &Value) -> Vec<FieldError> {
     let is_established = is_established(old);
-    // The group and plural form the storage key and never change. Scope and kind are fixed once objects can exist.
+    // The group and plural form the storage key and never change. Scope and kind are fixed once
+    // objects can exist.
     let fields = [
         ("/spec/scope", is_established),
         ("/spec/names/kind", is_established),

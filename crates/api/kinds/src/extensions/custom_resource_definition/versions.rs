@@ -1,4 +1,5 @@
-//! Validates the versions of a definition: names and flags, columns, subresources, selectable fields, schemas.
+//! Validates the versions of a definition: names and flags, columns, subresources, selectable
+//! fields, schemas.
 
 use std::collections::HashSet;
 
@@ -57,7 +58,8 @@ pub(super) fn validate(definition: &Value, old: Option<&Value>) -> Vec<FieldErro
             continue;
         };
         let base_path = format!("{base_path}.openAPIV3Schema");
-        // A schema that is already stored is not validated again, since the rules may have become stricter.
+        // A schema that is already stored is not validated again, since the rules may have become
+        // stricter.
         if stored.contains(open_api_schema) || errors.len() >= MAX_ERRORS {
             continue;
         }

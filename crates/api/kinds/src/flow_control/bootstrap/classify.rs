@@ -1,4 +1,5 @@
-//! Finds the FlowSchema of a request (upstream `pkg/util/flowcontrol`): the first that matches, by precedence and then by name.
+//! Finds the FlowSchema of a request (upstream `pkg/util/flowcontrol`): the first that matches, by
+//! precedence and then by name.
 
 use k8s_openapi::api::flowcontrol::v1::{
     FlowSchemaSpec, NonResourcePolicyRule, PolicyRulesWithSubjects, ResourcePolicyRule, Subject,

@@ -1,4 +1,5 @@
-//! Warnings about ports that several containers of a pod use. The containers share one address, so only one of them can listen.
+//! Warnings about ports that several containers of a pod use. The containers share one address, so
+//! only one of them can listen.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

@@ -7,7 +7,8 @@ use serde_json::Value;
 
 const MAX_PARAMETERS_BYTES: usize = 10 * 1024;
 
-/// Validates a device configuration, which must be `opaque`. One that is already stored may exceed the size limit.
+/// Validates a device configuration, which must be `opaque`. One that is already stored may exceed
+/// the size limit.
 pub fn validate(
     errors: &mut Errors,
     path: &Path<'_>,

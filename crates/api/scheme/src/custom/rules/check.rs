@@ -1,4 +1,5 @@
-//! Validates the rules of a new schema: their fields, and then their expressions, whose costs are estimated on the way.
+//! Validates the rules of a new schema: their fields, and then their expressions, whose costs are
+//! estimated on the way.
 
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::json::lenient::text;
@@ -80,8 +81,9 @@ fn field_errors(schema: &Structural, path: &str, rule: &Value) -> Vec<FieldError
     errors
 }
 
-/// Compiles the rules of a schema, and appends the costs of the valid ones to `costs`. `uncorrelatable` is the path of the
-/// outermost enclosing list whose items cannot be matched with their old values.
+/// Compiles the rules of a schema, and appends the costs of the valid ones to `costs`.
+/// `uncorrelatable` is the path of the outermost enclosing list whose items cannot be matched with
+/// their old values.
 pub fn compile_rules(
     schema: &Structural,
     is_resource: bool,

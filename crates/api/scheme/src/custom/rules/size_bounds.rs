@@ -1,5 +1,5 @@
-//! The maximum sizes of the values in a schema: from its limits, or from the maximum size of a request (upstream's
-//! `apiserver/pkg/cel/common/schemas.go`, `limits.go`).
+//! The maximum sizes of the values in a schema: from its limits, or from the maximum size of a
+//! request (upstream's `apiserver/pkg/cel/common/schemas.go`, `limits.go`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,8 @@ pub(super) fn size_bounds(schema: &Structural, is_resource: bool) -> SizeBounds 
     measure(schema, is_resource).extent
 }
 
-/// The maximum number of values of this schema that fit into one request (upstream's `MaxCardinality`).
+/// The maximum number of values of this schema that fit into one request (upstream's
+/// `MaxCardinality`).
 pub fn max_cardinality(schema: &Structural, is_resource: bool) -> u64 {
     REQUEST_BYTES / (measure(schema, is_resource).min_bytes + 1)
 }

@@ -11,12 +11,14 @@ pub(super) fn type_of(schema: &Structural, is_resource: bool) -> Type {
     convert(schema, is_resource, None).unwrap_or(Type::Dyn)
 }
 
-/// The type for new rules, exactly as upstream declares it. Values without a `type` have none, and cannot be selected.
+/// The type for new rules, exactly as upstream declares it. Values without a `type` have none, and
+/// cannot be selected.
 pub(super) fn strict_type_of(schema: &Structural, is_resource: bool) -> Option<Type> {
     convert(schema, is_resource, Some("selfType"))
 }
 
-/// `name` is only given for a strict type. It is the path from `self`, so objects at different paths cannot be compared.
+/// `name` is only given for a strict type. It is the path from `self`, so objects at different
+/// paths cannot be compared.
 fn convert(schema: &Structural, is_resource: bool, name: Option<&str>) -> Option<Type> {
     let child = |child: &Structural, step: &str| {
         let name = name.map(|name| format!("{name}.{step}"));
@@ -67,7 +69,8 @@ fn convert(schema: &Structural, is_resource: bool, name: Option<&str>) -> Option
 /// The fields of `metadata` that the rules of a resource can always read.
 pub(super) const METADATA_FIELDS: [&str; 2] = ["name", "generateName"];
 
-/// Whether the schema of a resource declares all fields that would otherwise be added. It is then taken as it is, with its limits.
+/// Whether the schema of a resource declares all fields that would otherwise be added. It is then
+/// taken as it is, with its limits.
 pub(super) fn declares_meta(schema: &Structural) -> bool {
     let has_strings = |schema: &Structural, names: [&str; 2]| {
         let is_string =

@@ -1,5 +1,6 @@
-//! `kontiki agent --hollow N`: many simulated nodes in one process, for scale tests and for sizing a cluster. Their sessions,
-//! pod workers and statuses are real; containers and network only exist in memory.
+//! `kontiki agent --hollow N`: many simulated nodes in one process, for scale tests and for sizing
+//! a cluster. Their sessions, pod workers and statuses are real; containers and network only exist
+//! in memory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,11 +21,13 @@ use tokio::time::sleep;
 
 use super::VERSION;
 
-/// The number of nodes that start at the same time, before a pause. Each node's first session causes a write.
+/// The number of nodes that start at the same time, before a pause. Each node's first session
+/// causes a write.
 const START_BATCH: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Average time for a container to start or stop. A pod with one container and its sandbox then starts in 100 to 400 ms.
+/// Average time for a container to start or stop. A pod with one container and its sandbox then
+/// starts in 100 to 400 ms.
 const START_MS: u64 = 125;
 
 /// Runs until the process is asked to stop.

@@ -9,7 +9,8 @@ use kontiki_routes::policy::parse_network;
 
 #[derive(Debug, clap::Args)]
 pub struct IngressArgs {
-    /// Addresses of load balancers whose X-Forwarded-* headers Ingresses and Gateways believe; repeatable
+    /// Addresses of load balancers whose X-Forwarded-* headers Ingresses and Gateways believe;
+    /// repeatable
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     ingress_trusted_proxies: Vec<String>,
     /// PEM certificate for the hosts of Ingresses and Gateways that have none

@@ -93,7 +93,8 @@ async fn halt_nodes(layout: &Layout) -> Result<()> {
     try_join_all(nodes.map(Process::halt)).await.map(drop)
 }
 
-/// Stops the agents and kills their pods. Another signal cancels the cleanup, in case the container engine hangs.
+/// Stops the agents and kills their pods. Another signal cancels the cleanup, in case the container
+/// engine hangs.
 async fn kill_pods(layout: &Layout, cleanup: Cleanup) -> Result<()> {
     stop_all(layout, Process::is_node).await?;
     let interrupt = shutdown_signal()?;
@@ -113,7 +114,8 @@ pub async fn stop_all(layout: &Layout, is_chosen: impl Fn(&Process) -> bool) -> 
     Ok(processes.len())
 }
 
-/// Removes the pods and networks of the nodes, whose agents must have stopped, and the nodes' own containers.
+/// Removes the pods and networks of the nodes, whose agents must have stopped, and the nodes' own
+/// containers.
 pub async fn remove_containers(layout: &Layout, cleanup: Cleanup) -> Result<()> {
     let settings: Option<Settings> = kontiki_config::load(&layout.settings()).ok();
     let containers = settings.as_ref().and_then(Containers::of);

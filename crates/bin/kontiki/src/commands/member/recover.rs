@@ -1,9 +1,9 @@
-//! `kontiki member recover`: creates a new cluster with one voter from a remaining replica after the quorum was lost, or from
-//! a cluster's only replica after its log was damaged.
+//! `kontiki member recover`: creates a new cluster with one voter from a remaining replica after
+//! the quorum was lost, or from a cluster's only replica after its log was damaged.
 //!
-//! It builds a new store next to the old one and swaps them atomically. The old store is kept until the operator deletes it.
-//! Since no cluster can be queried, the command first reports what is known about writes that only the lost replicas may have
-//! had.
+//! It builds a new store next to the old one and swaps them atomically. The old store is kept until
+//! the operator deletes it. Since no cluster can be queried, the command first reports what is
+//! known about writes that only the lost replicas may have had.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -23,14 +23,15 @@ use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// The directory in which the new store is built. It never holds a store that is in use, so the next attempt may delete it.
+/// The directory in which the new store is built. It never holds a store that is in use, so the
+/// next attempt may delete it.
 const NEW_STORE: &str = "store.recovered";
 /// Where the old store is kept.
 const OLD_STORE: &str = "store.before-recovery";
 
-/// The steps that swap in the finished store. The command may be killed after any of them: the old store is always at `STORE`
-/// or `OLD_STORE`, which no later attempt deletes. And `STORE` always exists, because a replica that starts without a store would
-/// found an empty cluster.
+/// The steps that swap in the finished store. The command may be killed after any of them: the old
+/// store is always at `STORE` or `OLD_STORE`, which no later attempt deletes. And `STORE` always
+/// exists, because a replica that starts without a store would found an empty cluster.
 const EXCHANGE: [fn(&Path) -> std::io::Result<()>; 2] = [
     |dir| std::fs::rename(dir.join(NEW_STORE), dir.join(OLD_STORE)),
     |dir| {
@@ -133,7 +134,8 @@ fn replace(
     write_identity(dir, &cluster_id, summary.replica_id)
 }
 
-/// Whether an attempt was interrupted after the swap, so that the store and the identity file have different cluster ids.
+/// Whether an attempt was interrupted after the swap, so that the store and the identity file have
+/// different cluster ids.
 fn is_replaced(dir: &Path, cluster_id: &str) -> Result<bool> {
     if !dir.join(OLD_STORE).exists() {
         return Ok(false);
@@ -174,7 +176,8 @@ async fn ensure_others_are_down(dir: &Path, summary: &DiskSummary) -> Result<()>
     Ok(())
 }
 
-/// Whether a replica of this cluster responds, or something accepts connections and stays silent, like a paused replica.
+/// Whether a replica of this cluster responds, or something accepts connections and stays silent,
+/// like a paused replica.
 async fn is_alive(dir: &Path, member: &Member) -> Result<bool> {
     let connected = timeout(PROBE_TIMEOUT, TcpStream::connect(&member.api_endpoint)).await;
     if !matches!(connected, Ok(Ok(_))) {

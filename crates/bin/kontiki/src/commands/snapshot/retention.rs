@@ -1,4 +1,5 @@
-//! Snapshots that `snapshot save` puts into a directory: their names contain the time, and the oldest ones are removed.
+//! Snapshots that `snapshot save` puts into a directory: their names contain the time, and the
+//! oldest ones are removed.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -25,7 +26,8 @@ fn is_snapshot_name(name: &str) -> bool {
     time.is_some_and(|time| chrono::NaiveDateTime::parse_from_str(time, TIME).is_ok())
 }
 
-/// Names a snapshot by the time. It never replaces a file, which another cluster may have saved in the same second.
+/// Names a snapshot by the time. It never replaces a file, which another cluster may have saved in
+/// the same second.
 pub fn persist(mut file: NamedTempFile, dir: &Path, unix_ms: u64) -> Result<PathBuf> {
     for second in 0..NAME_ATTEMPTS {
         let path = dir.join(name(unix_ms + second * 1000));
@@ -38,7 +40,8 @@ pub fn persist(mut file: NamedTempFile, dir: &Path, unix_ms: u64) -> Result<Path
     bail!("{} has no free name for the current time", dir.display())
 }
 
-/// Removes the oldest snapshots of the cluster that `newest` is from, so that `n_kept` remain, including `newest`.
+/// Removes the oldest snapshots of the cluster that `newest` is from, so that `n_kept` remain,
+/// including `newest`.
 pub fn keep(dir: &Path, newest: &Path, n_kept: usize) -> Result<()> {
     let newest_header = offline::header(newest)?;
     let entries =
@@ -69,8 +72,8 @@ pub fn keep(dir: &Path, newest: &Path, n_kept: usize) -> Result<()> {
     Ok(())
 }
 
-/// Whether a snapshot is an earlier state of the same cluster. The id alone does not tell, because a cluster that is set up
-/// again from the same config file may have the same one.
+/// Whether a snapshot is an earlier state of the same cluster. The id alone does not tell, because
+/// a cluster that is set up again from the same config file may have the same one.
 fn precedes((old, old_keys): &(Summary, Keys), (new, new_keys): &(Summary, Keys)) -> bool {
     // During a rotation, the file holds both the old and the new authority.
     let authorities = |keys: &Keys| {

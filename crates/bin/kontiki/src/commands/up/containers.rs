@@ -16,14 +16,15 @@ pub struct ContainerArgs {
     /// Run the nodes in containers, as for users other than root; cannot be changed later
     #[arg(long)]
     containers: bool,
-    /// Offer a folder to pods as the hostPath PATH, by default its own path; repeatable, and implies --containers. Remembered
-    /// until it is given again; `none` for no folders
+    /// Offer a folder to pods as the hostPath PATH, by default its own path; repeatable, and
+    /// implies --containers. Remembered until it is given again; `none` for no folders
     #[arg(long = "mount", value_name = "FOLDER[:PATH]")]
     mounts: Vec<String>,
 }
 
 impl ContainerArgs {
-    /// The settings if the nodes are to run in containers. Fails if this machine cannot run the nodes.
+    /// The settings if the nodes are to run in containers. Fails if this machine cannot run the
+    /// nodes.
     pub async fn choose(
         &self,
         layout: &Layout,

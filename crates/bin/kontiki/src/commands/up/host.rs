@@ -46,7 +46,8 @@ impl<T: FromStr> FromStr for OrAuto<T> {
 }
 
 impl HostArgs {
-    /// Fails for the flags that name addresses of this machine, which nodes in containers do not have.
+    /// Fails for the flags that name addresses of this machine, which nodes in containers do not
+    /// have.
     pub fn check_for_containers(&self) -> Result<()> {
         fn is_set<T>(flag: &Option<OrAuto<T>>) -> bool {
             matches!(flag, Some(OrAuto(Some(_))))
@@ -82,14 +83,16 @@ impl HostArgs {
             node_interface: merge(&self.node_interface, &old.node_interface),
             pod_api_address: merge(&self.pod_api_address, &old.pod_api_address),
             mtu: merge(&self.mtu, &old.mtu),
-            // The next `up` may run in another directory. The empty path has no absolute form, and stays.
+            // The next `up` may run in another directory. The empty path has no absolute form, and
+            // stays.
             resolv_conf: merge(&self.resolv_conf, &old.resolv_conf)
                 .map(|path| std::path::absolute(&path).unwrap_or(path)),
         }
     }
 }
 
-/// Fails if a value cannot be used on this machine. It may have been remembered from another network.
+/// Fails if a value cannot be used on this machine. It may have been remembered from another
+/// network.
 pub fn check(host: &HostSettings) -> Result<()> {
     for (flag, address) in [
         ("node-address", host.node_address.map(IpAddr::V4)),

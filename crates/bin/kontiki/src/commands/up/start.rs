@@ -1,7 +1,8 @@
 //! Starts the processes of a local cluster that do not run, and waits until it is ready.
 //!
-//! The cluster may have changed since it was created: replicas may have been removed or left behind by a recovery, and nodes
-//! deleted or revoked. So the settings list the processes that could run, and the cluster's state decides which are started.
+//! The cluster may have changed since it was created: replicas may have been removed or left behind
+//! by a recovery, and nodes deleted or revoked. So the settings list the processes that could run,
+//! and the cluster's state decides which are started.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -33,11 +34,14 @@ use crate::commands::local::identity;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// Timeout of one readiness check. A replica that waits for its peers accepts connections but does not respond.
+/// Timeout of one readiness check. A replica that waits for its peers accepts connections but does
+/// not respond.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the other replicas get to form a cluster after one has exited. The exit is harmless if that replica is no longer a member.
+/// How long the other replicas get to form a cluster after one has exited. The exit is harmless if
+/// that replica is no longer a member.
 const EXIT_GRACE: Duration = Duration::from_secs(10);
-/// The last object that controllers create in a new cluster, because its CRD has to be established first.
+/// The last object that controllers create in a new cluster, because its CRD has to be established
+/// first.
 const GATEWAY_CLASS: &str = "/apis/gateway.networking.k8s.io/v1/gatewayclasses/kontiki";
 
 pub struct Start<'a> {
@@ -57,7 +61,8 @@ struct Replica {
 }
 
 impl Replica {
-    /// Adopts the id in the replica's data directory. After a new join or a restore, it differs from the number in the replica's name, and the config must not claim the old id.
+    /// Adopts the id in the replica's data directory. After a new join or a restore, it differs
+    /// from the number in the replica's name, and the config must not claim the old id.
     fn follow_stored_id(&mut self, layout: &Layout) -> Result<()> {
         let name = &self.process.name;
         let Some(stored) = identity(layout, name).filter(|it| it.replica_id != self.id) else {
@@ -108,7 +113,8 @@ impl Start<'_> {
         let address = match containers.address().await? {
             Some(address) => address,
             None => {
-                // After a restart of the engine or the machine, the nodes' remaining containers belong to a network that no longer exists.
+                // After a restart of the engine or the machine, the nodes' remaining containers
+                // belong to a network that no longer exists.
                 if containers.has_containers().await? {
                     down::stop_all(layout, Process::is_node).await?;
                     down::remove_containers(layout, down::Cleanup::default()).await?;
@@ -136,7 +142,8 @@ impl Start<'_> {
             client: client.at(&loopback(*api).to_string()),
         });
         let mut replicas: Vec<Replica> = all.collect();
-        // Replicas from before a recovery or a restore could form a second cluster at the same port.
+        // Replicas from before a recovery or a restore could form a second cluster at the same
+        // port.
         let current = newest_generation(self.layout, self.settings.servers);
         self.keep(&mut replicas, &current, "has the data from before a recovery or restore")
             .await?;
@@ -210,7 +217,8 @@ impl Start<'_> {
 
     async fn nodes(&mut self, config: &ClientConfig, mut processes: Vec<Process>) -> Result<()> {
         self.progress.begin("nodes");
-        // Only the leader and the replica with a node's session know its heartbeats, and the shared port may lead to neither.
+        // Only the leader and the replica with a node's session know its heartbeats, and the shared
+        // port may lead to neither.
         let mut clients = vec![ApiClient::new(config)?];
         for (api, _) in &self.settings.server_ports {
             clients.push(ApiClient::new(&config.at(&loopback(*api).to_string()))?);
@@ -232,8 +240,8 @@ impl Start<'_> {
             if node.is_ok_and(|response| response.code == 404) {
                 agent.stop().await?;
             }
-            // The stored Node may still be Ready from the previous run, so wait for a new heartbeat.
-            // Heartbeats have whole seconds.
+            // The stored Node may still be Ready from the previous run, so wait for a new
+            // heartbeat. Heartbeats have whole seconds.
             let now_ms = SystemClock::shared().unix_ms() / 1000 * 1000;
             let is_started = self.ensure(&agent, subcommand)?;
             nodes.push((name, if is_started { now_ms } else { 0 }));
@@ -249,7 +257,8 @@ impl Start<'_> {
     }
 }
 
-/// The ids of the replicas whose data is from the latest recovery or restore, or of all if there was none.
+/// The ids of the replicas whose data is from the latest recovery or restore, or of all if there
+/// was none.
 fn newest_generation(layout: &Layout, n_servers: u32) -> BTreeSet<u64> {
     let of = |idx: &u32| {
         identity(layout, &Settings::server_name(*idx)).map_or(0, |it| generation(&it.cluster_id))

@@ -1,4 +1,5 @@
-//! Decides whether a joining machine gets the name that it requests, and records which key holds each node name.
+//! Decides whether a joining machine gets the name that it requests, and records which key holds
+//! each node name.
 
 use kontiki_apiserver::authn::revocation::{Joined, RESOURCE, Record};
 use kontiki_base::limits::UPDATE_RETRIES;
@@ -11,8 +12,8 @@ use kontiki_state::{OpResult, Proposal, Revision};
 
 use super::{JoinService, bad_request, is_alive};
 
-/// Maximum number of records. Beyond it, joins under new names are not recorded, and only the dispatcher keeps a second machine
-/// out.
+/// Maximum number of records. Beyond it, joins under new names are not recorded, and only the
+/// dispatcher keeps a second machine out.
 const MAX_RECORDS: usize = 200_000;
 
 /// A join token that was accepted.
@@ -23,7 +24,8 @@ pub(super) struct ValidToken {
 }
 
 impl ValidToken {
-    /// Refuses a token from before the revocation of a name, because the revoked machine may still have it.
+    /// Refuses a token from before the revocation of a name, because the revoked machine may still
+    /// have it.
     pub(super) fn check_newer_than(&self, record: Option<&Record>) -> Result<(), Status> {
         match record {
             Some(record) if self.created < record.revoked_revision() => Err(Status::new(
@@ -63,7 +65,8 @@ impl JoinService {
                     return Err(Status::new(Reason::Forbidden, previous.explain()));
                 }
             }
-            // A token must not replace a live node. Liveness is read from the Node, because only one replica gets its heartbeats.
+            // A token must not replace a live node. Liveness is read from the Node, because only
+            // one replica gets its heartbeats.
             let is_revoked = previous.is_some_and(|it| it.joined.is_none());
             let node = snapshot.find(NODES, "", name);
             if !is_revoked && node.is_some_and(|node| is_alive(&node.value())) {

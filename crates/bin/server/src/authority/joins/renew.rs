@@ -1,4 +1,5 @@
-//! Renews the certificates of nodes, gateways and administrators, who authenticate with their current one.
+//! Renews the certificates of nodes, gateways and administrators, who authenticate with their
+//! current one.
 
 use kontiki_apimachinery::certificates::{GATEWAY_PREFIX, GATEWAYS};
 use kontiki_apimachinery::meta::AUTHORITIES_ANNOTATION;
@@ -64,8 +65,8 @@ impl JoinService {
         request: &CertificateRenewal,
         mut subject: Subject,
     ) -> Result<ClientIdentity, Status> {
-        // The new certificate gets the revision at which the old one was checked. So a revocation that this replica has not
-        // applied yet voids both.
+        // The new certificate gets the revision at which the old one was checked. So a revocation
+        // that this replica has not applied yet voids both.
         let snapshot = self.consensus.store().snapshot();
         let PeerCert(cert) = PeerCert::new(request.cert_der.clone().into());
         if let Some(record) = voiding_record(&snapshot, &cert) {
@@ -76,7 +77,8 @@ impl JoinService {
             let mut requested = csr.hosts;
             let source = request.peer.map(|it| it.ip().to_canonical().to_string());
             let source = source.filter(|it| check_host(it, self.service_ip).is_ok());
-            // A gateway whose machine got a new address proves that it has it by connecting from there.
+            // A gateway whose machine got a new address proves that it has it by connecting from
+            // there.
             requested.retain(|host| subject.hosts.contains(host) || source.as_ref() == Some(host));
             requested.sort();
             requested.dedup();
@@ -84,7 +86,8 @@ impl JoinService {
                 subject.hosts = requested;
             }
         }
-        // A replica that lags must not date the certificate back before the record that admitted it.
+        // A replica that lags must not date the certificate back before the record that admitted
+        // it.
         let issued = kontiki_pki::issued_revision(&request.cert_der).unwrap_or(0);
         let subject = subject.issued_at(snapshot.revision().max(issued));
         self.signed(&request.csr_pem, &subject)

@@ -1,4 +1,5 @@
-//! Takes a step of a rotation, and replaces the credentials that are stored as Secrets: ServiceAccount tokens and join tokens.
+//! Takes a step of a rotation, and replaces the credentials that are stored as Secrets:
+//! ServiceAccount tokens and join tokens.
 
 use kontiki_apiserver::{PatchType, Target, WriteOptions};
 use kontiki_base::resources::SECRETS;
@@ -14,7 +15,8 @@ impl JoinService {
         let last = rotation::latest(&self.consensus.store().snapshot()).map(|it| it.step);
         let mut replaces_token_key = true;
         match last {
-            // The next step retires the old keys. This comes first, so that repeating a step that failed completes it.
+            // The next step retires the old keys. This comes first, so that repeating a step that
+            // failed completes it.
             Some(Step::Sign) => {
                 self.refresh_token_secrets().await?;
                 self.delete_join_tokens().await?;
@@ -32,7 +34,8 @@ impl JoinService {
         Ok(step)
     }
 
-    /// Gives each Secret of a ServiceAccount token the current authorities, and a token of the key that signs now.
+    /// Gives each Secret of a ServiceAccount token the current authorities, and a token of the key
+    /// that signs now.
     async fn refresh_token_secrets(&self) -> Result<(), Status> {
         let snapshot = self.consensus.store().snapshot();
         self.authorities.follow(&snapshot).map_err(internal)?;

@@ -1,5 +1,5 @@
-//! Serves `/volumebackups`, which [`kontiki_volume_backup::api`] describes. The REST API has already
-//! authorized the request.
+//! Serves `/volumebackups`, which [`kontiki_volume_backup::api`] describes. The REST API has
+//! already authorized the request.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! The cluster's key for the backups of volumes, from which each repository's password is derived.
 //!
-//! It is a Secret, so that it is encrypted at rest and part of snapshots. The newest snapshot can be
-//! older than the key, so the destination also gets a copy that is encrypted to the recipients.
+//! It is a Secret, so that it is encrypted at rest and part of snapshots. The newest snapshot can
+//! be older than the key, so the destination also gets a copy that is encrypted to the recipients.
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;

@@ -23,7 +23,8 @@ const POLL_PERIOD: Duration = Duration::from_secs(2);
 /// How many backups a replica runs at a time. At most one runs per namespace, so that a namespace's
 /// slow hooks or large volumes do not hold up the others.
 const CONCURRENT_BACKUPS: usize = 4;
-/// A new claim's pod has this long to start before the first backup, unless the interval is shorter.
+/// A new claim's pod has this long to start before the first backup, unless the interval is
+/// shorter.
 const FIRST_BACKUP_DELAY: Duration = Duration::from_secs(60);
 const REVIEW_PERIOD: Duration = Duration::from_secs(60);
 

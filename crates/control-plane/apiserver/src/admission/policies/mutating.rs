@@ -4,8 +4,9 @@
 //! policies by name ▸ their bindings by name ▸ parameters ▸ match conditions ▸ mutations in order
 //! ```
 //!
-//! Rules and selectors are matched before anything is changed; match conditions and mutations see the changes before them. A
-//! mutation that fails changes nothing, and the request is denied at the end unless the failure policy is `Ignore`.
+//! Rules and selectors are matched before anything is changed; match conditions and mutations see
+//! the changes before them. A mutation that fails changes nothing, and the request is denied at the
+//! end unless the failure policy is `Ignore`.
 
 use std::sync::Arc;
 
@@ -145,7 +146,8 @@ async fn invocations(
 }
 
 impl Invocation {
-    /// Applies the policy's mutations if its match conditions hold. Returns whether any was applied.
+    /// Applies the policy's mutations if its match conditions hold. Returns whether any was
+    /// applied.
     fn run(
         &self,
         request: &Request<'_>,
@@ -189,7 +191,8 @@ impl Invocation {
         Ok(is_patched)
     }
 
-    /// Calls `evaluate` with the variables for the current object, and with that object in the matched version.
+    /// Calls `evaluate` with the variables for the current object, and with that object in the
+    /// matched version.
     fn with_variables<T>(
         &self,
         request: &Request<'_>,

@@ -1,5 +1,5 @@
-//! Requires the author of a policy or binding to be allowed to read its parameters. A policy can copy them into messages and
-//! objects, and they may be Secrets.
+//! Requires the author of a policy or binding to be allowed to read its parameters. A policy can
+//! copy them into messages and objects, and they may be Secrets.
 
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::json::text;

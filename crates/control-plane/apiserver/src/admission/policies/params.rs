@@ -1,4 +1,5 @@
-//! The parameters of a policy under a binding: objects of the policy's `paramKind` that the binding names or selects.
+//! The parameters of a policy under a binding: objects of the policy's `paramKind` that the binding
+//! names or selects.
 
 use std::sync::Arc;
 

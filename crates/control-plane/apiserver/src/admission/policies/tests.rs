@@ -10,7 +10,8 @@ use crate::testing::{admin, collection, create, object, server};
 
 const GROUP: &str = "admissionregistration.k8s.io";
 
-/// Creates a policy on ConfigMaps and a binding that denies. `spec` and `binding` override their fields.
+/// Creates a policy on ConfigMaps and a binding that denies. `spec` and `binding` override their
+/// fields.
 async fn bind(server: &ApiServer, spec: Value, binding: Value) {
     let merged = |mut base: Value, over: Value| {
         json_patch::merge(&mut base, &over);

@@ -1,4 +1,5 @@
-//! `kubernetes.io/enforce-mountable-secrets`: restricts the pods of an account to the secrets that it lists.
+//! `kubernetes.io/enforce-mountable-secrets`: restricts the pods of an account to the secrets that
+//! it lists.
 
 use std::collections::BTreeSet;
 

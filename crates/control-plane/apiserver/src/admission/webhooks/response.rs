@@ -10,7 +10,8 @@ use super::configuration::Webhook;
 /// Maximum number of warnings taken from one response. Far fewer fit into the client's headers.
 const MAX_WARNINGS: usize = 1_000;
 
-/// Parses the response to the review with `uid`. The error is upstream's message for an invalid response.
+/// Parses the response to the review with `uid`. The error is upstream's message for an invalid
+/// response.
 pub(super) fn parse(hook: &Webhook, uid: &str, bytes: &[u8]) -> Result<WebhookResponse, String> {
     let review: Value = serde_json::from_slice(bytes)
         .map_err(|error| format!("couldn't get version/kind; json parse error: {error}"))?;

@@ -1,4 +1,5 @@
-//! Tests of webhooks against a real TLS server: denials, patches, timeouts, dry runs, reinvocation and selectors.
+//! Tests of webhooks against a real TLS server: denials, patches, timeouts, dry runs, reinvocation
+//! and selectors.
 
 use std::sync::Arc;
 

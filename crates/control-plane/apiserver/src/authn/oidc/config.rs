@@ -1,4 +1,5 @@
-//! Reads and validates an `AuthenticationConfiguration` of `apiserver.config.k8s.io`, by Kubernetes' rules.
+//! Reads and validates an `AuthenticationConfiguration` of `apiserver.config.k8s.io`, by
+//! Kubernetes' rules.
 
 use kontiki_outbound::Trust;
 use serde::Deserialize;
@@ -67,7 +68,8 @@ struct Issuer {
 }
 
 pub(super) fn parse(mut tree: Value) -> Result<Vec<Authenticator>, ConfigError> {
-    // Serde's message would quote the whole text, which may be a file of tokens that was named by mistake.
+    // Serde's message would quote the whole text, which may be a file of tokens that was named by
+    // mistake.
     if !tree.is_object() {
         return Err(invalid(KIND, "expected a YAML mapping"));
     }

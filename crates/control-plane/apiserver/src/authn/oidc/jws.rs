@@ -1,6 +1,8 @@
-//! Verifies signed tokens in compact form (RFC 7515) with the public keys of a JSON Web Key Set (RFC 7517).
+//! Verifies signed tokens in compact form (RFC 7515) with the public keys of a JSON Web Key Set
+//! (RFC 7517).
 //!
-//! Only asymmetric algorithms are accepted, and keys that a token names or carries itself are never used.
+//! Only asymmetric algorithms are accepted, and keys that a token names or carries itself are never
+//! used.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -43,7 +45,8 @@ pub(super) struct Key {
 
 enum Material {
     Rsa(RsaPublicKeyComponents<Vec<u8>>),
-    /// An uncompressed point. Its length determines the curve, which ring checks against the algorithm.
+    /// An uncompressed point. Its length determines the curve, which ring checks against the
+    /// algorithm.
     Ec(Vec<u8>),
 }
 

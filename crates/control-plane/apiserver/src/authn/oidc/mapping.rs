@@ -1,4 +1,5 @@
-//! Turns the claims of a verified token into a user: claim validation rules, claim mappings, and user validation rules.
+//! Turns the claims of a verified token into a user: claim validation rules, claim mappings, and
+//! user validation rules.
 
 use std::collections::BTreeMap;
 
@@ -219,7 +220,8 @@ impl Mapping {
     }
 }
 
-/// Many providers let users enter any address, so a name that comes from `claims.email` needs a check of `email_verified`.
+/// Many providers let users enter any address, so a name that comes from `claims.email` needs a
+/// check of `email_verified`.
 fn require_email_verified(
     rules: &[ClaimRule],
     mappings: &ClaimMappings,

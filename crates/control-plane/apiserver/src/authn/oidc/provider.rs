@@ -1,4 +1,5 @@
-//! Keeps the signing keys of one provider up to date in the background, by OpenID Connect Discovery.
+//! Keeps the signing keys of one provider up to date in the background, by OpenID Connect
+//! Discovery.
 //!
 //! While the provider is unreachable, the last keys stay in use and no request waits for it.
 
@@ -23,7 +24,8 @@ use super::jws::Key;
 const REFRESH_PERIOD: Duration = Duration::from_secs(300);
 /// Time until the next fetch after one that failed.
 const RETRY_PERIOD: Duration = Duration::from_secs(10);
-/// The shortest time between fetches. Anybody can cause one, by sending a token with an unknown key.
+/// The shortest time between fetches. Anybody can cause one, by sending a token with an unknown
+/// key.
 const FETCH_GAP: Duration = Duration::from_secs(2);
 /// The longest time for fetching both documents.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(20);

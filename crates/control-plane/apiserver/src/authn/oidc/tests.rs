@@ -1,4 +1,5 @@
-//! Tests of OIDC configurations, claims and signatures. The cluster tests log in at a real provider.
+//! Tests of OIDC configurations, claims and signatures. The cluster tests log in at a real
+//! provider.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

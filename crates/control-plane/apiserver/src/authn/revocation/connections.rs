@@ -1,6 +1,8 @@
-//! The open connections that were authenticated with a client certificate, so that they can be closed when it becomes invalid.
+//! The open connections that were authenticated with a client certificate, so that they can be
+//! closed when it becomes invalid.
 //!
-//! Checking each request is not enough: a watch, a node's session or a terminal is one request that may last for days.
+//! Checking each request is not enough: a watch, a node's session or a terminal is one request that
+//! may last for days.
 
 use std::collections::HashMap;
 use std::io;
@@ -15,7 +17,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::authn::{ClientCert, PeerCert};
 
-/// The tracked connections of a process. Clones share them. Their number is limited by the listener.
+/// The tracked connections of a process. Clones share them. Their number is limited by the
+/// listener.
 #[derive(Debug, Clone, Default)]
 pub struct OpenConnections(Arc<Mutex<Table>>);
 
@@ -73,8 +76,9 @@ impl<IO> TrackedIo<IO> {
         Self { io, registration: None }
     }
 
-    /// Tracks the connection until it is dropped. Call this before its first request is authenticated, so that a concurrent
-    /// revocation either rejects the request or closes the connection.
+    /// Tracks the connection until it is dropped. Call this before its first request is
+    /// authenticated, so that a concurrent revocation either rejects the request or closes the
+    /// connection.
     pub fn track(&mut self, connections: &OpenConnections, cert: PeerCert) {
         let entry = Arc::new(Entry {
             cert,

@@ -1,4 +1,5 @@
-//! Tests of which certificates a record voids, and of what happens to their requests and connections.
+//! Tests of which certificates a record voids, and of what happens to their requests and
+//! connections.
 
 use futures::FutureExt as _;
 use kontiki_apimachinery::certificates::serial_number;

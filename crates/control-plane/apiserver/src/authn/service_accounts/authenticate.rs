@@ -1,4 +1,5 @@
-//! Authenticates a token: checks its signature, times and audience, and that all objects that it is bound to still exist.
+//! Authenticates a token: checks its signature, times and audience, and that all objects that it is
+//! bound to still exist.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,8 @@ use crate::server::ApiServer;
 const LEEWAY_S: i64 = 60;
 
 impl ApiServer {
-    /// The user of a ServiceAccount token, and those of the requested audiences that the token is valid for.
+    /// The user of a ServiceAccount token, and those of the requested audiences that the token is
+    /// valid for.
     pub(crate) fn user_of_service_account_token(
         &self,
         token: &str,
@@ -42,7 +44,8 @@ impl ApiServer {
         self.options().issuer.verify::<Claims>(token).is_some()
     }
 
-    /// Pairs a user with those requested audiences that are the API's own, for tokens without an audience.
+    /// Pairs a user with those requested audiences that are the API's own, for tokens without an
+    /// audience.
     pub(crate) fn with_api_audiences(
         &self,
         user: User,

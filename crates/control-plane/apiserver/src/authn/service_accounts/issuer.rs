@@ -94,7 +94,8 @@ impl TokenIssuer {
         json!({"keys": all.map(Key::jwk).collect::<Vec<_>>()})
     }
 
-    /// The OpenID discovery document. `jwks_uri` is the in-cluster URL, whatever address the server advertises.
+    /// The OpenID discovery document. `jwks_uri` is the in-cluster URL, whatever address the server
+    /// advertises.
     pub fn configuration(&self) -> Value {
         json!({
             "issuer": ISSUER,

@@ -35,8 +35,8 @@ const COORDINATE: usize = 32;
 pub(super) struct Key {
     pair: EcdsaKeyPair,
     id: String,
-    /// Hashes of tokens whose signature has been verified. A client sends the same token with every request, and verifying it
-    /// takes longer than most requests.
+    /// Hashes of tokens whose signature has been verified. A client sends the same token with every
+    /// request, and verifying it takes longer than most requests.
     verified: Mutex<HashSet<[u8; 32]>>,
 }
 

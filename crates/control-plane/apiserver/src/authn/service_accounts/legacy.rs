@@ -1,8 +1,9 @@
-//! Legacy tokens, which are stored in Secrets of type `kubernetes.io/service-account-token`. They do not expire, but are only
-//! valid while their Secret and ServiceAccount exist.
+//! Legacy tokens, which are stored in Secrets of type `kubernetes.io/service-account-token`. They
+//! do not expire, but are only valid while their Secret and ServiceAccount exist.
 //!
-//! Upstream's token controller fills in such a Secret after its creation. Here the create does it, because only the API server
-//! has the key. A controller deletes the Secret when its account is gone.
+//! Upstream's token controller fills in such a Secret after its creation. Here the create does it,
+//! because only the API server has the key. A controller deletes the Secret when its account is
+//! gone.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -24,7 +25,8 @@ use crate::server::ApiServer;
 const ISSUER: &str = "kubernetes/serviceaccount";
 /// The ConfigMap that publishes the cluster's CA in each namespace.
 const ROOT_CA: &str = "kube-root-ca.crt";
-/// Annotation with the hash of the token that a Secret held before a rotation. That token works as long as its key is trusted.
+/// Annotation with the hash of the token that a Secret held before a rotation. That token works as
+/// long as its key is trusted.
 const PREVIOUS_TOKEN: &str = "kontiki.io/previous-token-sha256";
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -93,8 +95,8 @@ impl ApiServer {
         Ok(())
     }
 
-    /// The merge patch that gives a token Secret a token of the signing key, and the authorities `ca_pem`. `None` if the Secret
-    /// is up to date, or holds no valid token of this cluster.
+    /// The merge patch that gives a token Secret a token of the signing key, and the authorities
+    /// `ca_pem`. `None` if the Secret is up to date, or holds no valid token of this cluster.
     pub fn token_secret_patch(&self, secret: &Object, ca_pem: &str) -> Option<Value> {
         if secret.header.field("type") != Some(SERVICE_ACCOUNT_TOKEN) {
             return None;
@@ -140,7 +142,8 @@ fn token_hash(token: &str) -> String {
     STANDARD.encode(Sha256::digest(token))
 }
 
-/// Succeeds if the Secret still holds this token or its successor, and the account has the same uid.
+/// Succeeds if the Secret still holds this token or its successor, and the account has the same
+/// uid.
 fn check_still_valid(snapshot: &Snapshot, claims: &Claims, token: &str) -> Option<()> {
     let Claims { namespace, secret, account, .. } = claims;
     let secret = snapshot.find(resources::SECRETS, namespace, secret)?;

@@ -1,4 +1,5 @@
-//! TokenRequest: POST to `serviceaccounts/NAME/token` (upstream `pkg/registry/core/serviceaccount/storage/token.go`).
+//! TokenRequest: POST to `serviceaccounts/NAME/token` (upstream
+//! `pkg/registry/core/serviceaccount/storage/token.go`).
 
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
 use kontiki_apimachinery::time;
@@ -21,9 +22,9 @@ use crate::server::ApiServer;
 const DEFAULT_S: i64 = 3600;
 const MIN_S: i64 = 600;
 const MAX_S: i64 = 1 << 32;
-/// Old clients in pods never reload their token. So tokens that are requested with exactly this lifetime, which is how
-/// projected tokens of pods are recognized, are valid for a year, and contain the time after which a client should have
-/// replaced them.
+/// Old clients in pods never reload their token. So tokens that are requested with exactly this
+/// lifetime, which is how projected tokens of pods are recognized, are valid for a year, and
+/// contain the time after which a client should have replaced them.
 const EXTENDED_S: i64 = 3607;
 const YEAR_S: i64 = 365 * 24 * 3600;
 

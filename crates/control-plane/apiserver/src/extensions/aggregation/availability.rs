@@ -1,5 +1,5 @@
-//! Checks whether aggregated API servers are available. Every replica fetches their resources, which are also needed for
-//! discovery; the leader writes the result to the APIService objects.
+//! Checks whether aggregated API servers are available. Every replica fetches their resources,
+//! which are also needed for discovery; the leader writes the result to the APIService objects.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,7 +54,8 @@ impl Availability {
 }
 
 impl ApiServer {
-    /// Checks all aggregated API servers periodically, until aborted. `is_writer` says whether this replica updates the conditions.
+    /// Checks all aggregated API servers periodically, until aborted. `is_writer` says whether this
+    /// replica updates the conditions.
     pub async fn monitor_extensions(self, is_writer: impl Fn() -> bool + Send + Sync) {
         let changed = Arc::new(Notify::new());
         let waker = Arc::clone(&changed);
@@ -64,8 +65,8 @@ impl ApiServer {
         loop {
             let existing = self.registered();
             self.check_extensions(is_writer()).await;
-            // A user who has just created an APIService is waiting for it. Changes of the conditions that are written here also
-            // arrive, and are ignored.
+            // A user who has just created an APIService is waiting for it. Changes of the
+            // conditions that are written here also arrive, and are ignored.
             let changed_services = async {
                 while self.registered() == existing {
                     changed.notified().await;
@@ -76,8 +77,8 @@ impl ApiServer {
         }
     }
 
-    /// The delegations without their availability. That can flap if only some pods of a Service respond, which must not
-    /// trigger another check.
+    /// The delegations without their availability. That can flap if only some pods of a Service
+    /// respond, which must not trigger another check.
     pub(super) fn registered(&self) -> Vec<Delegation> {
         let mut all = self.delegations();
         all.iter_mut().for_each(|delegation| delegation.is_available = false);

@@ -1,4 +1,5 @@
-//! Looks up aggregated API servers and their cached documents, for discovery and for forwarding requests.
+//! Looks up aggregated API servers and their cached documents, for discovery and for forwarding
+//! requests.
 
 use std::sync::Arc;
 

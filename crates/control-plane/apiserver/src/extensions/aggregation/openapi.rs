@@ -1,5 +1,6 @@
-//! The OpenAPI v3 documents of aggregated API servers. They are fetched again when their URL in the server's index changes,
-//! because it contains a hash of the document. If a server only has OpenAPI v2, that is converted.
+//! The OpenAPI v3 documents of aggregated API servers. They are fetched again when their URL in the
+//! server's index changes, because it contains a hash of the document. If a server only has OpenAPI
+//! v2, that is converted.
 
 use std::sync::Arc;
 

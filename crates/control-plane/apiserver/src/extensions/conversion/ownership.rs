@@ -1,9 +1,10 @@
-//! Field ownership (`managedFields`) that was recorded in another version than the request's, if a webhook converts between
-//! them.
+//! Field ownership (`managedFields`) that was recorded in another version than the request's, if a
+//! webhook converts between them.
 //!
-//! The computation of field ownership is synchronous. If it needs a version that has not been converted yet, it continues with
-//! null, its result is discarded, and it runs again after the webhook has answered. So there is one call for each version of
-//! each compared object, as in upstream.
+//! The computation of field ownership is synchronous. If it needs a version that has not been
+//! converted yet, it continues with null, its result is discarded, and it runs again after the
+//! webhook has answered. So there is one call for each version of each compared object, as in
+//! upstream.
 
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;
@@ -59,7 +60,8 @@ impl Conversions {
 }
 
 impl ApiServer {
-    /// Performs the conversion that a computation lacked. Returns true if there was one, so the computation must run again.
+    /// Performs the conversion that a computation lacked. Returns true if there was one, so the
+    /// computation must run again.
     pub(crate) async fn convert_missing(&self, answers: &Conversions) -> Result<bool, Status> {
         let Some((object, to)) = answers.0.lock().missing.take() else {
             return Ok(false);
@@ -71,7 +73,8 @@ impl ApiServer {
         Ok(true)
     }
 
-    /// Updates the managed fields of `new` for a change of `live`. Both are in the writer's version.
+    /// Updates the managed fields of `new` for a change of `live`. Both are in the writer's
+    /// version.
     pub(crate) async fn update_managed_fields(
         &self,
         writer: FieldManager<'_>,

@@ -1,5 +1,6 @@
-//! Lists and watches of versions that a webhook converts. Their selectors apply to the converted labels and fields, so all
-//! objects of the collection have to be converted first, a bounded number at a time.
+//! Lists and watches of versions that a webhook converts. Their selectors apply to the converted
+//! labels and fields, so all objects of the collection have to be converted first, a bounded number
+//! at a time.
 
 use std::sync::Arc;
 
@@ -79,7 +80,8 @@ impl ApiServer {
         }
     }
 
-    /// The events of a watch. The previous state of each object is converted too, to know whether it matched.
+    /// The events of a watch. The previous state of each object is converted too, to know whether
+    /// it matched.
     pub(crate) fn converted_events(&self, kind: &Kind, started: StartedWatch) -> WatchStream {
         let (server, kind) = (self.clone(), kind.clone());
         let StartedWatch { permit, reader, cursor, hold, plan } = started;

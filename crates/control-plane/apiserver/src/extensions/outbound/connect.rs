@@ -23,7 +23,8 @@ impl Client {
     ) -> Result<Response<Incoming>, Error> {
         let key = peer.key();
         let mut request = request;
-        // The peer may have closed an idle connection without our noticing. In that case, the request is returned unsent.
+        // The peer may have closed an idle connection without our noticing. In that case, the
+        // request is returned unsent.
         while let Some(mut sender) = self.pool.take(&key, self.clock.monotonic()) {
             match sender.try_send_request(request).await {
                 Ok(response) => return Ok(self.recycle(key, sender, response)),
@@ -63,7 +64,8 @@ impl Client {
         Ok(sender)
     }
 
-    /// Returns the connection to the pool once the response has been read to its end. Dropping the response closes it.
+    /// Returns the connection to the pool once the response has been read to its end. Dropping the
+    /// response closes it.
     fn recycle(
         &self,
         key: String,

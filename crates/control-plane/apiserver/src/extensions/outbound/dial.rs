@@ -1,5 +1,5 @@
-//! Opens connections. It is a trait so that tests can redirect them, and so that replicas without a route to the pod network
-//! could connect through the nodes.
+//! Opens connections. It is a trait so that tests can redirect them, and so that replicas without a
+//! route to the pod network could connect through the nodes.
 
 use std::io;
 use std::net::IpAddr;

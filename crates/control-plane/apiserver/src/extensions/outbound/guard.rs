@@ -1,5 +1,5 @@
-//! Addresses that extensions must not have. Otherwise, whoever can configure a webhook could reach services that are only
-//! accessible from the control plane's machines.
+//! Addresses that extensions must not have. Otherwise, whoever can configure a webhook could reach
+//! services that are only accessible from the control plane's machines.
 
 use std::net::IpAddr;
 

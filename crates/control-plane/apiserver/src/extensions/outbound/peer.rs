@@ -1,4 +1,5 @@
-//! The destination of a request: an address by URL or by Service, and the certificate that it has to present.
+//! The destination of a request: an address by URL or by Service, and the certificate that it has
+//! to present.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Idle connections, for reuse by later requests to the same peer. Their number is limited; the one that has been idle longest
-//! is closed first.
+//! Idle connections, for reuse by later requests to the same peer. Their number is limited; the one
+//! that has been idle longest is closed first.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Resolves a destination to an address: a Service to one of its ready pods, using the local store, and a host name by DNS.
+//! Resolves a destination to an address: a Service to one of its ready pods, using the local store,
+//! and a host name by DNS.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Tests of the client against a real TLS server on loopback, which the tests of webhooks and aggregation also use.
+//! Tests of the client against a real TLS server on loopback, which the tests of webhooks and
+//! aggregation also use.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -44,7 +45,8 @@ pub(crate) struct Extension {
 }
 
 impl Extension {
-    /// Starts a server with a certificate for `names`. `handler` receives the path and JSON body of each request.
+    /// Starts a server with a certificate for `names`. `handler` receives the path and JSON body of
+    /// each request.
     pub(crate) async fn start(
         names: &[&str],
         handler: impl Fn(&str, Value) -> Reply + Send + Sync + 'static,

@@ -1,4 +1,5 @@
-//! Reaches pods through the agents of their nodes, for replicas that have no route to the pod network.
+//! Reaches pods through the agents of their nodes, for replicas that have no route to the pod
+//! network.
 
 use std::io;
 use std::sync::Arc;

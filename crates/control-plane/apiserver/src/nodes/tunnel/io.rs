@@ -15,7 +15,8 @@ use tokio_util::sync::PollSender;
 
 pub struct TunnelIo {
     to_node: PollSender<Frame>,
-    /// The end frame was sent. The sender is kept, because dropping it would also stop the agent's output.
+    /// The end frame was sent. The sender is kept, because dropping it would also stop the agent's
+    /// output.
     is_shut: bool,
     from_node: BoxStream<'static, Result<Frame, Status>>,
     /// Received bytes that have not been read yet.
@@ -84,7 +85,8 @@ impl AsyncWrite for TunnelIo {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let bytes = &bytes[..bytes.len().min(TUNNEL_CHUNK_BYTES)];
-        // Wait for capacity before copying, because the queue is usually full during a large transfer.
+        // Wait for capacity before copying, because the queue is usually full during a large
+        // transfer.
         ready!(self.poll_room(cx))?;
         let frame = Frame::data(0, Bytes::copy_from_slice(bytes));
         ready!(self.poll_send(cx, frame))?;

@@ -1,4 +1,5 @@
-//! Runs a verb without proposing its operations. They are collected, together with a response that still lacks its revision.
+//! Runs a verb without proposing its operations. They are collected, together with a response that
+//! still lacks its revision.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +37,8 @@ impl Staged {
         self.ops.iter().map(size).sum()
     }
 
-    /// The updates of quotas by this operation and those before it, from which the next one continues.
+    /// The updates of quotas by this operation and those before it, from which the next one
+    /// continues.
     pub(super) fn take_charges(&mut self) -> Vec<Op> {
         let is_charge =
             |op: &Op| matches!(op, Op::Update { key, .. } if key.resource == RESOURCE_QUOTAS);
@@ -114,7 +116,8 @@ impl ApiServer {
     }
 }
 
-/// The lane of the whole batch. The events lane has the lowest priority, so it is only used if all operations are in it.
+/// The lane of the whole batch. The events lane has the lowest priority, so it is only used if all
+/// operations are in it.
 pub(super) fn lane(staged: &[Staged]) -> Lane {
     let mut lanes = staged.iter().filter_map(|operation| operation.lane);
     lanes.find(|lane| *lane != Lane::Events).unwrap_or(Lane::Events)
@@ -168,7 +171,8 @@ fn with_revision(answer: ResponseObject, revision: Revision) -> ResponseObject {
     }
 }
 
-/// The response of a dry run: a new object has no revision, and a changed one keeps its current revision.
+/// The response of a dry run: a new object has no revision, and a changed one keeps its current
+/// revision.
 fn dry_run_response(answer: ResponseObject, op: Option<&Op>) -> ResponseObject {
     let current_revision = match op {
         Some(Op::Update { pre, .. } | Op::Delete { pre, .. }) => pre.revision,

@@ -1,5 +1,5 @@
-//! Recent states of the store, for lists that are continued with a token: snapshots that are kept for a while, and states that
-//! are reconstructed from the watch ring.
+//! Recent states of the store, for lists that are continued with a token: snapshots that are kept
+//! for a while, and states that are reconstructed from the watch ring.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -22,7 +22,8 @@ struct RetainedView {
     resource: ResourceId,
     view: View,
     used_unix_ms: u64,
-    /// Holds the events since the view for the watch that follows the list. `None` after the last page.
+    /// Holds the events since the view for the watch that follows the list. `None` after the last
+    /// page.
     hold: Option<Hold>,
 }
 
@@ -55,7 +56,8 @@ impl History {
         drop(replaced);
     }
 
-    /// Notes that a list has reached its last page. Its view stays, for a repeated request or another list of that revision.
+    /// Notes that a list has reached its last page. Its view stays, for a repeated request or
+    /// another list of that revision.
     pub(crate) fn finish(&self, resource: &ResourceId, revision: Revision) {
         let mut kept = self.0.lock();
         if let Some(found) = kept.iter_mut().find(|it| it.is_of(resource, revision)) {
@@ -133,7 +135,8 @@ impl View {
         self.list(resource, None, None).count() as u64
     }
 
-    /// The objects whose indexed field has a value, in order. `None` if the index belongs to another revision.
+    /// The objects whose indexed field has a value, in order. `None` if the index belongs to
+    /// another revision.
     pub(crate) fn by_index(
         &self,
         resource: &ResourceId,

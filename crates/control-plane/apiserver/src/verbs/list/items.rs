@@ -1,5 +1,5 @@
-//! The objects of a page. A list without a limit is read from its snapshot while it is sent, so that the first object is sent
-//! immediately and the list never has to fit into memory.
+//! The objects of a page. A list without a limit is read from its snapshot while it is sent, so
+//! that the first object is sent immediately and the list never has to fit into memory.
 
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
@@ -13,7 +13,8 @@ use crate::verbs::list::history::View;
 /// The number of objects read from a snapshot at once.
 const BATCH: usize = 256;
 
-/// The objects of a page, in order. `iter_lazy` reads them on demand; dereferencing to a slice reads all at once.
+/// The objects of a page, in order. `iter_lazy` reads them on demand; dereferencing to a slice
+/// reads all at once.
 #[derive(Debug, Clone, Default)]
 pub struct Items {
     loaded: OnceLock<Vec<Arc<Object>>>,

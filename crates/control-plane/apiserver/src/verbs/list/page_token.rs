@@ -14,7 +14,8 @@ const CHECKSUM_BYTES: usize = 8;
 /// The position at which a list continues.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PageToken {
-    /// The revision of the list. `None` in the token of a 410, which continues at the newest revision.
+    /// The revision of the list. `None` in the token of a 410, which continues at the newest
+    /// revision.
     #[serde(rename = "rv", skip_serializing_if = "Option::is_none", default)]
     pub(crate) revision: Option<Revision>,
     /// Namespace of the last object that was sent.

@@ -1,5 +1,5 @@
-//! SelfSubjectRulesReview: lists what the user may do in a namespace. It is meant for user interfaces, not for authorization
-//! decisions.
+//! SelfSubjectRulesReview: lists what the user may do in a namespace. It is meant for user
+//! interfaces, not for authorization decisions.
 
 use kontiki_base::status::Status;
 use kontiki_policy::rbac::ALL;

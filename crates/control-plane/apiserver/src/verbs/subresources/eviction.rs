@@ -1,7 +1,8 @@
-//! Eviction: deletes a pod if its PodDisruptionBudget allows it (upstream `pkg/registry/core/pod/storage/eviction.go`).
+//! Eviction: deletes a pod if its PodDisruptionBudget allows it (upstream
+//! `pkg/registry/core/pod/storage/eviction.go`).
 //!
-//! The budget is updated and the pod deleted in one transaction. Upstream writes the budget first, and may use up a disruption
-//! without deleting the pod.
+//! The budget is updated and the pod deleted in one transaction. Upstream writes the budget first,
+//! and may use up a disruption without deleting the pod.
 
 use std::sync::Arc;
 
@@ -66,8 +67,8 @@ impl ApiServer {
         Ok(created_success(warnings))
     }
 
-    /// The update that deducts one disruption from the pod's budget, if it has a budget and the eviction counts against it.
-    /// Fails with 429 if no disruption is allowed.
+    /// The update that deducts one disruption from the pod's budget, if it has a budget and the
+    /// eviction counts against it. Fails with 429 if no disruption is allowed.
     fn charge_budget(&self, pod: &Value, now: &str, dry_run: bool) -> Result<Vec<Op>, Status> {
         let stored = match self.budgets_of(pod).as_slice() {
             [] => return Ok(Vec::new()),

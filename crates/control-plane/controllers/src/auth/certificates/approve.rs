@@ -1,4 +1,5 @@
-//! Approves the requests of nodes for their own certificates (upstream `pkg/controller/certificates/approver`).
+//! Approves the requests of nodes for their own certificates (upstream
+//! `pkg/controller/certificates/approver`).
 
 use kontiki_kinds::auth::certificate_signing_request::pem;
 use kontiki_policy::rbac::RequestAttributes;
@@ -9,7 +10,8 @@ use super::{
 };
 use crate::framework::prelude::*;
 
-/// Approves a request for a node's client certificate if the requester may request one for itself or for any node.
+/// Approves a request for a node's client certificate if the requester may request one for itself
+/// or for any node.
 pub(super) fn approve(view: &View<'_>, request: &Request, plan: &mut Plan) -> Result<(), Error> {
     let spec = &request.spec;
     let is_decided = is_issued(request)

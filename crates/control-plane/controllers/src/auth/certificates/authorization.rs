@@ -1,4 +1,5 @@
-//! Whether RBAC allows the requester of a certificate to have it approved automatically. Only cluster-wide bindings count.
+//! Whether RBAC allows the requester of a certificate to have it approved automatically. Only
+//! cluster-wide bindings count.
 
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Subject};
 use kontiki_policy::rbac::{RequestAttributes, allows};

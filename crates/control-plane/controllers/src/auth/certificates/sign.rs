@@ -1,5 +1,5 @@
-//! Signs approved requests (upstream `pkg/controller/certificates/signer`): what each of the Kubernetes signers permits, and
-//! how long the certificates are valid.
+//! Signs approved requests (upstream `pkg/controller/certificates/signer`): what each of the
+//! Kubernetes signers permits, and how long the certificates are valid.
 
 use std::fmt;
 
@@ -23,7 +23,8 @@ const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";
 
 /// Signs certificates with the cluster's CA.
 pub trait CertificateSigner: fmt::Debug + Send + Sync {
-    /// Returns the certificate in PEM, or an error message. Has no side effects, so an uncommitted result can be discarded.
+    /// Returns the certificate in PEM, or an error message. Has no side effects, so an uncommitted
+    /// result can be discarded.
     fn sign(&self, certificate: &Certificate<'_>) -> Result<String, String>;
 }
 
@@ -54,7 +55,8 @@ pub(super) fn sign(view: &View<'_>, request: &Request, plan: &mut Plan) {
     });
 }
 
-/// Validates a request against the rules of its signer. Returns `None` if the signer is not a built-in one.
+/// Validates a request against the rules of its signer. Returns `None` if the signer is not a
+/// built-in one.
 fn check(signer: &str, request_pem: &[u8], usages: &[String]) -> Option<Result<(), String>> {
     let csr = || pem::Request::from_pem(request_pem);
     match signer {
@@ -125,7 +127,8 @@ fn check_name(csr: &pem::Request) -> Result<(), String> {
     Err("subject common name does not begin with system:node:".to_owned())
 }
 
-/// Requires `purpose` and `digital signature`. The only other usage allowed is `key encipherment`, for RSA keys.
+/// Requires `purpose` and `digital signature`. The only other usage allowed is `key encipherment`,
+/// for RSA keys.
 fn check_usages(usages: &[String], purpose: &str) -> Result<(), String> {
     let mut all = [purpose, "digital signature", "key encipherment"];
     all.sort_unstable();

@@ -1,4 +1,5 @@
-//! Parses the table of default roles. The file describes its format, and a test makes sure that it is well formed.
+//! Parses the table of default roles. The file describes its format, and a test makes sure that it
+//! is well formed.
 
 use std::sync::OnceLock;
 

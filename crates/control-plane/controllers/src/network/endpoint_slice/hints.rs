@@ -1,5 +1,5 @@
-//! Topology hints: which zones or nodes should use an endpoint, either by `trafficDistribution` or in proportion to the CPUs of
-//! the zones.
+//! Topology hints: which zones or nodes should use an endpoint, either by `trafficDistribution` or
+//! in proportion to the CPUs of the zones.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +53,8 @@ fn is_ready(endpoint: &Endpoint) -> bool {
     endpoint.conditions.as_ref().and_then(|it| it.ready) == Some(true)
 }
 
-/// Each zone's share of the allocatable CPUs. Empty if a ready node lacks a zone label or allocatable CPU.
+/// Each zone's share of the allocatable CPUs. Empty if a ready node lacks a zone label or
+/// allocatable CPU.
 fn shares(nodes: &[crate::framework::view::Stored<Node>]) -> BTreeMap<String, f64> {
     let mut by_zone: BTreeMap<String, f64> = BTreeMap::new();
     for node in nodes {
@@ -79,8 +80,9 @@ fn shares(nodes: &[crate::framework::view::Stored<Node>]) -> BTreeMap<String, f6
     by_zone
 }
 
-/// Like upstream's topology cache: endpoints serve their own zone, except that zones with too many endpoints give some to zones
-/// with too few. There are no hints at all if any endpoint would be overloaded.
+/// Like upstream's topology cache: endpoints serve their own zone, except that zones with too many
+/// endpoints give some to zones with too few. There are no hints at all if any endpoint would be
+/// overloaded.
 fn proportionally(shares: &BTreeMap<String, f64>, ready: &mut [&mut Endpoint]) {
     let num_ready = ready.len() as f64;
     let min_endpoints = |share: f64| (share * num_ready / (1.0 + OVERLOAD)).ceil();

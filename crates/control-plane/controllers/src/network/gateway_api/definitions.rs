@@ -1,6 +1,7 @@
 //! The CustomResourceDefinitions of the Gateway API, and the built-in GatewayClass.
 //!
-//! Existing definitions are never changed, even if they are from another release of the Gateway API. Missing ones are created.
+//! Existing definitions are never changed, even if they are from another release of the Gateway
+//! API. Missing ones are created.
 
 use kontiki_routes::gateway::{CLASSES, CONTROLLER};
 use kontiki_routes::{definitions, ingress};

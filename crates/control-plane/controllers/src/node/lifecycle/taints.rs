@@ -1,5 +1,5 @@
-//! Taints for the conditions of a node. NoSchedule taints are set immediately; NoExecute taints are first set by the zone's
-//! rate limit, and only replaced or removed here.
+//! Taints for the conditions of a node. NoSchedule taints are set immediately; NoExecute taints are
+//! first set by the zone's rate limit, and only replaced or removed here.
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 use serde_json::Value;

@@ -15,7 +15,8 @@ use crate::framework::prelude::*;
 const NORMAL_MS: u64 = 10_000;
 /// The interval in a large, partially disrupted zone (`--secondary-node-eviction-rate` 0.01/s).
 const SLOW_MS: u64 = 100_000;
-/// The percentage of unhealthy nodes at which a zone is partially disrupted (`--unhealthy-zone-threshold`).
+/// The percentage of unhealthy nodes at which a zone is partially disrupted
+/// (`--unhealthy-zone-threshold`).
 const UNHEALTHY_PERCENT: usize = 55;
 /// Partially disrupted zones up to this size stop evicting (`--large-cluster-size-threshold`).
 const LARGE: usize = 50;

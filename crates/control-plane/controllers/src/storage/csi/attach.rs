@@ -1,8 +1,10 @@
-//! Decides which volumes have to be attached to which nodes, and writes a VolumeAttachment for each such pair (upstream's
-//! `attachdetach` controller). The attacher of the driver acts on these objects.
+//! Decides which volumes have to be attached to which nodes, and writes a VolumeAttachment for each
+//! such pair (upstream's `attachdetach` controller). The attacher of the driver acts on these
+//! objects.
 //!
-//! A pod is normally removed only after its node has unmounted its volumes, but it can be force-deleted. So a volume also
-//! stays attached while it is listed in the `volumesInUse` of a live node.
+//! A pod is normally removed only after its node has unmounted its volumes, but it can be
+//! force-deleted. So a volume also stays attached while it is listed in the `volumesInUse` of a
+//! live node.
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::{
@@ -21,7 +23,8 @@ use crate::framework::nodes::is_out_of_service;
 use crate::framework::pods::{is_finished, may_have_claims};
 use crate::framework::prelude::*;
 
-/// After a node has been unreachable for this long, its volumes are considered unused (upstream's `maxWaitForUnmountDuration`).
+/// After a node has been unreachable for this long, its volumes are considered unused (upstream's
+/// `maxWaitForUnmountDuration`).
 const MAX_UNMOUNT_WAIT_MS: u64 = 360_000;
 
 /// Its work keys are PersistentVolumes.
@@ -73,7 +76,8 @@ impl Controller for AttachDetach {
     }
 }
 
-/// Creates missing VolumeAttachments. A single-node volume is attached to a new node only after it has left the old one.
+/// Creates missing VolumeAttachments. A single-node volume is attached to a new node only after it
+/// has left the old one.
 fn attach(
     volume: &Stored<PersistentVolume>,
     attached: &[Stored<VolumeAttachment>],

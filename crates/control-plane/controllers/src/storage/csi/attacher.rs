@@ -1,5 +1,5 @@
-//! Attaches and detaches the volumes of drivers without sidecar containers, according to the VolumeAttachments (upstream leaves
-//! this to the `external-attacher`).
+//! Attaches and detaches the volumes of drivers without sidecar containers, according to the
+//! VolumeAttachments (upstream leaves this to the `external-attacher`).
 //!
 //! A finalizer keeps the VolumeAttachment until the volume is detached.
 
@@ -13,7 +13,8 @@ use super::{Call, Driver, NO_READY_NODE, capability, secrets};
 use crate::framework::prelude::*;
 
 const FINALIZER: &str = "storage.kontiki.io/attached";
-/// The annotation with the driver's ID of the node. It is saved because the CSINode may be gone at the time of the detach.
+/// The annotation with the driver's ID of the node. It is saved because the CSINode may be gone at
+/// the time of the detach.
 const NODE_ID: &str = "csi.alpha.kubernetes.io/node-id";
 
 pub struct Attacher;
@@ -81,7 +82,8 @@ impl Reconciler<'_> {
         &self.attachment.spec.node_name
     }
 
-    /// Adds the finalizer before the first call to the driver, so that no volume stays attached without a VolumeAttachment.
+    /// Adds the finalizer before the first call to the driver, so that no volume stays attached
+    /// without a VolumeAttachment.
     fn add_finalizer_and_node_id(&mut self) -> Result<(), Error> {
         let Some(found) = self.driver.on_node(self.node())? else {
             self.fail("attachError", "the node does not have the driver".to_owned());
@@ -174,7 +176,8 @@ impl Reconciler<'_> {
         Ok(())
     }
 
-    /// Reports an error in the status, for the agent and for users. Repeating the same message does not cause a write.
+    /// Reports an error in the status, for the agent and for users. Repeating the same message does
+    /// not cause a write.
     fn fail(&mut self, field: &str, message: String) {
         let now = self.view.now();
         self.edit(|value| {

@@ -103,7 +103,8 @@ impl Reconciler<'_> {
         self.view.get("", claim_volume_name(&self.claim))
     }
 
-    /// Keeps a bound claim up to date, or marks it as `Lost` if its volume is gone or bound elsewhere.
+    /// Keeps a bound claim up to date, or marks it as `Lost` if its volume is gone or bound
+    /// elsewhere.
     fn check_bound(&mut self) -> Result<(), Error> {
         if claim_volume_name(&self.claim).is_empty() {
             let message =
@@ -168,14 +169,16 @@ impl Reconciler<'_> {
             None => None,
         };
         if is_provisioning {
-            // Finish provisioning even if another volume fits by now, or the driver's volume would be leaked.
+            // Finish provisioning even if another volume fits by now, or the driver's volume would
+            // be leaked.
             return self.provision(class, node.as_ref());
         }
         let first = "WaitForFirstConsumer";
         let binding = class.as_ref().and_then(|it| it.volume_binding_mode.as_deref());
         let waits = binding == Some(first) && node.is_none();
         let (volumes, undecodable) = self.view.list_with_undecodable::<PersistentVolume>(None);
-        // If a volume that is reserved for this claim cannot be decoded, fail instead of binding another one.
+        // If a volume that is reserved for this claim cannot be decoded, fail instead of binding
+        // another one.
         let is_reserved = |volume: &Arc<Object>| {
             let value = volume.value();
             let claim = &value["spec"]["claimRef"];
@@ -301,7 +304,8 @@ impl Reconciler<'_> {
             return csi::provision(self.view, &driver, &self.claim, &class, node, &mut self.plan);
         }
         if csi::is_provisioning(&self.claim) {
-            // The driver has gained sidecars in the meantime. They use the same volume name, so they take over.
+            // The driver has gained sidecars in the meantime. They use the same volume name, so
+            // they take over.
             self.plan.edit(&self.claim.object, |value| {
                 remove_finalizer(value, csi::PROVISIONING_FINALIZER);
             });

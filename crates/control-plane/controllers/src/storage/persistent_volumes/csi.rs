@@ -1,5 +1,6 @@
-//! Creates, deletes and expands volumes of CSI drivers that have no sidecar containers (upstream leaves this to the
-//! `external-provisioner` and the `external-resizer`). The file systems of all drivers are expanded on the nodes.
+//! Creates, deletes and expands volumes of CSI drivers that have no sidecar containers (upstream
+//! leaves this to the `external-provisioner` and the `external-resizer`). The file systems of all
+//! drivers are expanded on the nodes.
 
 mod expand;
 mod provision;
@@ -22,7 +23,8 @@ const DELETION_SECRET: [&str; 2] = [
 /// The retry delay for failures whose end causes no watch event.
 const RETRY_MS: u64 = 30_000;
 
-/// The sidecar-less driver that provisioned a volume. `None` for pre-provisioned volumes, whose storage must not be deleted.
+/// The sidecar-less driver that provisioned a volume. `None` for pre-provisioned volumes, whose
+/// storage must not be deleted.
 pub fn deleter<'a>(
     view: &'a View<'a>,
     volume: &'a PersistentVolume,
@@ -35,7 +37,8 @@ pub fn deleter<'a>(
     }
 }
 
-/// Asks the driver to delete a released volume, then deletes the PersistentVolume. Drivers with sidecars do this themselves.
+/// Asks the driver to delete a released volume, then deletes the PersistentVolume. Drivers with
+/// sidecars do this themselves.
 pub fn delete(
     view: &View<'_>,
     volume: &Stored<PersistentVolume>,

@@ -1,4 +1,5 @@
-//! Has agents create and delete the directories of local-path volumes, and records which directories are known to exist.
+//! Has agents create and delete the directories of local-path volumes, and records which
+//! directories are known to exist.
 //!
 //! The record is in the PersistentVolume, because it has to outlast the node's disk.
 
@@ -14,7 +15,8 @@ use crate::framework::nodes::is_ready;
 use crate::framework::prelude::*;
 use crate::storage::csi::{Call, Driver};
 
-/// Whether the built-in provisioner has created a volume. Only then is its directory subject to the reclaim policy `Delete`.
+/// Whether the built-in provisioner has created a volume. Only then is its directory subject to the
+/// reclaim policy `Delete`.
 pub fn is_provisioned(volume: &PersistentVolume) -> bool {
     let provisioner = annotation(volume.metadata.annotations.as_ref(), PROVISIONED_BY);
     provisioner == Some(LOCAL_PATH) && local_source(volume).is_some()

@@ -1,4 +1,5 @@
-//! The built-in provisioner, whose volumes are directories of a node. Its StorageClass is the default as long as no other one is.
+//! The built-in provisioner, whose volumes are directories of a node. Its StorageClass is the
+//! default as long as no other one is.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +35,8 @@ pub fn name_for(claim_uid: &str) -> String {
     format!("pvc-{claim_uid}")
 }
 
-/// A new volume for a claim on the selected node. The error is the message of the `ProvisioningFailed` event.
+/// A new volume for a claim on the selected node. The error is the message of the
+/// `ProvisioningFailed` event.
 pub fn volume(
     claim: &Stored<PersistentVolumeClaim>,
     class: &StorageClass,

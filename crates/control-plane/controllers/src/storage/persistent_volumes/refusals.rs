@@ -1,7 +1,8 @@
-//! Nodes on which the volume of a claim cannot be created. The claim's selected node is removed, and the scheduler avoids these
-//! nodes; otherwise it could choose the same one forever.
+//! Nodes on which the volume of a claim cannot be created. The claim's selected node is removed,
+//! and the scheduler avoids these nodes; otherwise it could choose the same one forever.
 //!
-//! Drivers don't notify us when they have capacity again, so all nodes are tried again after a while.
+//! Drivers don't notify us when they have capacity again, so all nodes are tried again after a
+//! while.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kontiki_apimachinery::meta::metadata_mut;
@@ -11,10 +12,11 @@ use serde_json::Value;
 
 use crate::framework::prelude::*;
 
-/// Refusals are forgotten when there has been no new one for this long. By then, cached answers of the drivers have expired
-/// too.
+/// Refusals are forgotten when there has been no new one for this long. By then, cached answers of
+/// the drivers have expired too.
 const TTL_MS: u64 = 30_000;
-/// The maximum number of nodes in the annotation. The oldest are dropped, and so become eligible again.
+/// The maximum number of nodes in the annotation. The oldest are dropped, and so become eligible
+/// again.
 const MAX_NODES: usize = 100;
 
 /// Moves the claim's selected node, if it has one, to the list of refusing nodes.

@@ -1,5 +1,5 @@
-//! A claim is in use if a pod that is assigned to a node refers to it. Other pods don't count, because they are not scheduled
-//! with a claim that is being deleted.
+//! A claim is in use if a pod that is assigned to a node refers to it. Other pods don't count,
+//! because they are not scheduled with a claim that is being deleted.
 
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_apimachinery::volumes::{PVC_PROTECTION_FINALIZER, pod_claim_names};

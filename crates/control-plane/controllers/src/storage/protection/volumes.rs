@@ -1,5 +1,5 @@
-//! A volume is in use while it is bound to a claim, attached to a node, or has to be deleted by its driver. Removing it earlier
-//! would leak the storage.
+//! A volume is in use while it is bound to a claim, attached to a node, or has to be deleted by its
+//! driver. Removing it earlier would leak the storage.
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kontiki_apimachinery::volumes::PV_PROTECTION_FINALIZER;

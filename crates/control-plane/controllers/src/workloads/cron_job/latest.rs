@@ -13,7 +13,8 @@ pub fn latest(schedule: &Schedule, from_ms: u64, now_ms: u64) -> Option<(u64, u6
     // Search a widening window that ends now, to avoid iterating over a year of minutes.
     let mut window = period * 2;
     loop {
-        // Start a whole number of periods after the first time, because `@every` counts from the given start.
+        // Start a whole number of periods after the first time, because `@every` counts from the
+        // given start.
         let start = match now_ms.saturating_sub(window).checked_sub(first) {
             Some(since) => first + since / period * period,
             None => from_ms,

@@ -8,8 +8,9 @@ use super::template::failures_before;
 use crate::framework::pods::{is_available, is_bound, is_deleting, is_ready};
 use crate::framework::prelude::*;
 
-/// The minimum age at which the replacement of a failed pod is replaced when it fails too. The delay doubles up to the cap, so
-/// that a node that rejects pods is not overwhelmed (upstream's `failedPodsBackoff`).
+/// The minimum age at which the replacement of a failed pod is replaced when it fails too. The
+/// delay doubles up to the cap, so that a node that rejects pods is not overwhelmed (upstream's
+/// `failedPodsBackoff`).
 const INITIAL_BACKOFF_MS: u64 = 1_000;
 const MAX_BACKOFF_MS: u64 = 900_000;
 /// The delay is reset after a pod has run for this long.
@@ -66,7 +67,8 @@ impl Reconciler<'_> {
         }
     }
 
-    /// Creates and deletes pods so that each eligible node has one. Returns whether anything was planned.
+    /// Creates and deletes pods so that each eligible node has one. Returns whether anything was
+    /// planned.
     pub fn manage(&mut self) -> bool {
         let before = self.burst_left;
         let nodes: Vec<_> = self.nodes.clone();
@@ -100,7 +102,8 @@ impl Reconciler<'_> {
         self.burst_left != before
     }
 
-    /// Replaces finished pods, and deletes all but one pod on the node. Two may remain during a surge.
+    /// Replaces finished pods, and deletes all but one pod on the node. Two may remain during a
+    /// surge.
     fn prune(&mut self, node: &str, pods: &[Stored<Pod>], should_run: bool) {
         let mut running: Vec<&Stored<Pod>> = Vec::new();
         let (mut ended, mut num_failures) = (Vec::new(), None);
@@ -132,7 +135,8 @@ impl Reconciler<'_> {
                 _ => running.push(pod),
             }
         }
-        // Create the replacement before deleting the failed pod, because it carries the failure count on.
+        // Create the replacement before deleting the failed pod, because it carries the failure
+        // count on.
         if let Some(num_failures) = num_failures.filter(|_| should_run && ended.len() == pods.len())
         {
             self.create_after(node, num_failures);

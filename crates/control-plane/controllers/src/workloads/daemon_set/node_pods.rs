@@ -1,4 +1,5 @@
-//! Decides which nodes should run a pod of a DaemonSet, and assigns the existing pods to their nodes.
+//! Decides which nodes should run a pod of a DaemonSet, and assigns the existing pods to their
+//! nodes.
 
 use std::collections::BTreeMap;
 

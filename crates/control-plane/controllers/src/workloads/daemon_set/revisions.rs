@@ -1,4 +1,5 @@
-//! The history of a DaemonSet's template. A ControllerRevision and its pods are labelled with the same hash.
+//! The history of a DaemonSet's template. A ControllerRevision and its pods are labelled with the
+//! same hash.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +14,9 @@ use crate::framework::prelude::*;
 use crate::workloads::history;
 use crate::workloads::history::RevisionName;
 
-/// How long duplicates of the current revision are kept after its creation. Upstream only merges them at the next change of
-/// the DaemonSet, and a client that created the duplicate expects to find both.
+/// How long duplicates of the current revision are kept after its creation. Upstream only merges
+/// them at the next change of the DaemonSet, and a client that created the duplicate expects to
+/// find both.
 const MERGE_AFTER_MS: u64 = 30_000;
 
 /// The current revision's hash, and the other revisions.
@@ -78,8 +80,9 @@ pub fn choose(
 }
 
 impl Revisions {
-    /// Deletes duplicate revisions after a delay. Their pods are first relabeled with the current hash, or they would look
-    /// outdated and be replaced needlessly. Returns whether any pod was relabeled.
+    /// Deletes duplicate revisions after a delay. Their pods are first relabeled with the current
+    /// hash, or they would look outdated and be replaced needlessly. Returns whether any pod was
+    /// relabeled.
     pub fn merge_duplicates(&self, pods: &[Stored<Pod>], now_ms: u64, plan: &mut Plan) -> bool {
         let before = plan.writes.len();
         let mut unused_duplicates = Vec::new();

@@ -1,5 +1,5 @@
-//! The rolling update of a DaemonSet: within `maxUnavailable`, old pods are deleted and `manage` replaces them; within
-//! `maxSurge`, new pods are created before the old ones are deleted.
+//! The rolling update of a DaemonSet: within `maxUnavailable`, old pods are deleted and `manage`
+//! replaces them; within `maxSurge`, new pods are created before the old ones are deleted.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ use crate::framework::view::Stored;
 struct PodPair {
     new: Option<Stored<Pod>>,
     old: Option<Stored<Pod>>,
-    /// Whether the node has several updated or several outdated pods, which `manage` must resolve first.
+    /// Whether the node has several updated or several outdated pods, which `manage` must resolve
+    /// first.
     has_duplicates: bool,
 }
 
@@ -100,7 +101,8 @@ impl Reconciler<'_> {
                 (Some(_), Some(_)) => surging += 1,
             }
         }
-        // On nodes that cannot get a new pod, the old one is deleted as long as enough others stay available.
+        // On nodes that cannot get a new pod, the old one is deleted as long as enough others stay
+        // available.
         for (old, is_available) in unwanted {
             if is_available && available <= min_available {
                 continue;

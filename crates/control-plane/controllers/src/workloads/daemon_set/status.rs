@@ -1,4 +1,5 @@
-//! The counters of a DaemonSet's status. They count nodes, and consider the oldest pod of each node.
+//! The counters of a DaemonSet's status. They count nodes, and consider the oldest pod of each
+//! node.
 
 use super::Reconciler;
 use crate::framework::pods::is_ready;

@@ -1,4 +1,5 @@
-//! Creates the pod of a DaemonSet for a node: from the template, with the standard tolerations and the affinity to that node.
+//! Creates the pod of a DaemonSet for a node: from the template, with the standard tolerations and
+//! the affinity to that node.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +42,8 @@ pub fn scheduling_pod(template: &PodTemplateSpec) -> Pod {
     Pod { metadata: ObjectMeta::default(), spec, status: None }
 }
 
-/// Pins a pod to a node. This replaces the template's required node affinity, which has already been checked.
+/// Pins a pod to a node. This replaces the template's required node affinity, which has already
+/// been checked.
 fn pin(spec: &mut PodSpec, node: &str) {
     let affinity = spec.affinity.get_or_insert_default().node_affinity.get_or_insert_default();
     let named = NodeSelectorRequirement {

@@ -1,4 +1,5 @@
-//! The ReplicaSets of a Deployment: which one is the new one, and their revisions, annotations and sizes.
+//! The ReplicaSets of a Deployment: which one is the new one, and their revisions, annotations and
+//! sizes.
 
 use std::collections::BTreeMap;
 
@@ -152,7 +153,8 @@ impl WorkingSet {
     }
 }
 
-/// Zero is omitted, as it is by typed writers. Otherwise, the next write of the set would count as a change of its spec.
+/// Zero is omitted, as it is by typed writers. Otherwise, the next write of the set would count as
+/// a change of its spec.
 fn set_min_ready_seconds(spec: &mut Value, seconds: Option<i32>) {
     let seconds = seconds.unwrap_or(0);
     if spec["minReadySeconds"].as_i64().unwrap_or(0) == i64::from(seconds) {
@@ -176,7 +178,8 @@ impl Reconciler<'_> {
     pub fn sort_sets(&mut self, mut sets: Vec<WorkingSet>) {
         sets.sort_by(|a, b| (a.created_ms(), a.name()).cmp(&(b.created_ms(), b.name())));
         let same = |set: &WorkingSet| set.has_template(&self.spec.template);
-        // A template that was stored before a default existed must not look new, or it would be rolled out forever.
+        // A template that was stored before a default existed must not look new, or it would be
+        // rolled out forever.
         let idx = sets.iter().position(same).or_else(|| {
             let template = defaulted(&without_hash(self.spec.template.clone()), REPLICA_SETS);
             sets.iter().position(|set| defaulted(&set.template(), REPLICA_SETS) == template)
@@ -187,7 +190,8 @@ impl Reconciler<'_> {
         self.old = sets;
     }
 
-    /// Updates the revision and annotations of the new ReplicaSet. If it is missing and `create` is set, creates it.
+    /// Updates the revision and annotations of the new ReplicaSet. If it is missing and `create` is
+    /// set, creates it.
     pub fn sync_revision(&mut self, create: bool) {
         let revision = self.old.iter().map(WorkingSet::revision).max().unwrap_or(0) + 1;
         if let Some(mut set) = self.new.take() {
@@ -278,7 +282,8 @@ impl Reconciler<'_> {
         }
     }
 
-    /// Scales a ReplicaSet and sets the annotations that proportional scaling reads. Returns whether the size changed.
+    /// Scales a ReplicaSet and sets the annotations that proportional scaling reads. Returns
+    /// whether the size changed.
     pub fn scale_set(&mut self, new: bool, idx: usize, replicas: i32) -> bool {
         let (desired, max) = (self.replicas(), self.replicas().saturating_add(self.max_surge()));
         let set = if new { self.new.as_mut() } else { self.old.get_mut(idx) };

@@ -1,4 +1,5 @@
-//! The steps of a rollout. Each reconcile takes one step, and the changes that it causes trigger the next reconcile.
+//! The steps of a rollout. Each reconcile takes one step, and the changes that it causes trigger
+//! the next reconcile.
 
 use k8s_openapi::api::core::v1::Pod;
 
@@ -9,10 +10,12 @@ use crate::framework::ownership::controlled_objects;
 use crate::framework::pods::header_phase;
 
 impl Reconciler<'_> {
-    /// Scales the new ReplicaSet up within `maxSurge`, then the old ones down within `maxUnavailable`.
+    /// Scales the new ReplicaSet up within `maxSurge`, then the old ones down within
+    /// `maxUnavailable`.
     pub fn roll_out_rolling(&mut self) {
         self.sync_revision(true);
-        // Old pods are only deleted once the new ReplicaSet exists, because admission may reject it.
+        // Old pods are only deleted once the new ReplicaSet exists, because admission may reject
+        // it.
         let exists = self.new.as_ref().is_some_and(WorkingSet::is_stored);
         if exists
             && !self.reconcile_new()
@@ -94,7 +97,8 @@ impl Reconciler<'_> {
         unhealthy + healthy > 0
     }
 
-    /// Scales down unavailable old replicas first, because they serve no traffic and may block the rollout.
+    /// Scales down unavailable old replicas first, because they serve no traffic and may block the
+    /// rollout.
     fn clean_up_unhealthy(&mut self, max_scale_down: i32) -> i32 {
         let mut total = 0;
         for idx in 0..self.old.len() {
@@ -116,7 +120,8 @@ impl Reconciler<'_> {
     }
 
     fn scale_down_available(&mut self, min_available: i32) -> i32 {
-        // A ReplicaSet that has just been scaled down may still report the pods that it is about to delete. Those don't count.
+        // A ReplicaSet that has just been scaled down may still report the pods that it is about to
+        // delete. Those don't count.
         let available: i32 = self.sets().map(|set| set.available().min(set.replicas())).sum();
         let spare = available - min_available;
         let mut total = 0;

@@ -1,4 +1,5 @@
-//! Scales a Deployment that is paused or in the middle of a rollout: its ReplicaSets grow and shrink in proportion.
+//! Scales a Deployment that is paused or in the middle of a rollout: its ReplicaSets grow and
+//! shrink in proportion.
 
 use super::Reconciler;
 use super::replica_sets::WorkingSet;
@@ -14,7 +15,8 @@ impl Reconciler<'_> {
         })
     }
 
-    /// Updates sizes and status without advancing the rollout, for a Deployment that is paused or was scaled.
+    /// Updates sizes and status without advancing the rollout, for a Deployment that is paused or
+    /// was scaled.
     pub fn sync(&mut self) {
         self.sync_revision(false);
         self.scale();
@@ -60,7 +62,8 @@ impl Reconciler<'_> {
     fn scale_in_proportion(&mut self, active: Vec<usize>, new_active: bool) {
         let allowed =
             if self.replicas() > 0 { self.replicas().saturating_add(self.max_surge()) } else { 0 };
-        // Entries are (is new, index), largest first. On a tie, the newer one grows first and the older one shrinks first.
+        // Entries are (is new, index), largest first. On a tie, the newer one grows first and the
+        // older one shrinks first.
         let mut order: Vec<(bool, usize)> = active.into_iter().map(|idx| (false, idx)).collect();
         order.extend(new_active.then_some((true, 0)));
         let total: i32 = order

@@ -1,4 +1,5 @@
-//! The status of a Deployment: counters, the conditions Available, Progressing and ReplicaFailure, and the progress deadline.
+//! The status of a Deployment: counters, the conditions Available, Progressing and ReplicaFailure,
+//! and the progress deadline.
 
 use k8s_openapi::api::apps::v1::{DeploymentCondition, DeploymentStatus};
 use kontiki_apimachinery::field_path::OrEmpty;
@@ -165,7 +166,8 @@ impl Reconciler<'_> {
         }
     }
 
-    /// Updates the status during a rollout, which may be complete, progressing or past its deadline.
+    /// Updates the status during a rollout, which may be complete, progressing or past its
+    /// deadline.
     pub fn sync_rollout_status(&mut self) {
         let mut status = self.calculate_status();
         if self.deadline_seconds().is_none() {

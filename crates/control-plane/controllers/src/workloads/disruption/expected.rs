@@ -1,5 +1,5 @@
-//! How many pods a budget expects, according to the scale of the workloads that own them, and how many of them have to be
-//! healthy.
+//! How many pods a budget expects, according to the scale of the workloads that own them, and how
+//! many of them have to be healthy.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,8 @@ use crate::framework::prelude::*;
 pub(super) struct Expected {
     pub(super) pods: i32,
     pub(super) desired_healthy: i32,
-    /// The names of pods without a controller. Only collected if the budget depends on the controllers' scale.
+    /// The names of pods without a controller. Only collected if the budget depends on the
+    /// controllers' scale.
     pub(super) unmanaged: Vec<String>,
 }
 
@@ -73,7 +74,8 @@ fn scale(view: &View<'_>, pods: &[Stored<Pod>]) -> Result<Result<Expected, Strin
             expected.unmanaged.push(pod.name().to_owned());
             continue;
         };
-        // The scales of a Deployment's ReplicaSets change during a rollout, so the Deployment's own one counts.
+        // The scales of a Deployment's ReplicaSets change during a rollout, so the Deployment's own
+        // one counts.
         let owner = &deployment_of(view, pod.namespace(), owner)?.unwrap_or_else(|| owner.clone());
         if scales.contains_key(&owner.uid) {
             continue;
@@ -103,7 +105,8 @@ fn deployment_of(
     Ok(of_set.filter(|owner| owner.kind == "Deployment"))
 }
 
-/// The `spec.replicas` of an owner's scale. `None` if the owner is gone, and an error if its kind has no scale subresource.
+/// The `spec.replicas` of an owner's scale. `None` if the owner is gone, and an error if its kind
+/// has no scale subresource.
 fn scale_of(
     view: &View<'_>,
     namespace: &str,

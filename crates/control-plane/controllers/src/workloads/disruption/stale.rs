@@ -1,4 +1,5 @@
-//! Removes the condition `DisruptionTarget` from pods that were not deleted within a while after it was set.
+//! Removes the condition `DisruptionTarget` from pods that were not deleted within a while after it
+//! was set.
 
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_apimachinery::time::rfc3339;

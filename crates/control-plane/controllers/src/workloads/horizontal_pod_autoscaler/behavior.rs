@@ -1,4 +1,5 @@
-//! Limits how fast an autoscaler follows its metrics: by stabilization windows and scaling policies.
+//! Limits how fast an autoscaler follows its metrics: by stabilization windows and scaling
+//! policies.
 
 use k8s_openapi::api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscalerBehavior};
 
@@ -50,7 +51,8 @@ const TOO_FEW: (&str, &str) =
 const WITHIN: (&str, &str) =
     ("DesiredWithinRange", "the desired count is within the acceptable range");
 
-/// Applies the stabilization windows and scaling policies to a proposal, and records it in the history.
+/// Applies the stabilization windows and scaling policies to a proposal, and records it in the
+/// history.
 pub fn limit(
     behavior: Option<&HorizontalPodAutoscalerBehavior>,
     history: &mut History,
@@ -76,7 +78,8 @@ pub fn limit(
     Limited { replicas, able_to_scale, limited: (replicas != stable, reason, message) }
 }
 
-/// Scales up to at most the lowest recommendation in the scale-up window, and down to at least the highest in the other.
+/// Scales up to at most the lowest recommendation in the scale-up window, and down to at least the
+/// highest in the other.
 fn stabilized(
     behavior: &HorizontalPodAutoscalerBehavior,
     history: &History,

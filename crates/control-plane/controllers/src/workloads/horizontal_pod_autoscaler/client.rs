@@ -1,4 +1,5 @@
-//! Requests to the metrics APIs, and parsing of their responses (upstream's `podautoscaler/metrics`).
+//! Requests to the metrics APIs, and parsing of their responses (upstream's
+//! `podautoscaler/metrics`).
 
 use std::cell::RefCell;
 
@@ -52,7 +53,8 @@ impl<'a> MetricsClient<'a> {
         Self { view, namespace, requests: RefCell::default() }
     }
 
-    /// The selected pods' usage of a resource, in the named container or, if the name is empty, in all.
+    /// The selected pods' usage of a resource, in the named container or, if the name is empty, in
+    /// all.
     pub fn resource(
         &self,
         resource: &str,

@@ -1,6 +1,8 @@
-//! What an autoscaler has to remember between two reconciles: its recent recommendations, and how much it has scaled.
+//! What an autoscaler has to remember between two reconciles: its recent recommendations, and how
+//! much it has scaled.
 //!
-//! The data is stored in an annotation, which is only written when it changes: a recommendation is valid until the next one.
+//! The data is stored in an annotation, which is only written when it changes: a recommendation is
+//! valid until the next one.
 
 use k8s_openapi::api::autoscaling::v2::{
     HPAScalingRules, HorizontalPodAutoscaler, HorizontalPodAutoscalerBehavior,

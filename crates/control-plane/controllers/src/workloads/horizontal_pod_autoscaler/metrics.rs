@@ -67,7 +67,8 @@ struct MetricProposal {
     status: MetricStatus,
 }
 
-/// Why a metric gives no proposal: the condition's reason, the error, and the context to prefix it with.
+/// Why a metric gives no proposal: the condition's reason, the error, and the context to prefix it
+/// with.
 struct Failed(&'static str, MetricError, String);
 
 /// Evaluates the metrics of a target for one reconcile.
@@ -78,7 +79,8 @@ pub struct Evaluator<'a> {
     pods: Vec<Stored<Pod>>,
     tolerance: Tolerance,
     client: MetricsClient<'a>,
-    /// Set if the target's selector is unusable: the event's reason, the event's message, and the condition's message.
+    /// Set if the target's selector is unusable: the event's reason, the event's message, and the
+    /// condition's message.
     selector_error: Option<(&'static str, String, String)>,
 }
 
@@ -346,7 +348,8 @@ impl<'a> Evaluator<'a> {
         Ok(found?)
     }
 
-    /// The replica count and the current value for an object or external metric, which has one value for all replicas.
+    /// The replica count and the current value for an object or external metric, which has one
+    /// value for all replicas.
     fn by_shared_value(
         &self,
         value: i64,

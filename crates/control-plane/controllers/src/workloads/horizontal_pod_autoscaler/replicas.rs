@@ -1,7 +1,8 @@
 //! Calculates the number of replicas for a metric (upstream's `replica_calculator`).
 //!
-//! Pods that are unready or lack metrics never cause additional scaling. They are assumed to use nothing when scaling up, and
-//! pods without metrics are assumed to use their full target or request when scaling down.
+//! Pods that are unready or lack metrics never cause additional scaling. They are assumed to use
+//! nothing when scaling up, and pods without metrics are assumed to use their full target or
+//! request when scaling down.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -223,7 +224,8 @@ pub fn by_value(
     Ok(ceil_count(ratio * num_ready as f64))
 }
 
-/// The replica count for an `AverageValue` target of an object or external metric, and the current value per replica.
+/// The replica count for an `AverageValue` target of an object or external metric, and the current
+/// value per replica.
 pub fn by_average_value(value: i64, goal: i64, running: i32, tolerance: Tolerance) -> (i32, i64) {
     let ratio = value as f64 / (goal as f64 * f64::from(running));
     let replicas =
@@ -231,7 +233,8 @@ pub fn by_average_value(value: i64, goal: i64, running: i32, tolerance: Toleranc
     (replicas, (value as f64 / f64::from(running)).ceil() as i64)
 }
 
-/// Each pod's request of a resource in thousandths, for the named container or, if the name is empty, for all.
+/// Each pod's request of a resource in thousandths, for the named container or, if the name is
+/// empty, for all.
 pub fn requests(
     pods: &[Stored<Pod>],
     resource: &str,

@@ -86,7 +86,8 @@ pub fn pods(
     pods.into_iter().map(typed).collect()
 }
 
-/// The autoscalers whose targets select any of these pods, formatted for the message of a condition.
+/// The autoscalers whose targets select any of these pods, formatted for the message of a
+/// condition.
 pub fn autoscalers_of(view: &View<'_>, namespace: &str, pods: &[Stored<Pod>]) -> Vec<String> {
     let mut found = Vec::new();
     for hpa in view.list_decodable::<HorizontalPodAutoscaler>(Some(namespace)) {

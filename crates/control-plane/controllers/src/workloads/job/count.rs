@@ -9,7 +9,8 @@ use super::indexes::{index_of, parse, render};
 use super::{FINALIZER, Reconciler};
 use crate::framework::view::Stored;
 
-/// The maximum total size of the pods counted in one reconcile, since they change in one transaction with the status.
+/// The maximum total size of the pods counted in one reconcile, since they change in one
+/// transaction with the status.
 const COUNTED_BYTES: usize = limits::PROPOSAL_BYTES / 4;
 
 /// Whether a pod still has the tracking finalizer.
@@ -46,7 +47,8 @@ impl Reconciler<'_> {
         self.release_or_delete(pod);
     }
 
-    /// Counts and releases finished pods. Returns a message if the pod failure policy fails the Job.
+    /// Counts and releases finished pods. Returns a message if the pod failure policy fails the
+    /// Job.
     pub fn count_finished(&mut self) -> Option<String> {
         let mut completed = parse(self.status.completed_indexes.as_deref().unwrap_or_default());
         // `spec.completions` may have been reduced.
@@ -97,9 +99,10 @@ impl Reconciler<'_> {
         policy_failure
     }
 
-    /// Counts the remaining pods when the job ends. If it has failed, pods that are still active count as failed immediately,
-    /// even if they take a while to terminate. If it has succeeded, only pods that have failed are counted. Returns the pods
-    /// that are released without being counted.
+    /// Counts the remaining pods when the job ends. If it has failed, pods that are still active
+    /// count as failed immediately, even if they take a while to terminate. If it has succeeded,
+    /// only pods that have failed are counted. Returns the pods that are released without being
+    /// counted.
     pub fn count_rest(&mut self, success: bool) -> Vec<Stored<Pod>> {
         let mut others = self.active();
         others.retain(|pod| !tracked(pod));

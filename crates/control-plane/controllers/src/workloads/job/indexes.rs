@@ -12,7 +12,8 @@ pub fn index_of(pod: &Pod) -> Option<i32> {
     annotations.get(INDEX)?.parse().ok()
 }
 
-/// A set of indexes. It is kept as ranges, because a few bytes of a Job can name two billion indexes.
+/// A set of indexes. It is kept as ranges, because a few bytes of a Job can name two billion
+/// indexes.
 #[derive(Debug, Clone, Default)]
 pub struct Indexes {
     /// The last index of each range by its first one. Ranges neither overlap nor touch.

@@ -1,4 +1,5 @@
-//! Removes the tracking finalizer from pods that no longer belong to a job (upstream's `syncOrphanPod`).
+//! Removes the tracking finalizer from pods that no longer belong to a job (upstream's
+//! `syncOrphanPod`).
 
 use k8s_openapi::Resource;
 use k8s_openapi::api::batch::v1::Job;
@@ -36,7 +37,8 @@ impl Controller for JobOrphans {
     }
 }
 
-/// Whether a pod has the tracking finalizer, but its job does not exist and no other one is going to adopt it.
+/// Whether a pod has the tracking finalizer, but its job does not exist and no other one is going
+/// to adopt it.
 fn is_orphan(view: &View<'_>, object: &Object, pod: &Pod) -> Result<bool, Error> {
     if !tracked(pod) {
         return Ok(false);

@@ -1,7 +1,8 @@
 //! `backoffLimitPerIndex`: limits the retries of each index separately.
 //!
-//! The number of failures of an index is stored in an annotation of its latest pod. So a failed pod is only counted and
-//! released after its replacement exists or its index has finally failed. Otherwise, the number could be lost in between.
+//! The number of failures of an index is stored in an annotation of its latest pod. So a failed pod
+//! is only counted and released after its replacement exists or its index has finally failed.
+//! Otherwise, the number could be lost in between.
 
 use k8s_openapi::api::core::v1::Pod;
 
@@ -69,8 +70,8 @@ impl Reconciler<'_> {
         failed
     }
 
-    /// Whether a failed pod can be counted: either its index has finally failed (which is recorded here), or its replacement
-    /// exists. If neither is true, the pod has to be kept.
+    /// Whether a failed pod can be counted: either its index has finally failed (which is recorded
+    /// here), or its replacement exists. If neither is true, the pod has to be kept.
     pub fn is_settled(&mut self, pod: &Stored<Pod>, ignored: bool, fails_index: bool) -> bool {
         let (Some(limit), Some(index)) = (self.limit_per_index(), index_of(pod)) else {
             return true;

@@ -96,7 +96,8 @@ impl Reconciler<'_> {
         }
     }
 
-    /// The pods to delete, at least this many: first those without an index and duplicates of an index.
+    /// The pods to delete, at least this many: first those without an index and duplicates of an
+    /// index.
     fn unwanted(&self, active: &[Stored<Pod>], at_least: usize) -> Vec<Stored<Pod>> {
         let mut ranked: Vec<&Stored<Pod>> = active.iter().collect();
         ranked.sort_by_cached_key(|pod| deletion_rank(pod, 0, self.view.now_ms));
@@ -166,8 +167,8 @@ impl Reconciler<'_> {
         self.failures_of(index, &ignores)
     }
 
-    /// The remaining backoff for one index or the whole Job. It doubles from 10 s up to 10 min with each failure since the last
-    /// success, and counts from the last failure.
+    /// The remaining backoff for one index or the whole Job. It doubles from 10 s up to 10 min with
+    /// each failure since the last success, and counts from the last failure.
     fn remaining_backoff_ms(&self, index: Option<i32>) -> u64 {
         let ended = |desired: PodPhase| {
             let is_relevant = move |pod: &&Stored<Pod>| {

@@ -1,5 +1,5 @@
-//! Decides when a job ends, and sets its conditions: SuccessCriteriaMet or FailureTarget immediately, Complete or Failed when
-//! the last pod has finished.
+//! Decides when a job ends, and sets its conditions: SuccessCriteriaMet or FailureTarget
+//! immediately, Complete or Failed when the last pod has finished.
 
 use k8s_openapi::api::batch::v1::{JobCondition, JobStatus};
 use k8s_openapi::api::core::v1::Pod;

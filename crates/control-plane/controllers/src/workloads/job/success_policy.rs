@@ -1,4 +1,5 @@
-//! `successPolicy`: decides when enough indexes have succeeded. The first rule that is satisfied decides.
+//! `successPolicy`: decides when enough indexes have succeeded. The first rule that is satisfied
+//! decides.
 
 use k8s_openapi::api::batch::v1::SuccessPolicy;
 

@@ -1,8 +1,9 @@
 //! The claims of a StatefulSet's pods: created from templates, and kept or deleted according to
 //! `persistentVolumeClaimRetentionPolicy`.
 //!
-//! The garbage collector does the deleting. A claim that should be deleted with the StatefulSet is owned by it. A claim that
-//! should be deleted on scale-down is handed over to its pod at that time.
+//! The garbage collector does the deleting. A claim that should be deleted with the StatefulSet is
+//! owned by it. A claim that should be deleted on scale-down is handed over to its pod at that
+//! time.
 
 use std::collections::BTreeSet;
 
@@ -90,7 +91,8 @@ impl Reconciler<'_> {
         self.view.get::<PersistentVolumeClaim>(self.set.namespace(), name)
     }
 
-    /// Whether a claim is still owned by a previous pod of this ordinal, and so is about to be garbage collected.
+    /// Whether a claim is still owned by a previous pod of this ordinal, and so is about to be
+    /// garbage collected.
     pub fn has_stale_claim(&self, ordinal: i32) -> Result<bool, Error> {
         if !self.deletes("scaled") {
             return Ok(false);
@@ -113,8 +115,9 @@ impl Reconciler<'_> {
         Ok(false)
     }
 
-    /// Creates the missing claims of an ordinal. Returns false if a claim is being deleted, so that the pod must wait. Claims are
-    /// created together with their pod, because a claim without a pod would be left behind on scale-down.
+    /// Creates the missing claims of an ordinal. Returns false if a claim is being deleted, so that
+    /// the pod must wait. Claims are created together with their pod, because a claim without a pod
+    /// would be left behind on scale-down.
     pub fn create_claims(&mut self, ordinal: i32) -> Result<bool, Error> {
         let names = self.claim_names(ordinal);
         let templates = self.spec.volume_claim_templates.clone();
@@ -151,14 +154,16 @@ impl Reconciler<'_> {
         claim.metadata.namespace = Some(self.set.namespace().to_owned());
         let labels = claim.metadata.labels.get_or_insert_default();
         labels.extend(self.spec.selector.match_labels.clone().unwrap_or_default());
-        // Set the owner at creation, so that the claim is not leaked if the StatefulSet is deleted before the next reconcile.
+        // Set the owner at creation, so that the claim is not leaked if the StatefulSet is deleted
+        // before the next reconcile.
         let owner = self.owners(ordinal).set.then(|| controller_ref(&self.set));
         claim.metadata.owner_references = owner.map(|owner| vec![owner]);
         claim.status = None;
         claim
     }
 
-    /// Updates the owners of a pod's claims according to the retention policy. Returns whether anything had to be changed.
+    /// Updates the owners of a pod's claims according to the retention policy. Returns whether
+    /// anything had to be changed.
     pub fn update_claim_owners(&mut self, pod: &Stored<Pod>) -> Result<bool, Error> {
         let Some(ordinal) = ordinal(pod) else {
             return Ok(false);

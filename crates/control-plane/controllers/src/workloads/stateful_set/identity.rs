@@ -60,7 +60,8 @@ impl Reconciler<'_> {
         (start..start + i64::from(self.replicas())).contains(&ordinal)
     }
 
-    /// A new pod for an ordinal: from the current revision below the partition, and from the update revision otherwise.
+    /// A new pod for an ordinal: from the current revision below the partition, and from the update
+    /// revision otherwise.
     pub fn new_pod(&self, ordinal: i32, current_replicas: i32) -> Pod {
         let strategy = self.spec.update_strategy.as_ref();
         let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());

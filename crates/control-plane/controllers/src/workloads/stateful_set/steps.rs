@@ -1,7 +1,8 @@
-//! Decides the next step for the pods of a StatefulSet: create, replace, scale down or update, in this order.
+//! Decides the next step for the pods of a StatefulSet: create, replace, scale down or update, in
+//! this order.
 //!
-//! With `OrderedReady`, each pod waits until all earlier ones are available, and waiting ends the reconcile. With `Parallel`,
-//! only `maxUnavailable` limits an update.
+//! With `OrderedReady`, each pod waits until all earlier ones are available, and waiting ends the
+//! reconcile. With `Parallel`, only `maxUnavailable` limits an update.
 
 use std::collections::BTreeMap;
 
@@ -22,8 +23,9 @@ enum Flow {
     Wait,
 }
 
-/// The pods that should run, by their offset from the first ordinal. Only the first few hundred missing ones are listed, which
-/// is as many as one reconcile can create, because `spec.replicas` may be two billion.
+/// The pods that should run, by their offset from the first ordinal. Only the first few hundred
+/// missing ones are listed, which is as many as one reconcile can create, because `spec.replicas`
+/// may be two billion.
 type Slots<'a> = BTreeMap<usize, Option<&'a Stored<Pod>>>;
 
 impl Reconciler<'_> {
@@ -86,7 +88,8 @@ impl Reconciler<'_> {
             return Ok(Flow::Wait);
         };
         if is_finished(pod) {
-            // Succeeded pods are replaced too, because containers may exit with any code when their node shuts down.
+            // Succeeded pods are replaced too, because containers may exit with any code when their
+            // node shuts down.
             if !is_deleting(pod) {
                 self.delete(pod);
             }
@@ -117,7 +120,8 @@ impl Reconciler<'_> {
         Ok(Flow::Continue)
     }
 
-    /// The UID of the first unavailable pod, which may be scaled down despite being unavailable. Empty if that pod is missing.
+    /// The UID of the first unavailable pod, which may be scaled down despite being unavailable.
+    /// Empty if that pod is missing.
     fn first_unavailable(
         &mut self,
         replicas: &Slots<'_>,
@@ -168,8 +172,8 @@ impl Reconciler<'_> {
         Ok(Flow::Continue)
     }
 
-    /// Deletes pods of old revisions in descending order of their ordinals: all that are not available, and as many others as
-    /// `maxUnavailable` allows.
+    /// Deletes pods of old revisions in descending order of their ordinals: all that are not
+    /// available, and as many others as `maxUnavailable` allows.
     fn roll(&mut self, replicas: &Slots<'_>, status: &mut StatefulSetStatus) -> Result<(), Error> {
         let strategy = self.spec.update_strategy.as_ref();
         let rolling =

@@ -10,9 +10,11 @@ use serde_json::{Map, Value, json};
 
 use crate::assignment::probed;
 
-/// The annotations of a Service that nodes read. The second one has the names of a service of a Compose project.
+/// The annotations of a Service that nodes read. The second one has the names of a service of a
+/// Compose project.
 const SERVICE_ANNOTATIONS: [&str; 2] = [AUTHORITIES_ANNOTATION, "kontiki.io/compose-networks"];
-/// The fields of a Service's spec that nodes read, each with the value that they assume if it is missing.
+/// The fields of a Service's spec that nodes read, each with the value that they assume if it is
+/// missing.
 const SPEC_FIELDS: [(&str, Option<&str>); 11] = [
     ("clusterIP", None),
     ("clusterIPs", None),
@@ -38,7 +40,8 @@ const PORT_FIELDS: [(&str, Option<&str>); 5] = [
 pub(super) enum Form {
     /// The messages of `feed.proto`.
     Compact,
-    /// Services and EndpointSlices as they are stored, for agents that do not ask for the compact form.
+    /// Services and EndpointSlices as they are stored, for agents that do not ask for the compact
+    /// form.
     Whole,
 }
 
@@ -90,8 +93,9 @@ fn pick(object: &Value, fields: &[(&str, Option<&str>)]) -> Map<String, Value> {
 
 struct RouteJson(Bytes);
 
-/// The name, pod CIDRs and addresses of a node: enough for a route. Every change goes to all nodes, so heartbeats and conditions
-/// are left out, except that a node that answers probes is marked as ready.
+/// The name, pod CIDRs and addresses of a node: enough for a route. Every change goes to all nodes,
+/// so heartbeats and conditions are left out, except that a node that answers probes is marked as
+/// ready.
 fn route_json(node: &Object) -> Bytes {
     let Ok(route) = node.project(|node| {
         let value = node.value();

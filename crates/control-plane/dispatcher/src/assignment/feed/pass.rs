@@ -23,7 +23,8 @@ pub(super) struct SharedPass {
 }
 
 impl SharedPass {
-    /// The changes after `from`, which must not be below the table's floor. The last part has the position.
+    /// The changes after `from`, which must not be below the table's floor. The last part has the
+    /// position.
     pub(super) fn round(state: &State, from: Revision, epoch: u64) -> Self {
         let entries = state.entries_after((from, u64::MAX)).map(|it| it.1);
         let mut updates = encode(entries, from, PART_BYTES);

@@ -1,5 +1,5 @@
-//! An EndpointSlice in the compact form. Each endpoint is encoded once and has the revision of its last change, so that a reader
-//! at any revision gets only the endpoints that it lacks.
+//! An EndpointSlice in the compact form. Each endpoint is encoded once and has the revision of its
+//! last change, so that a reader at any revision gets only the endpoints that it lacks.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +52,8 @@ impl Slice {
         }
     }
 
-    /// Takes over the content of `new`, which comes from [`Self::new`]. Returns whether nodes see a difference.
+    /// Takes over the content of `new`, which comes from [`Self::new`]. Returns whether nodes see a
+    /// difference.
     pub(super) fn update(&mut self, new: Self) -> bool {
         if self.header != new.header {
             *self = new;

@@ -18,7 +18,8 @@ use kontiki_state::{Collection, Key, Object, Snapshot};
 use super::selections::{Endpoint, Query, Scope, SelectionId, Selections};
 use super::{PolicySet, ResolvedPolicy};
 
-/// The maximum number of addresses that are read for one policy. A pod counts for each peer that selects it.
+/// The maximum number of addresses that are read for one policy. A pod counts for each peer that
+/// selects it.
 const MAX_ADDRESSES: usize = 1_000_000;
 /// The maximum size of a resolved policy, which must fit into a message to a node.
 const MAX_POLICY_BYTES: usize = kontiki_base::limits::RPC_MESSAGE_BYTES / 4 * 3;
@@ -34,8 +35,8 @@ pub(super) struct Resolver {
 }
 
 impl Resolver {
-    /// Catches up with a snapshot, and returns whether `resolved` has changed. An unchanged policy keeps its `Arc`, so that
-    /// sessions can compare pointers.
+    /// Catches up with a snapshot, and returns whether `resolved` has changed. An unchanged policy
+    /// keeps its `Arc`, so that sessions can compare pointers.
     pub(super) fn update(&mut self, snapshot: &Snapshot) -> bool {
         let mut has_changed = false;
         for key in self.outdated(snapshot) {

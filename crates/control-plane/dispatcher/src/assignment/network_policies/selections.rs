@@ -1,7 +1,7 @@
 //! The addresses of the pods that the peers of NetworkPolicies select, kept up to date pod by pod.
 //!
-//! Policies that have the same peer share one selection. A pod's labels and address come from its header, so a pod is only
-//! decoded if an egress rule names one of its ports.
+//! Policies that have the same peer share one selection. A pod's labels and address come from its
+//! header, so a pod is only decoded if an egress rule names one of its ports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -53,7 +53,8 @@ pub(super) struct Selections {
     pods: Collection,
     namespaces: Collection,
     selections: BTreeMap<SelectionId, Selection>,
-    /// The pod selectors. Those that are not limited to one namespace are filed under the empty name.
+    /// The pod selectors. Those that are not limited to one namespace are filed under the empty
+    /// name.
     index: SelectorIndex,
 }
 
@@ -123,7 +124,8 @@ impl Selection {
 }
 
 impl Selections {
-    /// Follows the changes of pods and namespaces up to `snapshot`. Returns the policies that they may affect.
+    /// Follows the changes of pods and namespaces up to `snapshot`. Returns the policies that they
+    /// may affect.
     pub(super) fn catch_up(&mut self, snapshot: &Snapshot) -> BTreeSet<Key> {
         let old_pods = std::mem::replace(&mut self.pods, snapshot.collection(PODS));
         let (pods, namespaces) = (self.pods.clone(), snapshot.collection(NAMESPACES));
@@ -190,7 +192,8 @@ impl Selections {
         }
     }
 
-    /// Makes sure that a query's selection exists until `policy` releases it. `snapshot` must be that of the last `catch_up`.
+    /// Makes sure that a query's selection exists until `policy` releases it. `snapshot` must be
+    /// that of the last `catch_up`.
     pub(super) fn acquire(
         &mut self,
         query: Query,

@@ -1,5 +1,5 @@
-//! The streams over which agents and gateways wait for the requests of an upgrade: at most one for each, with one request at a
-//! time.
+//! The streams over which agents and gateways wait for the requests of an upgrade: at most one for
+//! each, with one request at a time.
 
 use std::collections::HashMap;
 use std::sync::Arc;

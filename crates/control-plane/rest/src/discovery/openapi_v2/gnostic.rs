@@ -1,6 +1,8 @@
-//! The protobuf format of an OpenAPI v2 document: gnostic's `openapi.v2.Document`, which client-go reads.
+//! The protobuf format of an OpenAPI v2 document: gnostic's `openapi.v2.Document`, which client-go
+//! reads.
 //!
-//! Encoded by hand, because few of its messages are needed. Responses are omitted: no consumer of this format reads them.
+//! Encoded by hand, because few of its messages are needed. Responses are omitted: no consumer of
+//! this format reads them.
 
 use kontiki_apimachinery::json::lenient::fields;
 use serde_json::Value;

@@ -1,4 +1,5 @@
-//! Parses YAML bodies into a tree, and reports duplicate keys with the messages of upstream's parser.
+//! Parses YAML bodies into a tree, and reports duplicate keys with the messages of upstream's
+//! parser.
 
 use kontiki_apiserver::Body;
 use kontiki_base::status::Status;

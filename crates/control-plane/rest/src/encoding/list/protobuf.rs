@@ -78,7 +78,8 @@ impl ItemEncoder {
         Self { item, transformer, json: Vec::new() }
     }
 
-    /// Whether the item is the whole object in its stored version. An object only remembers the length of that form.
+    /// Whether the item is the whole object in its stored version. An object only remembers the
+    /// length of that form.
     fn is_as_stored(&self, object: &Object) -> bool {
         self.transformer.transform == Transform::Object
             && self.transformer.kind.can_serve_as_stored(object.revision)
@@ -126,7 +127,8 @@ impl ItemEncoder {
         Ok(size_bytes)
     }
 
-    /// Computes the encoded size of the items after the first `n_skipped`. Yields in between, because this may take seconds.
+    /// Computes the encoded size of the items after the first `n_skipped`. Yields in between,
+    /// because this may take seconds.
     async fn measure(&mut self, objects: LazyItems, n_skipped: usize) -> Result<usize, Status> {
         let (mut n_bytes, mut read_since_yield, mut scratch) = (0, 0, Vec::new());
         for (index, object) in objects.enumerate().skip(n_skipped) {

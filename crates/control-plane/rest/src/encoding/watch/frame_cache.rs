@@ -1,7 +1,9 @@
-//! Caches the encoded frames of recent events, so that an event is encoded once, not once for each of thousands of watchers.
+//! Caches the encoded frames of recent events, so that an event is encoded once, not once for each
+//! of thousands of watchers.
 //!
-//! It is only a cache with a limited size: the oldest frames are evicted, and missing ones are encoded again. Slow watchers
-//! hold references to these shared frames, but never copies of their own.
+//! It is only a cache with a limited size: the oldest frames are evicted, and missing ones are
+//! encoded again. Slow watchers hold references to these shared frames, but never copies of their
+//! own.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -26,7 +28,8 @@ pub struct FrameVariant {
     pub meta_version: &'static str,
 }
 
-/// The address of the object, and the variant. The entry keeps the object alive, so that its address is not reused.
+/// The address of the object, and the variant. The entry keeps the object alive, so that its
+/// address is not reused.
 type Key = (usize, FrameVariant);
 
 #[derive(Default)]

@@ -1,4 +1,5 @@
-//! Watches through a gateway: begun by a replica, continued from a shared ring, and unaffected by replica failures.
+//! Watches through a gateway: begun by a replica, continued from a shared ring, and unaffected by
+//! replica failures.
 
 use std::time::Duration;
 

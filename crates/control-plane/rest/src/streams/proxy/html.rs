@@ -1,7 +1,7 @@
 //! Rewrites the links in an HTML page while it is forwarded.
 //!
-//! Only tags are parsed; comments, scripts and styles are copied. Very long tags are copied too, so that a page of any size only
-//! needs a small buffer.
+//! Only tags are parsed; comments, scripts and styles are copied. Very long tags are copied too, so
+//! that a page of any size only needs a small buffer.
 
 use std::io::Write;
 
@@ -13,7 +13,8 @@ use super::links::Links;
 
 /// Longer tags are copied unchanged.
 const MAX_TAG_BYTES: usize = 64 * 1024;
-/// The number of bytes that are processed at once. Decompressed, they may be a thousand times as many.
+/// The number of bytes that are processed at once. Decompressed, they may be a thousand times as
+/// many.
 const STEP_BYTES: usize = 1024;
 /// Elements whose content is not HTML.
 const RAW_TEXT_ELEMENTS: &[&str] = &["script", "style", "textarea", "title"];
@@ -136,7 +137,8 @@ impl Rewriter {
         }
     }
 
-    /// Processes markup, which begins with `<`, and returns its length. `None` if its end has not arrived yet.
+    /// Processes markup, which begins with `<`, and returns its length. `None` if its end has not
+    /// arrived yet.
     fn markup(&mut self, rest: &[u8], out: &mut Vec<u8>) -> Option<usize> {
         if let Some(element) = self.raw {
             let end_tag_len = 2 + element.len();
@@ -192,7 +194,8 @@ impl Rewriter {
     }
 }
 
-/// Decompresses one step. Without the flush, the decoder would hold back the output until the next one.
+/// Decompresses one step. Without the flush, the decoder would hold back the output until the next
+/// one.
 fn decompress(decoder: &mut impl Write, step: &[u8]) -> std::io::Result<()> {
     decoder.write_all(step)?;
     decoder.flush()

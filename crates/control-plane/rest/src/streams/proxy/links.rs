@@ -54,7 +54,8 @@ impl Links {
     }
 }
 
-/// The host of a link, if it contains one, and everything from the path on. `None` for other schemes, such as `mailto:`.
+/// The host of a link, if it contains one, and everything from the path on. `None` for other
+/// schemes, such as `mailto:`.
 fn split(link: &str) -> Option<(Option<&str>, &str)> {
     let after_scheme = match link.split_once(':') {
         Some((scheme, rest)) if is_scheme(scheme) => {

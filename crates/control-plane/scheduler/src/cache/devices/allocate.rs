@@ -1,5 +1,6 @@
-//! Allocates devices (upstream's `structured` allocator): finds matching devices for every request of every claim, uses each
-//! device only once and respects the constraints. The first complete solution is used.
+//! Allocates devices (upstream's `structured` allocator): finds matching devices for every request
+//! of every claim, uses each device only once and respects the constraints. The first complete
+//! solution is used.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,8 +51,8 @@ struct Search<'a> {
     has_incomplete_pool: bool,
 }
 
-/// Allocates devices on a node. Returns them in the order of the claims, with `extended` last, or `None` if there are
-/// not enough.
+/// Allocates devices on a node. Returns them in the order of the claims, with `extended` last, or
+/// `None` if there are not enough.
 pub fn allocate(
     devices: &Devices,
     pod_claims: &PodResourceClaims,
@@ -147,7 +148,8 @@ impl<'a> Search<'a> {
         Ok(all)
     }
 
-    /// Allocates `count` devices for a request, starting at a given candidate, and continues with the next request.
+    /// Allocates `count` devices for a request, starting at a given candidate, and continues with
+    /// the next request.
     fn allocate_from(
         &mut self,
         request: usize,
@@ -226,7 +228,8 @@ impl<'a> Search<'a> {
         Ok(matches)
     }
 
-    /// Whether a device satisfies the claim's `matchAttribute` constraints, given the devices selected so far.
+    /// Whether a device satisfies the claim's `matchAttribute` constraints, given the devices
+    /// selected so far.
     fn satisfies_constraints(&self, new: Selection) -> bool {
         let (claim, _) = self.requests[new.request];
         let spec = self.claims[claim].object.spec.as_ref();
@@ -330,7 +333,8 @@ fn lists_request(requests: &[String], name: &str) -> bool {
     requests.iter().any(|it| it == name || it == parent)
 }
 
-/// Looks up an attribute by its qualified name. Attributes without a domain belong to the driver's domain.
+/// Looks up an attribute by its qualified name. Attributes without a domain belong to the driver's
+/// domain.
 fn attribute_of<'a>(candidate: &Candidate<'a>, name: &str) -> Option<&'a DeviceAttribute> {
     let attributes = candidate.device.attributes.as_ref()?;
     let short = name

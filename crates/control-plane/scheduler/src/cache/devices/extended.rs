@@ -1,5 +1,5 @@
-//! Extended resources that are backed by a DeviceClass. A node that has such a resource from a device plugin provides it as
-//! usual. On other nodes, the pod gets a ResourceClaim for it.
+//! Extended resources that are backed by a DeviceClass. A node that has such a resource from a
+//! device plugin provides it as usual. On other nodes, the pod gets a ResourceClaim for it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -82,7 +82,8 @@ impl Devices {
         let mut containers: Vec<_> = containers.into_iter().enumerate().collect();
         containers.sort_by_key(|(_, (_, runs_alone))| *runs_alone);
         let (mut requests, mut mappings) = (Vec::new(), Vec::new());
-        // Init containers that run alone can use the devices of regular containers and of each other: (resource, count, request).
+        // Init containers that run alone can use the devices of regular containers and of each
+        // other: (resource, count, request).
         let mut reusable: Vec<(&str, i64, String)> = Vec::new();
         for (idx, (container, runs_alone)) in containers {
             let amounts = container.resources.iter().flat_map(|it| it.requests.iter().flatten());

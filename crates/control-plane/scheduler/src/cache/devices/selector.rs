@@ -70,7 +70,8 @@ impl Selector {
         Value::map(fields.into())
     }
 
-    /// Groups values by domain, which defaults to the driver's name. A domain without values is an empty map, not a missing key.
+    /// Groups values by domain, which defaults to the driver's name. A domain without values is an
+    /// empty map, not a missing key.
     fn by_domain<'a>(
         &self,
         driver: &str,

@@ -1,4 +1,5 @@
-//! Generates random nodes, pods, claims and volumes. Names and values come from small sets, so that constraints often interact.
+//! Generates random nodes, pods, claims and volumes. Names and values come from small sets, so that
+//! constraints often interact.
 
 use kontiki_base::random::{Random as _, SeededRandom};
 use serde_json::{Value, json};

@@ -1,4 +1,5 @@
-//! A naive reference implementation of the filters. It follows the Kubernetes documentation and caches nothing.
+//! A naive reference implementation of the filters. It follows the Kubernetes documentation and
+//! caches nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -118,7 +119,8 @@ fn milli(quantity: &Value) -> i64 {
     }
 }
 
-/// A pod's effective CPU request: that of its containers and sidecars, or the peak during initialization if that is higher.
+/// A pod's effective CPU request: that of its containers and sidecars, or the peak during
+/// initialization if that is higher.
 fn cpu(pod: &Value) -> i64 {
     let request = |container: &Value| milli(&container["resources"]["requests"]["cpu"]);
     let mut running: i64 = list(&pod["spec"]["containers"]).iter().map(request).sum();
@@ -217,7 +219,8 @@ impl Reference {
         all.len() == attached.len() || all.len() as i64 <= limit
     }
 
-    /// The volume of a bound claim may have a node affinity. Unbound claims can be provisioned on any node.
+    /// The volume of a bound claim may have a node affinity. Unbound claims can be provisioned on
+    /// any node.
     fn can_access_volumes(&self, pod: &Value, node: &Value) -> bool {
         claims(pod).all(|name| {
             let volume = text(&self.claims[name]["spec"]["volumeName"]);
@@ -291,7 +294,8 @@ impl Reference {
         let peer_nodes = || self.placed().filter(|it| is_peer(it.0)).map(|it| it.1);
         let has_peer_in_domain =
             affinity.iter().all(|term| peer_nodes().any(|it| same_domain(term, it)));
-        // The first pod of a group with affinity to itself may go to any node that has the topology labels.
+        // The first pod of a group with affinity to itself may go to any node that has the topology
+        // labels.
         let is_counted = |node: &Value| affinity.iter().any(|term| domain(term, node).is_some());
         let first = !peer_nodes().any(is_counted)
             && is_peer(pod)

@@ -1,7 +1,8 @@
-//! Reads variables from a file that another container of the pod has written to an `emptyDir` (`fileKeyRef`, KEP-3721).
+//! Reads variables from a file that another container of the pod has written to an `emptyDir`
+//! (`fileKeyRef`, KEP-3721).
 //!
-//! The format is a subset of shell syntax: comments, and `NAME='value'` with possibly several lines. Anything else is rejected,
-//! so that a value is never misread.
+//! The format is a subset of shell syntax: comments, and `NAME='value'` with possibly several
+//! lines. Anything else is rejected, so that a value is never misread.
 
 use k8s_openapi::api::core::v1::{FileKeySelector, Pod};
 

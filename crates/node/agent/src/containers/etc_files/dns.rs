@@ -23,7 +23,8 @@ const DOMAIN_BYTES: usize = 253;
 const RESOLVED_STUBS: [&str; 2] = ["127.0.0.53", "127.0.0.54"];
 const RESOLVED_UPSTREAM: &str = "/run/systemd/resolve/resolv.conf";
 
-/// The pod's file according to its DNS policy, and warnings about omitted entries. `configured` is the key `resolv-conf`.
+/// The pod's file according to its DNS policy, and warnings about omitted entries. `configured` is
+/// the key `resolv-conf`.
 pub fn resolv_conf(
     pod: &Pod,
     settings: &ClusterSettings,
@@ -95,10 +96,12 @@ fn compose(
     Ok((config.to_string(), warnings))
 }
 
-/// The machine's configuration for a pod that cannot reach the machine's loopback and link-local addresses.
+/// The machine's configuration for a pod that cannot reach the machine's loopback and link-local
+/// addresses.
 ///
-/// In place of systemd-resolved, the pod gets its upstream servers, as kubeadm arranges it. If no server is left, as with a local
-/// dnsmasq, the pod gets the cluster's DNS address, where the node forwards to the machine's resolvers.
+/// In place of systemd-resolved, the pod gets its upstream servers, as kubeadm arranges it. If no
+/// server is left, as with a local dnsmasq, the pod gets the cluster's DNS address, where the node
+/// forwards to the machine's resolvers.
 fn for_own_network(
     mut config: ResolvConf,
     cluster_dns: Option<Ipv4Addr>,
@@ -122,7 +125,8 @@ fn for_own_network(
     config
 }
 
-/// Removes duplicates and entries beyond the resolver's limits. Returns warnings about what is omitted.
+/// Removes duplicates and entries beyond the resolver's limits. Returns warnings about what is
+/// omitted.
 fn apply_limits(config: &mut ResolvConf) -> Vec<String> {
     let ResolvConf { servers, searches, invalid_servers, .. } = config;
     let mut warnings = Vec::new();

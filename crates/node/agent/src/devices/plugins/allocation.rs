@@ -15,7 +15,8 @@ use super::{DevicePlugins, Error, Plugin};
 use crate::csi::messages::call;
 use crate::pod::{PodExt as _, entries, is_sidecar};
 
-/// The timeout of `GetPreferredAllocation` and `Allocate`. Other pods that need devices wait meanwhile.
+/// The timeout of `GetPreferredAllocation` and `Allocate`. Other pods that need devices wait
+/// meanwhile.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The devices of one resource while they are distributed among the containers of a pod.
@@ -29,7 +30,8 @@ struct Pool<'a> {
 }
 
 impl DevicePlugins {
-    /// Allocates the devices of all containers of a pod, or none. Does nothing if the pod has its devices already.
+    /// Allocates the devices of all containers of a pod, or none. Does nothing if the pod has its
+    /// devices already.
     pub async fn allocate(&self, pod: &Pod) -> Result<(), Error> {
         let names = self.requested(pod);
         if names.is_empty() || record::read_pod(&self.node, pod.uid()).is_some() {
@@ -53,7 +55,8 @@ impl DevicePlugins {
         Ok(record::write_pod(&self.node, pod.uid(), allocations)?)
     }
 
-    /// The resources of plugins that a pod needs. Extended resources that were added to the node by hand have no plugin.
+    /// The resources of plugins that a pod needs. Extended resources that were added to the node by
+    /// hand have no plugin.
     fn requested<'a>(&self, pod: &'a Pod) -> BTreeSet<&'a str> {
         let resources = self.resources.lock();
         containers(pod)
@@ -100,7 +103,8 @@ impl Pool<'_> {
             return Err(unavailable(self.resource, size - ids.len(), self.free.len()));
         }
         if ids.len() < size {
-            // A preference is only advice: it may be too short or too long, or name devices that are not free.
+            // A preference is only advice: it may be too short or too long, or name devices that
+            // are not free.
             let mut preferred = self.preferred(&ids, size).await?.into_iter();
             while ids.len() < size {
                 let next = preferred.find_map(|id| self.free.take(&id));
@@ -161,7 +165,8 @@ fn unavailable(resource: &str, requested: usize, available: usize) -> Error {
     Error::Unavailable { resource: resource.to_owned(), requested, available }
 }
 
-/// The containers of a pod in the order of their starts, and whether each one ends before the next one starts.
+/// The containers of a pod in the order of their starts, and whether each one ends before the next
+/// one starts.
 fn containers(pod: &Pod) -> impl Iterator<Item = (&Container, bool)> {
     let inits = pod.init_containers().iter().map(|it| (it, !is_sidecar(it)));
     inits.chain(pod.spec().containers.iter().map(|it| (it, false)))

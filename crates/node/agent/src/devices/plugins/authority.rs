@@ -1,9 +1,10 @@
 //! Replaces the request headers of an HTTP/2 connection, so that common device plugins can
 //! register.
 //!
-//! gRPC clients that dial a Unix socket by its path send that path as `:authority`, which the `h2` crate rejects as malformed
-//! (<https://github.com/hyperium/h2/pull/487>). The registration service has a single method and reads no metadata. So each header
-//! block is replaced as a whole, which needs no decoder for HPACK.
+//! gRPC clients that dial a Unix socket by its path send that path as `:authority`, which the `h2`
+//! crate rejects as malformed (<https://github.com/hyperium/h2/pull/487>). The registration service
+//! has a single method and reads no metadata. So each header block is replaced as a whole, which
+//! needs no decoder for HPACK.
 
 use std::io;
 
@@ -11,7 +12,8 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use super::messages::REGISTER;
 
-/// The lengths of the connection preface and of a frame's header, the frame types, and the flags (RFC 9113).
+/// The lengths of the connection preface and of a frame's header, the frame types, and the flags
+/// (RFC 9113).
 const PREFACE_BYTES: u64 = 24;
 const FRAME_HEADER_BYTES: usize = 9;
 const HEADERS: u8 = 0x1;
@@ -45,8 +47,8 @@ pub async fn replace_headers(
     }
 }
 
-/// The headers as literals without indexing (RFC 7541, section 6.2.2). Each string is shorter than 127 bytes, so its length takes
-/// one byte.
+/// The headers as literals without indexing (RFC 7541, section 6.2.2). Each string is shorter than
+/// 127 bytes, so its length takes one byte.
 pub(super) fn header_block(authority: &str) -> Vec<u8> {
     let headers = [
         (":method", "POST"),

@@ -1,4 +1,5 @@
-//! The messages of the device plugin API `v1beta1` that the agent uses. Field numbers follow the specification.
+//! The messages of the device plugin API `v1beta1` that the agent uses. Field numbers follow the
+//! specification.
 
 use std::collections::BTreeMap;
 
@@ -81,7 +82,8 @@ pub struct AllocateResponse {
     pub containers: Vec<ContainerEdits>,
 }
 
-/// `ContainerAllocateResponse`. It is stored as JSON too, so the names of its fields must not change.
+/// `ContainerAllocateResponse`. It is stored as JSON too, so the names of its fields must not
+/// change.
 #[derive(Clone, PartialEq, Message, Serialize, Deserialize)]
 pub struct ContainerEdits {
     #[prost(btree_map = "string, string", tag = "1")]

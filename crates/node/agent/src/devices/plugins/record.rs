@@ -1,5 +1,5 @@
-//! The files in which the agent records the resources of device plugins and the devices of each pod, and the changes that a
-//! container gets for its devices.
+//! The files in which the agent records the resources of device plugins and the devices of each
+//! pod, and the changes that a container gets for its devices.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
@@ -19,7 +19,8 @@ use crate::pod::PodExt as _;
 /// The name of the node's file in the data directory, and of a pod's file in its own directory.
 const FILE: &str = "device-plugins.json";
 const VERSION: u32 = 1;
-/// Annotations with this prefix list CDI names. containerd and CRI-O resolve them, but Docker does not.
+/// Annotations with this prefix list CDI names. containerd and CRI-O resolve them, but Docker does
+/// not.
 const CDI_ANNOTATION: &str = "cdi.k8s.io/";
 
 #[derive(Serialize, Deserialize)]

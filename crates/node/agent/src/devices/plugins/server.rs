@@ -34,7 +34,8 @@ const OWNER_LINK: &str = "kontiki-owner";
 const PERIOD: Duration = Duration::from_secs(5);
 /// The most connections at a time. Further plugins wait until a connection has ended.
 const MAX_CONNECTIONS: usize = 64;
-/// A connection is closed after this time. A plugin only needs it for one call, but may leave it open.
+/// A connection is closed after this time. A plugin only needs it for one call, but may leave it
+/// open.
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
 const BUFFER_BYTES: usize = 4096;
 
@@ -68,7 +69,8 @@ impl DevicePlugins {
         }
         let _ = fs::remove_file(&link);
         symlink(self.own_record(), &link).map_err(with_path(&link))?;
-        // Plugins register again when their socket disappears, or when a new `kubelet.sock` appears.
+        // Plugins register again when their socket disappears, or when a new `kubelet.sock`
+        // appears.
         remove_sockets(&self.dir);
         let listener = UnixListener::bind(&socket).map_err(with_path(&socket))?;
         Ok((listener, lock))

@@ -30,7 +30,8 @@ const ENDPOINT: &str = "gpu.sock";
 /// Long enough for a loaded machine. A test that passes does not wait for it.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A plugin that prefers the devices with the highest ids, and fails to allocate the device `broken`.
+/// A plugin that prefers the devices with the highest ids, and fails to allocate the device
+/// `broken`.
 #[derive(Clone)]
 struct FakePlugin {
     /// `None` ends the stream.

@@ -1,4 +1,5 @@
-//! Docker's credential helpers: `docker-credential-NAME get` reads a registry's address and prints its credentials.
+//! Docker's credential helpers: `docker-credential-NAME get` reads a registry's address and prints
+//! its credentials.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -22,7 +23,8 @@ const NOT_FOUND: &[u8] = b"credentials not found in native keychain";
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Helpers {
-    /// Helpers by registry. An empty name means that the registry's credentials are in the file itself.
+    /// Helpers by registry. An empty name means that the registry's credentials are in the file
+    /// itself.
     cred_helpers: BTreeMap<String, String>,
     /// The helper for all other registries.
     creds_store: String,

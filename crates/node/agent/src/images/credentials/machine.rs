@@ -1,5 +1,5 @@
-//! The credentials of the machine, which all of its pods may use: those of the kubelet's credential provider plugins, then those
-//! that Docker's own client would use.
+//! The credentials of the machine, which all of its pods may use: those of the kubelet's credential
+//! provider plugins, then those that Docker's own client would use.
 
 use std::ffi::OsString;
 use std::io;
@@ -17,7 +17,8 @@ use super::{Config, home, matching, program, registry_of, without_bom};
 /// The places where a node finds registry credentials of its own; none by default.
 #[derive(Clone, Default)]
 pub struct CredentialSources {
-    /// The config file of Docker's client. It is read for each pull, so that `docker login` takes effect at once.
+    /// The config file of Docker's client. It is read for each pull, so that `docker login` takes
+    /// effect at once.
     pub docker_config: Option<PathBuf>,
     /// The search path for Docker's credential helpers; the agent's `PATH` if absent.
     pub helper_path: Option<OsString>,
@@ -55,7 +56,8 @@ pub struct MachineCredentials {
 }
 
 impl MachineCredentials {
-    /// The credentials for a repository, in the order in which to try them, and the sources that have failed.
+    /// The credentials for a repository, in the order in which to try them, and the sources that
+    /// have failed.
     pub async fn find(
         &self,
         sources: &CredentialSources,

@@ -1,4 +1,5 @@
-//! Runs a program that prints credentials: a credential helper of Docker, or a credential provider plugin of the kubelet.
+//! Runs a program that prints credentials: a credential helper of Docker, or a credential provider
+//! plugin of the kubelet.
 
 use std::io;
 use std::process::{ExitStatus, Stdio};
@@ -17,7 +18,8 @@ const OUTPUT_BYTES: u64 = 1 << 20;
 /// How much of a failed program's output is logged.
 const LOGGED_CHARS: usize = 500;
 
-/// The messages of these errors end up in events, which a pod's owner can read. So they never quote the program's output.
+/// The messages of these errors end up in events, which a pod's owner can read. So they never quote
+/// the program's output.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("it is not installed, or not in the agent's PATH")]
@@ -56,7 +58,8 @@ impl Output {
             let invalid = |_| Error::InvalidResponse("it is not the expected JSON object");
             return serde_json::from_slice(&self.stdout).map_err(invalid);
         }
-        // Docker's helpers print their errors to standard output. JSON there may be a response with credentials.
+        // Docker's helpers print their errors to standard output. JSON there may be a response with
+        // credentials.
         let stdout = self.stdout.trim_ascii();
         let stdout = if stdout.contains(&b'{') { &[] } else { stdout };
         let text = [stdout, self.stderr.trim_ascii()].join(&b' ');
@@ -82,7 +85,8 @@ impl Drop for KillGroupOnDrop {
 pub async fn run(mut command: Command, input: &[u8]) -> Result<Output, Error> {
     let sets_home = command.as_std().get_envs().any(|(name, _)| name == "HOME");
     if !sets_home {
-        // systemd sets no HOME for a system service, and the clouds' tools look for their settings there.
+        // systemd sets no HOME for a system service, and the clouds' tools look for their settings
+        // there.
         command.env("HOME", super::home());
     }
     let mut child = command

@@ -1,5 +1,6 @@
-//! The kubelet's credential provider plugins, with which clouds give a machine access to their registries (upstream
-//! `pkg/credentialprovider/plugin`). A plugin reads a `CredentialProviderRequest` and prints a `CredentialProviderResponse`.
+//! The kubelet's credential provider plugins, with which clouds give a machine access to their
+//! registries (upstream `pkg/credentialprovider/plugin`). A plugin reads a
+//! `CredentialProviderRequest` and prints a `CredentialProviderResponse`.
 
 pub mod config;
 
@@ -143,7 +144,8 @@ mod tests {
 
     const VERSION: &str = "credentialprovider.kubelet.k8s.io/v1";
 
-    /// A plugin that prints a valid response with `overrides`, and logs its argument, a variable and its request.
+    /// A plugin that prints a valid response with `overrides`, and logs its argument, a variable
+    /// and its request.
     fn plugin(dir: &TempDir, overrides: &Value) -> CredentialProvider {
         let mut response = json!({
             "apiVersion": VERSION, "kind": "CredentialProviderResponse", "cacheKeyType": "Image",

@@ -1,4 +1,5 @@
-//! Lets simultaneous callers share one result, so that the hundred replicas of a Deployment do not start a hundred helpers.
+//! Lets simultaneous callers share one result, so that the hundred replicas of a Deployment do not
+//! start a hundred helpers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,8 +19,8 @@ impl<T> Default for SingleFlight<T> {
 }
 
 impl<T: Clone> SingleFlight<T> {
-    /// Awaits `work`, unless another caller is already running this program with this input. If that caller is cancelled, one
-    /// of the others takes over.
+    /// Awaits `work`, unless another caller is already running this program with this input. If
+    /// that caller is cancelled, one of the others takes over.
     pub async fn run(&self, program: &str, input: &str, work: impl Future<Output = T>) -> T {
         let cell = {
             let mut running = self.0.lock();

@@ -1,5 +1,6 @@
-//! Keeps the rules of a Service linear in its size. A node needs an entry for each combination of a port, an address and an
-//! endpoint. Beyond a budget, it uses only some endpoints of each port, and different nodes use different ones.
+//! Keeps the rules of a Service linear in its size. A node needs an entry for each combination of a
+//! port, an address and an endpoint. Beyond a budget, it uses only some endpoints of each port, and
+//! different nodes use different ones.
 
 /// The budget of a Service: the base number of entries, the entries that each of its ports and
 /// endpoints adds, and the maximum.

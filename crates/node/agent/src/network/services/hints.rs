@@ -1,6 +1,7 @@
-//! Selects the endpoints that are meant for this node by the hints of their slices, for `trafficDistribution` and
-//! topology-aware routing (upstream's `CategorizeEndpoints`). Hints are only used if all ready endpoints have one and some of
-//! them are for this node. Otherwise the remaining endpoints would be overloaded.
+//! Selects the endpoints that are meant for this node by the hints of their slices, for
+//! `trafficDistribution` and topology-aware routing (upstream's `CategorizeEndpoints`). Hints are
+//! only used if all ready endpoints have one and some of them are for this node. Otherwise the
+//! remaining endpoints would be overloaded.
 
 use kontiki_network::{Address, Endpoint};
 use kontiki_proto::node::FeedEndpoint;

@@ -1,7 +1,7 @@
 //! Chooses the pods to preempt for a critical pod (upstream `pkg/kubelet/preemption`).
 //!
-//! As few pods as possible are preempted: BestEffort first, then Burstable, then Guaranteed. Among pods that cover the shortfall
-//! equally well, the one with the smaller requests is chosen.
+//! As few pods as possible are preempted: BestEffort first, then Burstable, then Guaranteed. Among
+//! pods that cover the shortfall equally well, the one with the smaller requests is chosen.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -44,7 +44,8 @@ impl Shortfall {
         Self(needs)
     }
 
-    /// How far a pod is from covering the shortfall. All resources have the same weight, whatever their unit.
+    /// How far a pod is from covering the shortfall. All resources have the same weight, whatever
+    /// their unit.
     fn distance(&self, candidate: &Candidate) -> f64 {
         let squares = self.0.iter().map(|(resource, amount)| {
             let rest = amount.saturating_sub(candidate.frees(resource)).max(0);
@@ -78,7 +79,8 @@ fn is_preemptable(pod: &Pod, to: &Pod) -> bool {
     !is_critical(pod) || priorities.is_some_and(|(critical, own)| critical > own)
 }
 
-/// The pods to preempt for a critical pod, or `None` if preempting all candidates would not suffice.
+/// The pods to preempt for a critical pod, or `None` if preempting all candidates would not
+/// suffice.
 pub fn pods_to_preempt(
     critical: &Pod,
     others: &[Arc<Pod>],
@@ -98,7 +100,8 @@ pub fn pods_to_preempt(
     };
     let [best_effort, burstable, guaranteed] =
         ["BestEffort", "Burstable", "Guaranteed"].map(of_class);
-    // Take from each QoS class only what would still be missing if all pods of the lower classes were preempted.
+    // Take from each QoS class only what would still be missing if all pods of the lower classes
+    // were preempted.
     let lesser = best_effort.iter().chain(&burstable);
     let mut picked = needs.without(lesser).pick(guaranteed)?;
     let preempted = best_effort.iter().chain(&picked);

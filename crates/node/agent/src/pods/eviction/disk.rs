@@ -67,7 +67,8 @@ async fn volumes(node: &NodeInfo, pod: &Arc<Pod>) -> BTreeMap<String, u64> {
     measured.await.unwrap_or_default()
 }
 
-/// The disk usage of all files below a directory, without following links or entering other file systems.
+/// The disk usage of all files below a directory, without following links or entering other file
+/// systems.
 pub fn size(dir: &Path) -> u64 {
     const BLOCK: u64 = 512;
     let Ok(top) = fs::symlink_metadata(dir) else {
@@ -95,7 +96,8 @@ pub fn size(dir: &Path) -> u64 {
     bytes
 }
 
-/// The eviction message for a pod that exceeds a storage limit. Pods without limits are not measured.
+/// The eviction message for a pod that exceeds a storage limit. Pods without limits are not
+/// measured.
 pub(super) async fn over_limit(
     node: &NodeInfo,
     runtime: &dyn Runtime,

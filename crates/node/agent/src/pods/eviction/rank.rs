@@ -38,7 +38,8 @@ impl Candidate {
     }
 }
 
-/// Orders pods for eviction: those that exceed their request first, then by ascending priority, then by descending excess.
+/// Orders pods for eviction: those that exceed their request first, then by ascending priority,
+/// then by descending excess.
 pub(super) fn rank(mut all: Vec<Candidate>, resource: &str) -> Vec<Candidate> {
     all.sort_by_key(|it| {
         let over = it.used as i128 - i128::from(it.request(resource));

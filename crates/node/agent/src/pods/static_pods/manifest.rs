@@ -80,7 +80,8 @@ fn read_one(kind: &Kind, node: &NodeInfo, path: &Path) -> Result<Pod, Error> {
     pod(kind, &node.name, &path.to_string_lossy(), text)
 }
 
-/// Completes a manifest like upstream: the pod is named after its node, and its uid is a hash of its content.
+/// Completes a manifest like upstream: the pod is named after its node, and its uid is a hash of
+/// its content.
 fn pod(kind: &Kind, node_name: &str, path: &str, text: impl AsRef<[u8]>) -> Result<Pod, Error> {
     let document = kontiki_yaml::first_document(text.as_ref(), Limits::REQUEST)?;
     if document.has_ignored_rest {

@@ -1,7 +1,9 @@
-//! The checkpoint of a pod: a file that says which containers were started, how they ended, and whether the pod has failed.
+//! The checkpoint of a pod: a file that says which containers were started, how they ended, and
+//! whether the pod has failed.
 //!
-//! The engine forgets containers that somebody removes, and a status may never reach the API. The file is
-//! `checkpoints/UID.json`. It lies outside the pod's directory, because it has to outlast an eviction and `kontiki down`.
+//! The engine forgets containers that somebody removes, and a status may never reach the API. The
+//! file is `checkpoints/UID.json`. It lies outside the pod's directory, because it has to outlast
+//! an eviction and `kontiki down`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -82,7 +84,8 @@ pub enum Durability {
 }
 
 impl Attempt {
-    /// The container as far as it is recorded. The engine's description replaces it if the container still exists.
+    /// The container as far as it is recorded. The engine's description replaces it if the
+    /// container still exists.
     pub(super) fn to_container(&self) -> Container {
         let is_recursive = self.recursive_read_only.then(|| "true".to_owned());
         let known = [
@@ -147,8 +150,8 @@ impl Checkpoint {
         attempts.filter_map(|it| Some((it.id.clone(), it.termination_message.clone()?))).collect()
     }
 
-    /// The ids of containers that were about to start when the machine went down. They may have run even if the engine lists
-    /// them as created, because it notes a start only afterwards.
+    /// The ids of containers that were about to start when the machine went down. They may have run
+    /// even if the engine lists them as created, because it notes a start only afterwards.
     pub fn interrupted_starts(&self) -> impl Iterator<Item = &str> {
         let has_rebooted = self.boot_id != *BOOT_ID;
         let attempts = self.attempts.iter();
@@ -163,7 +166,8 @@ impl Checkpoint {
         self.failure.is_none() && attempts.all(|it| it.container == labels::PAUSE)
     }
 
-    /// Reads the checkpoint of a pod. Without one, as after an upgrade, the pod's status in the API is the only record.
+    /// Reads the checkpoint of a pod. Without one, as after an upgrade, the pod's status in the API
+    /// is the only record.
     pub fn load(node: &NodeInfo, pod_uid: &str) -> Option<Self> {
         let path = path(node, pod_uid)?;
         // A loss of power can leave a buffered write empty.

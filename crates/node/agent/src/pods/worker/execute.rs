@@ -9,7 +9,8 @@ use super::plan::Step;
 use crate::pod::PodExt as _;
 
 impl Worker {
-    /// Executes the steps of a plan. Until the pod runs, they belong to the trace of the request that created it.
+    /// Executes the steps of a plan. Until the pod runs, they belong to the trace of the request
+    /// that created it.
     pub(super) async fn execute(&mut self, steps: Vec<Step>) -> Result<(), RuntimeError> {
         let annotations = self.pod.metadata.annotations.as_ref();
         let context = annotations

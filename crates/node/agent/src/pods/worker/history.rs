@@ -25,13 +25,14 @@ pub enum Observation {
     Recorded,
     /// The container runs although its attempt is over, so somebody else has started it.
     Stray,
-    /// The container only has the labels of another one, for example from an image that was committed from it.
+    /// The container only has the labels of another one, for example from an image that was
+    /// committed from it.
     Copy,
 }
 
 impl PodContainers {
-    /// Records the engine's description of a container. `existing` has the ids of the containers that the engine is known to
-    /// have, and `unix_ms` is the current time.
+    /// Records the engine's description of a container. `existing` has the ids of the containers
+    /// that the engine is known to have, and `unix_ms` is the current time.
     pub fn observe(
         &mut self,
         mut found: Container,
@@ -113,8 +114,9 @@ impl PodContainers {
         }
         let sandbox = self.sandbox().cloned();
         for container in self.0.iter_mut().filter(|it| is_unassigned(it)) {
-            // Every agent stops all containers before it replaces a sandbox. So times are only needed for an exited container
-            // of a pod that has had several sandboxes, about which nothing else is known.
+            // Every agent stops all containers before it replaces a sandbox. So times are only
+            // needed for an exited container of a pod that has had several sandboxes, about which
+            // nothing else is known.
             let own = sandbox.as_ref().filter(|sandbox| {
                 sandbox.attempt() == 0
                     || container.state.is_running()
@@ -142,8 +144,8 @@ fn is_removed_before_start(state: &ContainerState) -> bool {
     matches!(state, ContainerState::Exited { code: 0, started_ms: 0, error, .. } if error.is_empty())
 }
 
-/// Whether the recorded process has ended and the container was started again, as `docker restart` does. Start times are only
-/// compared for equality, so a change of the clock does not matter.
+/// Whether the recorded process has ended and the container was started again, as `docker restart`
+/// does. Start times are only compared for equality, so a change of the clock does not matter.
 fn is_another_run(recorded: &Container, found: &Container) -> bool {
     let ContainerState::Running { started_ms } = recorded.state else {
         return false;

@@ -1,4 +1,5 @@
-//! Messages to a pod worker. It is level-triggered: newer messages replace older ones, so the mailbox cannot grow.
+//! Messages to a pod worker. It is level-triggered: newer messages replace older ones, so the
+//! mailbox cannot grow.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,7 +46,8 @@ pub struct Inbox {
 pub struct Mailbox {
     inbox: Mutex<Inbox>,
     notify: Notify,
-    /// A separate `Notify` for `wait_for_end`, so that it does not consume the wake-up of the main loop.
+    /// A separate `Notify` for `wait_for_end`, so that it does not consume the wake-up of the main
+    /// loop.
     notify_end: Notify,
     is_settled: AtomicBool,
 }
@@ -102,7 +104,8 @@ impl Mailbox {
         self.notify_end.notify_one();
     }
 
-    /// Called by the worker when its pod has terminated and has freed all memory and disk that it can.
+    /// Called by the worker when its pod has terminated and has freed all memory and disk that it
+    /// can.
     pub fn set_settled(&self) {
         self.is_settled.store(true, Ordering::Release);
     }

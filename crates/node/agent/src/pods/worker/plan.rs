@@ -1,4 +1,5 @@
-//! Computes the next steps for a pod, as a pure function of its spec, its containers and the worker's state.
+//! Computes the next steps for a pod, as a pure function of its spec, its containers and the
+//! worker's state.
 //!
 //! This is level-triggered: the result does not depend on how the current state came about.
 
@@ -53,7 +54,8 @@ pub struct Resize {
 pub struct WorkerState {
     /// Restart back-off by container name.
     pub restarts: BTreeMap<String, RestartBackoff>,
-    /// When each container was last started by this worker, by name. Like all times here, it is on the monotonic clock.
+    /// When each container was last started by this worker, by name. Like all times here, it is on
+    /// the monotonic clock.
     pub launched_ms: BTreeMap<String, u64>,
     /// When the last exit of each container was noticed, by name.
     pub exited_ms: BTreeMap<String, u64>,
@@ -61,7 +63,8 @@ pub struct WorkerState {
     pub failed_starts: BTreeMap<String, (Waiting, u64)>,
     /// The ids of containers whose startup probe has succeeded.
     pub started: BTreeSet<String>,
-    /// The id of the container whose postStart hook is running. It counts as started after the hook has ended.
+    /// The id of the container whose postStart hook is running. It counts as started after the hook
+    /// has ended.
     pub in_post_start: Option<String>,
     /// The ids of containers whose readiness probe succeeds.
     pub ready: BTreeSet<String>,
@@ -78,8 +81,8 @@ pub struct WorkerState {
     pub is_terminal: bool,
     /// The last status is final, whatever happens to the containers.
     pub keeps_status: bool,
-    /// All containers have stopped, but the pod's devices are still in use. This must not be reported yet, because the control
-    /// plane would reassign the devices.
+    /// All containers have stopped, but the pod's devices are still in use. This must not be
+    /// reported yet, because the control plane would reassign the devices.
     pub keeps_devices: bool,
 }
 
@@ -233,7 +236,8 @@ impl Planner<'_> {
         });
     }
 
-    /// Updates the resources of a container to its spec, by a restart if its resize policy demands that.
+    /// Updates the resources of a container to its spec, by a restart if its resize policy demands
+    /// that.
     fn resize(&mut self, running: &Container) {
         let Some(desired) = desired_resources(self.pod, running) else {
             return;
@@ -366,7 +370,8 @@ pub fn desired_resources(pod: &Pod, running: &Container) -> Option<ContainerReso
     (desired != running.resources).then_some(desired)
 }
 
-/// Whether a running container has finished its postStart hook and passed its startup probe, if it has them.
+/// Whether a running container has finished its postStart hook and passed its startup probe, if it
+/// has them.
 pub fn is_started(spec: &Spec, running: &Container, state: &WorkerState) -> bool {
     let is_probed = spec.startup_probe.is_none() || state.started.contains(&running.id);
     is_probed && state.in_post_start.as_ref() != Some(&running.id)

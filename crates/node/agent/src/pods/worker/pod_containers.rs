@@ -1,4 +1,5 @@
-//! The recorded containers of a pod, by container name and attempt. The engine may no longer have those that have exited.
+//! The recorded containers of a pod, by container name and attempt. The engine may no longer have
+//! those that have exited.
 
 use k8s_openapi::api::core::v1::{Container as Spec, Pod};
 use kontiki_runtime::{Container, ContainerState, labels};
@@ -120,7 +121,8 @@ impl PodContainers {
         self.newest(name).map_or(0, |newest| newest.attempt() + 1)
     }
 
-    /// Exited containers that can be removed: all but the last two attempts, and all but the latest pause container.
+    /// Exited containers that can be removed: all but the last two attempts, and all but the latest
+    /// pause container.
     pub fn removable(&self) -> Vec<String> {
         let newer = |container: &Container| {
             self.attempts_of(container.container())

@@ -16,7 +16,8 @@ const DEVICES_RETRY: Duration = Duration::from_secs(2);
 const ANNOTATIONS_SINCE: u32 = 24;
 
 impl Worker {
-    /// Keeps the pod's cgroup up to date, and allocates its devices. Returns how long to wait if the pod cannot start yet.
+    /// Keeps the pod's cgroup up to date, and allocates its devices. Returns how long to wait if
+    /// the pod cannot start yet.
     pub(super) async fn provision(&mut self) -> Option<Duration> {
         let is_running = self.containers.running().next().is_some();
         if self.state.is_terminal {
@@ -34,7 +35,8 @@ impl Worker {
             allocated = self.deps.device_plugins.allocate(&self.pod) => allocated.err()?,
             () = self.mailbox.wait_for_end() => return Some(Duration::ZERO),
         };
-        // A pod that has run before is not rejected, because its devices may only be missing since a reboot.
+        // A pod that has run before is not rejected, because its devices may only be missing since
+        // a reboot.
         if error.is_temporary() || !is_new(&self.pod) {
             let message = format!("Failed to allocate devices; retrying: {error}");
             self.record_warning(None, "FailedAllocateDevices", &message);
@@ -47,7 +49,8 @@ impl Worker {
         None
     }
 
-    /// Prepares the machine for a container that is about to be created. Returns the container with its cgroup.
+    /// Prepares the machine for a container that is about to be created. Returns the container with
+    /// its cgroup.
     pub(super) async fn provision_container(
         &self,
         spec: &ContainerSpec,

@@ -1,7 +1,7 @@
 //! Frees the resources of a terminated pod, whose object may stay for days.
 //!
-//! As with a kubelet, every such pod loses its volumes, and keeps its containers for their logs. An evicted pod also loses its
-//! containers, because their files may be what it was evicted for.
+//! As with a kubelet, every such pod loses its volumes, and keeps its containers for their logs. An
+//! evicted pod also loses its containers, because their files may be what it was evicted for.
 
 use kontiki_runtime::Error as RuntimeError;
 
@@ -11,7 +11,8 @@ use crate::pod::PodExt as _;
 use crate::volumes::dirs;
 
 impl Worker {
-    /// Reclaims the pod's resources once, after its terminal status is reported and all containers have stopped.
+    /// Reclaims the pod's resources once, after its terminal status is reported and all containers
+    /// have stopped.
     pub(super) async fn reclaim(&mut self) -> Result<(), RuntimeError> {
         if !self.state.is_terminal || self.is_reclaimed {
             return Ok(());

@@ -1,4 +1,5 @@
-//! Keeps the worker's record of its pod: restores it, checks it against the engine, and saves it as a checkpoint.
+//! Keeps the worker's record of its pod: restores it, checks it against the engine, and saves it as
+//! a checkpoint.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +26,8 @@ pub(super) struct Record {
 }
 
 impl Worker {
-    /// Restores the record from the checkpoint and from the pod's status, either of which may be ahead of the other.
+    /// Restores the record from the checkpoint and from the pod's status, either of which may be
+    /// ahead of the other.
     pub(super) fn restore(&mut self) {
         if let Some(saved) = Checkpoint::load(&self.deps.node, self.pod.uid()) {
             self.containers = saved.containers();
@@ -157,8 +159,8 @@ impl Worker {
         }
     }
 
-    /// Kills a container that runs although its attempt is over. It gets no grace period, because its successor may be running,
-    /// or it may be one that must run only once.
+    /// Kills a container that runs although its attempt is over. It gets no grace period, because
+    /// its successor may be running, or it may be one that must run only once.
     async fn kill_stray(&self, id: &str) -> Result<(), RuntimeError> {
         let found = self.containers.get(id).filter(|found| !found.is_pause());
         let name = found.map(|found| found.container());
@@ -175,7 +177,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Removes a container from the engine and from the record: one that never ran, or whose result is no longer reported.
+    /// Removes a container from the engine and from the record: one that never ran, or whose result
+    /// is no longer reported.
     pub(super) async fn discard(&mut self, id: &str) -> Result<(), RuntimeError> {
         self.deps.runtime.remove(id).await?;
         for removed in self.containers.0.extract_if(.., |found| found.id == id) {

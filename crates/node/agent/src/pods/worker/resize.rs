@@ -1,7 +1,7 @@
 //! Changes the resources of a running pod (upstream `pkg/kubelet/allocation`).
 //!
-//! If a resize does not fit on the node, the pod keeps its resources, its status contains the reason, and the resize is tried
-//! again later.
+//! If a resize does not fit on the node, the pod keeps its resources, its status contains the
+//! reason, and the resize is tried again later.
 
 use std::sync::Arc;
 
@@ -19,7 +19,8 @@ const DEFERRED_MS: u64 = 10_000;
 const FAILED_MS: u64 = 30_000;
 
 impl Worker {
-    /// Accepts a new version of the pod. It keeps its old resources if the new ones do not fit on the node.
+    /// Accepts a new version of the pod. It keeps its old resources if the new ones do not fit on
+    /// the node.
     pub(super) fn update_pod(&mut self, pod: Arc<Pod>) {
         // A changed image is tried at once.
         let image = |pod: &Pod, name: &str| pod.container(name)?.image.clone();
@@ -54,8 +55,8 @@ impl Worker {
         self.desired = Some(pod);
     }
 
-    /// Replaces the pod. A changed image or changed resources may fix a crashing container, so they reset its back-off (upstream
-    /// `GetBackoffKey`).
+    /// Replaces the pod. A changed image or changed resources may fix a crashing container, so they
+    /// reset its back-off (upstream `GetBackoffKey`).
     fn replace_pod(&mut self, pod: Arc<Pod>) {
         let causes = |pod: &Pod, name: &str| {
             let container = pod.container(name)?;

@@ -1,4 +1,5 @@
-//! The sandbox of a pod: the pause container that holds its namespaces, and its connection to the network.
+//! The sandbox of a pod: the pause container that holds its namespaces, and its connection to the
+//! network.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -106,7 +107,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Allocates the pod's address and writes its files. Returns its runtime handler and its host name.
+    /// Allocates the pod's address and writes its files. Returns its runtime handler and its host
+    /// name.
     async fn prepare_sandbox(&mut self) -> Result<(String, String), Error> {
         if self.pod.spec().host_users == Some(false) {
             // The engine maps users for all of its containers or for none.
@@ -140,7 +142,8 @@ impl Worker {
         Err(RuntimeError::Refused(message))
     }
 
-    /// Connects the pod to the network through the process of its pause container. Returns its address.
+    /// Connects the pod to the network through the process of its pause container. Returns its
+    /// address.
     async fn attach(
         &self,
         sandbox: String,
@@ -246,8 +249,8 @@ impl Worker {
         })
     }
 
-    /// Connects the running sandbox to the network, unless that is done already. The address of a sandbox from before a restart
-    /// of the agent is in its label.
+    /// Connects the running sandbox to the network, unless that is done already. The address of a
+    /// sandbox from before a restart of the agent is in its label.
     async fn adopt_sandbox(&mut self) -> Result<(), Error> {
         let Some(sandbox) = self.containers.running_sandbox() else {
             return Ok(());

@@ -21,7 +21,8 @@ use crate::probes::check;
 pub(super) const RETRY_MS: u64 = 5_000;
 
 impl Worker {
-    /// Starts a container, unless it is no longer needed. A failure is recorded for the pod's status.
+    /// Starts a container, unless it is no longer needed. A failure is recorded for the pod's
+    /// status.
     pub(super) async fn start(&mut self, spec: &Spec, attempt: u32) -> Result<(), RuntimeError> {
         if !self.should_start(spec) {
             return Ok(());
@@ -92,7 +93,8 @@ impl Worker {
         self.launch(spec, &container_spec).await
     }
 
-    /// Fills the empty volumes of a Compose service from its image. Returns whether the container should start now.
+    /// Fills the empty volumes of a Compose service from its image. Returns whether the container
+    /// should start now.
     async fn fill_volumes(&mut self, spec: &Spec, image: &Image, sandbox: &str) -> bool {
         let fills = compose::volumes_to_populate(&self.deps.volumes, &self.pod, spec, image);
         if fills.is_empty() {
@@ -138,8 +140,8 @@ impl Worker {
         !is_over && !self.pod.container(&spec.name).is_some_and(is_changed)
     }
 
-    /// Awaits a slow step of a container's start, and keeps reconciling the rest of the pod meanwhile. Returns `None` if the
-    /// container should no longer start.
+    /// Awaits a slow step of a container's start, and keeps reconciling the rest of the pod
+    /// meanwhile. Returns `None` if the container should no longer start.
     pub(super) async fn while_reconciling<T>(
         &mut self,
         spec: &Spec,
@@ -172,7 +174,8 @@ impl Worker {
             }
             self.refresh_volumes().await;
             self.run_probes();
-            // Not `report`, because the control plane reassigns the pod's devices when it learns that the pod has ended.
+            // Not `report`, because the control plane reassigns the pod's devices when it learns
+            // that the pod has ended.
             if let Err(error) = self.report_state().await {
                 tracing::warn!(%error, pod = %self.full_name(), "failed to report the status of a starting pod; retrying");
             }
@@ -236,7 +239,8 @@ impl Worker {
         }
     }
 
-    /// Removes an attempt that was created and never started, if it cannot be reused: its sandbox is gone, or it was renamed.
+    /// Removes an attempt that was created and never started, if it cannot be reused: its sandbox
+    /// is gone, or it was renamed.
     async fn discard_outdated(
         &mut self,
         spec: &Spec,
@@ -253,8 +257,8 @@ impl Worker {
         }
     }
 
-    /// Writes a created container into the checkpoint, so that it counts as having run whatever happens next. Returns whether
-    /// it may be started.
+    /// Writes a created container into the checkpoint, so that it counts as having run whatever
+    /// happens next. Returns whether it may be started.
     async fn record_start(&mut self, spec: &Spec, id: &str) -> Result<bool, RuntimeError> {
         self.inspect(id).await?;
         if !self.is_created(id) {
@@ -274,8 +278,8 @@ impl Worker {
         Ok(true)
     }
 
-    /// Handles a container that was created, but cannot run. The engine usually keeps it as exited, which causes restart and
-    /// back-off as usual.
+    /// Handles a container that was created, but cannot run. The engine usually keeps it as exited,
+    /// which causes restart and back-off as usual.
     async fn handle_start_error(
         &mut self,
         spec: &Spec,
@@ -292,8 +296,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Runs the postStart hook. Until it finishes, the container counts as being created; if it fails, the container is
-    /// stopped.
+    /// Runs the postStart hook. Until it finishes, the container counts as being created; if it
+    /// fails, the container is stopped.
     async fn run_post_start_hook(&mut self, spec: &Spec, id: &str) {
         let lifecycle = spec.lifecycle.as_ref();
         let Some(hook) = lifecycle.and_then(|lifecycle| lifecycle.post_start.as_ref()) else {

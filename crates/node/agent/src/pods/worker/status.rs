@@ -1,4 +1,5 @@
-//! Computes a pod's status, as a pure function of its containers, the worker's state and the previous status.
+//! Computes a pod's status, as a pure function of its containers, the worker's state and the
+//! previous status.
 
 use std::collections::BTreeMap;
 
@@ -113,7 +114,8 @@ pub fn is_evicted(status: &PodStatus) -> bool {
     status.reason.as_deref() == Some(EVICTED)
 }
 
-/// Whether a status can no longer change. The control plane may fail a pod whose containers have yet to be stopped.
+/// Whether a status can no longer change. The control plane may fail a pod whose containers have
+/// yet to be stopped.
 pub fn is_final(status: &PodStatus) -> bool {
     status.phase().is_terminal() && !container_statuses(status).any(is_running)
 }
@@ -191,7 +193,8 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
         None => before.and_then(|before| before.last_state.clone()),
     };
     let attempts = newest.map_or(0, |found| found.attempt() as i32);
-    // The container's actual resources. Until a resize is complete, these are the previously reported ones.
+    // The container's actual resources. Until a resize is complete, these are the previously
+    // reported ones.
     let is_resizing_container =
         running.is_some_and(|found| desired_resources(inputs.pod, found).is_some());
     let reported = before.filter(|_| is_resizing_container).and_then(|it| it.resources.clone());
@@ -269,7 +272,8 @@ fn state_of(inputs: &StatusInputs<'_>, found: &Container) -> ContainerState {
     }
 }
 
-/// Upstream's `getPhase`. In addition, a terminal phase is permanent, and is not reached before the pod's devices are free.
+/// Upstream's `getPhase`. In addition, a terminal phase is permanent, and is not reached before the
+/// pod's devices are free.
 fn phase(
     inputs: &StatusInputs<'_>,
     inits: &[ContainerStatus],
@@ -309,7 +313,8 @@ fn is_running(status: &ContainerStatus) -> bool {
     matches!(&status.state, Some(state) if state.running.is_some())
 }
 
-/// The conditions that the agent owns. The server keeps those of other writers, which may be newer than the cached pod.
+/// The conditions that the agent owns. The server keeps those of other writers, which may be newer
+/// than the cached pod.
 fn conditions(
     inputs: &StatusInputs<'_>,
     phase: PodPhase,
@@ -370,7 +375,8 @@ fn is_resizing(inputs: &StatusInputs<'_>) -> bool {
     running.any(|found| desired_resources(inputs.pod, found).is_some())
 }
 
-/// The names of the init containers that have not completed, and of the sidecars that have not started.
+/// The names of the init containers that have not completed, and of the sidecars that have not
+/// started.
 fn incomplete(inits: &[ContainerStatus], pod: &Pod) -> String {
     let sidecar = |name: &str| pod.container(name).is_some_and(is_sidecar);
     inits

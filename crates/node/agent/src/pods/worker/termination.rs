@@ -1,7 +1,7 @@
 //! Stops containers and whole pods: preStop hook, stop signal, grace period, SIGKILL, removal.
 //!
-//! When a pod terminates, all preStop hooks run concurrently. A sidecar is only signalled after all containers that started
-//! after it have exited, or when the grace period is over.
+//! When a pod terminates, all preStop hooks run concurrently. A sidecar is only signalled after all
+//! containers that started after it have exited, or when the grace period is over.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,9 +23,11 @@ use crate::probes::{ProbeKind, check};
 use crate::volumes::dirs;
 use crate::{csi, devices};
 
-/// The minimum time between the stop signal and SIGKILL, even if the hook used up the grace period (as upstream).
+/// The minimum time between the stop signal and SIGKILL, even if the hook used up the grace period
+/// (as upstream).
 const MIN_GRACE: Duration = Duration::from_secs(2);
-/// Caps the grace period, because `Instant` would overflow on the largest values that a pod can specify.
+/// Caps the grace period, because `Instant` would overflow on the largest values that a pod can
+/// specify.
 const MAX_GRACE_S: u64 = u32::MAX as u64;
 /// Interval at which SIGKILL is repeated.
 const KILL_RETRY: Duration = Duration::from_secs(10);
@@ -76,13 +78,15 @@ impl Worker {
                 may_signal: may_signal_rx,
             }),
         );
-        // Readiness probes continue, because a terminating endpoint that still serves may be the only one (KEP-1669).
+        // Readiness probes continue, because a terminating endpoint that still serves may be the
+        // only one (KEP-1669).
         self.probes
             .retain(|(container_id, kind), _| container_id != id || *kind == ProbeKind::Readiness);
         self.terminations.insert(id.to_owned(), Termination { task, deadline: sender, may_signal });
     }
 
-    /// Whether a container may be signalled. In a terminating pod, a sidecar waits for all containers that started after it.
+    /// Whether a container may be signalled. In a terminating pod, a sidecar waits for all
+    /// containers that started after it.
     fn may_signal(&self, name: &str) -> bool {
         let inits = self.pod.init_containers();
         let init_idx = |name: &str| inits.iter().position(|init| init.name == name);
@@ -146,7 +150,8 @@ impl Worker {
         Ok((!running.is_empty()).then_some(super::RESYNC_PERIOD))
     }
 
-    /// Reconciles a pod that is deleted or no longer assigned. Returns `None` once nothing is left of it.
+    /// Reconciles a pod that is deleted or no longer assigned. Returns `None` once nothing is left
+    /// of it.
     pub(super) async fn terminate_pod(&mut self) -> Result<Option<Duration>, RuntimeError> {
         let running = self.stop_running();
         self.waiting.clear();
@@ -220,7 +225,8 @@ impl Worker {
 
     /// Removes the containers of the pod and all else that it has on the node.
     pub(super) async fn remove_all(&mut self) -> Result<(), RuntimeError> {
-        // The list must be current: a container may have been created after the worker was told to stop.
+        // The list must be current: a container may have been created after the worker was told to
+        // stop.
         let uid = self.pod.uid().to_owned();
         let selector = self.deps.node.pod_label_selector(&uid);
         for container in self.deps.runtime.list(selector).await? {
@@ -265,7 +271,8 @@ struct StopTask {
 
 /// Stops a container. The worker aborts this task when the container has exited.
 async fn stop(mut task: StopTask) {
-    // A container that has to wait for sidecar order or for its hook gets a minimum time to handle its signal.
+    // A container that has to wait for sidecar order or for its hook gets a minimum time to handle
+    // its signal.
     let mut needs_min_grace = !*task.may_signal.borrow();
     if let Some(hook) = pre_stop(task.spec.as_ref()) {
         needs_min_grace = true;

@@ -1,4 +1,5 @@
-//! Termination messages: what containers leave in a file, or at the end of their log, for the pod's status.
+//! Termination messages: what containers leave in a file, or at the end of their log, for the pod's
+//! status.
 
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::Path;
@@ -64,8 +65,8 @@ pub(super) fn written_message(node: &NodeInfo, pod_uid: &str, found: &Container)
     String::from_utf8_lossy(&read_message(&file, MESSAGE_BYTES).unwrap_or_default()).into_owned()
 }
 
-/// Reads a message, which a container may write in any size. Like a kubelet, this keeps the file's last [`MESSAGE_BYTES`], and
-/// of those the first `max_bytes`.
+/// Reads a message, which a container may write in any size. Like a kubelet, this keeps the file's
+/// last [`MESSAGE_BYTES`], and of those the first `max_bytes`.
 fn read_message(file: &Path, max_bytes: usize) -> std::io::Result<Vec<u8>> {
     let mut message = Vec::new();
     let mut file = std::fs::File::open(file)?;

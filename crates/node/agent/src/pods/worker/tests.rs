@@ -217,7 +217,8 @@ fn pod(spec: Value) -> Value {
     })
 }
 
-/// A pod with this restart policy and plain containers of these names. Init containers exit with 0 at once.
+/// A pod with this restart policy and plain containers of these names. Init containers exit with 0
+/// at once.
 fn pod_of(policy: &str, inits: &[&str], containers: &[&str]) -> Value {
     let specs = |names: &[&str], args: Value| -> Vec<Value> {
         let spec = |name| json!({"name": name, "image": "img:1", "args": args});

@@ -1,7 +1,8 @@
-//! Creates the volumes of a pod before its first container, and updates them when the underlying objects change.
+//! Creates the volumes of a pod before its first container, and updates them when the underlying
+//! objects change.
 //!
-//! The volumes are refreshed when a ConfigMap or Secret changes, when a token is due, and when a restarted agent adopts running
-//! containers.
+//! The volumes are refreshed when a ConfigMap or Secret changes, when a token is due, and when a
+//! restarted agent adopts running containers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +16,8 @@ use crate::pod::PodExt as _;
 use crate::volumes::{VolumeError, image_volume, nfs, ownership};
 use crate::{csi, devices};
 
-/// The interval at which drivers update volumes whose content changes (`requiresRepublish`), and at which trust bundles and
-/// certificates are checked.
+/// The interval at which drivers update volumes whose content changes (`requiresRepublish`), and at
+/// which trust bundles and certificates are checked.
 const REPUBLISH_MS: u64 = 90_000;
 
 #[derive(Debug, thiserror::Error)]
@@ -50,7 +51,8 @@ impl Volumes {
 }
 
 impl Worker {
-    /// Prepares the volumes before a container starts. Returns `false`, after recording an event, if they are not ready.
+    /// Prepares the volumes before a container starts. Returns `false`, after recording an event,
+    /// if they are not ready.
     pub(super) async fn prepare_volumes(&mut self, spec: &Spec) -> bool {
         // A debugging container may be the first to mount a volume.
         let is_debugging = self.pod.container(&spec.name).is_none();
@@ -87,8 +89,9 @@ impl Worker {
         self.state.delay_start(spec, waiting, self.volumes.retry_ms);
     }
 
-    /// Mounts the NFS volumes of the pod. That takes minutes if a server is unreachable, so the rest of the pod is reconciled
-    /// meanwhile. Returns `None` if the container should no longer start.
+    /// Mounts the NFS volumes of the pod. That takes minutes if a server is unreachable, so the
+    /// rest of the pod is reconciled meanwhile. Returns `None` if the container should no longer
+    /// start.
     async fn mount_nfs_volumes(&mut self, spec: &Spec) -> Option<Result<(), VolumeError>> {
         let (deps, pod) = (Arc::clone(&self.deps), Arc::clone(&self.pod));
         let mut used = pod.used_volumes().into_iter();
@@ -98,8 +101,8 @@ impl Worker {
         self.while_reconciling(spec, nfs::ensure(&deps.node, &deps.cache, &pod)).await
     }
 
-    /// Mounts the image volumes of a container. A missing image is reported like the container's own, and does not block
-    /// containers that do not mount it.
+    /// Mounts the image volumes of a container. A missing image is reported like the container's
+    /// own, and does not block containers that do not mount it.
     async fn mount_image_volumes(&mut self, spec: &Spec) -> bool {
         let (deps, pod) = (Arc::clone(&self.deps), Arc::clone(&self.pod));
         if !deps.node.writes_files || image_volume::mounted_by(&pod, spec).next().is_none() {
@@ -125,7 +128,8 @@ impl Worker {
 
     /// Updates ConfigMaps, Secrets and tokens in the volumes of running containers.
     pub(super) async fn refresh_volumes(&mut self) {
-        // Running containers already have their volumes, which may date from before the agent restarted.
+        // Running containers already have their volumes, which may date from before the agent
+        // restarted.
         if !self.volumes.is_ready && self.containers.running().next().is_some() {
             self.volumes.is_ready = true;
             self.volumes.changed();

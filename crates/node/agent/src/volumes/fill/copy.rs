@@ -1,8 +1,9 @@
 //! Copies a private directory into a volume that pods may change meanwhile.
 //!
-//! Each step acts on one name in an open directory and follows no symbolic link, so nothing outside of the volume is written.
-//! The files go into a hidden directory of the volume, which is renamed once it is complete; then its entries move up. So after
-//! a failure or a crash, the next attempt either starts over or finishes the move.
+//! Each step acts on one name in an open directory and follows no symbolic link, so nothing outside
+//! of the volume is written. The files go into a hidden directory of the volume, which is renamed
+//! once it is complete; then its entries move up. So after a failure or a crash, the next attempt
+//! either starts over or finishes the move.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -36,7 +37,8 @@ pub struct EmptyVolume {
 }
 
 impl EmptyVolume {
-    /// Opens a volume, and cleans up after an interrupted fill. `None` unless it is an empty directory that the agent may read.
+    /// Opens a volume, and cleans up after an interrupted fill. `None` unless it is an empty
+    /// directory that the agent may read.
     pub fn open(path: &Path, id: &str) -> io::Result<Option<Self>> {
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         let root = match open(path, flags, Mode::empty()) {
@@ -63,8 +65,8 @@ impl EmptyVolume {
         set_access(&File::open(stage)?, &self.root.metadata()?)
     }
 
-    /// Copies the private directory with its owners, modes, times, links and extended attributes. Devices, pipes and sockets are
-    /// left out.
+    /// Copies the private directory with its owners, modes, times, links and extended attributes.
+    /// Devices, pipes and sockets are left out.
     pub fn fill(&self, stage: &Path) -> io::Result<()> {
         let found = fs::metadata(stage)?;
         if fs::read_dir(stage)?.next().is_none() {

@@ -51,7 +51,8 @@ impl Lookup<'_> {
             let ips: Vec<A> = hosts.map(|host| host.ip).collect();
             return (!ips.is_empty()).then(|| self.addresses(ips));
         }
-        // The namespace's other Services keep their short names, but another project's `db` never stands in for a missing one.
+        // The namespace's other Services keep their short names, but another project's `db` never
+        // stands in for a missing one.
         let labels: Vec<&str> = name.split('.').collect();
         let (service, inner) = labels.split_last()?;
         let service = family.service(namespace, service)?;

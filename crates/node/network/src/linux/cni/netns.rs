@@ -1,5 +1,6 @@
-//! Keeps a pod's network namespace after its processes have ended, by a bind mount beside the record of the plugins' results.
-//! Otherwise, the kernel would remove it, and a restarted agent could not clean up.
+//! Keeps a pod's network namespace after its processes have ended, by a bind mount beside the
+//! record of the plugins' results. Otherwise, the kernel would remove it, and a restarted agent
+//! could not clean up.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

@@ -10,7 +10,8 @@ use super::failed;
 use crate::{HostPort, Result};
 
 const EXTENSIONS: [&str; 3] = ["conflist", "conf", "json"];
-/// The newest supported version of the specification, which is also the first with the command `STATUS`.
+/// The newest supported version of the specification, which is also the first with the command
+/// `STATUS`.
 const NEWEST: [u32; 3] = [1, 1, 0];
 
 /// The first configuration in a directory, as a list of plugins.

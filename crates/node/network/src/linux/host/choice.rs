@@ -7,7 +7,8 @@
 use std::cmp::Reverse;
 use std::net::IpAddr;
 
-/// For this many polls a lost address is kept, so that a link that flaps or a renewed lease changes nothing.
+/// For this many polls a lost address is kept, so that a link that flaps or a renewed lease changes
+/// nothing.
 const LOST_POLLS: u32 = 3;
 /// The name prefixes of Kontiki's own interfaces, whose addresses belong to the pod network.
 const OWN_INTERFACES: [&str; 4] = ["ktk", "ktp", "ktv", "ktw"];
@@ -143,7 +144,8 @@ mod tests {
 
     const DOCKER: &str = "docker0 172.17.0.1 no-carrier";
 
-    /// Each line is an interface, its address, and options. A number is the metric of a default route.
+    /// Each line is an interface, its address, and options. A number is the metric of a default
+    /// route.
     fn machine(lines: &[&str], only: Option<&str>) -> Vec<Candidate> {
         let (mut addresses, mut routes) = (Vec::new(), Vec::new());
         for line in lines {

@@ -1,4 +1,5 @@
-//! The routes of one address family during a pass of the mesh: first those that need no tunnel, later those through tunnels.
+//! The routes of one address family during a pass of the mesh: first those that need no tunnel,
+//! later those through tunnels.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -53,7 +54,8 @@ impl<'a, A: Address> Family<'a, A> {
         self.routes.set(services, hop).await
     }
 
-    /// Keeps packets to pods without a route of their own from leaving in clear text by the default route.
+    /// Keeps packets to pods without a route of their own from leaving in clear text by the default
+    /// route.
     pub async fn block_unknown(&mut self, cluster_cidr: Cidr<A>) -> Result<()> {
         self.routes.set(cluster_cidr, Hop::Unreachable).await
     }
@@ -90,8 +92,8 @@ impl<'a, A: Address> Family<'a, A> {
         self.settled.iter().any(|(_, path)| *path == Path::Route)
     }
 
-    /// Sets the routes through tunnels. The entries of `unchanged` peers are kept if their routes are still there: both
-    /// disappear when a tunnel goes down.
+    /// Sets the routes through tunnels. The entries of `unchanged` peers are kept if their routes
+    /// are still there: both disappear when a tunnel goes down.
     pub async fn enter_tunnels(
         &mut self,
         handle: &Handle,

@@ -1,4 +1,5 @@
-//! Finds out whether a route of another program, such as a VPN client, takes the packets for the pods of another node.
+//! Finds out whether a route of another program, such as a VPN client, takes the packets for the
+//! pods of another node.
 
 use std::net::Ipv4Addr;
 
@@ -8,7 +9,8 @@ use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute};
 
 use crate::linux::{connect, host};
 
-/// The interface by which packets to the pod address `to` leave, unless they take a tunnel of ours or go straight to `node`.
+/// The interface by which packets to the pod address `to` leave, unless they take a tunnel of ours
+/// or go straight to `node`.
 pub async fn find(to: Ipv4Addr, node: Ipv4Addr) -> Option<String> {
     let handle = connect().ok()?;
     let request = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(to, 32);

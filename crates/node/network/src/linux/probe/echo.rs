@@ -20,7 +20,8 @@ use tokio::time::timeout;
 const ATTEMPTS: usize = 3;
 /// The time between two attempts. A late reply to an earlier one still counts.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(700);
-/// Room for the replies to a round of jumbo frames, and for the requests of other nodes, which a raw socket receives too.
+/// Room for the replies to a round of jumbo frames, and for the requests of other nodes, which a
+/// raw socket receives too.
 const RECEIVE_BUFFER_BYTES: usize = 1 << 20;
 const IP_HEADER_BYTES: usize = 20;
 const ICMP_HEADER_BYTES: usize = 8;
@@ -69,7 +70,8 @@ impl EchoSocket {
         self.waiting.lock().insert(token, sender);
         for _ in 0..ATTEMPTS {
             let attempt = async {
-                // A packet that cannot be sent, for lack of a route or because of a firewall, is as good as lost.
+                // A packet that cannot be sent, for lack of a route or because of a firewall, is as
+                // good as lost.
                 let packet = request(token, size_bytes());
                 drop(self.socket.send_to(&packet, (to, 0)).await);
                 tokio::select! {
@@ -103,7 +105,8 @@ impl EchoSocket {
 
 /// An echo request that fills an IP packet of `size_bytes`.
 fn request(token: Token, size_bytes: u16) -> Vec<u8> {
-    // The identifier is random too, so that connection tracking never takes an echo for part of an old exchange.
+    // The identifier is random too, so that connection tracking never takes an echo for part of an
+    // old exchange.
     let mut message = [&[ECHO_REQUEST, 0, 0, 0], &token[..4], &token[..]].concat();
     // The padding is zero and adds nothing to the checksum (RFC 1071).
     let words = message.as_chunks().0.iter().copied();

@@ -14,8 +14,8 @@ use crate::{Address, Cidr, Result};
 
 /// The priority of the rule for a node's own table, which overrides the main table.
 const OWN_TABLE_PRIORITY: u32 = 3999;
-/// The priorities of the rules for the main table. Tailscale's rules begin at 5,210. Nodes that share a machine take different
-/// priorities, so that each removes only its own rules.
+/// The priorities of the rules for the main table. Tailscale's rules begin at 5,210. Nodes that
+/// share a machine take different priorities, so that each removes only its own rules.
 const MAIN_TABLE_PRIORITIES: Range<u32> = 4000..5000;
 
 struct Rule {
@@ -34,8 +34,8 @@ impl Rule {
     }
 }
 
-/// Replaces the rules of the node with this `metric`. Packets from `own_source` use the node's own table, and packets to
-/// `networks` the main table.
+/// Replaces the rules of the node with this `metric`. Packets from `own_source` use the node's own
+/// table, and packets to `networks` the main table.
 pub async fn set<A: Address>(
     handle: &Handle,
     metric: u32,

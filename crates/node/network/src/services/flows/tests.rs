@@ -33,7 +33,8 @@ fn translation(services: &[Service], host_port: Option<u16>) -> Translation {
     table.translation()
 }
 
-/// A Service at 10.96.0.7:53, 203.0.113.1:53, 203.0.113.2:53 and the node port 30053, with endpoints at 10.244.2.HOST:80.
+/// A Service at 10.96.0.7:53, 203.0.113.1:53, 203.0.113.2:53 and the node port 30053, with
+/// endpoints at 10.244.2.HOST:80.
 fn service(protocol: Protocol, hosts: &[u8]) -> Service {
     let endpoint = |host: &u8| Endpoint::for_test(Ipv4Addr::new(10, 244, 2, *host), 80);
     let target = Target::Virtual([10, 96, 0, 7].into());

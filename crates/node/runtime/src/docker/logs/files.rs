@@ -1,4 +1,5 @@
-//! The files of a container's log as one sequence of bytes: the rotated file, then the current one and its successors.
+//! The files of a container's log as one sequence of bytes: the rotated file, then the current one
+//! and its successors.
 
 use std::fs::File;
 use std::io;

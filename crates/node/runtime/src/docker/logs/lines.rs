@@ -5,7 +5,8 @@ use chrono::{DateTime, SecondsFormat};
 use super::record::Record;
 use crate::LogOptions;
 
-/// An unfinished line is held back up to this size, so that the other stream's lines do not appear in its middle.
+/// An unfinished line is held back up to this size, so that the other stream's lines do not appear
+/// in its middle.
 pub(super) const MAX_HELD_BYTES: usize = 1024 * 1024;
 
 pub(super) struct Lines {

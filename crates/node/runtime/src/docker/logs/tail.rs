@@ -9,7 +9,8 @@ use super::record::{MAX_RECORD_BYTES, Record};
 /// How far the search for an earlier part of a line goes through the records of the other stream.
 const MAX_GAP_BYTES: u64 = 1024 * 1024;
 
-/// For each stream, the position of its first record that belongs to the last `n_lines` lines before `end`.
+/// For each stream, the position of its first record that belongs to the last `n_lines` lines
+/// before `end`.
 pub(super) fn starts(files: &LogFiles, end: u64, n_lines: u64) -> io::Result<[u64; 2]> {
     let mut search = Search { n_missing: n_lines, starts: [end; 2], is_in_wanted_line: [None; 2] };
     let (mut position, mut unparsed) = (end, Vec::new());

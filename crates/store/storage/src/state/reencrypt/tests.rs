@@ -1,4 +1,5 @@
-//! Tests of the state's encryption: no plaintext on disk, re-encryption, missing keys and corrupt records.
+//! Tests of the state's encryption: no plaintext on disk, re-encryption, missing keys and corrupt
+//! records.
 
 use std::path::Path;
 

@@ -11,7 +11,8 @@ use crate::load::{Options, tree};
 pub struct Oracle(PathBuf);
 
 impl Oracle {
-    /// The first `docker-compose` in `PEER_BIN` or on `PATH`, except for versions before 5, which answer differently.
+    /// The first `docker-compose` in `PEER_BIN` or on `PATH`, except for versions before 5, which
+    /// answer differently.
     pub fn find() -> Option<Self> {
         let lists = ["PEER_BIN", "PATH"].map(|name| std::env::var_os(name).unwrap_or_default());
         let folders =

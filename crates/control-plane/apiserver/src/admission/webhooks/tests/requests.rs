@@ -1,4 +1,5 @@
-//! Tests of the contents of an AdmissionReview: subresources with their own kinds, streams, and the client's options.
+//! Tests of the contents of an AdmissionReview: subresources with their own kinds, streams, and the
+//! client's options.
 
 use kontiki_scheme::kind::Subresource;
 

@@ -1,5 +1,5 @@
-//! Converts the OpenAPI v2 document of one version to v3, which has different places for references, bodies and parameters
-//! (upstream's `openapiconv`).
+//! Converts the OpenAPI v2 document of one version to v3, which has different places for
+//! references, bodies and parameters (upstream's `openapiconv`).
 
 use kontiki_apimachinery::json::lenient::{fields, items};
 use serde_json::{Map, Value, json};

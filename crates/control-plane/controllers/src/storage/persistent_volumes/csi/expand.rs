@@ -1,4 +1,5 @@
-//! Expands a volume whose claim requests more: first the volume and then, if the driver requires it, its file system.
+//! Expands a volume whose claim requests more: first the volume and then, if the driver requires
+//! it, its file system.
 
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, PersistentVolume, PersistentVolumeClaim, Pod,
@@ -51,7 +52,8 @@ fn is_pending(claim: &PersistentVolumeClaim) -> bool {
 }
 
 impl Reconciler<'_> {
-    /// The request for `ControllerExpandVolume` or `NodeExpandVolume`. `None` if a Secret is missing.
+    /// The request for `ControllerExpandVolume` or `NodeExpandVolume`. `None` if a Secret is
+    /// missing.
     fn request(&mut self, on_node: bool) -> Result<Option<Value>, Error> {
         let secret = if on_node {
             &self.source.node_expand_secret_ref
@@ -124,7 +126,8 @@ impl Reconciler<'_> {
         Ok(())
     }
 
-    /// Expands the file system on a node where a running pod uses the volume, or waits until there is one.
+    /// Expands the file system on a node where a running pod uses the volume, or waits until there
+    /// is one.
     fn file_system(&mut self) -> Result<(), Error> {
         let pods = self.view.list_decodable::<Pod>(Some(self.claim.namespace()));
         let node = pods.iter().find_map(|pod| {

@@ -1,7 +1,8 @@
 //! Provisions a CSI volume for a claim.
 //!
-//! The driver may create the volume although its response is lost, and the claim may be deleted in the meantime. So the claim
-//! has a finalizer from before the first call until the PersistentVolume exists, or until the volume certainly does not:
+//! The driver may create the volume although its response is lost, and the claim may be deleted in
+//! the meantime. So the claim has a finalizer from before the first call until the PersistentVolume
+//! exists, or until the volume certainly does not:
 //!
 //! ```text
 //! no finalizer ──▶ finalizer ──created──▶ PersistentVolume ──▶ no finalizer: bound, or released and deleted
@@ -27,12 +28,13 @@ use crate::framework::prelude::*;
 use crate::storage::csi::{Call, Driver, NO_READY_NODE, UNIMPLEMENTED, capability, secrets};
 use crate::storage::persistent_volumes::{PROVISIONED_BY, local_path, refusals};
 
-/// The prefix of StorageClass parameters that are meant for the provisioner and not passed to the driver.
+/// The prefix of StorageClass parameters that are meant for the provisioner and not passed to the
+/// driver.
 const RESERVED_PREFIX: &str = "csi.storage.k8s.io/";
 /// The finalizer of a claim whose volume may exist without a PersistentVolume.
 pub const PROVISIONING_FINALIZER: &str = "storage.kontiki.io/volume-being-made";
-/// Errors after which the volume may exist nevertheless (`google.rpc.Code`): cancelled, deadline exceeded, already exists,
-/// aborted, unavailable.
+/// Errors after which the volume may exist nevertheless (`google.rpc.Code`): cancelled, deadline
+/// exceeded, already exists, aborted, unavailable.
 const IN_DOUBT: [u64; 5] = [1, 4, 6, 10, 14];
 /// The `google.rpc.Code` of a driver that has no capacity in the requested topology.
 const RESOURCE_EXHAUSTED: u64 = 8;
@@ -89,7 +91,8 @@ pub fn provision(
     };
     let secrets = match secrets(view, order.secret("provisioner").as_ref())? {
         Ok(secrets) => secrets,
-        // The secret was deleted before the claim. A driver that needs it returns an error, which is a definite answer.
+        // The secret was deleted before the claim. A driver that needs it returns an error, which
+        // is a definite answer.
         Err(_) if claim.object.header.deleting => json!({}),
         Err(message) => {
             plan.warn(claim, "ProvisioningFailed", message);
@@ -107,7 +110,8 @@ pub fn provision(
     order.handle(call, view.now_ms, plan)
 }
 
-/// A node's CSI topology. `None` if the driver has no topology keys or the node lacks one of the labels.
+/// A node's CSI topology. `None` if the driver has no topology keys or the node lacks one of the
+/// labels.
 fn segments(node: &Node, keys: &[String]) -> Option<Value> {
     let labels = node.metadata.labels.as_ref()?;
     let segments: BTreeMap<_, _> =
@@ -149,7 +153,8 @@ impl<'a> VolumeRequest<'a> {
     fn handle(&self, call: Call, now_ms: u64, plan: &mut Plan) -> Result<(), Error> {
         match call {
             Call::Pending if !is_provisioning(self.claim) => {
-                // The finalizer must be stored before the call, which is left to the next reconcile.
+                // The finalizer must be stored before the call, which is left to the next
+                // reconcile.
                 plan.requests.clear();
                 plan.edit(&self.claim.object, |value| add_finalizer(value, PROVISIONING_FINALIZER));
             }
@@ -168,7 +173,8 @@ impl<'a> VolumeRequest<'a> {
         Ok(())
     }
 
-    /// Reports why there is no volume. If it certainly does not exist, the claim's finalizer is removed.
+    /// Reports why there is no volume. If it certainly does not exist, the claim's finalizer is
+    /// removed.
     fn fail(&self, code: Option<u64>, message: &str, now_ms: u64, plan: &mut Plan) {
         let message = format!("failed to provision volume with StorageClass: {message}");
         plan.warn(self.claim, "ProvisioningFailed", message);

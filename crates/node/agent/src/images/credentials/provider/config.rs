@@ -71,7 +71,8 @@ pub(super) struct Variable {
 }
 
 impl CredentialProvider {
-    /// Reads the providers of a file, or of a directory's files in the order of their names. Their programs are in `bin_dir`.
+    /// Reads the providers of a file, or of a directory's files in the order of their names. Their
+    /// programs are in `bin_dir`.
     pub fn load(path: &Path, bin_dir: &Path) -> Result<Vec<Self>, Error> {
         let error = |path: &Path, cause| Error { path: path.to_owned(), cause };
         let mut providers = Vec::new();

@@ -37,7 +37,8 @@ impl ImageRig {
         self.rig.agent.cache.apply(false, vec![change]);
     }
 
-    /// Provides an image for a pod in a namespace that refers to the pull secret, and returns the image's id.
+    /// Provides an image for a pod in a namespace that refers to the pull secret, and returns the
+    /// image's id.
     async fn image(
         &self,
         namespace: &str,

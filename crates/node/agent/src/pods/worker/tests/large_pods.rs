@@ -1,6 +1,6 @@
-//! A property test: whatever a valid pod contains, up to the size limit of objects, the agent's work
-//! and memory are linear in its size, and another team's pod starts. Allocated bytes stand in for
-//! time, which a test cannot measure reliably.
+//! A property test: whatever a valid pod contains, up to the size limit of objects, the agent's
+//! work and memory are linear in its size, and another team's pod starts. Allocated bytes stand in
+//! for time, which a test cannot measure reliably.
 
 use allocation_counter::measure;
 use kontiki_base::limits::{OBJECT_BYTES, RPC_MESSAGE_BYTES};

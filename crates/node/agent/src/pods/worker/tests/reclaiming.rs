@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// A running pod that has written a file into an `emptyDir`; also returns the data directory and that file.
+/// A running pod that has written a file into an `emptyDir`; also returns the data directory and
+/// that file.
 async fn writer() -> (Rig, TempDir, PathBuf) {
     let dir = TempDir::new();
     let mut spec = one_container(json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]}));

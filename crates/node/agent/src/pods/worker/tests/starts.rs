@@ -81,7 +81,8 @@ async fn preloaded_image_needs_no_registry() {
     rig.advance(SECOND).await;
     assert_eq!((rig.phase().as_str(), rig.count("pull")), ("Running", 1));
 
-    // The image is only built after several pulls have failed, when the next one has to wait for long.
+    // The image is only built after several pulls have failed, when the next one has to wait for
+    // long.
     let mut rig = Rig::new(one_container(always)).await;
     rig.fake.set_absent("img:1", true);
     rig.advance(60 * SECOND).await;
