@@ -18,7 +18,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::Result;
-use k8s_openapi::api::core::v1::{Ingress, Node, PersistentVolumeClaim, Pod, Service};
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod, Service};
+use k8s_openapi::api::networking::v1::Ingress;
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_base::status::Reason;
 use kontiki_client::error::with_reason;

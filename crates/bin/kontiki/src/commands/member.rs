@@ -5,7 +5,6 @@ mod recover;
 use anyhow::Result;
 use clap::Subcommand;
 use kontiki_client::grpc;
-use kontiki_client::health;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_doctor::status::members::{members_json, print_members};
 use kontiki_io::format::FormatArgs;
