@@ -22,8 +22,11 @@ impl Machine {
     /// The machine with the bridge, and with the address `NETWORK.254`.
     pub fn hub(dir: &Path) -> Self {
         let hub = Self::new(dir);
+        // Without an address of its own, a bridge changes it as ports come and go, and the machines
+        // cannot reach it until their neighbour entries expire.
         hub.run(&format!(
-            "ip link add br0 up type bridge; ip address add {NETWORK}.254/24 dev br0"
+            "ip link add br0 address 02:00:00:00:00:fe up type bridge
+            ip address add {NETWORK}.254/24 dev br0"
         ));
         hub
     }
@@ -31,9 +34,10 @@ impl Machine {
     /// A machine with the name `mN`, and an empty directory.
     pub fn boot(hub: &Self, number: u8) -> Self {
         let machine = Self::new(&hub.dir.join(format!("m{number}")));
-        // The port's name is new each time, because the kernel removes an old one only later.
         let pid = machine.holder.0.id();
-        hub.run(&format!("ip link add v{pid} up master br0 type veth peer name eth0 netns {pid}"));
+        hub.run(&format!(
+            "ip link add m{number} up master br0 type veth peer name eth0 netns {pid}"
+        ));
         machine.run(&format!(
             "echo m{number} >/proc/sys/kernel/hostname; ip address add {NETWORK}.{number}/24 dev eth0
             ip link set eth0 up; ip route add default via {NETWORK}.254"
@@ -99,6 +103,8 @@ impl Drop for Machine {
         if self.dir.join("agent").exists() {
             self.try_run(r#""$KONTIKI" agent --cleanup --now --data-dir "$PWD/agent""#);
         }
+        // The namespace can outlive its processes, and would answer for its successor's address.
+        self.try_run("ip link delete eth0");
         let _ = fs::remove_dir_all(&self.dir);
     }
 }

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::machines::{Machine, NETWORK};
 
+const LIST_BACKUPS: &str = "$KONTIKI volume backups default/data-db-0 --json";
 const IMAGE: &str = "kontiki-test-postgres:v1";
 /// Starting PostgreSQL and backing it up take long with a debug build on a busy machine.
 const SLOW: Duration = Duration::from_secs(240);
@@ -93,9 +94,8 @@ fn count_rows(machine: &Machine) -> Option<u64> {
     count.parse().ok()
 }
 
-fn newest_backup_unix_ms(machine: &Machine) -> Option<u64> {
-    let listing = machine.try_run("$KONTIKI volume backups default/data-db-0 --json")?;
-    let listing: Value = serde_json::from_str(&listing).unwrap();
+fn newest_backup_unix_ms(listing: &str) -> Option<u64> {
+    let listing: Value = serde_json::from_str(listing).unwrap();
     listing["backups"].as_array()?.last()?["unixMs"].as_u64()
 }
 
@@ -135,7 +135,8 @@ async fn wiped_cluster_is_rebuilt_from_the_bucket_with_every_row() {
         let status: Value = serde_json::from_str(&first.try_run("$KONTIKI status --json")?).ok()?;
         let snapshot_ms =
             kontiki_apimachinery::time::parse(status["backup"]["last"]["time"].as_str()?)?;
-        (newest_backup_unix_ms(first)? > since_ms && snapshot_ms > samples[0].1).then_some(())
+        let backup_ms = newest_backup_unix_ms(&first.try_run(LIST_BACKUPS)?)?;
+        (backup_ms > since_ms && snapshot_ms > samples[0].1).then_some(())
     })
     .await;
     drop(machines);
@@ -149,7 +150,7 @@ async fn wiped_cluster_is_rebuilt_from_the_bucket_with_every_row() {
     // The first replica has its settings from the snapshot.
     start_cluster(&mut machines, ["", with_backups, with_backups]).await;
     let first = &machines[0];
-    let backup_ms = newest_backup_unix_ms(first).unwrap();
+    let backup_ms = newest_backup_unix_ms(&first.run(LIST_BACKUPS)).unwrap();
     first.run("$KONTIKI volume restore --missing");
     // The client inserts nothing more, because its table exists.
     let n_rows =
