@@ -157,7 +157,7 @@ fn control_plane_builds_without_rocksdb() {
 
 #[test]
 fn each_engine_has_one_owner() {
-    for package in packages() {
+    for package in packages().into_iter().filter(|it| it["name"] != crate::workspace_hack::NAME) {
         let name = package["name"].as_str().unwrap();
         for (engine, owner) in ENGINE_OWNERS {
             assert!(

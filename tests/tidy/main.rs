@@ -16,13 +16,13 @@ use serde_json::Value;
 /// Files outside `store/` and `registry` that name create or update operations: they keep internal
 /// records, which are no API objects, or only read operations.
 const INTERNAL_WRITERS: &[&str] = &[
+    "bin/server/src/setting.rs",
     "control-plane/apiserver/src/admission/resource_quota.rs",
     "control-plane/apiserver/src/authn/revocation.rs",
     "control-plane/apiserver/src/history.rs",
     "control-plane/apiserver/src/verbs/batch.rs",
     "control-plane/apiserver/src/verbs/batch/staging.rs",
     "control-plane/apiserver/src/verbs/list.rs",
-    "bin/server/src/setting.rs",
 ];
 
 const MAX_FILE_LINES: usize = 600;
