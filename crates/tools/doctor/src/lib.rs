@@ -47,7 +47,7 @@ pub fn run(args: Args) -> LocalBoxFuture<'static, Result<()>> {
 }
 
 async fn check_all(args: Args) -> Result<()> {
-    let given = args.data_dir.as_deref().map(local::in_dir).transpose()?;
+    let given = args.data_dir.as_deref().map(local::cluster_in_dir).transpose()?;
     let own_kubeconfig = given.as_ref().map(|it| it.kubeconfig());
     let mut kubeconfig = args.kubeconfig.or_file(own_kubeconfig);
     // `install` gives the cluster to the caller of sudo, so root has no kubeconfig of its own.
@@ -55,7 +55,7 @@ async fn check_all(args: Args) -> Result<()> {
         kubeconfig = kubeconfig.or_file(machine::replica_kubeconfig(&args.config_dir));
     }
     let has_no_cluster = kubeconfig.selection().is_err_and(|it| it.is::<NoCluster>());
-    let local = given.or_else(|| local::selected(&kubeconfig));
+    let local = given.or_else(|| local::selected_cluster(&kubeconfig));
     let settings = local.as_ref().and_then(local::settings);
 
     let mut report = Report::new(!args.format.is_document());

@@ -14,7 +14,7 @@ use super::report::Report;
 const CHECK: &str = "processes";
 
 /// The cluster that `--data-dir` names.
-pub fn in_dir(dir: &Path) -> Result<Layout> {
+pub fn cluster_in_dir(dir: &Path) -> Result<Layout> {
     let layout = Layout::new(dir);
     let dir = dir.display();
     ensure!(
@@ -25,7 +25,7 @@ pub fn in_dir(dir: &Path) -> Result<Layout> {
 }
 
 /// The local cluster that the kubeconfig points to, if any.
-pub fn selected(args: &KubeconfigArgs) -> Option<Layout> {
+pub fn selected_cluster(args: &KubeconfigArgs) -> Option<Layout> {
     let server = args.server().ok()?;
     let files = args.files();
     let beside_files = files.iter().filter_map(|file| file.parent().map(Layout::new));
@@ -39,7 +39,7 @@ pub fn settings(layout: &Layout) -> Option<Settings> {
     kontiki_config::load(&layout.settings()).ok()
 }
 
-/// Returns whether any process runs.
+/// Reports processes that have stopped or run another binary. Returns whether any process runs.
 pub fn check(report: &mut Report, layout: &Layout) -> bool {
     let (flag, dir) = (clusters::flag(layout), layout.dir().display());
     let up = format!("kontiki up{flag}");

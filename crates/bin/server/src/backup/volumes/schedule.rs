@@ -47,11 +47,11 @@ impl VolumeBackups {
         let mut timers = BTreeMap::new();
         let (mut running, mut busy_namespaces) = (FuturesUnordered::new(), BTreeSet::new());
         loop {
-            for (local, record) in self.due(interval, &mut timers) {
-                let namespace = local.namespace().to_owned();
+            for (claim, record) in self.due(interval, &mut timers) {
+                let namespace = claim.namespace().to_owned();
                 if running.len() < CONCURRENT_BACKUPS && busy_namespaces.insert(namespace.clone()) {
                     running.push(async move {
-                        self.attempt(&local, record).await;
+                        self.attempt(&claim, record).await;
                         namespace
                     });
                 }
@@ -71,30 +71,31 @@ impl VolumeBackups {
         timers: &mut BTreeMap<String, Timer>,
     ) -> Vec<(LocalClaim, Record)> {
         let (clock, mut earlier, mut due) = (&*self.clock, std::mem::take(timers), Vec::new());
-        for local in LocalClaim::all(&self.consensus.store().snapshot()) {
-            let age = Duration::from_millis(clock.unix_ms().abs_diff(local.created_unix_ms()));
-            if !local.is_scheduled() || age < FIRST_BACKUP_DELAY.min(interval) {
+        for claim in LocalClaim::all(&self.consensus.store().snapshot()) {
+            let age = Duration::from_millis(clock.unix_ms().abs_diff(claim.created_unix_ms()));
+            if !claim.is_scheduled() || age < FIRST_BACKUP_DELAY.min(interval) {
                 continue;
             }
-            let record = Record::read_named(&self.consensus, &local.record_name());
-            // Each backup has its own holder id, so the timer treats all holders alike.
+            let record = Record::read_named(&self.consensus, &claim.record_name());
+            // The timer gets no holder id, because each backup of a volume has its own.
+            // It therefore treats this replica's running backup like another replica's.
             let new =
                 || Timer::new(interval, self.replica.clone(), String::new(), record.clone(), clock);
-            let mut timer = earlier.remove(local.uid()).unwrap_or_else(new);
-            let is_due = timer.is_due(&record, clock) && local.is_settled();
-            timers.insert(local.uid().to_owned(), timer);
+            let mut timer = earlier.remove(claim.uid()).unwrap_or_else(new);
+            let is_due = timer.is_due(&record, clock) && claim.is_settled();
+            timers.insert(claim.uid().to_owned(), timer);
             if is_due {
-                due.push((local, record));
+                due.push((claim, record));
             }
         }
         due.sort_by_key(|(_, record)| record.revision);
         due
     }
 
-    async fn attempt(&self, local: &LocalClaim, record: Record) {
+    async fn attempt(&self, claim: &LocalClaim, record: Record) {
         match self.hold(record).await {
             // The backup reports its own failure.
-            Ok(Some(holder)) => drop(self.back_up(local, holder, false).await),
+            Ok(Some(holder)) => drop(self.back_up(claim, holder, false).await),
             Ok(None) => sleep(POLL_PERIOD).await,
             Err(error) => {
                 tracing::debug!("a volume backup is due but cannot start: {error:#}");
@@ -103,16 +104,17 @@ impl VolumeBackups {
         }
     }
 
+    /// Warns about overdue backups, and removes the records of deleted claims.
     async fn review(&self, interval: Duration) {
         loop {
             sleep(REVIEW_PERIOD).await;
             self.remove_records_of_deleted_claims().await;
-            for local in LocalClaim::all(&self.consensus.store().snapshot()) {
-                let record = Record::read_named(&self.consensus, &local.record_name());
-                let status = local.status(record, interval, self.clock.unix_ms());
-                if local.is_scheduled() && status.is_overdue {
+            for claim in LocalClaim::all(&self.consensus.store().snapshot()) {
+                let record = Record::read_named(&self.consensus, &claim.record_name());
+                let status = claim.status(record, interval, self.clock.unix_ms());
+                if claim.is_scheduled() && status.is_overdue {
                     let message = "the volume has not been backed up for more than two intervals";
-                    self.warn(&local, "BackupOverdue", message).await;
+                    self.warn(&claim, "BackupOverdue", message).await;
                 }
             }
         }
