@@ -4,6 +4,7 @@
 //! `KONTIKI_CYCLES` sets the number of kills (12 by default), and `KONTIKI_CYCLES_SEED` reproduces
 //! a run.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 use std::time::Duration;
@@ -88,24 +89,41 @@ fn has_expected_status(pod: &Value, code: Option<u64>) -> bool {
     status["phase"] == phase && container["state"]["terminated"]["exitCode"] == code
 }
 
+/// Describes the first difference from the expected pods and their containers, if there is one.
+fn difference(cluster: &LocalCluster, pods: &[Value], expected: &Expected) -> Option<String> {
+    let all = containers(cluster);
+    let mut uids = BTreeSet::new();
+    for pod in pods {
+        let (name, uid) = (&pod["metadata"]["name"], pod["metadata"]["uid"].as_str().unwrap());
+        let own: Vec<_> = all.iter().filter(|container| container.0 == uid).collect();
+        let n_running = own.iter().filter(|(.., is_running)| *is_running).count();
+        let code = expected.get(name.as_str().unwrap());
+        let is_settled = code.is_some_and(|code| {
+            has_expected_status(pod, *code) && n_running == if code.is_none() { 2 } else { 0 }
+        });
+        if !is_settled {
+            return Some(format!("{name} should be {code:?}, has {own:?} and {}", pod["status"]));
+        }
+        uids.insert(uid);
+    }
+    if let Some(orphan) = all.iter().find(|(uid, ..)| !uids.contains(uid.as_str())) {
+        return Some(format!("{orphan:?} has no pod"));
+    }
+    (pods.len() != expected.len()).then(|| format!("only {} pods exist", pods.len()))
+}
+
 /// Waits until the API shows exactly the expected pods, and the engine has exactly their
 /// containers.
 async fn settle(cluster: &LocalCluster, api: &Client, expected: &Expected) {
+    let printed = RefCell::new(String::new());
     eventually_within(TIMEOUT, "the pods have settled", || async {
-        let pods = list(api).await?;
-        let mut uids = BTreeMap::new();
-        for pod in &pods {
-            let code = expected.get(pod["metadata"]["name"].as_str()?)?;
-            if !has_expected_status(pod, *code) {
-                return None;
-            }
-            uids.insert(pod["metadata"]["uid"].as_str()?.to_owned(), code.is_none());
+        let Some(difference) = difference(cluster, &list(api).await?, expected) else {
+            return Some(());
+        };
+        if printed.replace(difference.clone()) != difference {
+            eprintln!("{difference}");
         }
-        let all = containers(cluster);
-        let running = all.iter().filter(|(.., is_running)| *is_running).count();
-        let expected_running = 2 * uids.values().filter(|keeps_running| **keeps_running).count();
-        let has_orphans = all.iter().any(|(uid, ..)| !uids.contains_key(uid));
-        (pods.len() == expected.len() && running == expected_running && !has_orphans).then_some(())
+        None
     })
     .await;
 }

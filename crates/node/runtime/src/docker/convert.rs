@@ -15,6 +15,12 @@ use crate::types::{
 };
 use crate::{Error, Result, labels};
 
+/// Whether the engine gave up a start because its client went away, as a killed agent does. The
+/// container's process has not run then. The engine records only the text of Go's error.
+fn is_canceled(error: &str) -> bool {
+    error.contains("context canceled")
+}
+
 pub fn container(found: ContainerInspectResponse) -> Container {
     let state = found.state.unwrap_or_default();
     let config = found.config.unwrap_or_default();
@@ -28,7 +34,9 @@ pub fn container(found: ContainerInspectResponse) -> Container {
             | ContainerStateStatusEnum::RESTARTING,
         ) => ContainerState::Running { started_ms },
         // A failed start leaves a container "created", with an error.
-        Some(ContainerStateStatusEnum::CREATED) if error.is_empty() => ContainerState::Created,
+        Some(ContainerStateStatusEnum::CREATED) if error.is_empty() || is_canceled(&error) => {
+            ContainerState::Created
+        }
         _ => ContainerState::Exited {
             code: state.exit_code.unwrap_or(-1) as i32,
             oom: state.oom_killed.unwrap_or(false),
@@ -344,6 +352,16 @@ mod tests {
         assert_eq!(supported("6.1.0-18-amd64", "runsc"), ["runc"]);
         assert!(supported("5.10.0", "runc").is_empty());
         assert!(supported("", "").is_empty());
+    }
+
+    #[test]
+    fn canceled_start_is_no_failure() {
+        let found = serde_json::json!({"State": {
+            "Status": "created", "Error": "Canceled: context canceled", "ExitCode": 128}});
+        assert_eq!(
+            container(serde_json::from_value(found).unwrap()).state,
+            ContainerState::Created
+        );
     }
 
     #[test]
