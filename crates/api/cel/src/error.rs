@@ -93,15 +93,15 @@ pub enum EvalError {
     /// A runtime error, such as a missing key or a division by zero.
     #[error("{0}")]
     Failed(String),
+    /// The operands of an operator or a function have the wrong types.
+    #[error("no such overload")]
+    NoSuchOverload,
     /// The budget is exhausted. Unlike other errors, `||` and `&&` do not absorb this one.
     #[error("operation cancelled: actual cost limit exceeded")]
     CostExceeded,
 }
 
 impl EvalError {
-    /// The message for operands of the wrong types.
-    pub const NO_SUCH_OVERLOAD: &str = "no such overload";
-
     pub fn failed(message: impl Into<String>) -> Self {
         Self::Failed(message.into())
     }
@@ -111,6 +111,6 @@ impl EvalError {
     }
 
     pub(super) fn no_such_overload() -> Self {
-        Self::failed(Self::NO_SUCH_OVERLOAD)
+        Self::NoSuchOverload
     }
 }

@@ -349,7 +349,7 @@ impl Evaluation<'_> {
                     )
                 }
             }
-            EvalError::Failed(message) if message.starts_with(EvalError::NO_SUCH_OVERLOAD) => {
+            EvalError::NoSuchOverload => {
                 format!(
                     "'{error}': call arguments did not match a supported operator, function or macro signature for rule: {description}"
                 )

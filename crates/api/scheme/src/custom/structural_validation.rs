@@ -7,6 +7,14 @@ use kontiki_apimachinery::json::lenient::{items, text};
 use kontiki_apimachinery::pattern::{MAX_PROGRAM_BYTES, compile};
 use serde_json::{Value, json};
 
+/// The keywords for which `false` means the same as leaving them out.
+const FLAGS: [&str; 4] = [
+    "nullable",
+    "x-kubernetes-preserve-unknown-fields",
+    "x-kubernetes-embedded-resource",
+    "x-kubernetes-int-or-string",
+];
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Level {
     Root,
@@ -225,7 +233,7 @@ fn validate_nested(path: &str, schema: &Value, skips_any_of: bool, errors: &mut 
     ] {
         let is_set = match &schema[keyword] {
             Value::Null => false,
-            Value::Bool(false) => !detail.starts_with("must be false"),
+            Value::Bool(false) => !FLAGS.contains(&keyword),
             Value::String(text) => !text.is_empty(),
             Value::Array(items) => !items.is_empty(),
             _ => true,
