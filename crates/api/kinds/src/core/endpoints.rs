@@ -2,16 +2,17 @@
 //!
 //! The validation of ports is shared with EndpointSlice.
 
-use k8s_openapi::api::core::v1::Endpoints;
+use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints};
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::json::lenient::{items, text};
-use kontiki_apimachinery::meta::object_mut;
-use kontiki_apimachinery::{ip, names};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
+use kontiki_apimachinery::ip;
+use kontiki_apimachinery::json::{decode, items_mut, object_mut};
+use kontiki_apimachinery::names::{dns1123_label, dns1123_subdomain, qualified_name};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::Value;
 
 use crate::addresses::validate_endpoint_ip;
+use crate::validation::{decode_new, invalid_row};
 
 const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
 const MAX_SHOWN: usize = 3;
@@ -33,83 +34,79 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 });
 
 fn default(object: &mut Value) {
-    let subsets = object.get_mut("subsets").and_then(Value::as_array_mut);
-    for subset in subsets.into_iter().flatten() {
-        let ports = subset.get_mut("ports").and_then(Value::as_array_mut);
-        for port in ports.into_iter().flatten() {
-            object_mut(port).entry("protocol").or_insert_with(|| "TCP".into());
+    for subset in items_mut(object_mut(object), "subsets") {
+        for port in items_mut(subset, "ports") {
+            port.entry("protocol").or_insert_with(|| "TCP".into());
         }
     }
 }
 
-fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
-    let mut errors = Vec::new();
-    for (idx, subset) in items(&new["subsets"]).iter().enumerate() {
+/// The address lists of a subset, with the names of their fields.
+fn address_lists(subset: &EndpointSubset) -> [(&'static str, &[EndpointAddress]); 2] {
+    [
+        ("addresses", subset.addresses.or_empty()),
+        ("notReadyAddresses", subset.not_ready_addresses.or_empty()),
+    ]
+}
+
+fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+    let mut errors = Errors::default();
+    let subsets = decode_new::<Vec<EndpointSubset>>(&mut errors, new, old, "/subsets");
+    let mut errors = errors.0;
+    for (idx, subset) in subsets.iter().flatten().enumerate() {
         let path = format!("subsets[{idx}]");
-        let lists = ["addresses", "notReadyAddresses"];
-        if lists.iter().all(|list| items(&subset[list]).is_empty()) {
+        if address_lists(subset).iter().all(|(_, addresses)| addresses.is_empty()) {
             let detail = "must specify `addresses` or `notReadyAddresses`";
             errors.push(FieldError::required(&path, detail));
         }
-        for list in lists {
-            for (idx, address) in items(&subset[list]).iter().enumerate() {
+        for (list, addresses) in address_lists(subset) {
+            for (idx, address) in addresses.iter().enumerate() {
                 errors.extend(validate_address(address, &format!("{path}.{list}[{idx}]")));
             }
         }
-        let ports = items(&subset["ports"]);
+        let ports = subset.ports.or_empty();
         for (idx, port) in ports.iter().enumerate() {
-            let path = format!("{path}.ports[{idx}]");
-            let name = text(&port["name"]);
-            if !name.is_empty() {
-                errors.extend(FieldError::check(
-                    &format!("{path}.name"),
-                    name,
-                    names::dns1123_label,
-                ));
-            } else if ports.len() > 1 {
-                errors.push(FieldError::required(format!("{path}.name"), ""));
-            }
-            let number = port.get("port").and_then(Value::as_i64).unwrap_or_default();
-            for message in names::port_number(number) {
-                errors.push(FieldError::invalid(format!("{path}.port"), number, message));
-            }
-            errors.extend(validate_protocol(port, &path));
+            errors.extend(validate_port(port, ports.len() > 1, &format!("{path}.ports[{idx}]")));
         }
     }
     errors
 }
 
-fn validate_address(address: &Value, path: &str) -> Vec<FieldError> {
-    let mut errors = Errors::default();
-    validate_endpoint_ip(&mut errors, Path::root(path).child("ip"), text(&address["ip"]));
-    let mut errors = errors.0;
-    let host = text(&address["hostname"]);
-    if !host.is_empty() {
-        let path = format!("{path}.hostname");
-        errors.extend(FieldError::check(&path, host, names::dns1123_label));
+fn validate_address(address: &EndpointAddress, path: &str) -> Vec<FieldError> {
+    let (mut errors, path) = (Errors::default(), Path::root(path));
+    validate_endpoint_ip(&mut errors, path.child("ip"), &address.ip);
+    errors.check_if_set(path.child("hostname"), address.hostname.or_empty(), dns1123_label);
+    if let Some(node) = &address.node_name {
+        errors.check(path.child("nodeName"), node, dns1123_subdomain);
     }
-    if let Some(node) = address["nodeName"].as_str() {
-        let path = format!("{path}.nodeName");
-        errors.extend(FieldError::check(&path, node, names::dns1123_subdomain));
+    errors.0
+}
+
+fn validate_port(port: &EndpointPort, needs_name: bool, path: &str) -> Vec<FieldError> {
+    let (mut errors, path) = (Errors::default(), Path::root(path));
+    let name = port.name.or_empty();
+    if needs_name || !name.is_empty() {
+        errors.check_required(path.child("name"), name, dns1123_label);
     }
-    errors
+    errors.port_number(path.child("port"), port.port);
+    validate_protocol(&mut errors, &path, port.protocol.as_deref(), port.app_protocol.as_deref());
+    errors.0
 }
 
 /// Validates a port's `protocol` and `appProtocol`.
-pub(crate) fn validate_protocol(port: &Value, path: &str) -> Vec<FieldError> {
-    let mut errors = Vec::new();
-    let protocol = text(&port["protocol"]);
-    if port["protocol"].is_null() {
-        errors.push(FieldError::required(format!("{path}.protocol"), ""));
-    } else if !PROTOCOLS.contains(&protocol) {
-        let field = format!("{path}.protocol");
-        errors.push(FieldError::not_supported(field, protocol, PROTOCOLS));
+pub(crate) fn validate_protocol(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    protocol: Option<&str>,
+    app_protocol: Option<&str>,
+) {
+    if protocol.is_none() {
+        errors.required(path.child("protocol"), "");
     }
-    if let Some(app) = port["appProtocol"].as_str() {
-        let path = format!("{path}.appProtocol");
-        errors.extend(FieldError::check(&path, app, names::qualified_name));
+    errors.one_of_if_set(path.child("protocol"), protocol, PROTOCOLS);
+    if let Some(app_protocol) = app_protocol {
+        errors.check(path.child("appProtocol"), app_protocol, qualified_name);
     }
-    errors
 }
 
 /// Joins up to three items for a table cell and counts the rest, or returns `otherwise` if there
@@ -125,11 +122,13 @@ pub(crate) fn truncated_list(items: &[String], otherwise: &str) -> String {
 
 fn warnings(endpoints: &Value, _: Option<&Value>) -> Vec<String> {
     let mut warnings = Vec::new();
-    for (i, subset) in items(&endpoints["subsets"]).iter().enumerate() {
-        for list in ["addresses", "notReadyAddresses"] {
-            for (j, address) in items(&subset[list]).iter().enumerate() {
+    // Validation reports subsets that do not decode.
+    let subsets = decode::<Vec<EndpointSubset>>(endpoints.get("subsets"));
+    for (i, subset) in subsets.iter().flatten().enumerate() {
+        for (list, addresses) in address_lists(subset) {
+            for (j, address) in addresses.iter().enumerate() {
                 let path = format!("subsets[{i}].{list}[{j}].ip");
-                warnings.extend(ip::warnings(&path, text(&address["ip"])));
+                warnings.extend(ip::warnings(&path, &address.ip));
             }
         }
     }
@@ -137,15 +136,16 @@ fn warnings(endpoints: &Value, _: Option<&Value>) -> Vec<String> {
 }
 
 fn row(object: &Value, _: u64) -> Vec<Value> {
+    let Ok(subsets) = decode::<Vec<EndpointSubset>>(object.get("subsets")) else {
+        return invalid_row(&KIND);
+    };
     let mut endpoints = Vec::new();
-    for subset in items(&object["subsets"]) {
-        let addresses = || items(&subset["addresses"]).iter().map(|address| text(&address["ip"]));
-        let ports = items(&subset["ports"]);
-        if ports.is_empty() {
+    for subset in &subsets {
+        let addresses = || subset.addresses.iter().flatten().map(|address| address.ip.as_str());
+        if subset.ports.or_empty().is_empty() {
             endpoints.extend(addresses().map(str::to_owned));
         }
-        for port in ports {
-            let port = port.get("port").and_then(Value::as_i64).unwrap_or_default();
+        for EndpointPort { port, .. } in subset.ports.or_empty() {
             endpoints.extend(addresses().map(|ip| {
                 if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") }
             }));

@@ -3,10 +3,10 @@
 use std::collections::HashSet;
 use std::net::IpAddr;
 
-use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::json::lenient::{items, text};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
+use kontiki_apimachinery::json::{decode, items_mut, text};
 use kontiki_apimachinery::meta::{Meta, metadata_mut, object_mut};
 use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use crate::addresses::validate_endpoint_ip;
 use crate::core::endpoints::{truncated_list, validate_protocol};
+use crate::validation::{decode_new, invalid_row};
 
 const ADDRESS_TYPES: &[&str] = &["FQDN", "IPv4", "IPv6"];
 const MAX_ENDPOINTS: usize = 1000;
@@ -49,48 +50,39 @@ fn prepare_update(new: &mut Value, old: &Value) {
 }
 
 fn default(object: &mut Value) {
-    let ports = object.get_mut("ports").and_then(Value::as_array_mut);
-    for port in ports.into_iter().flatten() {
-        let port = object_mut(port);
+    let slice = object_mut(object);
+    for port in items_mut(slice, "ports") {
         port.entry("name").or_insert_with(|| "".into());
         port.entry("protocol").or_insert_with(|| "TCP".into());
     }
     // Only the removed beta version could write this field.
-    let endpoints = object.get_mut("endpoints").and_then(Value::as_array_mut);
-    for endpoint in endpoints.into_iter().flatten() {
-        if let Some(endpoint) = endpoint.as_object_mut() {
-            endpoint.remove("deprecatedTopology");
-        }
+    for endpoint in items_mut(slice, "endpoints") {
+        endpoint.remove("deprecatedTopology");
     }
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-    let mut errors = Vec::new();
-    let address_type = text(&new["addressType"]);
-    if let Some(old) = old
-        && text(&old["addressType"]) != address_type
-    {
-        let detail = "field is immutable";
-        errors.push(FieldError::invalid("addressType", address_type, detail));
+    let mut errors = Errors::default();
+    let (path, address_type) = (Path::root("addressType"), text(new, "/addressType"));
+    if let Some(old) = old {
+        errors.immutable(path, &address_type, &text(old, "/addressType"));
     }
-    if address_type.is_empty() {
-        errors.push(FieldError::required("addressType", ""));
-    } else if !ADDRESS_TYPES.contains(&address_type) {
-        errors.push(FieldError::not_supported("addressType", address_type, ADDRESS_TYPES));
-    }
-    errors.extend(validate_endpoints(items(&new["endpoints"]), address_type));
-    errors.extend(validate_ports(items(&new["ports"])));
-    errors
+    errors.one_of(path, address_type, ADDRESS_TYPES);
+    let endpoints = decode_new::<Vec<Endpoint>>(&mut errors, new, old, "/endpoints");
+    let ports = decode_new::<Vec<EndpointPort>>(&mut errors, new, old, "/ports");
+    errors.0.extend(validate_endpoints(endpoints.or_empty(), address_type));
+    errors.0.extend(validate_ports(ports.or_empty()));
+    errors.0
 }
 
-fn validate_endpoints(endpoints: &[Value], address_type: &str) -> Vec<FieldError> {
+fn validate_endpoints(endpoints: &[Endpoint], address_type: &str) -> Vec<FieldError> {
     if endpoints.len() > MAX_ENDPOINTS {
         return vec![FieldError::too_many("endpoints", endpoints.len(), MAX_ENDPOINTS)];
     }
     let mut errors = Vec::new();
     for (idx, endpoint) in endpoints.iter().enumerate() {
         let path = format!("endpoints[{idx}]");
-        let addresses = items(&endpoint["addresses"]);
+        let addresses = &endpoint.addresses;
         let list = format!("{path}.addresses");
         if addresses.is_empty() {
             let detail = "must contain at least 1 address";
@@ -98,7 +90,7 @@ fn validate_endpoints(endpoints: &[Value], address_type: &str) -> Vec<FieldError
         } else if addresses.len() > MAX_ADDRESSES {
             errors.push(FieldError::too_many(&list, addresses.len(), MAX_ADDRESSES));
         }
-        for (idx, address) in addresses.iter().filter_map(Value::as_str).enumerate() {
+        for (idx, address) in addresses.iter().enumerate() {
             let path = format!("{list}[{idx}]");
             errors.extend(validate_address(address, address_type, &path));
         }
@@ -144,80 +136,81 @@ fn validate_domain_name(errors: &mut Errors, path: Path<'_>, name: &str) {
     }
 }
 
-fn validate_details(endpoint: &Value, path: &str) -> Vec<FieldError> {
-    let mut errors = Vec::new();
-    for (field, rule) in [
-        ("hostname", names::dns1123_label as fn(&str) -> Vec<String>),
-        ("nodeName", names::dns1123_subdomain),
-    ] {
-        if let Some(value) = endpoint.get(field).and_then(Value::as_str) {
-            errors.extend(FieldError::check(&format!("{path}.{field}"), value, rule));
-        }
+fn validate_details(endpoint: &Endpoint, path: &str) -> Vec<FieldError> {
+    let (mut errors, path) = (Errors::default(), Path::root(path));
+    if let Some(hostname) = &endpoint.hostname {
+        errors.check(path.child("hostname"), hostname, names::dns1123_label);
     }
-    for (hints, rule) in [
-        ("forZones", names::label_value as fn(&str) -> Vec<String>),
-        ("forNodes", names::dns1123_subdomain),
-    ] {
-        let list = endpoint.get("hints").map_or(&[][..], |item| items(&item[hints]));
-        let path = format!("{path}.hints.{hints}");
-        if list.len() > MAX_HINTS {
-            errors.push(FieldError::too_many(path, list.len(), MAX_HINTS));
-            continue;
-        }
-        let mut seen = HashSet::new();
-        for (idx, hint) in list.iter().enumerate() {
-            let name = text(&hint["name"]);
-            let path = format!("{path}[{idx}].name");
-            if !seen.insert(name) {
-                errors.push(FieldError::duplicate(&path, name));
-            }
-            errors.extend(FieldError::check(&path, name, rule));
-        }
+    if let Some(node) = &endpoint.node_name {
+        errors.check(path.child("nodeName"), node, names::dns1123_subdomain);
     }
-    errors
+    if let Some(hints) = &endpoint.hints {
+        let zones = hints.for_zones.or_empty().iter().map(|zone| zone.name.as_str());
+        validate_hints(&mut errors, path.child("hints.forZones"), zones, names::label_value);
+        let nodes = hints.for_nodes.or_empty().iter().map(|node| node.name.as_str());
+        validate_hints(&mut errors, path.child("hints.forNodes"), nodes, names::dns1123_subdomain);
+    }
+    errors.0
 }
 
-fn validate_ports(ports: &[Value]) -> Vec<FieldError> {
+fn validate_hints<'a>(
+    errors: &mut Errors,
+    path: Path<'_>,
+    hints: impl ExactSizeIterator<Item = &'a str>,
+    rule: fn(&str) -> Vec<String>,
+) {
+    if hints.len() > MAX_HINTS {
+        return errors.too_many(path, hints.len(), MAX_HINTS);
+    }
+    let mut seen = HashSet::new();
+    for (idx, name) in hints.enumerate() {
+        let path = path.index(idx);
+        if !seen.insert(name) {
+            errors.duplicate(path.child("name"), name);
+        }
+        errors.check(path.child("name"), name, rule);
+    }
+}
+
+fn validate_ports(ports: &[EndpointPort]) -> Vec<FieldError> {
     if ports.len() > MAX_PORTS {
         return vec![FieldError::too_many("ports", ports.len(), MAX_PORTS)];
     }
     let mut errors = Vec::new();
     let mut seen = HashSet::new();
-    for (idx, port) in ports.iter().enumerate() {
-        let path = format!("ports[{idx}]");
-        let name = text(&port["name"]);
-        let name_path = format!("{path}.name");
-        if !name.is_empty() {
-            errors.extend(FieldError::check(&name_path, name, names::dns1123_label));
-        }
+    for (path, port) in Path::root("ports").items(ports) {
+        let (mut found, name) = (Errors::default(), port.name.or_empty());
+        found.check_if_set(path.child("name"), name, names::dns1123_label);
         if !seen.insert(name) {
-            errors.push(FieldError::duplicate(name_path, name));
+            found.duplicate(path.child("name"), name);
         }
-        errors.extend(validate_protocol(port, &path));
+        let (protocol, app_protocol) = (port.protocol.as_deref(), port.app_protocol.as_deref());
+        validate_protocol(&mut found, &path, protocol, app_protocol);
+        errors.extend(found.0);
     }
     errors
 }
 
 fn warnings(slice: &Value, old: Option<&Value>) -> Vec<String> {
-    if old.is_none() && text(&slice["addressType"]) == "FQDN" {
+    if old.is_none() && text(slice, "/addressType") == "FQDN" {
         return vec!["spec.addressType: FQDN endpoints are deprecated".to_owned()];
     }
     Vec::new()
 }
 
 fn row(object: &Value, _: u64) -> Vec<Value> {
-    let ports = items(&object["ports"]).iter().map(|port| {
-        let number = port.get("port").and_then(Value::as_i64);
-        let name = port.get("name").and_then(Value::as_str).unwrap_or("*");
-        number.map_or_else(|| name.to_owned(), |number| number.to_string())
+    let endpoints = decode::<Vec<Endpoint>>(object.get("endpoints"));
+    let ports = decode::<Vec<EndpointPort>>(object.get("ports"));
+    let (Ok(endpoints), Ok(ports)) = (endpoints, ports) else {
+        return invalid_row(&KIND);
+    };
+    let ports = ports.into_iter().map(|port| match port.port {
+        Some(number) => number.to_string(),
+        None => port.name.unwrap_or_else(|| "*".to_owned()),
     });
-    let addresses = items(&object["endpoints"])
-        .iter()
-        .flat_map(|endpoint| items(&endpoint["addresses"]))
-        .filter_map(Value::as_str)
-        .map(str::to_owned);
+    let addresses = endpoints.into_iter().flat_map(|endpoint| endpoint.addresses);
     vec![
-        text(&object["addressType"]).into(),
+        text(object, "/addressType").into(),
         truncated_list(&ports.collect::<Vec<_>>(), "<unset>").into(),
         truncated_list(&addresses.collect::<Vec<_>>(), "<unset>").into(),
     ]

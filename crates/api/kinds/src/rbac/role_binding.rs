@@ -2,13 +2,15 @@
 //! ClusterRoleBinding shares its defaults, validation and table row.
 
 use k8s_openapi::Resource as _;
-use k8s_openapi::api::rbac::v1::RoleBinding;
+use k8s_openapi::api::rbac::v1::{RoleBinding, RoleRef, Subject};
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::json::lenient::text;
-use kontiki_apimachinery::meta::object_mut;
+use kontiki_apimachinery::field_path::{Errors, OrEmpty};
+use kontiki_apimachinery::json::{decode, default_if_empty, ensure_object, items_mut, object_mut};
 use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::Value;
+
+use crate::validation::{decode_new, invalid_row};
 
 const ROLE: &str = "RoleRef can reference a Role in the current namespace or a ClusterRole in the global namespace. If \
                     the RoleRef cannot be resolved, the Authorizer must return an error. This field is immutable.";
@@ -31,38 +33,34 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 
 /// Defaults the `apiGroup` of the role reference, and of users and groups.
 pub(crate) fn default(binding: &mut Value) {
-    let set_group = |reference: &mut Value| {
-        if text(&reference["apiGroup"]).is_empty() {
-            object_mut(reference).insert("apiGroup".to_owned(), RoleBinding::GROUP.into());
-        }
-    };
-    set_group(object_mut(binding).entry("roleRef").or_insert(Value::Null));
-    let subjects = binding.get_mut("subjects").and_then(Value::as_array_mut);
-    for subject in subjects.into_iter().flatten() {
-        if matches!(text(&subject["kind"]), "User" | "Group") {
-            set_group(subject);
+    let binding = object_mut(binding);
+    default_if_empty(ensure_object(binding, "roleRef"), "apiGroup", RoleBinding::GROUP);
+    for subject in items_mut(binding, "subjects") {
+        if matches!(subject.get("kind").and_then(Value::as_str), Some("User" | "Group")) {
+            default_if_empty(subject, "apiGroup", RoleBinding::GROUP);
         }
     }
 }
 
 /// Validates a RoleBinding, or a ClusterRoleBinding if `namespaced` is false.
 pub(crate) fn validate(new: &Value, old: Option<&Value>, namespaced: bool) -> Vec<FieldError> {
-    let reference = &new["roleRef"];
-    let mut errors = validate_reference(reference, namespaced);
-    let subjects = new.get("subjects").and_then(Value::as_array);
-    for (idx, subject) in subjects.into_iter().flatten().enumerate() {
+    let mut errors = Errors::default();
+    let reference = decode_new::<RoleRef>(&mut errors, new, old, "/roleRef");
+    let subjects = decode_new::<Vec<Subject>>(&mut errors, new, old, "/subjects");
+    let mut errors = errors.0;
+    errors.extend(reference.iter().flat_map(|it| validate_reference(it, namespaced)));
+    for (idx, subject) in subjects.iter().flatten().enumerate() {
         errors.extend(validate_subject(subject, namespaced, &format!("subjects[{idx}]")));
     }
-    if old.is_some_and(|old| old["roleRef"] != *reference) {
-        let detail = "cannot change roleRef";
-        errors.push(FieldError::invalid("roleRef", reference, detail));
+    if old.is_some_and(|old| old["roleRef"] != new["roleRef"]) {
+        errors.push(FieldError::invalid("roleRef", &new["roleRef"], "cannot change roleRef"));
     }
     errors
 }
 
-fn validate_reference(reference: &Value, namespaced: bool) -> Vec<FieldError> {
+fn validate_reference(reference: &RoleRef, namespaced: bool) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let (group, kind) = (text(&reference["apiGroup"]), text(&reference["kind"]));
+    let (group, kind) = (reference.api_group.or_empty(), reference.kind.as_str());
     if group != RoleBinding::GROUP {
         errors.push(FieldError::not_supported("roleRef.apiGroup", group, &[RoleBinding::GROUP]));
     }
@@ -70,7 +68,7 @@ fn validate_reference(reference: &Value, namespaced: bool) -> Vec<FieldError> {
     if !kinds.contains(&kind) {
         errors.push(FieldError::not_supported("roleRef.kind", kind, kinds));
     }
-    match text(&reference["name"]) {
+    match reference.name.as_str() {
         "" => errors.push(FieldError::required("roleRef.name", "")),
         name => errors.extend(FieldError::invalid_each(
             "roleRef.name",
@@ -81,20 +79,20 @@ fn validate_reference(reference: &Value, namespaced: bool) -> Vec<FieldError> {
     errors
 }
 
-fn validate_subject(subject: &Value, namespaced: bool, path: &str) -> Vec<FieldError> {
+fn validate_subject(subject: &Subject, namespaced: bool, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let (name, group) = (text(&subject["name"]), text(&subject["apiGroup"]));
+    let (name, group) = (subject.name.as_str(), subject.api_group.or_empty());
     let field_path = |field: &str| format!("{path}.{field}");
     if name.is_empty() {
         errors.push(FieldError::required(field_path("name"), ""));
     }
-    let expected_group = match text(&subject["kind"]) {
+    let expected_group = match subject.kind.as_str() {
         "ServiceAccount" => {
             if !name.is_empty() {
                 let messages = names::name_is_dns_subdomain(name, false);
                 errors.extend(FieldError::invalid_each(&field_path("name"), name, messages));
             }
-            if !namespaced && text(&subject["namespace"]).is_empty() {
+            if !namespaced && subject.namespace.or_empty().is_empty() {
                 errors.push(FieldError::required(field_path("namespace"), ""));
             }
             ""
@@ -113,25 +111,24 @@ fn validate_subject(subject: &Value, namespaced: bool, path: &str) -> Vec<FieldE
 }
 
 pub(crate) fn row(binding: &Value, _: u64) -> Vec<Value> {
-    let reference = &binding["roleRef"];
-    let role = format!("{}/{}", text(&reference["kind"]), text(&reference["name"]));
-    let subjects = binding.get("subjects").and_then(Value::as_array);
+    let reference = decode::<RoleRef>(binding.get("roleRef"));
+    let subjects = decode::<Vec<Subject>>(binding.get("subjects"));
+    let (Ok(reference), Ok(subjects)) = (reference, subjects) else {
+        return invalid_row(&KIND);
+    };
     let subjects_of_kind = |kind: &str| -> Value {
         let names: Vec<String> = subjects
-            .into_iter()
-            .flatten()
-            .filter(|subject| text(&subject["kind"]) == kind)
+            .iter()
+            .filter(|subject| subject.kind == kind)
             .map(|subject| match kind {
-                "ServiceAccount" => {
-                    format!("{}/{}", text(&subject["namespace"]), text(&subject["name"]))
-                }
-                _ => text(&subject["name"]).to_owned(),
+                "ServiceAccount" => format!("{}/{}", subject.namespace.or_empty(), subject.name),
+                _ => subject.name.clone(),
             })
             .collect();
         names.join(", ").into()
     };
     vec![
-        role.into(),
+        format!("{}/{}", reference.kind, reference.name).into(),
         subjects_of_kind("User"),
         subjects_of_kind("Group"),
         subjects_of_kind("ServiceAccount"),
