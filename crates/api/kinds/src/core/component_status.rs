@@ -1,9 +1,13 @@
 //! ComponentStatus (upstream `pkg/registry/core/componentstatus`): the health of the control
 //! plane's components, determined when it is read and never stored.
 
-use k8s_openapi::api::core::v1::ComponentStatus;
+use k8s_openapi::api::core::v1::{ComponentCondition, ComponentStatus};
+use kontiki_apimachinery::field_path::OrEmpty;
+use kontiki_apimachinery::json::decode;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::{Value, json};
+
+use crate::validation::invalid_row;
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "componentstatus",
@@ -34,19 +38,14 @@ pub fn from_health(name: &str, health: &Result<String, String>) -> Value {
 }
 
 fn row(object: &Value, _: u64) -> Vec<Value> {
-    let healthy = object["conditions"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .rfind(|condition| condition["type"] == "Healthy");
-    let text =
-        |field: &str| healthy.and_then(|condition| condition[field].as_str()).unwrap_or_default();
-    let status = match healthy {
-        None => "",
-        Some(_) if text("status") == "True" => "Healthy",
-        Some(_) => "Unhealthy",
+    let Ok(conditions) = decode::<Vec<ComponentCondition>>(object.get("conditions")) else {
+        return invalid_row(&KIND);
     };
-    vec![status.into(), text("message").into(), text("error").into()]
+    let Some(health) = conditions.iter().rfind(|condition| condition.type_ == "Healthy") else {
+        return vec![Value::from(""); 3];
+    };
+    let status = if health.status == "True" { "Healthy" } else { "Unhealthy" };
+    vec![status.into(), health.message.or_empty().into(), health.error.or_empty().into()]
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use k8s_openapi::api::flowcontrol::v1::{
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::json::{
-    child_mut, default_if_null, default_if_zero, ensure_object, object_mut, semantic_eq, text,
+    child_mut, decode, default_if_null, default_if_zero, ensure_object, object_mut, semantic_eq,
 };
 use kontiki_apimachinery::meta::{Meta, StatusMetadata};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::flow_schema::{validate_conditions, validate_status};
 use crate::flow_control::bootstrap;
 use crate::flow_control::bootstrap::EXEMPT;
-use crate::validation::{SPEC, decode_new};
+use crate::validation::{SPEC, decode_new, invalid_row};
 
 const MAX_QUEUES: i32 = 10_000_000;
 /// The hash bits available to shuffle sharding.
@@ -211,18 +211,18 @@ fn validate_queuing(errors: &mut Errors, path: &Path<'_>, queuing: &QueuingConfi
 }
 
 fn row(level: &Value, _: u64) -> Vec<Value> {
-    let limited = &level["spec"]["limited"];
-    let queuing = &limited["limitResponse"]["queuing"];
-    let number = |value: &Value| match value {
-        Value::Null => "<none>".into(),
-        number => number.clone(),
+    let Ok(spec) = decode::<PriorityLevelConfigurationSpec>(level.get("spec")) else {
+        return invalid_row(&KIND);
     };
+    let limited = spec.limited.unwrap_or_default();
+    let queuing = limited.limit_response.queuing.unwrap_or_default();
+    let number = |number: Option<i32>| number.map_or_else(|| "<none>".into(), Value::from);
     vec![
-        text(level, "/spec/type").into(),
-        number(&limited["nominalConcurrencyShares"]),
-        number(&queuing["queues"]),
-        number(&queuing["handSize"]),
-        number(&queuing["queueLengthLimit"]),
+        spec.type_.into(),
+        number(limited.nominal_concurrency_shares),
+        number(queuing.queues),
+        number(queuing.hand_size),
+        number(queuing.queue_length_limit),
     ]
 }
 

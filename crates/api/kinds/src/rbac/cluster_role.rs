@@ -3,6 +3,7 @@
 use k8s_openapi::api::rbac::v1::ClusterRole;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector as Selector;
 use kontiki_apimachinery::field_error::FieldError;
+use kontiki_apimachinery::json::list;
 use kontiki_apimachinery::{names, selector};
 use kontiki_scheme::kind::{BuiltIn, Hooks, Kind};
 use serde_json::Value;
@@ -19,18 +20,18 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::new::<ClusterRole>()
 });
 
-fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
-    let mut errors = role::validate_rules(new, false);
+fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+    let mut errors = role::validate_rules(new, old, false);
     let Some(aggregation) = new.get("aggregationRule").filter(|rule| rule.is_object()) else {
         return errors;
     };
     let path = "aggregationRule.clusterRoleSelectors";
-    let selectors = aggregation.get("clusterRoleSelectors").and_then(Value::as_array);
-    if selectors.is_none_or(Vec::is_empty) {
+    let selectors = list(aggregation, "/clusterRoleSelectors");
+    if selectors.is_empty() {
         let detail = "at least one clusterRoleSelector required if aggregationRule is non-nil";
         errors.push(FieldError::required(path, detail));
     }
-    for (idx, selector) in selectors.into_iter().flatten().enumerate() {
+    for (idx, selector) in selectors.iter().enumerate() {
         let path = format!("{path}[{idx}]");
         let typed = kontiki_base::json::from_value::<Selector>(selector);
         let found = typed.map(|typed| selector::validate(&typed, &path));

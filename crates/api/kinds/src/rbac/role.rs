@@ -1,19 +1,22 @@
 //! Role (upstream `pkg/registry/rbac/role`, `ValidateRole`), and the validation of rules, which
 //! ClusterRole uses too.
 
-use k8s_openapi::api::rbac::v1::Role;
+use k8s_openapi::api::rbac::v1::{PolicyRule, Role};
 use kontiki_apimachinery::field_error::FieldError;
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::Value;
+
+use crate::validation::decode_new;
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "role",
     columns: COLUMNS,
     name_rule: names::path_segment,
     create_on_update: true,
-    hooks: Hooks { validate: |new, _| validate_rules(new, true), row, ..Hooks::NONE },
+    hooks: Hooks { validate: |new, old| validate_rules(new, old, true), row, ..Hooks::NONE },
     ..BuiltIn::new::<Role>()
 });
 
@@ -23,52 +26,50 @@ pub(crate) const COLUMNS: &[Column] = &[
     Column::typed("Created At", "date", kontiki_apimachinery::meta::AGE_DESCRIPTION),
 ];
 
-pub(crate) fn validate_rules(role: &Value, namespaced: bool) -> Vec<FieldError> {
-    role.get("rules")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten()
-        .enumerate()
-        .flat_map(|(idx, rule)| validate_rule(rule, namespaced, &format!("rules[{idx}]")))
-        .collect()
+pub(crate) fn validate_rules(
+    new: &Value,
+    old: Option<&Value>,
+    namespaced: bool,
+) -> Vec<FieldError> {
+    let mut errors = Errors::default();
+    let rules = decode_new::<Vec<PolicyRule>>(&mut errors, new, old, "/rules");
+    for (path, rule) in Path::root("rules").items(rules.or_empty()) {
+        errors.0.extend(validate_rule(rule, namespaced, &path));
+    }
+    errors.0
 }
 
-fn validate_rule(rule: &Value, namespaced: bool, path: &str) -> Vec<FieldError> {
-    let is_empty = |field: &str| {
-        let values = rule.get(field).and_then(Value::as_array);
-        values.is_none_or(Vec::is_empty)
-    };
-    let mut errors = Vec::new();
-    let mut required = |field: &str, detail: &str| {
-        if is_empty(field) {
-            errors.push(FieldError::required(format!("{path}.{field}"), detail));
-        }
-    };
-    required("verbs", "verbs must contain at least one value");
-    if is_empty("nonResourceURLs") {
-        let detail = "resource rules must supply at least one api group";
-        required("apiGroups", detail);
-        let detail = "resource rules must supply at least one resource";
-        required("resources", detail);
-        return errors;
+fn validate_rule(rule: &PolicyRule, namespaced: bool, path: &Path<'_>) -> Vec<FieldError> {
+    let mut errors = Errors::default();
+    if rule.verbs.is_empty() {
+        errors.required(path.child("verbs"), "verbs must contain at least one value");
     }
-    let mixed = ["apiGroups", "resources", "resourceNames"].iter().any(|field| !is_empty(field));
-    for (is_violated, detail) in [
-        (namespaced, "namespaced rules cannot apply to non-resource URLs"),
-        (mixed, "rules cannot apply to both regular resources and non-resource URLs"),
-    ] {
-        if is_violated {
-            let urls = &rule["nonResourceURLs"];
-            let path = format!("{path}.nonResourceURLs");
-            errors.push(FieldError::invalid(path, urls, detail));
+    let (groups, resources) = (rule.api_groups.or_empty(), rule.resources.or_empty());
+    let urls = rule.non_resource_urls.or_empty();
+    if urls.is_empty() {
+        if groups.is_empty() {
+            let detail = "resource rules must supply at least one api group";
+            errors.required(path.child("apiGroups"), detail);
         }
+        if resources.is_empty() {
+            let detail = "resource rules must supply at least one resource";
+            errors.required(path.child("resources"), detail);
+        }
+        return errors.0;
     }
-    errors
+    let path = path.child("nonResourceURLs");
+    if namespaced {
+        errors.invalid(path, urls, "namespaced rules cannot apply to non-resource URLs");
+    }
+    if !groups.is_empty() || !resources.is_empty() || !rule.resource_names.or_empty().is_empty() {
+        let detail = "rules cannot apply to both regular resources and non-resource URLs";
+        errors.invalid(path, urls, detail);
+    }
+    errors.0
 }
 
 pub(crate) fn row(object: &Value, _: u64) -> Vec<Value> {
-    let created = Meta::new(object).creation_timestamp();
-    vec![created.into()]
+    vec![Meta::new(object).creation_timestamp().into()]
 }
 
 #[cfg(test)]
@@ -97,7 +98,7 @@ mod tests {
                   resources and non-resource URLs",
              ]),
         ] {
-            let errors: Vec<String> = validate_rules(&json!({"rules": [rule]}), namespaced)
+            let errors: Vec<String> = validate_rules(&json!({"rules": [rule]}), None, namespaced)
                 .iter()
                 .map(ToString::to_string)
                 .collect();

@@ -5,12 +5,14 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, to_value};
-use kontiki_apimachinery::json::{decode, default_if_null, ensure_object, list, object_mut};
+use kontiki_apimachinery::json::{decode, default_if_null, ensure_object, object_mut};
 use kontiki_apimachinery::meta;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::{Value, json};
 
-use crate::validation::{SPEC, decode_new, decode_old, invalid_row, validate_immutable};
+use crate::validation::{
+    SPEC, decode_new, decode_old, invalid_row, is_empty_list, validate_immutable,
+};
 
 const MIN_TOKEN_SECONDS: i64 = 600;
 const MAX_TOKEN_SECONDS: i64 = 1 << 32;
@@ -60,8 +62,7 @@ fn default(driver: &mut Value) {
         default_if_null(spec, field, false);
     }
     default_if_null(spec, "fsGroupPolicy", "ReadWriteOnceWithFSType");
-    let modes = spec.get("volumeLifecycleModes").and_then(Value::as_array);
-    if modes.is_none_or(Vec::is_empty) {
+    if is_empty_list(spec, "volumeLifecycleModes") {
         spec.insert("volumeLifecycleModes".to_owned(), json!(["Persistent"]));
     }
 }
@@ -147,12 +148,10 @@ fn validate_token_requests(errors: &mut Errors, spec: &CSIDriverSpec) {
 }
 
 fn row(driver: &Value, _: u64) -> Vec<Value> {
-    let spec = &driver["spec"];
-    let flag = |field: &str, otherwise: bool| spec[field].as_bool().unwrap_or(otherwise).into();
-    let Ok(decoded) = decode::<CSIDriverSpec>(driver.get("spec")) else {
+    let Ok(spec) = decode::<CSIDriverSpec>(driver.get("spec")) else {
         return invalid_row(&KIND);
     };
-    let tokens = match &decoded.token_requests {
+    let tokens = match &spec.token_requests {
         None => "<unset>".to_owned(),
         Some(requests) => {
             let audiences: Vec<&str> =
@@ -160,17 +159,16 @@ fn row(driver: &Value, _: u64) -> Vec<Value> {
             audiences.join(",")
         }
     };
-    let modes = if list(driver, "/spec/volumeLifecycleModes").is_empty() {
-        "<none>".to_owned()
-    } else {
-        decoded.volume_lifecycle_modes.or_empty().join(",")
+    let modes = match spec.volume_lifecycle_modes.or_empty() {
+        [] => "<none>".to_owned(),
+        modes => modes.join(","),
     };
     vec![
-        flag("attachRequired", true),
-        flag("podInfoOnMount", false),
-        flag("storageCapacity", false),
+        spec.attach_required.unwrap_or(true).into(),
+        spec.pod_info_on_mount.unwrap_or(false).into(),
+        spec.storage_capacity.unwrap_or(false).into(),
         tokens.into(),
-        flag("requiresRepublish", false),
+        spec.requires_republish.unwrap_or(false).into(),
         modes.into(),
     ]
 }
