@@ -12,6 +12,8 @@ use kontiki_apimachinery::json::{
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use serde_json::{Value, json};
 
+use crate::validation::is_empty_list;
+
 /// HorizontalPodAutoscaler, `autoscaling/v2`.
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "horizontalpodautoscaler",
@@ -48,8 +50,7 @@ const DEFAULT_CPU_UTILIZATION: i64 = 80;
 fn default(object: &mut Value) {
     let spec = ensure_object(object_mut(object), "spec");
     default_if_null(spec, "minReplicas", 1);
-    let metrics = spec.get("metrics").and_then(Value::as_array);
-    if metrics.is_none_or(Vec::is_empty) {
+    if is_empty_list(spec, "metrics") {
         spec.insert("metrics".to_owned(), json!([default_metric()]));
     }
     if let Some(behavior) = child_mut(spec, "behavior") {

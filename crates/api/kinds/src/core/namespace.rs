@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::Namespace;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::json::text;
+use kontiki_apimachinery::json::{list, text};
 use kontiki_apimachinery::meta::{Meta, metadata_mut, object_mut};
 use kontiki_apimachinery::names;
 use kontiki_scheme::admission::Denied;
@@ -74,10 +74,8 @@ fn prepare_update(new: &mut Value, old: &Value) {
 }
 
 fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
-    new.pointer("/spec/finalizers")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten()
+    list(new, "/spec/finalizers")
+        .iter()
         .filter_map(Value::as_str)
         .flat_map(finalizer_errors)
         .collect()

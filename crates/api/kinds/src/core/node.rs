@@ -163,13 +163,11 @@ fn validate_status(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 /// Upstream reports taint errors under `metadata`, and clients rely on that.
 fn validate_taints(node: &Value) -> Vec<FieldError> {
-    let taints = node.pointer("/spec/taints").and_then(Value::as_array);
     let mut errors = Vec::new();
     let mut seen = HashSet::new();
-    for (idx, taint) in taints.into_iter().flatten().enumerate() {
+    for (idx, taint) in list(node, "/spec/taints").iter().enumerate() {
         let path = format!("metadata.taints[{idx}]");
-        let text = |field: &str| taint.get(field).and_then(Value::as_str).unwrap_or_default();
-        let (key, value, effect) = (text("key"), text("value"), text("effect"));
+        let [key, value, effect] = ["/key", "/value", "/effect"].map(|field| text(taint, field));
         errors.extend(FieldError::check(&format!("{path}.key"), key, names::qualified_name));
         let messages = names::label_value(value);
         if !messages.is_empty() {

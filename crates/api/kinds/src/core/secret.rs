@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::api::core::v1::Secret;
 use kontiki_apimachinery::field_error::{FieldError, MAX_ERRORS};
 use kontiki_apimachinery::json::default_if_empty;
-use kontiki_apimachinery::json::lenient::text;
+use kontiki_apimachinery::json::lenient::{self, text};
 use kontiki_apimachinery::meta::{Meta, object_mut};
 use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
@@ -187,10 +187,7 @@ const MIN_SEARCH_COST_BYTES: usize = 256;
 /// Removes a Secret's content from its errors. A JSON patch can copy a value into a field where it
 /// is invalid, and the error ends up in audit logs.
 fn redact_errors<'a>(object: &Value, errors: &'a [FieldError]) -> Cow<'a, [FieldError]> {
-    let encoded: Vec<&str> = object["data"]
-        .as_object()
-        .into_iter()
-        .flatten()
+    let encoded: Vec<&str> = lenient::fields(&object["data"])
         .filter_map(|(_, value)| value.as_str())
         .filter(|text| text.len() >= MIN_REDACTED_BYTES)
         .collect();

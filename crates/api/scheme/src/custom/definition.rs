@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kontiki_apimachinery::json::lenient::items;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources::ResourceId;
 use serde_json::Value;
@@ -51,13 +52,7 @@ impl Definition {
         let (spec, accepted) = (&object["spec"], &object["status"]["acceptedNames"]);
         let text = |value: &Value| -> Box<str> { value.as_str().unwrap_or_default().into() };
         let texts = |value: &Value| -> Vec<Box<str>> {
-            value
-                .as_array()
-                .into_iter()
-                .flatten()
-                .filter_map(Value::as_str)
-                .map(Into::into)
-                .collect()
+            items(value).iter().filter_map(Value::as_str).map(Into::into).collect()
         };
         let conversion = &spec["conversion"];
         let meta = Meta::new(object);
@@ -85,10 +80,8 @@ impl Definition {
 
 /// The kinds of a stored CRD. It has none until it is established.
 pub fn kinds_from_crd(object: &Value, revision: u64) -> CustomKinds {
-    let is_established = object["status"]["conditions"]
-        .as_array()
-        .into_iter()
-        .flatten()
+    let is_established = items(&object["status"]["conditions"])
+        .iter()
         .any(|condition| condition["type"] == "Established" && condition["status"] == "True");
     if !is_established {
         return CustomKinds::default();
@@ -144,7 +137,7 @@ impl Version {
             .into_iter()
             .filter(|(name, _)| version["subresources"][*name].is_object())
             .map(|(_, subresource)| subresource);
-        let selectable = version["selectableFields"].as_array().into_iter().flatten();
+        let selectable = items(&version["selectableFields"]).iter();
         let path = |field: &Value| Some(field["jsonPath"].as_str()?.trim_start_matches('.').into());
         let schema_name = super::schema_name(group, name, kind);
         Self {

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use kontiki_apimachinery::json::lenient::items;
 use kontiki_apimachinery::meta::{Meta, add_finalizer};
 use serde_json::{Value, json};
 
@@ -29,7 +30,7 @@ struct UsedNames<'a> {
 }
 
 fn texts(list: &Value) -> impl Iterator<Item = &str> {
-    list.as_array().into_iter().flatten().filter_map(Value::as_str)
+    items(list).iter().filter_map(Value::as_str)
 }
 
 impl<'a> UsedNames<'a> {
@@ -51,8 +52,7 @@ impl<'a> UsedNames<'a> {
 /// Computes the status of a CRD, given the other CRDs of its group.
 pub fn compute_status(definition: &Value, others: &[&Value], now: &str) -> CrdStatus {
     let (accepted_names, conflict) = accept(definition, &UsedNames::collect(others));
-    let before = definition["status"]["conditions"].as_array();
-    let mut conditions = before.cloned().unwrap_or_default();
+    let mut conditions = items(&definition["status"]["conditions"]).to_vec();
     let (status, reason, message) = match &conflict {
         None => ("True", "NoConflicts", "no conflicts found"),
         Some((reason, message)) => ("False", *reason, message.as_str()),
@@ -138,8 +138,7 @@ pub fn prepare_delete(definition: &mut Value, now: &str) {
 /// Sets the condition `Terminating`: status, reason, message.
 pub fn set_terminating(definition: &mut Value, condition: (&str, &str, &str), now: &str) {
     let (status, reason, message) = condition;
-    let before = definition["status"]["conditions"].as_array();
-    let mut conditions = before.cloned().unwrap_or_default();
+    let mut conditions = items(&definition["status"]["conditions"]).to_vec();
     set(&mut conditions, ("Terminating", status, reason, message), now);
     definition["status"]["conditions"] = conditions.into();
 }

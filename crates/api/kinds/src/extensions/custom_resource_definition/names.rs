@@ -1,7 +1,7 @@
 //! Validates the names of a definition and of the kind that it defines.
 
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::json::lenient::text;
+use kontiki_apimachinery::json::lenient::{items, text};
 use kontiki_apimachinery::names::{dns1035_label, dns1123_subdomain};
 use serde_json::Value;
 
@@ -48,25 +48,22 @@ pub(super) fn validate_spec_names(names: &Value) -> Vec<FieldError> {
 /// Validates the format of `spec.names` or `status.acceptedNames`.
 pub(super) fn validate_format(path: &str, names: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let mut check = |field: String, value: &str, prefix: &str| {
-        let messages = if prefix.is_empty() {
-            dns1035_label(value)
-        } else {
-            dns1035_label(&value.to_lowercase())
+    for (field, allows_mixed_case) in
+        [("plural", false), ("singular", false), ("kind", true), ("listKind", true)]
+    {
+        let name = text(&names[field]);
+        let (messages, prefix) = match name {
+            // Required names are reported elsewhere.
+            "" => continue,
+            name if allows_mixed_case => (dns1035_label(&name.to_lowercase()), MIXED_CASE),
+            name => (dns1035_label(name), ""),
         };
-        // Required names are reported elsewhere.
-        if !value.is_empty() || field.ends_with(']') {
-            errors.extend(joined_error(format!("{path}.{field}"), value, &messages, prefix));
-        }
-    };
-    check("plural".to_owned(), text(&names["plural"]), "");
-    check("singular".to_owned(), text(&names["singular"]), "");
-    check("kind".to_owned(), text(&names["kind"]), MIXED_CASE);
-    check("listKind".to_owned(), text(&names["listKind"]), MIXED_CASE);
+        errors.extend(joined_error(format!("{path}.{field}"), name, &messages, prefix));
+    }
     for list in ["shortNames", "categories"] {
-        let items = names[list].as_array().into_iter().flatten();
-        for (idx, item) in items.filter_map(Value::as_str).enumerate() {
-            check(format!("{list}[{idx}]"), item, "");
+        for (idx, name) in items(&names[list]).iter().filter_map(Value::as_str).enumerate() {
+            let path = format!("{path}.{list}[{idx}]");
+            errors.extend(joined_error(path, name, &dns1035_label(name), ""));
         }
     }
     let (kind, list_kind) = (text(&names["kind"]), text(&names["listKind"]));

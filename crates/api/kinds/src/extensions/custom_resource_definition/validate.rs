@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kontiki_apimachinery::field_error::{FieldError, MAX_ERRORS};
-use kontiki_apimachinery::json::lenient::text;
+use kontiki_apimachinery::json::lenient::{items, text};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_scheme::custom::naming::{APPROVAL_ANNOTATION, Approval, approval, is_protected};
 use serde_json::Value;
@@ -84,8 +84,7 @@ fn validate_status_fields(new: &Value) -> Vec<FieldError> {
     let supported: BTreeSet<&str> =
         versions_of(new).iter().map(|version| text(&version["name"])).collect();
     let stored_versions = &status["storedVersions"];
-    let stored: Vec<&str> =
-        stored_versions.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    let stored: Vec<&str> = items(stored_versions).iter().filter_map(Value::as_str).collect();
     if stored.is_empty() {
         let detail = "must have at least one stored version";
         errors.push(FieldError::invalid("status.storedVersions", stored_versions, detail));
@@ -93,7 +92,7 @@ fn validate_status_fields(new: &Value) -> Vec<FieldError> {
     }
     let storage_versions = versions_of(new).iter().filter(|version| version["storage"] == true);
     for version in storage_versions.take(MAX_ERRORS) {
-        let name = version["name"].as_str().unwrap_or_default();
+        let name = text(&version["name"]);
         if !stored.contains(&name) {
             let detail = format!("must have the storage version {name}");
             errors.push(FieldError::invalid("status.storedVersions", stored_versions, detail));

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 
 use kontiki_apimachinery::field_error::{FieldError, MAX_ERRORS};
-use kontiki_apimachinery::json::lenient::text;
+use kontiki_apimachinery::json::lenient::{items, text};
 use kontiki_apimachinery::names::dns1035_label;
 use kontiki_scheme::custom::field_path;
 use kontiki_scheme::custom::structural::Structural;
@@ -40,8 +40,7 @@ pub(super) fn validate(definition: &Value, old: Option<&Value>) -> Vec<FieldErro
     for (base_path, version) in
         distinct_versions(definition, "additionalPrinterColumns", "additionalPrinterColumns")
     {
-        let columns = version["additionalPrinterColumns"].as_array();
-        for (idx, column) in columns.into_iter().flatten().enumerate() {
+        for (idx, column) in items(&version["additionalPrinterColumns"]).iter().enumerate() {
             errors.extend(validate_printer_column(&format!("{base_path}[{idx}]"), column));
         }
     }
@@ -140,31 +139,21 @@ fn validate_scale(base_path: &str, scale: &Value) -> Vec<FieldError> {
     if !scale.is_object() {
         return errors;
     }
-    for (field, prefix, is_required) in [
-        ("specReplicasPath", ".spec.", true),
-        ("statusReplicasPath", ".status.", true),
-        ("labelSelectorPath", ".status.", false),
+    for (field, prefixes, description, is_required) in [
+        ("specReplicasPath", &[".spec."][..], ".spec", true),
+        ("statusReplicasPath", &[".status."][..], ".status", true),
+        ("labelSelectorPath", &[".spec.", ".status."][..], "either .spec or .status", false),
     ] {
         let path = format!("{base_path}.scale.{field}");
-        let value = text(&scale[field]);
-        match value {
+        match text(&scale[field]) {
             "" if is_required => errors.push(FieldError::required(path, "")),
             "" => {}
-            value => match validate_simple_path(path.clone(), value) {
-                Some(error) => errors.push(error),
-                None if !value.starts_with(prefix)
-                    && (field != "labelSelectorPath" || !value.starts_with(".spec.")) =>
-                {
-                    let detail = match field {
-                        "labelSelectorPath" => {
-                            "should be a json path under either .spec or .status".to_owned()
-                        }
-                        _ => format!("should be a json path under {}", &prefix[..prefix.len() - 1]),
-                    };
-                    errors.push(FieldError::invalid(path, value, detail));
-                }
-                None => {}
-            },
+            value if prefixes.iter().any(|prefix| value.starts_with(*prefix)) => {}
+            value => {
+                let detail = format!("should be a json path under {description}");
+                let error = validate_simple_path(path.clone(), value);
+                errors.push(error.unwrap_or_else(|| FieldError::invalid(path, value, detail)));
+            }
         }
     }
     errors
@@ -175,16 +164,11 @@ fn validate_printer_column(path: &str, column: &Value) -> Vec<FieldError> {
     if text(&column["name"]).is_empty() {
         errors.push(FieldError::required(format!("{path}.name"), ""));
     }
+    let detail = format!("must be one of {}", COLUMN_TYPES.join(","));
     match text(&column["type"]) {
-        "" => {
-            let detail = format!("must be one of {}", COLUMN_TYPES.join(","));
-            errors.push(FieldError::required(format!("{path}.type"), detail));
-        }
-        kind if !COLUMN_TYPES.contains(&kind) => {
-            let detail = format!("must be one of {}", COLUMN_TYPES.join(","));
-            errors.push(FieldError::invalid(format!("{path}.type"), kind, detail));
-        }
-        _ => {}
+        "" => errors.push(FieldError::required(format!("{path}.type"), detail)),
+        kind if COLUMN_TYPES.contains(&kind) => {}
+        kind => errors.push(FieldError::invalid(format!("{path}.type"), kind, detail)),
     }
     let format = text(&column["format"]);
     if !format.is_empty() && !COLUMN_FORMATS.contains(&format) {
@@ -202,7 +186,7 @@ fn validate_printer_column(path: &str, column: &Value) -> Vec<FieldError> {
 }
 
 fn validate_selectable_fields(base_path: &str, version: &Value) -> Vec<FieldError> {
-    let fields = version["selectableFields"].as_array().map_or(&[][..], Vec::as_slice);
+    let fields = items(&version["selectableFields"]);
     let mut errors = Vec::new();
     if fields.len() > MAX_SELECTABLE {
         errors.push(FieldError::too_many(base_path, fields.len(), MAX_SELECTABLE));
