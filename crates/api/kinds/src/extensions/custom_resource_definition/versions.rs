@@ -52,7 +52,9 @@ pub(super) fn validate(definition: &Value, old: Option<&Value>) -> Vec<FieldErro
     let stored: HashSet<&Value> =
         old.into_iter().flat_map(schemas).map(|(_, open_api_schema)| open_api_schema).collect();
     let mut defaults = DefaultsBudget::new();
-    for (base_path, version) in distinct_versions(definition, "schema", "validation") {
+    let distinct: Vec<_> = distinct_versions(definition, "schema", "validation").collect();
+    let is_shared = distinct.len() == 1;
+    for (base_path, version) in distinct {
         let Some(open_api_schema) = version["schema"].get("openAPIV3Schema") else {
             continue;
         };
@@ -67,7 +69,7 @@ pub(super) fn validate(definition: &Value, old: Option<&Value>) -> Vec<FieldErro
             continue;
         }
         let has_status = |version: &Value| version["subresources"]["status"].is_object();
-        let has_status = if base_path.starts_with("spec.validation") {
+        let has_status = if is_shared {
             versions_of(definition).iter().any(has_status)
         } else {
             has_status(version)
