@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::ResourceRequirements;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
+use kontiki_apimachinery::json::lenient::fields;
 use kontiki_apimachinery::json::text;
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::names::validate_label_map;
@@ -70,11 +71,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 }
 
 fn warnings(new: &Value, _: Option<&Value>) -> Vec<String> {
-    let selector = new.pointer("/scheduling/nodeSelector");
-    selector
-        .and_then(Value::as_object)
-        .into_iter()
-        .flatten()
+    fields(&new["scheduling"]["nodeSelector"])
         .filter_map(|(key, _)| deprecated_labels::warning("scheduling.nodeSelector", key))
         .collect()
 }

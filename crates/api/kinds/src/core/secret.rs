@@ -159,12 +159,7 @@ pub(crate) fn entries<'a>(
     object: &'a Value,
     data_field: &str,
 ) -> impl Iterator<Item = (&'a str, &'a str)> {
-    object
-        .get(data_field)
-        .and_then(Value::as_object)
-        .into_iter()
-        .flatten()
-        .map(|(key, value)| (key.as_str(), value.as_str().unwrap_or_default()))
+    lenient::fields(&object[data_field]).map(|(key, value)| (key.as_str(), text(value)))
 }
 
 fn row(object: &Value, _: u64) -> Vec<Value> {

@@ -9,7 +9,7 @@ use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::json::lenient::text;
 use kontiki_apimachinery::json::{child_mut, items_mut, list};
 use kontiki_apimachinery::meta::{AGE_DESCRIPTION, Meta, StatusMetadata, object_mut};
-use kontiki_scheme::custom::naming;
+use kontiki_scheme::custom::naming::{self, is_established};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource, copy_field};
 use serde_json::{Value, json};
 
@@ -158,11 +158,6 @@ fn row(object: &Value, _: u64) -> Vec<Value> {
         short_names.join(",").into(),
         is_established(object).into(),
     ]
-}
-
-fn is_established(definition: &Value) -> bool {
-    let mut conditions = list(definition, "/status/conditions").iter();
-    conditions.any(|condition| condition["type"] == "Established" && condition["status"] == "True")
 }
 
 /// Joins the messages about an invalid name into one error, as upstream does.

@@ -3,6 +3,7 @@
 use k8s_openapi::api::storage::v1::CSIStorageCapacity;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
+use kontiki_apimachinery::json::lenient::fields;
 use kontiki_apimachinery::json::{list, text};
 use kontiki_apimachinery::pod::resources::parse;
 use kontiki_apimachinery::{label_selector, names};
@@ -54,14 +55,9 @@ fn warnings(new: &Value, _: Option<&Value>) -> Vec<String> {
             deprecated_labels::warning(&path, text(expression, "/key"))
         },
     );
-    let labels = new
-        .pointer("/nodeTopology/matchLabels")
-        .and_then(Value::as_object)
-        .into_iter()
-        .flatten()
-        .filter_map(|(key, _)| {
-            deprecated_labels::warning(&format!("nodeTopology.matchLabels.{key}"), key)
-        });
+    let labels = fields(&new["nodeTopology"]["matchLabels"]).filter_map(|(key, _)| {
+        deprecated_labels::warning(&format!("nodeTopology.matchLabels.{key}"), key)
+    });
     expressions.chain(labels).collect()
 }
 

@@ -80,10 +80,7 @@ impl Definition {
 
 /// The kinds of a stored CRD. It has none until it is established.
 pub fn kinds_from_crd(object: &Value, revision: u64) -> CustomKinds {
-    let is_established = items(&object["status"]["conditions"])
-        .iter()
-        .any(|condition| condition["type"] == "Established" && condition["status"] == "True");
-    if !is_established {
+    if !super::naming::is_established(object) {
         return CustomKinds::default();
     }
     let definition = Arc::new(Definition::new(object, revision));

@@ -49,6 +49,11 @@ impl<'a> UsedNames<'a> {
     }
 }
 
+/// Whether a CRD's resource is served.
+pub fn is_established(definition: &Value) -> bool {
+    is_true(items(&definition["status"]["conditions"]), "Established")
+}
+
 /// Computes the status of a CRD, given the other CRDs of its group.
 pub fn compute_status(definition: &Value, others: &[&Value], now: &str) -> CrdStatus {
     let (accepted_names, conflict) = accept(definition, &UsedNames::collect(others));

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use kontiki_apimachinery::json::{
     Fields, child_mut, default_if_empty, default_if_null, default_if_zero, ensure_object, find,
-    is_unset, items_mut, list, object_mut, text,
+    is_unset, items_mut, lenient, list, object_mut, text,
 };
 use kontiki_apimachinery::pod::qos::qos_class_from_json;
 use kontiki_apimachinery::size::{Budget, Size};
@@ -131,13 +131,8 @@ fn merge_into_selector(
         return;
     };
     // A retried create already has the requirements that the first attempt added.
-    let present: HashSet<Value> = selector
-        .get("matchExpressions")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten()
-        .cloned()
-        .collect();
+    let present: HashSet<Value> =
+        selector.get("matchExpressions").into_iter().flat_map(lenient::items).cloned().collect();
     for key in keys.iter().filter_map(Value::as_str) {
         if budget.is_exceeded() {
             return;
