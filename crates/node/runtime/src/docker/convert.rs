@@ -37,6 +37,10 @@ pub fn container(found: ContainerInspectResponse) -> Container {
         Some(ContainerStateStatusEnum::CREATED) if error.is_empty() || is_canceled(&error) => {
             ContainerState::Created
         }
+        // While Docker removes a container that never ran, it reports exit code 0.
+        _ if state.exit_code == Some(0) && started_ms == 0 && error.is_empty() => {
+            ContainerState::Created
+        }
         _ => ContainerState::Exited {
             code: state.exit_code.unwrap_or(-1) as i32,
             oom: state.oom_killed.unwrap_or(false),
@@ -362,6 +366,17 @@ mod tests {
             container(serde_json::from_value(found).unwrap()).state,
             ContainerState::Created
         );
+    }
+
+    #[test]
+    fn container_that_is_removed_before_its_start_has_not_exited() {
+        let state = |started: &str| {
+            let found = serde_json::json!({"State": {
+                "Status": "removing", "ExitCode": 0, "StartedAt": started}});
+            container(serde_json::from_value(found).unwrap()).state
+        };
+        assert_eq!(state("0001-01-01T00:00:00Z"), ContainerState::Created);
+        assert!(matches!(state("2026-11-22T17:12:47Z"), ContainerState::Exited { code: 0, .. }));
     }
 
     #[test]

@@ -39,9 +39,6 @@ impl PodContainers {
         existing: &BTreeSet<String>,
         unix_ms: u64,
     ) -> Observation {
-        if is_removed_before_start(&found.state) {
-            found.state = ContainerState::Created;
-        }
         let Some(recorded) = self.0.iter_mut().find(|it| it.id == found.id) else {
             return self.add(found, existing);
         };
@@ -136,12 +133,6 @@ pub fn container_statuses(status: &PodStatus) -> impl Iterator<Item = &Container
         &status.ephemeral_container_statuses,
     ];
     lists.into_iter().flatten().flatten()
-}
-
-/// While Docker removes a container that never ran, Docker describes the container as exited with
-/// code 0.
-fn is_removed_before_start(state: &ContainerState) -> bool {
-    matches!(state, ContainerState::Exited { code: 0, started_ms: 0, error, .. } if error.is_empty())
 }
 
 /// Whether the recorded process has ended and the container was started again, as `docker restart`
