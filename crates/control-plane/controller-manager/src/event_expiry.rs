@@ -29,7 +29,7 @@ const BATCH_SIZE: usize = 512;
 const SLICE_SIZE: usize = 256;
 const SLICE_PAUSE: Duration = Duration::from_millis(8);
 /// The pause after a proposal that was not full or has failed, so that deletions share proposals.
-const REST: Duration = Duration::from_secs(1);
+const PROPOSAL_PAUSE: Duration = Duration::from_secs(1);
 /// The longest sleep, after which a change of the wall clock is noticed.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
 
@@ -56,7 +56,7 @@ pub async fn run<B: ReplicatedStore>(backend: B, options: Options, term: LeaderT
             let left = Duration::from_millis(due_ms.saturating_sub(now_ms));
             tokio::select! {
                 biased;
-                () = changed.notified() => sleep(REST).await,
+                () = changed.notified() => sleep(PROPOSAL_PAUSE).await,
                 () = sleep(left.min(MAX_SLEEP)) => {}
             }
             continue;
@@ -69,10 +69,10 @@ pub async fn run<B: ReplicatedStore>(backend: B, options: Options, term: LeaderT
         match backend.propose(proposal, Lane::User).await {
             Ok(results) if results.iter().any(is_fenced) => return Ended::Fenced,
             Ok(_) if is_full => {}
-            Ok(_) => sleep(REST).await,
+            Ok(_) => sleep(PROPOSAL_PAUSE).await,
             Err(error) => {
                 tracing::debug!(%error, "failed to delete expired events; it will be retried");
-                sleep(REST).await;
+                sleep(PROPOSAL_PAUSE).await;
             }
         }
     }

@@ -13,25 +13,25 @@ use crate::Ended;
 
 /// The longest time between two steps of a busy loop. Waiting lets more writes share a log entry,
 /// which costs more than a write.
-const MAX_REST: Duration = Duration::from_millis(50);
+const MAX_PAUSE: Duration = Duration::from_millis(50);
 /// The sleep of a loop without any deadline.
 const MAX_SLEEP: Duration = Duration::from_secs(3600);
 
 impl<B: ReplicatedStore + Clone> Loop<B> {
     /// Returns when the next step is due.
     pub(super) async fn wait(&mut self) -> Option<Ended> {
-        let rest = self.pacer.delay(MAX_REST);
+        let pause = self.pacer.delay(MAX_PAUSE);
         let has_backlog =
             self.queue.has_ready() || !self.admitting.is_empty() || !self.relist.is_done();
-        if rest.is_zero() || has_backlog {
+        if pause.is_zero() || has_backlog {
             self.wait_for_change().await
         } else {
-            self.rest(rest).await
+            self.pause(pause).await
         }
     }
 
     /// Lets changes accumulate, and only completes what is in flight.
-    async fn rest(&mut self, duration: Duration) -> Option<Ended> {
+    async fn pause(&mut self, duration: Duration) -> Option<Ended> {
         let mut end = pin!(tokio::time::sleep(duration));
         loop {
             tokio::select! {
