@@ -72,7 +72,7 @@ fn condition_ms(request: &Request, kind: &str) -> Option<u64> {
     let status = request.status.as_ref()?;
     let mut conditions = status.conditions.iter().flatten();
     let condition = conditions.find(|condition| condition.type_ == kind)?;
-    Some(condition.last_update_time.as_ref().map_or(0, crate::framework::view::to_ms))
+    Some(condition.last_update_time.as_ref().map_or(0, unix_ms))
 }
 
 fn has_condition(request: &Request, kind: &str) -> bool {

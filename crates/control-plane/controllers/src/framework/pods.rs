@@ -4,6 +4,7 @@
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kontiki_apimachinery::pod::{HasPhase, PodPhase};
+use kontiki_apimachinery::time::unix_ms;
 use kontiki_registry::pod_header::constraints_digest;
 use kontiki_state::Object;
 use serde::Deserialize;
@@ -11,7 +12,7 @@ use serde_json::json;
 
 use crate::Error;
 use crate::framework::plan::{Plan, to_value};
-use crate::framework::view::{Stored, View, created_ms, to_ms};
+use crate::framework::view::{Stored, View, created_ms};
 
 /// The maximum length of a `generateName` prefix, which leaves room for the suffix.
 const PREFIX_CHARS: usize = 58;
@@ -120,7 +121,7 @@ impl Readiness {
     fn from_condition(ready: Option<&PodCondition>) -> Self {
         let since_ms = ready
             .filter(|ready| ready.status == "True")
-            .map(|ready| ready.last_transition_time.as_ref().map_or(0, to_ms));
+            .map(|ready| ready.last_transition_time.as_ref().map_or(0, unix_ms));
         Self { since_ms }
     }
 
@@ -155,16 +156,16 @@ pub fn finished_ms(pod: &Pod) -> u64 {
     let containers = status.and_then(|status| status.container_statuses.as_ref());
     let ends = containers.into_iter().flatten().map(|container| {
         let ended = container.state.as_ref()?.terminated.as_ref()?;
-        ended.finished_at.as_ref().map(to_ms)
+        ended.finished_at.as_ref().map(unix_ms)
     });
     let last_end = || ends.collect::<Option<Vec<u64>>>()?.into_iter().max();
     let unready_since = || {
         let ready = condition(pod, "Ready").filter(|ready| ready.status == "False")?;
-        ready.last_transition_time.as_ref().map(to_ms)
+        ready.last_transition_time.as_ref().map(unix_ms)
     };
     let deleted = || {
         let grace = pod.metadata.deletion_grace_period_seconds.unwrap_or(0);
-        let gone = pod.metadata.deletion_timestamp.as_ref().map(to_ms)?;
+        let gone = pod.metadata.deletion_timestamp.as_ref().map(unix_ms)?;
         Some(gone.saturating_sub(grace.unsigned_abs() * 1000))
     };
     let created = || created_ms(&pod.metadata);
@@ -202,7 +203,7 @@ pub fn deletion_rank(pod: &Pod, rank: usize, now_ms: u64) -> impl Ord + use<> {
             if seconds == 0 { 0 } else { 64 - seconds.leading_zeros() }
         })
     };
-    let created = pod.metadata.creation_timestamp.as_ref().map(to_ms);
+    let created = pod.metadata.creation_timestamp.as_ref().map(unix_ms);
     (
         assigned,
         phase,

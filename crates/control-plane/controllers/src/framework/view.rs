@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use k8s_openapi::Resource;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
-use k8s_openapi::jiff::Timestamp;
 use kontiki_apimachinery::cluster_network::ClusterNetwork;
+use kontiki_apimachinery::time::{time, unix_ms};
 use kontiki_base::resources::{PODS, ResourceId};
 use kontiki_kinds::Kinds;
 use kontiki_scheme::custom::CRD_RESOURCE;
@@ -229,7 +229,7 @@ impl View<'_> {
 
     /// The current time as an API timestamp.
     pub fn now(&self) -> Time {
-        to_time(self.now_ms)
+        time(self.now_ms)
     }
 }
 
@@ -253,18 +253,7 @@ pub fn controller_of(metadata: &ObjectMeta) -> Option<&OwnerReference> {
     metadata.owner_references.iter().flatten().find(|owner| owner.controller == Some(true))
 }
 
-/// Converts Unix milliseconds to an API timestamp, which has whole seconds.
-pub fn to_time(unix_ms: u64) -> Time {
-    let seconds = i64::try_from(unix_ms / 1000).unwrap_or(0);
-    Time(Timestamp::from_second(seconds).unwrap_or(Timestamp::UNIX_EPOCH))
-}
-
-/// Converts an API timestamp to Unix milliseconds.
-pub fn to_ms(time: &Time) -> u64 {
-    u64::try_from(time.0.as_millisecond()).unwrap_or(0)
-}
-
 /// The creation time in Unix milliseconds, or 0 if it is not set.
 pub fn created_ms(metadata: &ObjectMeta) -> u64 {
-    metadata.creation_timestamp.as_ref().map_or(0, to_ms)
+    metadata.creation_timestamp.as_ref().map_or(0, unix_ms)
 }

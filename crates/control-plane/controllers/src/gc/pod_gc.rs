@@ -84,8 +84,7 @@ fn pods_of_lost_node(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
 }
 
 fn is_new(view: &View<'_>, node: &Node) -> bool {
-    let created = node.metadata.creation_timestamp.as_ref();
-    created.map_or(0, to_ms) + QUARANTINE_MS > view.now_ms
+    created_ms(&node.metadata) + QUARANTINE_MS > view.now_ms
 }
 
 fn if_collectable(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
@@ -127,7 +126,7 @@ fn collect_orphan(view: &View<'_>, pod: &Stored<Pod>, plan: &mut Plan) {
         plan.requeue_after_ms(QUARANTINE_MS);
         return;
     };
-    let due = condition.last_transition_time.as_ref().map_or(0, to_ms) + QUARANTINE_MS;
+    let due = condition.last_transition_time.as_ref().map_or(0, unix_ms) + QUARANTINE_MS;
     if due > view.now_ms {
         plan.requeue_after_ms(due - view.now_ms);
     } else if !is_finished(pod) {

@@ -54,8 +54,7 @@ impl Controller for IngressAddresses {
             return Ok(plan);
         };
         if claim(&ingress, &SnapshotResolver(view.snapshot)).is_some() {
-            let created = ingress.metadata.creation_timestamp.as_ref();
-            let age_ms = view.now_ms.saturating_sub(created.map_or(0, to_ms));
+            let age_ms = view.now_ms.saturating_sub(created_ms(&ingress.metadata));
             if age_ms < STATUS_DELAY_MS {
                 plan.requeue_after_ms(STATUS_DELAY_MS - age_ms);
                 return Ok(plan);

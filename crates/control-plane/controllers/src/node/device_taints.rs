@@ -138,7 +138,7 @@ fn published_taints<'a>(
 
 fn deadline_ms(taint: &DeviceTaint, result: &DeviceRequestAllocationResult) -> Option<u64> {
     let seconds = tolerated_seconds(taint, result.tolerations.or_empty())?;
-    let added_ms = taint.time_added.as_ref().map_or(0, to_ms);
+    let added_ms = taint.time_added.as_ref().map_or(0, unix_ms);
     Some(added_ms.saturating_add(seconds.saturating_mul(1000)))
 }
 

@@ -72,12 +72,12 @@ fn deadline_ms(pod: &Pod, taints: &[Taint]) -> Option<u64> {
     let spec = pod.spec.as_ref();
     let tolerations = spec.and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
     let bound = condition(pod, "PodScheduled").and_then(|it| it.last_transition_time.as_ref());
-    let bound_ms = bound.map_or(0, to_ms);
+    let bound_ms = bound.map_or(0, unix_ms);
     let deadlines = taints.iter().filter_map(|taint| match seconds(tolerations, taint) {
         Tolerated::Forever => None,
         Tolerated::Seconds(seconds) => {
             // The node controller adds a missing `timeAdded`, which triggers another reconcile.
-            let since_ms = to_ms(taint.time_added.as_ref()?).max(bound_ms);
+            let since_ms = unix_ms(taint.time_added.as_ref()?).max(bound_ms);
             let tolerated_ms = u64::try_from(seconds).unwrap_or(0).saturating_mul(1000);
             Some(since_ms.saturating_add(tolerated_ms))
         }

@@ -17,7 +17,6 @@ use latest::latest;
 use crate::framework::ownership::job_to_cron_jobs;
 use crate::framework::pods::controller_ref;
 use crate::framework::prelude::*;
-use crate::framework::view::to_time;
 
 /// Missing more start times than this causes a warning, as upstream.
 const MAX_MISSED: u64 = 100;
@@ -80,7 +79,7 @@ fn clean_up(cron: &Stored<CronJob>, spec: &CronJobSpec, jobs: &[Stored<Job>], pl
             .collect();
         done.sort_by_key(|job| {
             let start = job.status.as_ref().and_then(|status| status.start_time.as_ref());
-            (start.map_or(0, to_ms), job.name().to_owned())
+            (start.map_or(0, unix_ms), job.name().to_owned())
         });
         let excess = done.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
         done.iter().take(excess).for_each(|job| delete(cron, job, plan));
@@ -190,7 +189,7 @@ fn run(
         return;
     };
     let created = created_ms(&cron.metadata);
-    let since = status.last_schedule_time.as_ref().map_or(created, to_ms);
+    let since = status.last_schedule_time.as_ref().map_or(created, unix_ms);
     // `@every` counts from the last scheduled time, not from the time of this reconcile.
     let last = latest(&schedule, since, view.now_ms).map_or(since, |(last, _)| last);
     let Some(next) = schedule.next_after(last) else {
@@ -220,7 +219,7 @@ fn run(
         plan.warn(cron, "TooManyMissedTimes", message);
     }
     if deadline_ms.is_some_and(|ms| scheduled.saturating_add(ms) < view.now_ms) {
-        let timestamp = strtime::format("%a, %d %b %Y %H:%M:%S +0000", to_time(scheduled).0)
+        let timestamp = strtime::format("%a, %d %b %Y %H:%M:%S +0000", time::time(scheduled).0)
             .unwrap_or_default();
         let message = format!("Missed scheduled time to start a job: {timestamp}");
         plan.warn(cron, "MissSchedule", message);
@@ -250,7 +249,7 @@ fn start(
 ) {
     let name = format!("{}-{}", cron.name(), time.at_ms / 60_000);
     let existing = view.snapshot.find(JOBS, cron.namespace(), &name).is_some();
-    if existing || status.last_schedule_time.as_ref().map(to_ms) == Some(time.at_ms) {
+    if existing || status.last_schedule_time.as_ref().map(unix_ms) == Some(time.at_ms) {
         return;
     }
     match spec.concurrency_policy.as_deref() {
@@ -289,5 +288,5 @@ fn start(
     plan.atomic = true;
     let report = CreateReport::new(cron, "Created job {}", "Error creating job: ");
     plan.create_for_owner(&job, report.cancel_owner_update_on_failure());
-    status.last_schedule_time = Some(to_time(time.at_ms));
+    status.last_schedule_time = Some(time::time(time.at_ms));
 }

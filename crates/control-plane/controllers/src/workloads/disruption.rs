@@ -143,7 +143,7 @@ fn disrupted(
         let Some(since) = since.filter(|_| pod.metadata.deletion_timestamp.is_none()) else {
             continue;
         };
-        let until_ms = to_ms(since) + DELETION_TIMEOUT_MS;
+        let until_ms = unix_ms(since) + DELETION_TIMEOUT_MS;
         if until_ms < view.now_ms {
             let (namespace, name) = (budget.namespace(), budget.name());
             let message =

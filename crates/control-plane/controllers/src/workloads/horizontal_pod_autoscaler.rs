@@ -54,7 +54,7 @@ impl Controller for HorizontalPodAutoscalers {
         }
         // New replicas get one period to show in the metrics.
         let scaled = hpa.status.as_ref().and_then(|status| status.last_scale_time.as_ref());
-        let next = scaled.map_or(0, to_ms) + PERIOD_MS;
+        let next = scaled.map_or(0, unix_ms) + PERIOD_MS;
         if next > view.now_ms {
             plan.requeue_after_ms(next - view.now_ms);
             return Ok(plan);

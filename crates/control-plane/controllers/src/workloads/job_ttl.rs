@@ -34,7 +34,7 @@ impl Controller for JobTtl {
         if job.metadata.deletion_timestamp.is_some() {
             return Ok(plan);
         }
-        let due = to_ms(finished_at) + u64::try_from(ttl).unwrap_or(0) * 1000;
+        let due = unix_ms(finished_at) + u64::try_from(ttl).unwrap_or(0) * 1000;
         if due <= view.now_ms {
             plan.delete_with(&job.object, None, Propagation::Foreground);
         } else {

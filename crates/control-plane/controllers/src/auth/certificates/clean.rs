@@ -1,9 +1,9 @@
 //! Decides when a request can be deleted (upstream `pkg/controller/certificates/cleaner`).
 
+use kontiki_apimachinery::time::unix_ms;
 use kontiki_kinds::auth::certificate_signing_request::pem;
 
 use super::{Request, certificate, condition_ms, is_issued};
-use crate::framework::view::to_ms;
 
 const HOUR_MS: u64 = 3_600_000;
 /// How long a request is kept after its approval, whether or not it was issued.
@@ -19,7 +19,7 @@ pub(super) fn due_ms(request: &Request) -> Option<u64> {
     let conditions = request.status.as_ref();
     let conditions = conditions.and_then(|status| status.conditions.as_deref());
     let pending = match conditions {
-        None | Some([]) => request.metadata.creation_timestamp.as_ref().map(to_ms),
+        None | Some([]) => request.metadata.creation_timestamp.as_ref().map(unix_ms),
         Some(_) => None,
     };
     // A short-lived certificate may expire before any of the other deadlines.

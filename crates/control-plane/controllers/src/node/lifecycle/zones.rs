@@ -145,7 +145,7 @@ pub fn reconcile(view: &View<'_>, zone: &str) -> Result<Plan, Error> {
     let Some(first) = waiting.first() else {
         return Ok(plan);
     };
-    let added = nodes.iter().filter_map(|node| evicting(node)?.time_added.as_ref().map(to_ms));
+    let added = nodes.iter().filter_map(|node| evicting(node)?.time_added.as_ref().map(unix_ms));
     let next = added.max().map_or(0, |last| last + interval);
     if next > view.now_ms {
         plan.requeue_after_ms(next - view.now_ms);
@@ -169,7 +169,7 @@ fn is_past_startup(view: &View<'_>, node: &Stored<Node>) -> bool {
 fn transition_ms(node: &Node) -> u64 {
     let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
     let ready = conditions.into_iter().flatten().find(|condition| condition.type_ == "Ready");
-    ready.and_then(|ready| ready.last_transition_time.as_ref()).map_or(0, to_ms)
+    ready.and_then(|ready| ready.last_transition_time.as_ref()).map_or(0, unix_ms)
 }
 
 /// All zones are down: stops evictions, and removes the NoExecute taints again.

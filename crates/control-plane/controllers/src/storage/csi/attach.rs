@@ -200,7 +200,7 @@ fn is_used(
     let Some(unready) = ready.filter(|ready| ready.status != "True") else {
         return Ok(true);
     };
-    let since_ms = unready.last_transition_time.as_ref().map_or(0, to_ms);
+    let since_ms = unready.last_transition_time.as_ref().map_or(0, unix_ms);
     let left_ms = (since_ms + MAX_UNMOUNT_WAIT_MS).saturating_sub(view.now_ms);
     if left_ms > 0 {
         plan.requeue_after_ms(left_ms);

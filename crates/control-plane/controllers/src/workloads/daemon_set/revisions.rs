@@ -59,7 +59,7 @@ pub fn choose(
             value["metadata"]["labels"][HASH_LABEL] = json!(hash);
         });
         let created = last.metadata.creation_timestamp.as_ref();
-        let merge_at_ms = created.map_or(0, |it| to_ms(it) + MERGE_AFTER_MS);
+        let merge_at_ms = created.map_or(0, |it| unix_ms(it) + MERGE_AFTER_MS);
         return Ok(Revisions { hash, merge_at_ms, duplicates, old });
     }
     let mut collisions = collision_count.unwrap_or(0);

@@ -66,7 +66,7 @@ impl WorkingSet {
 
     /// The creation time. A planned ReplicaSet counts as the newest.
     pub fn created_ms(&self) -> u64 {
-        self.set.metadata.creation_timestamp.as_ref().map_or(u64::MAX, to_ms)
+        self.set.metadata.creation_timestamp.as_ref().map_or(u64::MAX, unix_ms)
     }
 
     /// The revision annotation, or 0 if there is none.

@@ -3,10 +3,10 @@
 
 use k8s_openapi::api::apps::v1::{DeploymentCondition, DeploymentStatus};
 use kontiki_apimachinery::field_path::OrEmpty;
+use kontiki_apimachinery::time::unix_ms;
 
 use super::Reconciler;
 use super::replica_sets::WorkingSet;
-use crate::framework::view::to_ms;
 
 const AVAILABLE: &str = "NewReplicaSetAvailable";
 const TIMED_OUT: &str = "ProgressDeadlineExceeded";
@@ -160,7 +160,7 @@ impl Reconciler<'_> {
             Some(AVAILABLE) => false,
             Some(TIMED_OUT) => true,
             _ => {
-                let from = condition.last_update_time.as_ref().map_or(0, to_ms);
+                let from = condition.last_update_time.as_ref().map_or(0, unix_ms);
                 from + deadline * 1000 < self.view.now_ms
             }
         }
@@ -243,7 +243,7 @@ impl Reconciler<'_> {
         if is_over || self.complete(status) {
             return;
         }
-        let from = condition.last_update_time.as_ref().map_or(self.view.now_ms, to_ms);
+        let from = condition.last_update_time.as_ref().map_or(self.view.now_ms, unix_ms);
         let due = from + (deadline + 1) * 1000;
         self.plan.requeue_after_ms(due.saturating_sub(self.view.now_ms));
     }

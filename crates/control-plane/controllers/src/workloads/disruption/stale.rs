@@ -40,7 +40,7 @@ impl Controller for StaleTargets {
         {
             return Ok(plan);
         }
-        let since_ms = target.last_transition_time.as_ref().map_or(0, to_ms);
+        let since_ms = target.last_transition_time.as_ref().map_or(0, unix_ms);
         let left_ms = (since_ms + TIMEOUT_MS).saturating_sub(view.now_ms);
         if left_ms > 0 {
             plan.requeue_after_ms(left_ms);

@@ -2,8 +2,7 @@
 
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscalerCondition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-
-use crate::framework::view::to_ms;
+use kontiki_apimachinery::time::unix_ms;
 
 pub struct Conditions {
     pub list: Vec<HorizontalPodAutoscalerCondition>,
@@ -16,7 +15,7 @@ impl Conditions {
     }
 
     pub fn now_ms(&self) -> u64 {
-        to_ms(&self.now)
+        unix_ms(&self.now)
     }
 
     /// Sets a condition. Its transition time only changes with its status.

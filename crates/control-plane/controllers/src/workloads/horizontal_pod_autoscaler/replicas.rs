@@ -9,10 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 use kontiki_apimachinery::pod::sidecars::long_running_containers;
 use kontiki_apimachinery::pod::{HasPhase, PodPhase};
+use kontiki_apimachinery::time::unix_ms;
 
 use super::metrics::Tolerance;
 use crate::framework::pods::{condition, is_ready};
-use crate::framework::view::{Stored, to_ms};
+use crate::framework::view::Stored;
 
 /// `--horizontal-pod-autoscaler-cpu-initialization-period`.
 const CPU_INITIALIZATION_MS: u64 = 300_000;
@@ -136,10 +137,10 @@ fn group<'a>(pods: &'a [Stored<Pod>], samples: &Samples, is_cpu: bool, now_ms: u
 /// Whether a pod's CPU sample reflects its workload rather than its startup.
 fn is_settled(pod: &Pod, sample: &Sample, now_ms: u64) -> bool {
     let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
-    let (Some(ready), Some(started)) = (condition(pod, "Ready"), started.map(to_ms)) else {
+    let (Some(ready), Some(started)) = (condition(pod, "Ready"), started.map(unix_ms)) else {
         return false;
     };
-    let since = ready.last_transition_time.as_ref().map_or(0, to_ms);
+    let since = ready.last_transition_time.as_ref().map_or(0, unix_ms);
     let is_ready = ready.status != "False";
     if started + CPU_INITIALIZATION_MS > now_ms {
         is_ready && sample.at_ms >= since + sample.window_ms

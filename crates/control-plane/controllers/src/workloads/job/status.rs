@@ -3,11 +3,12 @@
 
 use k8s_openapi::api::batch::v1::{JobCondition, JobStatus};
 use k8s_openapi::api::core::v1::Pod;
+use kontiki_apimachinery::time::unix_ms;
 
 use super::indexes::parse;
 use super::{Reconciler, success_policy};
 use crate::framework::pods::is_finished as is_ended;
-use crate::framework::view::{Stored, to_ms};
+use crate::framework::view::Stored;
 
 /// How a Job ends.
 pub struct Ending {
@@ -137,7 +138,7 @@ impl Reconciler<'_> {
             return false;
         }
         let limit_ms = u64::try_from(limit).unwrap_or(0).saturating_mul(1000);
-        let due = to_ms(start).saturating_add(limit_ms);
+        let due = unix_ms(start).saturating_add(limit_ms);
         if due > self.view.now_ms {
             self.plan.requeue_after_ms(due - self.view.now_ms);
         }
