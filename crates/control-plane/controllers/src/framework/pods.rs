@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::Error;
 use crate::framework::plan::{Plan, to_value};
-use crate::framework::view::{Stored, View, created_ms};
+use crate::framework::view::{Stored, View, annotation, created_ms};
 
 /// The maximum length of a `generateName` prefix, which leaves room for the suffix.
 const PREFIX_CHARS: usize = 58;
@@ -181,9 +181,7 @@ fn restarts(pod: &Pod) -> i32 {
 
 /// `controller.kubernetes.io/pod-deletion-cost`.
 fn deletion_cost(pod: &Pod) -> i32 {
-    let annotations = pod.metadata.annotations.as_ref();
-    let cost = annotations
-        .and_then(|annotations| annotations.get("controller.kubernetes.io/pod-deletion-cost"));
+    let cost = annotation(&pod.metadata, "controller.kubernetes.io/pod-deletion-cost");
     cost.and_then(|cost| cost.parse().ok()).unwrap_or(0)
 }
 

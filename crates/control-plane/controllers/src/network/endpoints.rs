@@ -65,11 +65,9 @@ impl Controller for EndpointsController {
         let mut labels = service.metadata.labels.clone().unwrap_or_default();
         labels.insert(MANAGED_BY.into(), "endpoint-controller".into());
         let is_current = |existing: &Endpoints| {
-            let annotations = existing.metadata.annotations.as_ref();
-            let over_capacity = annotations.and_then(|it| it.get(OVER_CAPACITY));
             existing.subsets == subsets
                 && existing.metadata.labels.as_ref() == Some(&labels)
-                && over_capacity.map(String::as_str) == is_over.then_some("truncated")
+                && annotation(&existing.metadata, OVER_CAPACITY) == is_over.then_some("truncated")
         };
         match existing {
             Some(existing) if is_current(&existing) => {}

@@ -52,8 +52,7 @@ impl Controller for PodClaims {
                 continue;
             };
             let own = |claim: &&Stored<ResourceClaim>| {
-                let annotations = claim.metadata.annotations.as_ref();
-                annotations.and_then(|it| it.get(POD_CLAIM_ANNOTATION)) == Some(&entry.name)
+                annotation(&claim.metadata, POD_CLAIM_ANNOTATION) == Some(entry.name.as_str())
             };
             match claims.iter().find(own) {
                 Some(claim) => {

@@ -66,8 +66,7 @@ impl<'a> Driver<'a> {
     pub(crate) fn served(view: &'a View<'a>, name: &'a str) -> Result<Option<Self>, Error> {
         let found = view.get::<CSIDriver>("", name)?;
         let is_served = found.is_some_and(|found| {
-            let annotations = found.metadata.annotations.as_ref();
-            annotations.and_then(|it| it.get(NO_SIDECARS_ANNOTATION)).is_some_and(|it| it == "true")
+            annotation(&found.metadata, NO_SIDECARS_ANNOTATION) == Some("true")
         });
         Ok(is_served.then(|| Self::new(view, name)))
     }

@@ -26,13 +26,6 @@ const BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 /// The annotation of a claim that has been bound. If its volume is missing, it is lost.
 const COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 
-fn annotation<'a>(
-    annotations: Option<&'a std::collections::BTreeMap<String, String>>,
-    name: &str,
-) -> Option<&'a str> {
-    annotations?.get(name).map(String::as_str)
-}
-
 fn annotate(object: &mut Value, name: &str) {
     object["metadata"]["annotations"][name] = json!("yes");
 }

@@ -205,11 +205,8 @@ fn run(
         .and_then(|seconds| u64::try_from(seconds).ok())
         .map(|seconds| seconds.saturating_mul(1000));
     let earliest = deadline_ms.map_or(since, |ms| since.max(view.now_ms.saturating_sub(ms)));
-    let annotations = cron.metadata.annotations.as_ref();
-    let changed = annotations
-        .and_then(|annotations| annotations.get(RESCHEDULED_ANNOTATION))
-        .and_then(|text| time::parse(text))
-        .unwrap_or(0);
+    let changed =
+        annotation(&cron.metadata, RESCHEDULED_ANNOTATION).and_then(time::parse).unwrap_or(0);
     let due = latest(&schedule, earliest, view.now_ms);
     let Some((scheduled, missed)) = due.filter(|(scheduled, _)| *scheduled > changed) else {
         return;

@@ -162,9 +162,8 @@ impl Reconciler<'_> {
         for set in sets {
             set.write(&self.deployment, &mut self.plan);
         }
-        let annotations = self.deployment.metadata.annotations.as_ref();
-        let stored_revision = annotations.and_then(|it| it.get(REVISION));
-        let revision = self.revision.take().filter(|it| Some(it) != stored_revision);
+        let stored_revision = annotation(&self.deployment.metadata, REVISION);
+        let revision = self.revision.take().filter(|it| Some(it.as_str()) != stored_revision);
         if revision.is_none() && self.deployment.status.as_ref() == Some(&self.status) {
             return self.plan;
         }

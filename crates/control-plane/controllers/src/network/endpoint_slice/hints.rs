@@ -8,7 +8,7 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, ForNode, ForZone}
 use kontiki_apimachinery::quantity;
 
 use super::ZONE;
-use crate::framework::view::View;
+use crate::framework::view::{Stored, View, annotation};
 
 const MODE: &str = "service.kubernetes.io/topology-mode";
 /// The deprecated annotation, which takes precedence.
@@ -20,9 +20,8 @@ const OVERLOAD: f64 = 0.2;
 
 /// Whether endpoints are distributed in proportion to the zones' CPUs.
 pub fn is_proportional(service: &Service) -> bool {
-    let annotations = service.metadata.annotations.as_ref();
-    let value = |name: &str| annotations.and_then(|annotations| annotations.get(name));
-    matches!(value(OLD_MODE).or(value(MODE)).map(String::as_str), Some("Auto" | "auto"))
+    let value = |name: &str| annotation(&service.metadata, name);
+    matches!(value(OLD_MODE).or(value(MODE)), Some("Auto" | "auto"))
 }
 
 /// Sets the hints of the endpoints of one address family.
@@ -55,7 +54,7 @@ fn is_ready(endpoint: &Endpoint) -> bool {
 
 /// Each zone's share of the allocatable CPUs. Empty if a ready node lacks a zone label or
 /// allocatable CPU.
-fn shares(nodes: &[crate::framework::view::Stored<Node>]) -> BTreeMap<String, f64> {
+fn shares(nodes: &[Stored<Node>]) -> BTreeMap<String, f64> {
     let mut by_zone: BTreeMap<String, f64> = BTreeMap::new();
     for node in nodes {
         let status = node.status.as_ref();

@@ -98,8 +98,7 @@ impl Reconciler<'_> {
     }
 
     fn node_id(&self) -> Value {
-        let annotations = self.attachment.metadata.annotations.as_ref();
-        json!(annotations.and_then(|it| it.get(NODE_ID)))
+        json!(annotation(&self.attachment.metadata, NODE_ID))
     }
 
     fn attach(&mut self) -> Result<(), Error> {

@@ -14,7 +14,7 @@ use kontiki_base::resources::{
 };
 use serde_json::{Value, json};
 
-use super::{BY_CONTROLLER, COMPLETED, annotate, annotation, csi, local_path, refusals};
+use super::{BY_CONTROLLER, COMPLETED, annotate, csi, local_path, refusals};
 use crate::framework::prelude::*;
 use crate::storage::csi::Driver;
 
@@ -50,7 +50,7 @@ impl Controller for ClaimBinder {
         let Some(claim) = view.get::<PersistentVolumeClaim>(&key.namespace, &key.name)? else {
             return Ok(Plan::default());
         };
-        let completed = annotation(claim.metadata.annotations.as_ref(), COMPLETED).is_some();
+        let completed = annotation(&claim.metadata, COMPLETED).is_some();
         let mut work = Reconciler { view, claim, plan: Plan::default() };
         if completed {
             work.check_bound()?;
@@ -82,8 +82,7 @@ fn unbound_claims(view: &View<'_>, _: &Object) -> Vec<WorkKey> {
         .snapshot
         .list(PERSISTENT_VOLUME_CLAIMS, None, None)
         .filter_map(|claim| typed::<PersistentVolumeClaim>(claim).ok());
-    let unbound =
-        claims.filter(|claim| annotation(claim.metadata.annotations.as_ref(), COMPLETED).is_none());
+    let unbound = claims.filter(|claim| annotation(&claim.metadata, COMPLETED).is_none());
     unbound.map(|claim| WorkKey::for_object(&claim.object)).collect()
 }
 
@@ -162,9 +161,7 @@ impl Reconciler<'_> {
         }
         let class = claim_class_name(&self.claim).to_owned();
         let class = self.view.get::<StorageClass>("", &class)?;
-        let annotations = self.claim.metadata.annotations.clone();
-        let node = annotation(annotations.as_ref(), SELECTED_NODE);
-        let node = match node {
+        let node = match annotation(&self.claim.metadata, SELECTED_NODE) {
             Some(name) => self.view.get::<Node>("", name)?,
             None => None,
         };

@@ -11,7 +11,7 @@ use kontiki_apimachinery::volumes::PV_PROTECTION_FINALIZER;
 pub use provision::{PROVISIONING_FINALIZER, is_provisioning, provision};
 use serde_json::json;
 
-use super::{PROVISIONED_BY, annotation};
+use super::PROVISIONED_BY;
 use crate::framework::prelude::*;
 use crate::storage::csi::{Call, Driver, NO_READY_NODE, is_attached, secrets};
 
@@ -29,7 +29,7 @@ pub fn deleter<'a>(
     view: &'a View<'a>,
     volume: &'a PersistentVolume,
 ) -> Result<Option<Driver<'a>>, Error> {
-    let provisioner = annotation(volume.metadata.annotations.as_ref(), PROVISIONED_BY);
+    let provisioner = annotation(&volume.metadata, PROVISIONED_BY);
     let source = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref());
     match source.filter(|source| provisioner == Some(source.driver.as_str())) {
         Some(source) => Driver::served(view, &source.driver),
@@ -57,8 +57,7 @@ pub fn delete(
     if is_deleted || is_attached(view, volume.name())? {
         return Ok(());
     }
-    let [namespace, name] =
-        DELETION_SECRET.map(|name| annotation(volume.metadata.annotations.as_ref(), name));
+    let [namespace, name] = DELETION_SECRET.map(|name| annotation(&volume.metadata, name));
     let named = name.map(|name| SecretReference {
         name: Some(name.to_owned()),
         namespace: namespace.map(str::to_owned),

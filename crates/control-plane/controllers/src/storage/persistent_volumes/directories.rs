@@ -10,7 +10,7 @@ use kontiki_apimachinery::volumes::{
 use kontiki_base::resources::PERSISTENT_VOLUMES;
 use serde_json::json;
 
-use super::{PROVISIONED_BY, annotation};
+use super::PROVISIONED_BY;
 use crate::framework::nodes::is_ready;
 use crate::framework::prelude::*;
 use crate::storage::csi::{Call, Driver};
@@ -18,7 +18,7 @@ use crate::storage::csi::{Call, Driver};
 /// Whether the built-in provisioner has created a volume. Only then is its directory subject to the
 /// reclaim policy `Delete`.
 pub fn is_provisioned(volume: &PersistentVolume) -> bool {
-    let provisioner = annotation(volume.metadata.annotations.as_ref(), PROVISIONED_BY);
+    let provisioner = annotation(&volume.metadata, PROVISIONED_BY);
     provisioner == Some(LOCAL_PATH) && local_source(volume).is_some()
 }
 

@@ -10,7 +10,7 @@ pub use kontiki_apimachinery::volumes::LOCAL_PATH as PROVISIONER;
 use kontiki_apimachinery::volumes::{LOCAL_PATH_CLASS, capacity, local_volume, requested_storage};
 use serde_json::{Value, json};
 
-use super::{PROVISIONED_BY, annotation};
+use super::PROVISIONED_BY;
 use crate::framework::prelude::*;
 
 /// The built-in StorageClass.
@@ -61,8 +61,7 @@ pub fn expand(
     claim: &Stored<PersistentVolumeClaim>,
     plan: &mut Plan,
 ) {
-    let ours =
-        annotation(volume.metadata.annotations.as_ref(), PROVISIONED_BY) == Some(PROVISIONER);
+    let ours = annotation(&volume.metadata, PROVISIONED_BY) == Some(PROVISIONER);
     if !ours || requested_storage(claim) <= capacity(volume) {
         return;
     }

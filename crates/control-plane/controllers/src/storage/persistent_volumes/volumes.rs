@@ -8,7 +8,7 @@ use kontiki_base::resources::{
 use serde_json::{Value, json};
 
 use super::directories::volumes_of_node;
-use super::{BY_CONTROLLER, PROVISIONED_BY, annotation, csi, directories, local_path};
+use super::{BY_CONTROLLER, PROVISIONED_BY, csi, directories, local_path};
 use crate::framework::nodes::changes_reachability;
 use crate::framework::prelude::*;
 use crate::storage::csi::{volume_of_attachment, volumes_of_driver};
@@ -120,7 +120,7 @@ fn release(
         return Ok(()); // the status change triggers the next reconcile
     }
     let spec = volume.spec.clone().unwrap_or_default();
-    let provisioner = annotation(volume.metadata.annotations.as_ref(), PROVISIONED_BY);
+    let provisioner = annotation(&volume.metadata, PROVISIONED_BY);
     match spec.persistent_volume_reclaim_policy.as_deref() {
         Some("Delete") if directories::is_provisioned(volume) => {
             directories::delete(view, volume, plan)?;
@@ -168,13 +168,12 @@ fn unbind(
     volume: &Stored<PersistentVolume>,
     plan: &mut Plan,
 ) -> Result<(), Error> {
-    let annotations = volume.metadata.annotations.as_ref();
     let spec = volume.spec.clone().unwrap_or_default();
-    let made = annotation(annotations, PROVISIONED_BY).is_some();
+    let made = annotation(&volume.metadata, PROVISIONED_BY).is_some();
     if made && spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete") {
         return release(view, volume, plan);
     }
-    let ours = annotation(annotations, BY_CONTROLLER).is_some();
+    let ours = annotation(&volume.metadata, BY_CONTROLLER).is_some();
     let since = view.now();
     plan.edit(&volume.object, |value: &mut Value| {
         if ours {

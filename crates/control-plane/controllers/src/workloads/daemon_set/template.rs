@@ -12,6 +12,7 @@ use kontiki_apimachinery::scheduling::add_daemon_set_tolerations;
 
 use super::Reconciler;
 use crate::framework::pods::{controller_ref, from_template, name_prefix};
+use crate::framework::view::annotation;
 
 /// The DaemonSet's annotation with the generation of its template.
 const GENERATION: &str = "deprecated.daemonset.template.generation";
@@ -25,14 +26,12 @@ const FAILURES: &str = "daemonset.kontiki.io/failures-before";
 pub const NODE_FIELD: &str = "metadata.name";
 
 pub fn generation(set: &DaemonSet) -> Option<String> {
-    let text = set.metadata.annotations.as_ref()?.get(GENERATION)?;
+    let text = annotation(&set.metadata, GENERATION)?;
     text.parse::<i64>().ok().map(|number| number.to_string())
 }
 
 pub fn failures_before(pod: &Pod) -> u32 {
-    let annotations = pod.metadata.annotations.as_ref();
-    let text = annotations.and_then(|annotations| annotations.get(FAILURES));
-    text.and_then(|text| text.parse().ok()).unwrap_or(0)
+    annotation(&pod.metadata, FAILURES).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
 /// A pod with the spec that determines which nodes are eligible.

@@ -75,7 +75,7 @@ impl WorkingSet {
     }
 
     fn annotation(&self, name: &str) -> Option<&str> {
-        self.set.metadata.annotations.as_ref()?.get(name).map(String::as_str)
+        annotation(&self.set.metadata, name)
     }
 
     fn annotate(&mut self, name: &str, value: String) {

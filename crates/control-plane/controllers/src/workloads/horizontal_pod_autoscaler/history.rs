@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::Error;
+use crate::framework::view::annotation;
 
 const ANNOTATION: &str = "autoscaling.kontiki.io/recent";
 /// The longest stabilization window or policy period that validation permits.
@@ -30,8 +31,7 @@ pub struct History {
 
 impl History {
     pub fn load(hpa: &HorizontalPodAutoscaler) -> Result<Self, Error> {
-        let annotations = hpa.metadata.annotations.as_ref();
-        match annotations.and_then(|annotations| annotations.get(ANNOTATION)) {
+        match annotation(&hpa.metadata, ANNOTATION) {
             Some(text) => Ok(serde_json::from_str(text)?),
             None => Ok(Self::default()),
         }

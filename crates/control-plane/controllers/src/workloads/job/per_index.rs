@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Pod;
 use super::Reconciler;
 use super::indexes::{Indexes, index_of, parse, render};
 use super::status::is_ending;
-use crate::framework::view::Stored;
+use crate::framework::view::{Stored, annotation};
 
 /// Annotation with the failures of the index before this pod.
 const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
@@ -27,9 +27,7 @@ impl Failures {
     /// The failures before this pod, from its annotations.
     fn before(pod: &Pod) -> Self {
         let number = |name: &str| {
-            let annotations = pod.metadata.annotations.as_ref();
-            let text = annotations.and_then(|annotations| annotations.get(name));
-            text.and_then(|text| text.parse().ok()).unwrap_or(0)
+            annotation(&pod.metadata, name).and_then(|text| text.parse().ok()).unwrap_or(0)
         };
         Self { counted: number(FAILURES), ignored: number(IGNORED) }
     }
