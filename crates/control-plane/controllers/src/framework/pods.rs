@@ -32,6 +32,11 @@ pub fn header_phase(pod: &Object) -> PodPhase {
     PodPhase::parse(pod.header.field("status.phase"))
 }
 
+/// The node of a stored pod, read from its header without decoding it.
+pub fn header_node_name(pod: &Object) -> Option<&str> {
+    pod.header.field("spec.nodeName").filter(|name| !name.is_empty())
+}
+
 /// Whether a stored pod may refer to PersistentVolumeClaims or, in its spec, to ResourceClaims.
 /// Only reads the header.
 pub fn may_have_claims(pod: &Object) -> bool {
@@ -57,10 +62,13 @@ pub fn is_deleting(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
-/// Whether a pod is assigned to a node.
+/// The node that a pod is assigned to.
+pub fn node_name(pod: &Pod) -> Option<&str> {
+    pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
+}
+
 pub fn is_bound(pod: &Pod) -> bool {
-    let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
-    node.is_some_and(|node| !node.is_empty())
+    node_name(pod).is_some()
 }
 
 /// Whether a pod is neither finished nor being deleted.

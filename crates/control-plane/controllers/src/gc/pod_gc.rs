@@ -7,7 +7,9 @@ use serde_json::json;
 
 use crate::framework::nodes::is_out_of_service;
 use crate::framework::plan::Propagation;
-use crate::framework::pods::{condition, header_phase, is_finished, mark_disrupted};
+use crate::framework::pods::{
+    condition, header_node_name, header_phase, is_finished, mark_disrupted, node_name,
+};
 use crate::framework::prelude::*;
 
 /// How long a deleted node may take to come back before its pods are deleted (upstream's
@@ -43,8 +45,7 @@ impl Controller for PodGc {
         let Some(pod) = view.get::<Pod>(&key.namespace, &key.name)? else {
             return Ok(plan);
         };
-        let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
-        match node.filter(|name| !name.is_empty()) {
+        match node_name(&pod) {
             None if pod.metadata.deletion_timestamp.is_some() => {
                 plan.delete_with(&pod.object, Some(0), Propagation::Background);
             }
@@ -88,8 +89,7 @@ fn is_new(view: &View<'_>, node: &Node) -> bool {
 }
 
 fn if_collectable(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    let node = object.header.field("spec.nodeName").filter(|name| !name.is_empty());
-    let is_collectable = match node {
+    let is_collectable = match header_node_name(object) {
         None => object.header.deleting,
         Some(name) => match view.get::<Node>("", name) {
             Ok(Some(node)) => object.header.deleting && is_out_of_service(&node),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::ObjectReference;
 use serde::Deserialize;
 
+use crate::framework::pods::header_node_name;
 use crate::framework::prelude::*;
 
 /// A pod behind a Service.
@@ -125,8 +126,7 @@ impl EndpointPod {
     }
 
     pub fn node_name(&self) -> Option<String> {
-        let name = self.object.header.field("spec.nodeName");
-        name.filter(|name| !name.is_empty()).map(str::to_owned)
+        header_node_name(&self.object).map(str::to_owned)
     }
 
     /// The pod's hostname, if its `subdomain` is the name of this Service.

@@ -5,7 +5,7 @@ use kontiki_apimachinery::scheduling::tolerates;
 use kontiki_base::resources::{NODES, PODS};
 
 use crate::framework::nodes::taints_of;
-use crate::framework::pods::{condition, is_finished};
+use crate::framework::pods::{condition, header_node_name, is_finished};
 use crate::framework::prelude::*;
 
 /// How long pods tolerate a not-ready or unreachable node by default (admission's
@@ -59,7 +59,7 @@ fn pods_of(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
 }
 
 fn if_tainted(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    let Some(name) = object.header.field("spec.nodeName").filter(|name| !name.is_empty()) else {
+    let Some(name) = header_node_name(object) else {
         return Vec::new();
     };
     let node = view.get::<Node>("", name).ok().flatten();

@@ -16,7 +16,8 @@ use serde::de::DeserializeOwned;
 use crate::commit::REPLICA_FAILURE;
 use crate::framework::ownership::{claim_objects, controlled_objects};
 use crate::framework::pods::{
-    Readiness, burst, controller_ref, deletion_rank, from_template, header_phase, name_prefix,
+    Readiness, burst, controller_ref, deletion_rank, from_template, header_node_name, header_phase,
+    name_prefix,
 };
 use crate::framework::prelude::*;
 
@@ -131,7 +132,8 @@ fn ranked<T: Replicated>(
     let decoded = active.iter().cloned().map(typed::<PartialPod>);
     let mut ranked = decoded.collect::<Result<Vec<_>, _>>()?;
     ranked.sort_by_cached_key(|pod| {
-        let rank = node_of(&pod.object).and_then(|node| related.get(node)).copied().unwrap_or(0);
+        let rank =
+            header_node_name(&pod.object).and_then(|node| related.get(node)).copied().unwrap_or(0);
         deletion_rank(pod, rank, view.now_ms)
     });
     Ok(ranked.into_iter().map(|pod| pod.object).collect())
@@ -140,10 +142,6 @@ fn ranked<T: Replicated>(
 /// Whether a pod is neither finished nor being deleted.
 fn is_active(pod: &Object) -> bool {
     !pod.header.deleting && !header_phase(pod).is_terminal()
-}
-
-fn node_of(pod: &Object) -> Option<&str> {
-    pod.header.field("spec.nodeName").filter(|it| !it.is_empty())
 }
 
 /// Counts the active pods of this set and its siblings by node. Pods on fuller nodes are deleted
@@ -155,7 +153,8 @@ fn related_per_node<T: Replicated>(
 ) -> Result<BTreeMap<String, usize>, Error> {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     let mut count = |pods: &[Arc<Object>]| {
-        for node in pods.iter().filter(|pod| is_active(pod)).filter_map(|pod| node_of(pod)) {
+        for node in pods.iter().filter(|pod| is_active(pod)).filter_map(|pod| header_node_name(pod))
+        {
             *counts.entry(node.to_owned()).or_default() += 1;
         }
     };

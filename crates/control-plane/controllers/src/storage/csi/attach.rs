@@ -20,7 +20,7 @@ use kontiki_base::resources::{
 
 use super::{attachments_of, driver_of, volume_of_attachment, volumes_of_driver};
 use crate::framework::nodes::is_out_of_service;
-use crate::framework::pods::{is_finished, may_have_claims};
+use crate::framework::pods::{is_finished, may_have_claims, node_name};
 use crate::framework::prelude::*;
 
 /// After a node has been unreachable for this long, its volumes are considered unused (upstream's
@@ -161,7 +161,7 @@ fn users(
     let mut users: Vec<(String, Stored<Pod>)> = Vec::new();
     // The volumes of an undecodable pod are still protected by its node's `volumesInUse`.
     for pod in view.list_decodable::<Pod>(Some(namespace)) {
-        if let Some(node) = node_of(&pod)
+        if let Some(node) = node_name(&pod)
             && !is_finished(&pod)
             && pod_claim_names(&pod).iter().any(|used| used == name)
             && users.iter().all(|(existing, _)| existing != node)
@@ -170,11 +170,6 @@ fn users(
         }
     }
     Ok(users)
-}
-
-fn node_of(pod: &Pod) -> Option<&str> {
-    let node = pod.spec.as_ref()?.node_name.as_deref();
-    node.filter(|node| !node.is_empty())
 }
 
 /// Whether a node still reports the volume as in use, and has not been unready for too long.
@@ -222,7 +217,7 @@ fn volumes_of_pod(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let Ok(pod) = object.typed::<PartialPod>() else {
         return Vec::new();
     };
-    if node_of(&pod).is_none() {
+    if node_name(&pod).is_none() {
         return Vec::new();
     }
     let claims = pod_claim_names(&pod).into_iter();
