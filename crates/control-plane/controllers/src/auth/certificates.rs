@@ -99,11 +99,5 @@ fn add_condition(view: &View<'_>, value: &mut Value, kind: &str, reason: &str, m
         "lastUpdateTime": now,
         "lastTransitionTime": now,
     });
-    if !value["status"].is_object() {
-        value["status"] = json!({});
-    }
-    match value["status"].get_mut("conditions").and_then(Value::as_array_mut) {
-        Some(conditions) => conditions.push(condition),
-        None => value["status"]["conditions"] = json!([condition]),
-    }
+    array_mut(&mut value["status"]["conditions"]).push(condition);
 }

@@ -172,12 +172,8 @@ fn merge(map: &mut Value, more: &Value) {
 
 /// Appends an item unless the list has it.
 fn add_missing(list: &mut Value, item: &Value) {
-    if list.is_null() {
-        *list = json!([]);
-    }
-    if let Some(list) = list.as_array_mut()
-        && !list.contains(item)
-    {
+    let list = array_mut(list);
+    if !list.contains(item) {
         list.push(item.clone());
     }
 }

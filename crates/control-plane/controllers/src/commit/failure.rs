@@ -6,12 +6,13 @@
 //! removes the condition. If they are refused, this module adds the condition again in the same
 //! write, so the status does not flap.
 
+use kontiki_apimachinery::json::lenient::items;
 use kontiki_base::resources::{DEPLOYMENTS, ResourceId};
 use kontiki_scheme::kind::Subresource;
 use kontiki_state::{Key, Snapshot};
 use serde_json::{Value, json};
 
-use crate::framework::plan::Write;
+use crate::framework::plan::{Write, array_mut};
 
 /// Type of the condition.
 pub const REPLICA_FAILURE: &str = "ReplicaFailure";
@@ -45,14 +46,12 @@ pub fn set_condition(
     };
     let [type_, status, reason] = failure_condition(&owner.resource);
     let is_ours = |it: &Value| it["type"] == type_;
-    let list = |object: &Value| object["status"]["conditions"].as_array().cloned();
-    let previous = list(&old)
-        .unwrap_or_default()
-        .into_iter()
+    let previous = items(&old["status"]["conditions"])
+        .iter()
         .rev()
         .find(|it| is_ours(it) && it["status"] == status && it["reason"] == reason);
     // As upstream, the message of the first rejection is kept until a create succeeds.
-    let condition = previous.unwrap_or_else(|| {
+    let condition = previous.cloned().unwrap_or_else(|| {
         let mut condition = json!({"type": type_, "status": status, "reason": reason,
             "message": message, "lastTransitionTime": now});
         if type_ == "Progressing" {
@@ -61,10 +60,9 @@ pub fn set_condition(
         }
         condition
     });
-    let mut conditions = list(&new).unwrap_or_default();
+    let conditions = array_mut(&mut new["status"]["conditions"]);
     conditions.retain(|it| !is_ours(it));
     conditions.push(condition);
-    new["status"]["conditions"] = json!(conditions);
     if new != old {
         writes.push(Write::Update {
             key: owner.clone(),

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::framework::plan::to_value;
+use crate::framework::plan::{array_mut, to_value};
 use crate::framework::view::View;
 
 /// Sets a condition of an object. Its transition time only changes with its status.
@@ -14,13 +14,7 @@ pub(crate) fn set_condition(
     reason: &str,
     message: &str,
 ) {
-    let conditions = &mut object["status"]["conditions"];
-    if !conditions.is_array() {
-        *conditions = json!([]);
-    }
-    let Some(conditions) = conditions.as_array_mut() else {
-        return;
-    };
+    let conditions = array_mut(&mut object["status"]["conditions"]);
     let old = conditions.iter().position(|condition| condition["type"] == type_);
     let since = old
         .filter(|idx| conditions[*idx]["status"] == status)

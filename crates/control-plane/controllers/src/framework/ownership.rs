@@ -13,10 +13,10 @@ use kontiki_queries::selector::{selected, selects};
 use kontiki_registry::pod_header::sole_controller;
 use kontiki_state::Object;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::framework::indexes::Selects;
-use crate::framework::plan::{Plan, to_value};
+use crate::framework::plan::{Plan, array_mut, to_value};
 use crate::framework::pods::controller_ref;
 use crate::framework::view::{Stored, View, controller_of, resource_of, typed, with_metadata};
 use crate::{Error, WorkKey};
@@ -123,13 +123,9 @@ pub fn is_orphan(object: &Object) -> bool {
 /// Makes `reference` the controller of an object.
 pub fn adopt(object: &Object, reference: &Value, plan: &mut Plan) {
     plan.edit(object, |value| {
-        let metadata = &mut value["metadata"];
-        if let Some(owners) = metadata["ownerReferences"].as_array_mut() {
-            owners.retain(|owner| owner["uid"] != reference["uid"]);
-            owners.push(reference.clone());
-        } else {
-            metadata["ownerReferences"] = json!([reference]);
-        }
+        let owners = array_mut(&mut value["metadata"]["ownerReferences"]);
+        owners.retain(|owner| owner["uid"] != reference["uid"]);
+        owners.push(reference.clone());
     });
 }
 

@@ -303,6 +303,14 @@ fn new_event(involved: &Object, warning: bool, reason: &str, message: String) ->
     EventRecord { involved: key, uid, warning, reason: reason.into(), message }
 }
 
+/// Borrows a value as a list, replacing any other value with an empty list.
+pub fn array_mut(value: &mut Value) -> &mut Vec<Value> {
+    if !value.is_array() {
+        *value = Value::Array(Vec::new());
+    }
+    value.as_array_mut().expect("the value was just set to a list")
+}
+
 /// Serializes an API object, which cannot fail.
 pub fn to_value<T: Serialize>(object: &T) -> Value {
     serde_json::to_value(object).expect("API types serialize")

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::Error;
-use crate::framework::plan::{Plan, to_value};
+use crate::framework::plan::{Plan, array_mut, to_value};
 use crate::framework::view::{Stored, View, annotation, created_ms};
 
 /// The maximum length of a `generateName` prefix, which leaves room for the suffix.
@@ -287,13 +287,9 @@ pub fn mark_disrupted(
         "lastTransitionTime": to_value(&view.now()),
     });
     plan.edit_status(&pod.object, |value| {
-        let conditions = &mut value["status"]["conditions"];
-        if let Some(conditions) = conditions.as_array_mut() {
-            conditions.retain(|old| old["type"] != "DisruptionTarget");
-            conditions.push(condition);
-        } else {
-            *conditions = json!([condition]);
-        }
+        let conditions = array_mut(&mut value["status"]["conditions"]);
+        conditions.retain(|old| old["type"] != "DisruptionTarget");
+        conditions.push(condition);
     });
 }
 

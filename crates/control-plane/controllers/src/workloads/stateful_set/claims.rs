@@ -191,10 +191,8 @@ impl Reconciler<'_> {
                 for uid in [&set_uid, &pod_uid] {
                     crate::framework::ownership::remove_owner(value, uid);
                 }
-                let Some(owner) = owner else { return };
-                match value["metadata"]["ownerReferences"].as_array_mut() {
-                    Some(owners) => owners.push(json!(owner)),
-                    None => value["metadata"]["ownerReferences"] = json!([owner]),
+                if let Some(owner) = owner {
+                    array_mut(&mut value["metadata"]["ownerReferences"]).push(json!(owner));
                 }
             });
             changed = true;
