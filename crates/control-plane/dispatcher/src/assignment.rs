@@ -71,8 +71,8 @@ fn node_objects(snapshot: &Snapshot, node: &str, pods: &[SentPod]) -> NodeObject
     for SentPod { object, references } in pods {
         needed.extend(references.0.iter().cloned());
         referenced.extend(claims(snapshot, references).map(|(_, volume)| volume));
-        for volume in bound_volumes(snapshot, references) {
-            needed.extend(secrets_of(&volume));
+        for (volume, typed) in bound_volumes(snapshot, references) {
+            needed.extend(secrets_of(&typed));
             objects.insert(volume.key.clone(), volume);
         }
         namespaces.insert(&*object.key.namespace);
@@ -102,25 +102,24 @@ fn claims(
 
 /// The volumes that are bound to the referenced claims. A claim can name any volume, so the binding
 /// is checked in both directions: the node must not get another claim's volume and its secrets.
-fn bound_volumes(snapshot: &Snapshot, references: &References) -> Vec<Arc<Object>> {
+fn bound_volumes(
+    snapshot: &Snapshot,
+    references: &References,
+) -> Vec<(Arc<Object>, Arc<PersistentVolume>)> {
     let volume = |(claim, key): (Arc<PersistentVolumeClaim>, Key)| {
         let found = snapshot.get(&key)?;
         let volume = found.typed::<PersistentVolume>().ok()?;
-        is_reserved_for(&volume, &claim).then_some(found)
+        is_reserved_for(&volume, &claim).then_some((found, volume))
     };
     claims(snapshot, references).filter_map(volume).collect()
 }
 
 /// The secrets that a volume's driver needs on a node.
-fn secrets_of(volume: &Object) -> Vec<Key> {
-    let value = volume.value();
-    ["nodeStageSecretRef", "nodePublishSecretRef"]
-        .into_iter()
-        .filter_map(|field| {
-            let secret = &value["spec"]["csi"][field];
-            let (namespace, name) = (secret["namespace"].as_str()?, secret["name"].as_str()?);
-            Some(Key::new(SECRETS, namespace, name))
-        })
+fn secrets_of(volume: &PersistentVolume) -> Vec<Key> {
+    let csi = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref());
+    csi.into_iter()
+        .flat_map(|csi| csi.node_stage_secret_ref.iter().chain(&csi.node_publish_secret_ref))
+        .filter_map(|it| Some(Key::new(SECRETS, it.namespace.as_deref()?, it.name.as_deref()?)))
         .collect()
 }
 

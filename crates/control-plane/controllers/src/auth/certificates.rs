@@ -58,13 +58,17 @@ impl Controller for Certificates {
 }
 
 fn pending_requests(view: &View<'_>, _: &Object) -> Vec<WorkKey> {
-    let requests = view.snapshot.list(CERTIFICATE_SIGNING_REQUESTS, None, None);
-    let pending_requests = requests.filter(|object| {
-        let value = object.value();
-        value["spec"]["signerName"] == NODE_CLIENT_SIGNER
-            && value["status"]["conditions"].as_array().is_none_or(Vec::is_empty)
-    });
-    pending_requests.map(|object| WorkKey::for_object(&object)).collect()
+    let is_pending = |request: &CertificateSigningRequest| {
+        let conditions = request.status.as_ref().and_then(|it| it.conditions.as_ref());
+        request.spec.signer_name == NODE_CLIENT_SIGNER && conditions.is_none_or(Vec::is_empty)
+    };
+    view.snapshot
+        .list(CERTIFICATE_SIGNING_REQUESTS, None, None)
+        .filter(|object| {
+            object.typed::<CertificateSigningRequest>().is_ok_and(|it| is_pending(&it))
+        })
+        .map(|object| WorkKey::for_object(&object))
+        .collect()
 }
 
 /// When the condition of a type was set, in Unix milliseconds.

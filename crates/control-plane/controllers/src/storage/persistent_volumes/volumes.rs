@@ -1,6 +1,6 @@
 //! The phase of a volume, and what happens to it after its claim is deleted.
 
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeStatus};
 use kontiki_apimachinery::volumes::claim_volume_name;
 use kontiki_base::resources::{
     CSI_DRIVERS, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_ATTACHMENTS,
@@ -86,15 +86,15 @@ fn set_phase(
     message: Option<&str>,
     plan: &mut Plan,
 ) {
-    let since = view.now();
-    plan.edit_status(&volume.object, |value: &mut Value| {
-        if value["status"]["phase"] != phase {
-            value["status"] = json!({"phase": phase, "lastPhaseTransitionTime": since});
-            if let Some(message) = message {
-                value["status"]["message"] = json!(message);
-            }
-        }
-    });
+    if self::phase(volume) != phase {
+        let status = PersistentVolumeStatus {
+            phase: Some(phase.to_owned()),
+            last_phase_transition_time: Some(view.now()),
+            message: message.map(str::to_owned),
+            reason: None,
+        };
+        plan.set_status(&volume.object, &status);
+    }
 }
 
 fn is_released(volume: &PersistentVolume) -> bool {
