@@ -8,6 +8,7 @@ mod definitions;
 mod status;
 
 pub use definitions::Definitions;
+use kontiki_apimachinery::json::lenient::items;
 use serde_json::{Value, json};
 pub use status::{ClassStatus, GatewayStatus, RouteStatus};
 
@@ -19,10 +20,9 @@ type Condition<'a> = (&'a str, bool, &'a str, &'a str);
 /// Merges new conditions into the old ones. The transition time of a condition only changes with
 /// its status.
 fn conditions(view: &View<'_>, meta: &ObjectMeta, old: &Value, new: &[Condition<'_>]) -> Value {
-    let old = old.as_array().map_or(&[][..], Vec::as_slice);
     let condition = |(kind, holds, reason, message): &Condition<'_>| {
         let status = if *holds { "True" } else { "False" };
-        let same = old.iter().find(|it| it["type"] == *kind && it["status"] == status);
+        let same = items(old).iter().find(|it| it["type"] == *kind && it["status"] == status);
         let now = || kontiki_apimachinery::time::rfc3339(view.now_ms).into();
         let since = same.map_or_else(now, |it| it["lastTransitionTime"].clone());
         json!({

@@ -8,6 +8,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use kontiki_apimachinery::json::lenient::items;
 use kontiki_base::resources::NODES;
 use kontiki_internal_proto::node::Hello;
 use kontiki_proto::node::NodeHttpRequest;
@@ -33,9 +34,9 @@ pub(crate) fn describe(hello: &Hello) -> Option<String> {
         return None;
     }
     let node: Value = serde_json::from_slice(&hello.node_json).ok()?;
-    let address = node["status"]["addresses"]
-        .as_array()
-        .and_then(|all| all.iter().find(|entry| entry["type"] == "InternalIP"))
+    let address = items(&node["status"]["addresses"])
+        .iter()
+        .find(|entry| entry["type"] == "InternalIP")
         .and_then(|entry| entry["address"].as_str());
     let printable = |text: &str| -> String {
         let chars = text.chars().filter(char::is_ascii_graphic);

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::PodStatus;
+use kontiki_apimachinery::json::lenient::items;
 use kontiki_apimachinery::pod::PodPhase;
 use kontiki_base::resources::PODS;
 use kontiki_base::status::Status;
@@ -97,7 +98,7 @@ fn merged_status(old: &Value, sent: &[u8], pod: &Object) -> Option<Value> {
 /// The conditions of other owners, then the reported ones. A condition keeps its transition time
 /// unless its status changed.
 pub(crate) fn merged_conditions(old: &Value, sent: Value) -> Vec<Value> {
-    let old = old.as_array().map_or(&[][..], Vec::as_slice);
+    let old = items(old);
     let Value::Array(mut sent) = sent else {
         return old.to_vec();
     };

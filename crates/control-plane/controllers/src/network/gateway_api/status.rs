@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kontiki_apimachinery::json::lenient::items;
 use kontiki_base::resources::{NAMESPACES, NODES, SECRETS, SERVICES};
 use kontiki_queries::SnapshotResolver;
 use kontiki_routes::gateway::{
@@ -84,8 +85,7 @@ impl Controller for GatewayStatus {
         let addresses = addresses(view);
         let listener_statuses = states.iter().map(|state| {
             let name = &state.spec.name;
-            let listeners = old["status"]["listeners"].as_array();
-            let old = listeners.and_then(|all| all.iter().find(|it| it["name"] == **name));
+            let old = items(&old["status"]["listeners"]).iter().find(|it| it["name"] == **name);
             let old = old.map_or(&Value::Null, |old| &old["conditions"]);
             let kind = json!({"group": GROUP, "kind": "HTTPRoute"});
             json!({
@@ -203,7 +203,7 @@ impl Controller for RouteStatus {
         };
         let route = typed::<HttpRoute>(Arc::clone(&object))?;
         let old = object.value();
-        let old = old["status"]["parents"].as_array().map_or(&[][..], Vec::as_slice);
+        let old = items(&old["status"]["parents"]);
         let is_ours = |parent: &&Value| parent["controllerName"] == CONTROLLER;
         let parents = evaluate(&route, &SnapshotResolver(view.snapshot)).parents;
         let own = parents.iter().map(|parent| {
