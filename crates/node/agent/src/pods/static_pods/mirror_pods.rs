@@ -1,10 +1,10 @@
 //! Mirror pods, which represent static pods in the API.
 
 use k8s_openapi::api::core::v1::{Node as NodeObject, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kontiki_base::resources;
 use kontiki_proto::api::object_service_client::ObjectServiceClient;
 use kontiki_proto::api::{CreateRequest, DeleteRequest, ObjectRef};
-use serde_json::{Value, json};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -59,13 +59,19 @@ async fn create(
     own: &NodeObject,
     pod: &Pod,
 ) -> Result<(), Status> {
-    let mut value = serde_json::to_value(pod).unwrap_or_default();
-    value["metadata"]["annotations"][MIRROR] = pod.uid().into();
-    value["metadata"]["uid"] = Value::Null;
-    value["metadata"]["ownerReferences"] = json!([{
-        "apiVersion": "v1", "kind": "Node", "controller": true,
-        "name": own.metadata.name, "uid": own.metadata.uid,
+    let mut mirror_pod = pod.clone();
+    let metadata = &mut mirror_pod.metadata;
+    metadata.annotations.get_or_insert_default().insert(MIRROR.to_owned(), pod.uid().to_owned());
+    metadata.uid = None;
+    metadata.owner_references = Some(vec![OwnerReference {
+        api_version: "v1".into(),
+        kind: "Node".into(),
+        name: own.metadata.name.clone().unwrap_or_default(),
+        uid: own.metadata.uid.clone().unwrap_or_default(),
+        controller: Some(true),
+        block_owner_deletion: None,
     }]);
+    let value = serde_json::to_value(&mirror_pod).expect("API types serialize");
     let request = CreateRequest {
         r#ref: Some(reference(pod)),
         json: value.to_string().into(),
