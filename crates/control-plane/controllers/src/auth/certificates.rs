@@ -58,13 +58,17 @@ impl Controller for Certificates {
 }
 
 fn pending_requests(view: &View<'_>, _: &Object) -> Vec<WorkKey> {
-    let requests = view.snapshot.list(CERTIFICATE_SIGNING_REQUESTS, None, None);
-    let pending_requests = requests.filter(|object| {
-        let value = object.value();
-        value["spec"]["signerName"] == NODE_CLIENT_SIGNER
-            && value["status"]["conditions"].as_array().is_none_or(Vec::is_empty)
-    });
-    pending_requests.map(|object| WorkKey::for_object(&object)).collect()
+    let is_pending = |request: &CertificateSigningRequest| {
+        let conditions = request.status.as_ref().and_then(|it| it.conditions.as_ref());
+        request.spec.signer_name == NODE_CLIENT_SIGNER && conditions.is_none_or(Vec::is_empty)
+    };
+    view.snapshot
+        .list(CERTIFICATE_SIGNING_REQUESTS, None, None)
+        .filter(|object| {
+            object.typed::<CertificateSigningRequest>().is_ok_and(|it| is_pending(&it))
+        })
+        .map(|object| WorkKey::for_object(&object))
+        .collect()
 }
 
 /// When the condition of a type was set, in Unix milliseconds.
@@ -72,7 +76,7 @@ fn condition_ms(request: &Request, kind: &str) -> Option<u64> {
     let status = request.status.as_ref()?;
     let mut conditions = status.conditions.iter().flatten();
     let condition = conditions.find(|condition| condition.type_ == kind)?;
-    Some(condition.last_update_time.as_ref().map_or(0, crate::framework::view::to_ms))
+    Some(condition.last_update_time.as_ref().map_or(0, unix_ms))
 }
 
 fn has_condition(request: &Request, kind: &str) -> bool {
@@ -99,11 +103,5 @@ fn add_condition(view: &View<'_>, value: &mut Value, kind: &str, reason: &str, m
         "lastUpdateTime": now,
         "lastTransitionTime": now,
     });
-    if !value["status"].is_object() {
-        value["status"] = json!({});
-    }
-    match value["status"].get_mut("conditions").and_then(Value::as_array_mut) {
-        Some(conditions) => conditions.push(condition),
-        None => value["status"]["conditions"] = json!([condition]),
-    }
+    array_mut(&mut value["status"]["conditions"]).push(condition);
 }

@@ -4,14 +4,15 @@
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kontiki_apimachinery::pod::{HasPhase, PodPhase};
+use kontiki_apimachinery::time::unix_ms;
 use kontiki_registry::pod_header::constraints_digest;
 use kontiki_state::Object;
 use serde::Deserialize;
 use serde_json::json;
 
 use crate::Error;
-use crate::framework::plan::{Plan, to_value};
-use crate::framework::view::{Stored, View, created_ms, to_ms};
+use crate::framework::plan::{Plan, array_mut, to_value};
+use crate::framework::view::{Stored, View, annotation, created_ms};
 
 /// The maximum length of a `generateName` prefix, which leaves room for the suffix.
 const PREFIX_CHARS: usize = 58;
@@ -29,6 +30,11 @@ pub fn burst(owner: &Object, limit: usize) -> usize {
 /// The phase of a stored pod, read from its header without decoding it.
 pub fn header_phase(pod: &Object) -> PodPhase {
     PodPhase::parse(pod.header.field("status.phase"))
+}
+
+/// The node of a stored pod, read from its header without decoding it.
+pub fn header_node_name(pod: &Object) -> Option<&str> {
+    pod.header.field("spec.nodeName").filter(|name| !name.is_empty())
 }
 
 /// Whether a stored pod may refer to PersistentVolumeClaims or, in its spec, to ResourceClaims.
@@ -56,10 +62,13 @@ pub fn is_deleting(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
-/// Whether a pod is assigned to a node.
+/// The node that a pod is assigned to.
+pub fn node_name(pod: &Pod) -> Option<&str> {
+    pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
+}
+
 pub fn is_bound(pod: &Pod) -> bool {
-    let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
-    node.is_some_and(|node| !node.is_empty())
+    node_name(pod).is_some()
 }
 
 /// Whether a pod is neither finished nor being deleted.
@@ -120,7 +129,7 @@ impl Readiness {
     fn from_condition(ready: Option<&PodCondition>) -> Self {
         let since_ms = ready
             .filter(|ready| ready.status == "True")
-            .map(|ready| ready.last_transition_time.as_ref().map_or(0, to_ms));
+            .map(|ready| ready.last_transition_time.as_ref().map_or(0, unix_ms));
         Self { since_ms }
     }
 
@@ -155,16 +164,16 @@ pub fn finished_ms(pod: &Pod) -> u64 {
     let containers = status.and_then(|status| status.container_statuses.as_ref());
     let ends = containers.into_iter().flatten().map(|container| {
         let ended = container.state.as_ref()?.terminated.as_ref()?;
-        ended.finished_at.as_ref().map(to_ms)
+        ended.finished_at.as_ref().map(unix_ms)
     });
     let last_end = || ends.collect::<Option<Vec<u64>>>()?.into_iter().max();
     let unready_since = || {
         let ready = condition(pod, "Ready").filter(|ready| ready.status == "False")?;
-        ready.last_transition_time.as_ref().map(to_ms)
+        ready.last_transition_time.as_ref().map(unix_ms)
     };
     let deleted = || {
         let grace = pod.metadata.deletion_grace_period_seconds.unwrap_or(0);
-        let gone = pod.metadata.deletion_timestamp.as_ref().map(to_ms)?;
+        let gone = pod.metadata.deletion_timestamp.as_ref().map(unix_ms)?;
         Some(gone.saturating_sub(grace.unsigned_abs() * 1000))
     };
     let created = || created_ms(&pod.metadata);
@@ -180,9 +189,7 @@ fn restarts(pod: &Pod) -> i32 {
 
 /// `controller.kubernetes.io/pod-deletion-cost`.
 fn deletion_cost(pod: &Pod) -> i32 {
-    let annotations = pod.metadata.annotations.as_ref();
-    let cost = annotations
-        .and_then(|annotations| annotations.get("controller.kubernetes.io/pod-deletion-cost"));
+    let cost = annotation(&pod.metadata, "controller.kubernetes.io/pod-deletion-cost");
     cost.and_then(|cost| cost.parse().ok()).unwrap_or(0)
 }
 
@@ -202,7 +209,7 @@ pub fn deletion_rank(pod: &Pod, rank: usize, now_ms: u64) -> impl Ord + use<> {
             if seconds == 0 { 0 } else { 64 - seconds.leading_zeros() }
         })
     };
-    let created = pod.metadata.creation_timestamp.as_ref().map(to_ms);
+    let created = pod.metadata.creation_timestamp.as_ref().map(unix_ms);
     (
         assigned,
         phase,
@@ -280,13 +287,9 @@ pub fn mark_disrupted(
         "lastTransitionTime": to_value(&view.now()),
     });
     plan.edit_status(&pod.object, |value| {
-        let conditions = &mut value["status"]["conditions"];
-        if let Some(conditions) = conditions.as_array_mut() {
-            conditions.retain(|old| old["type"] != "DisruptionTarget");
-            conditions.push(condition);
-        } else {
-            *conditions = json!([condition]);
-        }
+        let conditions = array_mut(&mut value["status"]["conditions"]);
+        conditions.retain(|old| old["type"] != "DisruptionTarget");
+        conditions.push(condition);
     });
 }
 

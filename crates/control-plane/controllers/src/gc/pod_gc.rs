@@ -7,7 +7,9 @@ use serde_json::json;
 
 use crate::framework::nodes::is_out_of_service;
 use crate::framework::plan::Propagation;
-use crate::framework::pods::{condition, header_phase, is_finished, mark_disrupted};
+use crate::framework::pods::{
+    condition, header_node_name, header_phase, is_finished, mark_disrupted, node_name,
+};
 use crate::framework::prelude::*;
 
 /// How long a deleted node may take to come back before its pods are deleted (upstream's
@@ -43,8 +45,7 @@ impl Controller for PodGc {
         let Some(pod) = view.get::<Pod>(&key.namespace, &key.name)? else {
             return Ok(plan);
         };
-        let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
-        match node.filter(|name| !name.is_empty()) {
+        match node_name(&pod) {
             None if pod.metadata.deletion_timestamp.is_some() => {
                 plan.delete_with(&pod.object, Some(0), Propagation::Background);
             }
@@ -84,13 +85,11 @@ fn pods_of_lost_node(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
 }
 
 fn is_new(view: &View<'_>, node: &Node) -> bool {
-    let created = node.metadata.creation_timestamp.as_ref();
-    created.map_or(0, to_ms) + QUARANTINE_MS > view.now_ms
+    created_ms(&node.metadata) + QUARANTINE_MS > view.now_ms
 }
 
 fn if_collectable(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    let node = object.header.field("spec.nodeName").filter(|name| !name.is_empty());
-    let is_collectable = match node {
+    let is_collectable = match header_node_name(object) {
         None => object.header.deleting,
         Some(name) => match view.get::<Node>("", name) {
             Ok(Some(node)) => object.header.deleting && is_out_of_service(&node),
@@ -127,7 +126,7 @@ fn collect_orphan(view: &View<'_>, pod: &Stored<Pod>, plan: &mut Plan) {
         plan.requeue_after_ms(QUARANTINE_MS);
         return;
     };
-    let due = condition.last_transition_time.as_ref().map_or(0, to_ms) + QUARANTINE_MS;
+    let due = condition.last_transition_time.as_ref().map_or(0, unix_ms) + QUARANTINE_MS;
     if due > view.now_ms {
         plan.requeue_after_ms(due - view.now_ms);
     } else if !is_finished(pod) {

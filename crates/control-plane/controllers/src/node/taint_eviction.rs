@@ -5,7 +5,7 @@ use kontiki_apimachinery::scheduling::tolerates;
 use kontiki_base::resources::{NODES, PODS};
 
 use crate::framework::nodes::taints_of;
-use crate::framework::pods::{condition, is_finished};
+use crate::framework::pods::{condition, header_node_name, is_finished};
 use crate::framework::prelude::*;
 
 /// How long pods tolerate a not-ready or unreachable node by default (admission's
@@ -59,7 +59,7 @@ fn pods_of(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
 }
 
 fn if_tainted(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    let Some(name) = object.header.field("spec.nodeName").filter(|name| !name.is_empty()) else {
+    let Some(name) = header_node_name(object) else {
         return Vec::new();
     };
     let node = view.get::<Node>("", name).ok().flatten();
@@ -72,12 +72,12 @@ fn deadline_ms(pod: &Pod, taints: &[Taint]) -> Option<u64> {
     let spec = pod.spec.as_ref();
     let tolerations = spec.and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
     let bound = condition(pod, "PodScheduled").and_then(|it| it.last_transition_time.as_ref());
-    let bound_ms = bound.map_or(0, to_ms);
+    let bound_ms = bound.map_or(0, unix_ms);
     let deadlines = taints.iter().filter_map(|taint| match seconds(tolerations, taint) {
         Tolerated::Forever => None,
         Tolerated::Seconds(seconds) => {
             // The node controller adds a missing `timeAdded`, which triggers another reconcile.
-            let since_ms = to_ms(taint.time_added.as_ref()?).max(bound_ms);
+            let since_ms = unix_ms(taint.time_added.as_ref()?).max(bound_ms);
             let tolerated_ms = u64::try_from(seconds).unwrap_or(0).saturating_mul(1000);
             Some(since_ms.saturating_add(tolerated_ms))
         }

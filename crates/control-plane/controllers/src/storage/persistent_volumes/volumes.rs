@@ -1,6 +1,6 @@
 //! The phase of a volume, and what happens to it after its claim is deleted.
 
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeStatus};
 use kontiki_apimachinery::volumes::claim_volume_name;
 use kontiki_base::resources::{
     CSI_DRIVERS, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_ATTACHMENTS,
@@ -8,7 +8,7 @@ use kontiki_base::resources::{
 use serde_json::{Value, json};
 
 use super::directories::volumes_of_node;
-use super::{BY_CONTROLLER, PROVISIONED_BY, annotation, csi, directories, local_path};
+use super::{BY_CONTROLLER, PROVISIONED_BY, csi, directories, local_path};
 use crate::framework::nodes::changes_reachability;
 use crate::framework::prelude::*;
 use crate::storage::csi::{volume_of_attachment, volumes_of_driver};
@@ -86,15 +86,15 @@ fn set_phase(
     message: Option<&str>,
     plan: &mut Plan,
 ) {
-    let since = view.now();
-    plan.edit_status(&volume.object, |value: &mut Value| {
-        if value["status"]["phase"] != phase {
-            value["status"] = json!({"phase": phase, "lastPhaseTransitionTime": since});
-            if let Some(message) = message {
-                value["status"]["message"] = json!(message);
-            }
-        }
-    });
+    if self::phase(volume) != phase {
+        let status = PersistentVolumeStatus {
+            phase: Some(phase.to_owned()),
+            last_phase_transition_time: Some(view.now()),
+            message: message.map(str::to_owned),
+            reason: None,
+        };
+        plan.set_status(&volume.object, &status);
+    }
 }
 
 fn is_released(volume: &PersistentVolume) -> bool {
@@ -120,7 +120,7 @@ fn release(
         return Ok(()); // the status change triggers the next reconcile
     }
     let spec = volume.spec.clone().unwrap_or_default();
-    let provisioner = annotation(volume.metadata.annotations.as_ref(), PROVISIONED_BY);
+    let provisioner = annotation(&volume.metadata, PROVISIONED_BY);
     match spec.persistent_volume_reclaim_policy.as_deref() {
         Some("Delete") if directories::is_provisioned(volume) => {
             directories::delete(view, volume, plan)?;
@@ -168,13 +168,12 @@ fn unbind(
     volume: &Stored<PersistentVolume>,
     plan: &mut Plan,
 ) -> Result<(), Error> {
-    let annotations = volume.metadata.annotations.as_ref();
     let spec = volume.spec.clone().unwrap_or_default();
-    let made = annotation(annotations, PROVISIONED_BY).is_some();
+    let made = annotation(&volume.metadata, PROVISIONED_BY).is_some();
     if made && spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete") {
         return release(view, volume, plan);
     }
-    let ours = annotation(annotations, BY_CONTROLLER).is_some();
+    let ours = annotation(&volume.metadata, BY_CONTROLLER).is_some();
     let since = view.now();
     plan.edit(&volume.object, |value: &mut Value| {
         if ours {
