@@ -3,10 +3,9 @@
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
-/// Both tables are searched, because an IPv6 socket can connect to an IPv4 address.
-const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
+use kontiki_base::procfs::{TCP_TABLES, TcpSocket};
 
 /// The kernel may skip a row while other sockets come and go, and a socket without an owner is
 /// taken for a browser outside this kernel.
@@ -18,33 +17,12 @@ pub fn owner(peer: SocketAddr, listener: SocketAddr) -> Option<u32> {
 }
 
 fn search(peer: SocketAddr, listener: SocketAddr) -> Option<u32> {
-    let tables = TABLES.iter().filter_map(|path| File::open(path).ok());
-    let mut rows = tables.flat_map(|file| BufReader::new(file).lines().map_while(Result::ok));
-    rows.find_map(|row| {
-        let fields: Vec<&str> = row.split_whitespace().collect();
-        let [_, local, remote, _, _, _, _, uid, _, inode, ..] = fields[..] else {
-            return None;
-        };
-        // A socket that its process has closed has no inode, and is listed as root's.
-        let is_match = inode != "0" && address(local)? == peer && address(remote)? == listener;
-        is_match.then(|| uid.parse().ok())?
-    })
-}
-
-/// Parses `ADDRESS:PORT` in hexadecimal, where the address consists of 32-bit words in the
-/// machine's byte order.
-fn address(text: &str) -> Option<SocketAddr> {
-    let (words, port) = text.split_once(':')?;
-    let mut bytes = Vec::new();
-    for start in (0..words.len()).step_by(8) {
-        let word = u32::from_str_radix(words.get(start..start + 8)?, 16).ok()?;
-        bytes.extend(word.to_ne_bytes());
-    }
-    let ip = match <[u8; 4]>::try_from(&bytes[..]) {
-        Ok(v4) => IpAddr::from(v4),
-        Err(_) => IpAddr::from(<[u8; 16]>::try_from(&bytes[..]).ok()?).to_canonical(),
-    };
-    Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
+    let tables = TCP_TABLES.iter().filter_map(|path| File::open(path).ok());
+    tables
+        .flat_map(|file| BufReader::new(file).lines().map_while(Result::ok))
+        .filter_map(|row| TcpSocket::parse(&row))
+        .filter(|socket| socket.local == peer && socket.remote == listener)
+        .find_map(|socket| socket.uid)
 }
 
 #[cfg(test)]
@@ -62,12 +40,5 @@ mod tests {
         let own_uid = std::fs::metadata("/proc/self").unwrap().uid();
         assert_eq!(owner(client.local_addr().unwrap(), listening), Some(own_uid));
         assert_eq!(owner(listening, listening), None);
-    }
-
-    #[test]
-    fn mapped_address_equals_its_ipv4_form() {
-        let words = [[0; 4], [0; 4], [0, 0, 255, 255], [127, 0, 0, 1]];
-        let text = words.map(|word| format!("{:08X}", u32::from_ne_bytes(word))).concat();
-        assert_eq!(address(&format!("{text}:1F40")), "127.0.0.1:8000".parse().ok());
     }
 }

@@ -6,23 +6,18 @@ use std::io::{BufRead, BufReader};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use kontiki_base::procfs::{TCP_TABLES, TcpSocket};
+
 /// How often the kernel's counters of sockets are compared.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The ports are read at least at this interval, because the counters stay the same if one port
 /// replaces another.
 const MAX_WAIT: Duration = Duration::from_secs(2);
-/// The state of a listening socket in `/proc/net/tcp`.
-const LISTEN: &str = "0A";
 
 pub(super) type Ports = BTreeSet<u16>;
 
 pub(super) fn read() -> Ports {
-    let tables = ["/proc/net/tcp", "/proc/net/tcp6"]
-        .map(File::open)
-        .into_iter()
-        .flatten()
-        .map(BufReader::new);
-    tables.flat_map(parse).collect()
+    TCP_TABLES.map(File::open).into_iter().flatten().map(BufReader::new).flat_map(parse).collect()
 }
 
 /// Returns the ports once they differ from `known`, or after `MAX_WAIT`.
@@ -57,27 +52,14 @@ fn counters() -> [Option<String>; 2] {
 
 /// Listening sockets come first in a table, so the rest is not read.
 fn parse(table: impl BufRead) -> Ports {
-    let sockets = table.lines().skip(1).map_while(|line| {
-        let line = line.ok()?;
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let (ip, port) =
-            fields.get(1).filter(|_| fields.get(3) == Some(&LISTEN))?.split_once(':')?;
-        Some((parse_ip(ip)?, u16::from_str_radix(port, 16).ok()?))
-    });
     let is_local = |ip: IpAddr| ip.is_unspecified() || ip == IpAddr::from([127, 0, 0, 1]);
-    let local = sockets.filter(|(ip, _)| is_local(ip.to_canonical()));
-    local.map(|(_, port)| port).collect()
-}
-
-/// An address is printed as hexadecimal words in native byte order.
-fn parse_ip(text: &str) -> Option<IpAddr> {
-    let mut bytes = Vec::new();
-    for word in text.as_bytes().chunks(8) {
-        let word = u32::from_str_radix(str::from_utf8(word).ok()?, 16).ok()?;
-        bytes.extend(word.to_ne_bytes());
-    }
-    let ipv4 = <[u8; 4]>::try_from(&*bytes).map(IpAddr::from);
-    ipv4.or_else(|_| <[u8; 16]>::try_from(&*bytes).map(IpAddr::from)).ok()
+    table
+        .lines()
+        .skip(1)
+        .map_while(|row| TcpSocket::parse(&row.ok()?).filter(|socket| socket.is_listening))
+        .filter(|socket| is_local(socket.local.ip()))
+        .map(|socket| socket.local.port())
+        .collect()
 }
 
 #[cfg(test)]
@@ -88,10 +70,15 @@ mod tests {
     fn only_listeners_that_localhost_reaches_count() {
         let hex = |ip: [u8; 4]| format!("{:08X}", u32::from_ne_bytes(ip));
         let (local, dns, any6) = (hex([127, 0, 0, 1]), hex([127, 0, 0, 11]), "0".repeat(32));
-        let table = format!(
-            "sl local_address rem_address st\n0: {local}:7580 0:0 0A\n1: {dns}:0035 0:0 0A\n\
-             2: 00000000:0050 0:0 0A\n3: {any6}:01BB 0:0 0A\n4: {local}:1F90 0:0 01\n"
-        );
+        let rows = [
+            format!("0: {local}:7580 00000000:0000 0A"),
+            format!("1: {dns}:0035 00000000:0000 0A"),
+            "2: 00000000:0050 00000000:0000 0A".to_owned(),
+            format!("3: {any6}:01BB {any6}:0000 0A"),
+            format!("4: {local}:1F90 {local}:7580 01"),
+        ];
+        let rows = rows.map(|row| format!("{row} 0:0 0:0 0 1000 0 4711\n")).concat();
+        let table = format!("sl local_address rem_address st\n{rows}");
         assert_eq!(parse(table.as_bytes()), [80, 443, 30080].into());
     }
 }
