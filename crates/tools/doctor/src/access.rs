@@ -10,6 +10,7 @@ use kontiki_client::https::Response;
 use kontiki_client::json::text;
 use kontiki_client::kubeconfig::{KubeconfigArgs, NoCluster, Selection};
 use kontiki_io::files;
+use kontiki_pki::{ADMIN_GROUP, Subject};
 use kontiki_proto::cluster::WatchReplicasResponse;
 
 use super::cluster::RENEWAL_DUE_S;
@@ -105,8 +106,20 @@ fn check_credentials(report: &mut Report, args: &KubeconfigArgs, config: &Client
     let now_s = (SystemClock::shared().unix_ms() / 1000).cast_signed();
     if let Some(expiry) = expiry.filter(|it| it - now_s < RENEWAL_DUE_S) {
         let message = format!("its certificate expires at {}", kontiki_pki::date(expiry));
-        report.warn("kubeconfig", message, "kontiki certificates renew");
+        let remedy = if pair.is_some_and(|it| is_admin(&it.cert_pem)) {
+            "kontiki certificates renew"
+        } else {
+            "ask an administrator for a new certificate"
+        };
+        report.warn("kubeconfig", message, remedy);
     }
+}
+
+/// Of all users, only administrators may renew their own certificates.
+fn is_admin(cert_pem: &str) -> bool {
+    kontiki_pki::first_der(cert_pem)
+        .and_then(|der| Subject::from_client_cert(&der))
+        .is_ok_and(|subject| subject.groups.iter().any(|group| group == ADMIN_GROUP))
 }
 
 async fn connect(
@@ -149,4 +162,20 @@ fn check_version(report: &mut Report, endpoint: &str, response: &Response) -> bo
         }
     }
     true
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_pki::Authority;
+
+    use super::*;
+
+    #[test]
+    fn only_administrators_are_told_to_renew() {
+        let authority = Authority::generate("test").unwrap();
+        let admin = Subject::admin();
+        assert!(is_admin(&authority.issue(&admin).unwrap().cert_pem));
+        let user = Subject { groups: vec!["developers".to_owned()], ..admin };
+        assert!(!is_admin(&authority.issue(&user).unwrap().cert_pem));
+    }
 }
