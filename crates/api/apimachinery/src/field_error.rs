@@ -55,7 +55,7 @@ impl ErrorKind {
     const fn description(self) -> &'static str {
         match self {
             Self::Required => "Required value",
-            Self::Invalid | Self::TypeInvalid => "Invalid value",
+            Self::Invalid | Self::TypeInvalid => kontiki_base::status::messages::INVALID_VALUE,
             Self::Duplicate => "Duplicate value",
             Self::Forbidden => "Forbidden",
             Self::NotSupported => "Unsupported value",

@@ -129,16 +129,23 @@ pub fn charge(
         }
         let name = quota.metadata.name.as_deref().unwrap_or_default();
         if let Subject::Undecodable { error, .. } = change.new {
-            return Err(format!("failed quota: {name}: failed to decode the object: {error}"));
+            return Err(format!(
+                "{}: {name}: failed to decode the object: {error}",
+                kontiki_base::status::messages::FAILED_QUOTA
+            ));
         }
         if let Subject::Pod(pod) = change.new {
-            require_constrained_resources(pod, &restricted)
-                .map_err(|message| format!("failed quota: {name}: {message}"))?;
+            require_constrained_resources(pod, &restricted).map_err(|message| {
+                format!("{}: {name}: {message}", kontiki_base::status::messages::FAILED_QUOTA)
+            })?;
         }
         let used = used(quota);
         if restricted.iter().any(|name| !used.contains_key(*name)) {
             let resources = restricted.iter().copied().collect::<Vec<_>>().join(",");
-            return Err(format!("status unknown for quota: {name}, resources: {resources}"));
+            return Err(format!(
+                "{}: {name}, resources: {resources}",
+                kontiki_base::status::messages::UNKNOWN_QUOTA_STATUS
+            ));
         }
         affected.push((quota_idx, name, hard, used));
     }
@@ -214,7 +221,10 @@ fn check_fits(
     };
     let (requested, used, hard) =
         (format_exceeded(requested), format_exceeded(used), format_exceeded(hard));
-    Err(format!("exceeded quota: {name}, requested: {requested}, used: {used}, limited: {hard}"))
+    Err(format!(
+        "{}: {name}, requested: {requested}, used: {used}, limited: {hard}",
+        kontiki_base::status::messages::EXCEEDED_QUOTA
+    ))
 }
 
 /// `status.hard`: the limits that the quota controller has observed.

@@ -227,7 +227,10 @@ impl<'a> Walk<'a> {
         }
         Error(match self.owner {
             Some(owner) => format!(
-                "json: cannot unmarshal {actual} into Go struct field {owner}.{path} of type {go_type}"
+                "json: {}{actual}{}{owner}.{path}{}{go_type}",
+                kontiki_base::status::messages::CANNOT_UNMARSHAL,
+                kontiki_base::status::messages::INTO_STRUCT_FIELD,
+                kontiki_base::status::messages::OF_TYPE
             ),
             None => format!("json: cannot unmarshal {actual} into Go value of type {go_type}"),
         })

@@ -68,7 +68,9 @@ pub(crate) fn strict_errors(kind: &Kind, object: &mut Value) -> Result<Vec<Strin
         object["metadata"] = json!({});
     }
     let unknown = unknown.iter();
-    Ok(unknown.map(|path| format!("unknown field \"{path}\"")).collect())
+    Ok(unknown
+        .map(|path| format!("{}\"{path}\"", kontiki_base::status::messages::UNKNOWN_FIELD))
+        .collect())
 }
 
 /// Prunes and defaults a custom object again after admission has changed it.

@@ -100,7 +100,8 @@ impl ApiServer {
                 SECRETS => "<secret>".to_owned(),
                 _ => new.to_string(),
             };
-            let message = format!("Invalid value: {tree:?}: {error}");
+            let message =
+                format!("{}: {tree:?}: {error}", kontiki_base::status::messages::INVALID_VALUE);
             let cause =
                 Cause { reason: "FieldValueInvalid".into(), message, field: "patch".into() };
             Status::new(Reason::Invalid, format!(" \"\" is invalid: patch: {}", cause.message))

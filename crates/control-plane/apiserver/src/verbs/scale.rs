@@ -216,7 +216,10 @@ fn decode_scale(
         ))
     };
     let checked = kontiki_scheme::scale::check(scale).map_err(|error| malformed(error.0))?;
-    let unknown = checked.unknown.iter().map(|path| format!("unknown field \"{path}\""));
+    let unknown = checked
+        .unknown
+        .iter()
+        .map(|path| format!("{}\"{path}\"", kontiki_base::status::messages::UNKNOWN_FIELD));
     let mut warnings = Vec::new();
     report(unknown.collect(), validation, &mut warnings)
         .map_err(|error| malformed(format!("strict decoding error: {error}")))?;

@@ -96,7 +96,9 @@ pub(super) async fn connect(host: &str, port: u16) -> Result<TcpStream, Error> {
 /// Formats an error as Go does.
 pub(super) fn describe(error: &std::io::Error) -> String {
     match error.kind() {
-        std::io::ErrorKind::ConnectionRefused => "connection refused".into(),
+        std::io::ErrorKind::ConnectionRefused => {
+            kontiki_base::status::messages::CONNECTION_REFUSED.into()
+        }
         std::io::ErrorKind::HostUnreachable => "no route to host".into(),
         _ => error.to_string(),
     }

@@ -4,6 +4,9 @@
 use kontiki_apimachinery::messages::{CANNOT_BE_HANDLED_AS, STRICT_DECODING_ERROR};
 use kontiki_apimachinery::schema::Schema;
 use kontiki_base::status::Details;
+use kontiki_base::status::messages::{
+    CANNOT_UNMARSHAL, INTO_STRUCT_FIELD, INVALID_VALUE, OF_TYPE, UNKNOWN_FIELD,
+};
 use kontiki_client::objects::Resource;
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -56,7 +59,7 @@ impl Rejection {
 /// The server quotes the patched object, with the values of a Secret, in
 /// `patch: Invalid value: "…": cause`.
 fn without_quoted_patch(message: &str) -> String {
-    let Some((_, quoted)) = message.split_once("patch: Invalid value: \"") else {
+    let Some((_, quoted)) = message.split_once(&format!("patch: {INVALID_VALUE}: \"")) else {
         return message.to_owned();
     };
     let mut chars = quoted.chars();
@@ -71,7 +74,9 @@ fn without_quoted_patch(message: &str) -> String {
 fn unknown_fields(message: &str, schema: Option<&Schema>) -> Option<String> {
     let (_, causes) = message.split_once(STRICT_DECODING_ERROR)?;
     let causes = causes.split(", ").map(|cause| {
-        let path = cause.strip_prefix("unknown field \"").and_then(|it| it.strip_suffix('"'));
+        let path = cause
+            .strip_prefix(UNKNOWN_FIELD)
+            .and_then(|it| it.strip_prefix('"')?.strip_suffix('"'));
         match path.and_then(|path| similar_field(schema?, path)) {
             Some(name) => format!("{cause} (did you mean {name:?}?)"),
             None => cause.to_owned(),
@@ -109,9 +114,9 @@ fn undecodable(message: &str) -> Option<String> {
 /// Rewords `cannot unmarshal number into Go struct field EnvVar.spec.containers.env.value of type
 /// string`.
 fn wrong_type(cause: &str) -> Option<String> {
-    let (_, cause) = cause.split_once("cannot unmarshal ")?;
-    let (found, rest) = cause.split_once(" into Go struct field ")?;
-    let (path, go_type) = rest.split_once('.')?.1.split_once(" of type ")?;
+    let (_, cause) = cause.split_once(CANNOT_UNMARSHAL)?;
+    let (found, rest) = cause.split_once(INTO_STRUCT_FIELD)?;
+    let (path, go_type) = rest.split_once('.')?.1.split_once(OF_TYPE)?;
     let expected = match go_type {
         "string" => "a string",
         "bool" => "true or false",

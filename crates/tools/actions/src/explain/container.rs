@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::messages::{PULL_FAILED, failed_probe};
 use kontiki_apimachinery::time;
+use kontiki_base::status::messages::CONNECTION_REFUSED;
 use kontiki_client::typed::{
     age, container_statuses, containers, init_container_statuses, init_containers, last_seen_ms,
     last_terminated, name_of, namespace_of, running, terminated, unix_ms, waiting,
@@ -258,7 +259,7 @@ impl Container<'_> {
     fn probe_failure(&self, kind: &str, probe: Option<&Probe>, summary: String) -> Cause {
         let message = self.probe_event(kind).map_or("", |it| it.message.or_empty());
         let remedy = match probe.and_then(probed_port) {
-            Some(port) if message.contains("refused") => format!(
+            Some(port) if message.contains(CONNECTION_REFUSED) => format!(
                 "Nothing listens on port {port} of the pod's address. Correct the port in `{kind}Probe`, or make the program listen on 0.0.0.0."
             ),
             _ => format!("Fix what the probe checks, or correct `{kind}Probe`."),

@@ -10,6 +10,7 @@ use kontiki_apimachinery::messages::MISSING_SERVICE_ACCOUNT;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
 use kontiki_apimachinery::selector::LabelSelector;
+use kontiki_base::status::messages::{EXCEEDED_QUOTA, FAILED_QUOTA, UNKNOWN_QUOTA_STATUS};
 use kontiki_client::json::{items, text, true_condition};
 use kontiki_client::objects::Resource;
 use kontiki_client::typed::{is_pod_ready, unix_ms};
@@ -22,6 +23,7 @@ use super::{Cause, Explanation, pod};
 /// Conditions that indicate a problem, by type and status.
 const FAILURE_CONDITIONS: [(&str, &str); 3] =
     [("ReplicaFailure", "True"), ("Progressing", "False"), ("Failed", "True")];
+const QUOTA_ERRORS: [&str; 3] = [EXCEEDED_QUOTA, FAILED_QUOTA, UNKNOWN_QUOTA_STATUS];
 
 pub async fn explain(
     reader: &Reader<'_>,
@@ -106,7 +108,7 @@ async fn creation_failure(
         cause.remedy(format!(
             "Run `kubectl create serviceaccount -n {namespace} {account}`, or correct `serviceAccountName`."
         ))
-    } else if message.contains("quota") {
+    } else if QUOTA_ERRORS.iter().any(|it| message.contains(it)) {
         cause.remedy(format!("See `kubectl describe quota -n {namespace}`."))
     } else {
         cause
