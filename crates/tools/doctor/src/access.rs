@@ -1,12 +1,13 @@
 //! The checks of access to the cluster: the kubeconfig, its certificate, and the API.
 
 use std::os::unix::fs::PermissionsExt as _;
+use std::time::Duration;
 
 use anyhow::Result;
 use kontiki_base::clock::SystemClock;
 use kontiki_client::api::ApiClient;
 use kontiki_client::config::ClientConfig;
-use kontiki_client::https::Response;
+use kontiki_client::https::{Client, Response};
 use kontiki_client::json::text;
 use kontiki_client::kubeconfig::{KubeconfigArgs, NoCluster, Selection};
 use kontiki_io::files;
@@ -17,6 +18,8 @@ use super::cluster::RENEWAL_DUE_S;
 use super::report::{Report, with_timeout};
 use crate::status::virtual_ip;
 
+/// Short, because the user has already waited for the connection that failed.
+const TLS_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 const NEW_KUBECONFIG: &str = "get a new kubeconfig: `kontiki up` rewrites that of a local cluster, and each replica has one in \
                               its data directory";
 
@@ -44,13 +47,14 @@ pub async fn check(
         return None;
     }
     // This has no time limit, because a credential plugin may wait for the user to log in.
-    match args.load().await {
-        Ok(config) => check_credentials(report, args, &config),
+    let config = match args.load().await {
+        Ok(config) => config,
         Err(error) => {
             report.error("kubeconfig", format!("{error:#}"), NEW_KUBECONFIG);
             return None;
         }
-    }
+    };
+    check_credentials(report, args, &config);
     match with_timeout(connect(args)).await {
         Ok((config, replicas, version)) => {
             let is_usable = check_version(report, config.endpoint(), &version);
@@ -61,14 +65,13 @@ pub async fn check(
             is_usable.then_some(config)
         }
         Err(error) => {
-            let message = format!("{error:#}");
-            let remedy = if message.contains("certificate") {
+            let remedy = if has_certificate_error(config).await {
                 NEW_KUBECONFIG
             } else {
                 "start the cluster (`kontiki up`, or `sudo systemctl start kontiki@server` on its machines), and check the \
                  network and firewalls on the way"
             };
-            report.error("api", message, remedy);
+            report.error("api", format!("{error:#}"), remedy);
             None
         }
     }
@@ -128,6 +131,22 @@ async fn connect(
     let (config, replicas) = args.find_replica().await?;
     let version = ApiClient::new(&config)?.get("/version").await?;
     Ok((config, replicas, version))
+}
+
+/// Whether the kubeconfig's certificates are malformed, or do not verify the server. This repeats
+/// the TLS handshake, because the other clients reduce their errors to text.
+async fn has_certificate_error(config: ClientConfig) -> bool {
+    let Ok(client) = Client::new(config) else {
+        return true;
+    };
+    let Ok(Err(error)) = tokio::time::timeout(TLS_CHECK_TIMEOUT, client.connect_tls()).await else {
+        return false;
+    };
+    let cause = error
+        .downcast_ref::<std::io::Error>()
+        .and_then(std::io::Error::get_ref)
+        .and_then(|it| it.downcast_ref::<rustls::Error>());
+    matches!(cause, Some(rustls::Error::InvalidCertificate(_)))
 }
 
 /// Returns whether the checks of the cluster can follow.
