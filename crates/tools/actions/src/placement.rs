@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use anyhow::Result;
+use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources::{NODES, PODS, ResourceId};
-use kontiki_client::json::text;
 use kontiki_client::objects::ObjectClient;
 use kontiki_scheduler::{Object, Scheduler, WATCHED_RESOURCES};
 use serde::de::DeserializeOwned;
@@ -23,15 +23,15 @@ impl Object for ListedObject<'_> {
     }
 
     fn namespace(&self) -> &str {
-        text(&self.object["metadata"]["namespace"])
+        Meta::new(self.object).namespace()
     }
 
     fn name(&self) -> &str {
-        text(&self.object["metadata"]["name"])
+        Meta::new(self.object).name()
     }
 
     fn uid(&self) -> &str {
-        text(&self.object["metadata"]["uid"])
+        Meta::new(self.object).uid()
     }
 
     fn typed<T: DeserializeOwned + Send + Sync + 'static>(&self) -> Option<Arc<T>> {

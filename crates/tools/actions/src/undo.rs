@@ -6,10 +6,10 @@ mod contents;
 mod recreate;
 
 use anyhow::{Context, Result, bail};
+use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::Reason;
 use kontiki_client::error::{reason_of, with_reason};
 use kontiki_client::history::{ChangeType, History, ObjectRef, Origin, Version};
-use kontiki_client::json::text;
 use kontiki_client::objects::{MANAGER, ObjectClient};
 use kontiki_client::secrets;
 use serde_json::Value;
@@ -92,7 +92,7 @@ pub async fn undo(
     if is_namespace && deletion.is_some_and(|it| !matches!(it.origin, Origin::User { .. })) {
         notes.push("it is empty, because its deletion is not in the history".to_owned());
     }
-    let revision = text(&written["metadata"]["resourceVersion"]).parse().ok();
+    let revision = Meta::new(&written).resource_version().parse().ok();
     Ok(Undone {
         outcome,
         from,

@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use k8s_openapi::api::core::v1::{self, ContainerPort};
 use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_apimachinery::meta::Meta;
 use kontiki_client::json::{items, text, true_condition};
 use kontiki_client::typed::Decode as _;
 use kontiki_io::output::{self, Progress};
@@ -56,7 +57,7 @@ pub async fn up(cluster: &Cluster, project: &Project, options: &UpOptions) -> Re
     let services = project.services.iter().flat_map(|it| &it.services);
     for object in project.shared.iter().chain(services) {
         let applied = apply(cluster, object, options).await?;
-        let version = text(&applied["metadata"]["resourceVersion"]).to_owned();
+        let version = Meta::new(&applied).resource_version().to_owned();
         versions.insert((text(&object["kind"]), name_of(object)), version);
     }
     let mut progress = Progress::default();
@@ -143,7 +144,7 @@ async fn apply(cluster: &Cluster, object: &Value, options: &UpOptions) -> Result
             "{path} already exists and does not belong to this project; delete it, or choose another --namespace"
         );
     }
-    let is_deleted = found["metadata"]["deletionTimestamp"].is_string();
+    let is_deleted = Meta::new(&found).is_deleting();
     if is_deleted
         || object["kind"] == "Job" && (options.recreate || must_run_again(&found, &object))
     {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod};
 use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_apimachinery::meta::Meta;
 use kontiki_client::json::{text, true_condition};
 use kontiki_client::pod_problems::{self, why_unscheduled};
 use kontiki_client::typed::{container_statuses, last_terminated, running, terminated};
@@ -128,7 +129,7 @@ async fn obstacles(cluster: &Cluster, workload: &Value, pods: &[Pod]) -> Vec<Str
     if let Some(refusal) = true_condition(workload, "ReplicaFailure") {
         lines.push(text(&refusal["message"]).to_owned());
     } else if pods.is_empty() {
-        let newest = cluster.warnings(text(&workload["metadata"]["uid"])).await.pop();
+        let newest = cluster.warnings(Meta::new(workload).uid()).await.pop();
         lines.extend(newest.map(|it| it.message.or_empty().to_owned()));
     }
     for pod in pods {

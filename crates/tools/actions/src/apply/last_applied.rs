@@ -1,6 +1,7 @@
 //! The record of the last applied manifest, in kubectl's annotation. It decides which fields an
 //! apply removes.
 
+use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::schema::{ListKind, Schema};
 use kontiki_base::limits::ANNOTATION_BYTES;
 use kontiki_client::json::{items, text};
@@ -27,7 +28,7 @@ pub(crate) fn remove(object: &mut Value) {
 }
 
 pub(crate) fn stored(object: &Value) -> Option<&str> {
-    object["metadata"]["annotations"][ANNOTATION].as_str()
+    Meta::new(object).annotation(ANNOTATION)
 }
 
 /// Returns the manifest with its last-applied annotation. kubectl fails on a manifest that is too

@@ -1,6 +1,7 @@
 //! The one request that applies a manifest. `apply` sends it, and `plan` sends it as a dry run.
 
 use anyhow::Result;
+use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::schema::Schema;
 use kontiki_client::json::text;
 use kontiki_client::objects::ObjectClient;
@@ -149,7 +150,7 @@ fn apply_warnings(original: &Value, manifest: &Value, current: &Value) -> Vec<St
             "it was not created by an apply, so the fields that the file lacks stay; from now on, those that leave the file are removed".into(),
         );
     }
-    if !current["metadata"]["deletionTimestamp"].is_null() {
+    if Meta::new(current).is_deleting() {
         warnings.push("it is being deleted".into());
     }
     let earlier = original["stringData"].as_object().filter(|_| secrets::is_secret(manifest));

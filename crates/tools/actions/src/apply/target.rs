@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 
 use anyhow::Result;
+use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources::ResourceId;
 use kontiki_client::json::{items, text};
 use kontiki_client::manifests::Index;
@@ -192,7 +193,7 @@ impl Target {
             return self.title();
         };
         let plural = endpoint.collection.rsplit('/').next().unwrap_or_default();
-        format!("{plural}/{}", text(&self.manifest["metadata"]["name"]))
+        format!("{plural}/{}", Meta::new(&self.manifest).name())
     }
 
     /// The stored object, before anything is applied. It may be stored in another version than that

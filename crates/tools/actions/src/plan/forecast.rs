@@ -10,9 +10,9 @@ use k8s_openapi::api::core::v1::{Pod, ResourceQuota};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kontiki_apimachinery::label_selector;
+use kontiki_apimachinery::meta::Meta;
 use kontiki_base::json::from_value;
 use kontiki_base::resources::{PODS, REPLICA_SETS, RESOURCE_QUOTAS, ResourceId};
-use kontiki_client::json::text;
 use kontiki_client::objects::ObjectClient;
 use kontiki_policy::quota::{Change as QuotaChange, OwnedSubject, charge};
 use kontiki_scheduler::{Decision, NodeReport, Scheduler};
@@ -110,7 +110,7 @@ impl Forecast {
                 .checked_sub(n_pods.saturating_mul(batch.pod.to_string().len()))
                 .context("there are too many new pods to predict here; use `kontiki plan`")?;
             for pod in forecast.admitted(&mut quotas, batch, &nodes) {
-                let uid = pod["metadata"]["uid"].as_str().unwrap_or_default();
+                let uid = Meta::new(&pod).uid();
                 pods.insert(uid.to_owned(), idx);
                 placement::observe(&mut scheduler, PODS, &pod);
             }
@@ -157,7 +157,7 @@ impl Forecast {
                 break;
             }
             let mut pod = batch.pod.clone();
-            let name = pod["metadata"]["name"].as_str().unwrap_or_default();
+            let name = Meta::new(&pod).name();
             pod["metadata"]["name"] = json!(format!("{name}-{idx}"));
             pod["metadata"]["uid"] = json!(format!("planned {title} {idx}"));
             if let Some(spec) = pod["spec"].as_object_mut() {
@@ -294,7 +294,7 @@ fn charge_quotas(
     new: &Value,
     old: Option<&Value>,
 ) -> Result<(), String> {
-    let namespace = new["metadata"]["namespace"].as_str().unwrap_or_default();
+    let namespace = Meta::new(new).namespace();
     let Some(quotas) = quotas.get_mut(namespace) else {
         return Ok(());
     };
@@ -319,13 +319,13 @@ async fn remove_replaced_pods(
     selector: &Value,
 ) -> Result<()> {
     let selector: LabelSelector = from_value(selector)?;
-    let namespace = text(&pod["metadata"]["namespace"]);
+    let namespace = Meta::new(pod).namespace();
     let path = objects.resource_named(PODS)?.path(namespace, "");
     objects
         .list(&path, |other| {
             let labels = from_value(&other["metadata"]["labels"]).ok();
             if label_selector::matches(&selector, labels.as_ref()) {
-                let uid = other["metadata"]["uid"].as_str().unwrap_or_default();
+                let uid = Meta::new(other).uid();
                 scheduler.pod_removed(uid, 0);
             }
         })

@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::pod::HasPhase as _;
 use kontiki_base::status::Reason;
 use kontiki_client::error::reason_of;
 use kontiki_client::history::Version;
 use kontiki_client::history::persistent::{self, Change};
-use kontiki_client::json::{items, text, true_condition};
+use kontiki_client::json::{text, true_condition};
 use kontiki_client::objects::ObjectClient;
 use serde::Serialize;
 use serde_json::Value;
@@ -243,7 +244,7 @@ impl Restorer<'_> {
 
 /// Why an object is only restored if it is asked for by name.
 fn reason_to_skip(deleted: &Value) -> Option<String> {
-    let owners = items(&deleted["metadata"]["ownerReferences"]);
+    let owners = Meta::new(deleted).owners();
     if let Some(owner) = owners.iter().find(|it| it["controller"] == true) {
         let (kind, name) = (text(&owner["kind"]), text(&owner["name"]));
         return Some(format!("it is left to the {kind} {name}, which made it"));

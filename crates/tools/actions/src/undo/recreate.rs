@@ -1,10 +1,11 @@
 //! Creates a deleted object again, without the old object's identity, node and bindings.
 
 use anyhow::Result;
+use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::Reason;
 use kontiki_client::error::reason_of;
 use kontiki_client::history::content_of;
-use kontiki_client::json::{items, text};
+use kontiki_client::json::text;
 use kontiki_client::objects::ObjectClient;
 use serde_json::Value;
 
@@ -50,7 +51,7 @@ pub(super) async fn recreate(
     let object = written?;
     if let Some(mut volume) = volume {
         remove(&mut volume, "/spec/claimRef", &["uid", "resourceVersion"]);
-        let name = text(&volume["metadata"]["name"]);
+        let name = Meta::new(&volume).name();
         if let Err(error) = write(objects, "PUT", &volume_path(name), &volume, is_dry_run).await {
             notes.push(format!(
                 "it stays unbound until spec.claimRef.uid is removed from the volume {name}: {error:#}"
@@ -68,7 +69,7 @@ pub(super) fn is_kind(object: &Value, api_version: &str, kind: &str) -> bool {
 pub(super) fn fresh(deleted: &Value, notes: &mut Vec<String>) -> Value {
     let mut object = content_of(deleted);
     remove(&mut object, "/metadata", &["finalizers", "ownerReferences"]);
-    for owner in items(&deleted["metadata"]["ownerReferences"]) {
+    for owner in Meta::new(deleted).owners() {
         let (kind, name) = (text(&owner["kind"]), text(&owner["name"]));
         notes.push(format!("it no longer belongs to the {kind} {name}"));
     }
@@ -113,7 +114,7 @@ async fn retained_volume(
     };
     let holder = &volume["spec"]["claimRef"]["uid"];
     let was_bound_to_claim = *holder == deleted["metadata"]["uid"];
-    let is_gone = volume.is_null() || !volume["metadata"]["deletionTimestamp"].is_null();
+    let is_gone = volume.is_null() || Meta::new(&volume).is_deleting();
     let is_retained = volume["spec"]["persistentVolumeReclaimPolicy"] == "Retain";
     if !is_gone && (holder.is_null() || was_bound_to_claim && is_retained) {
         return was_bound_to_claim.then_some(volume);

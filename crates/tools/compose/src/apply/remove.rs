@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
+use kontiki_apimachinery::meta::Meta;
 use kontiki_client::json::text;
 use kontiki_io::output;
 use serde_json::Value;
@@ -52,7 +53,7 @@ fn external_claims(volumes: &Value, label: &str) -> BTreeSet<String> {
 }
 
 fn is_anonymous(claim: &Value) -> bool {
-    claim["metadata"]["annotations"][ANONYMOUS].is_string()
+    Meta::new(claim).annotation(ANONYMOUS).is_some()
 }
 
 /// Deletes the objects that the file no longer defines, except for volumes.
