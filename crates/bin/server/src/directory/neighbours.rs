@@ -50,16 +50,16 @@ impl Neighbours {
         if is_held_elsewhere {
             (self.held_elsewhere_at, self.claim) = (Some(now), None);
         }
-        if let Some(user) = heard.user
+        if let Some(claimant) = heard.claimed_by
             && self.held_elsewhere_at.is_none_or(|at| now - at > HANDOVER_TIME)
         {
-            self.claim = Some((user, now));
+            self.claim = Some((claimant, now));
         }
     }
 
     pub fn usage(&self, now: Instant) -> Usage {
         match self.claim {
-            Some((user, at)) if now - at < CLAIM_TIME => Usage::Taken(user),
+            Some((claimant, at)) if now - at < CLAIM_TIME => Usage::Taken(claimant),
             _ if now - self.listening_since < PROBE_TIME => Usage::Unknown,
             _ => Usage::Available,
         }
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     const OTHER: HardwareAddress = HardwareAddress([2, 0, 0, 0, 0, 1]);
-    const CLAIM: Heard = Heard { user: Some(OTHER), has_probe: false };
+    const CLAIM: Heard = Heard { claimed_by: Some(OTHER), has_probe: false };
 
     fn start() -> (Neighbours, impl Fn(u64) -> Instant) {
         let start = Instant::now();
@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn link_is_judged_only_after_a_while() {
         let (mut neighbours, at) = start();
-        let probe = Heard { user: None, has_probe: true };
+        let probe = Heard { claimed_by: None, has_probe: true };
         neighbours.record(probe, false, at(2));
         neighbours.record(Heard::default(), false, at(4));
         let judged = [4, 6, 7].map(|seconds| neighbours.hears_others(at(seconds)));

@@ -53,7 +53,7 @@ fn probe_finds_another_user_of_the_address_but_not_this_machine() {
     let [(at_first, first_arp), (at_second, second_arp)] = [&first, &second].map(open);
     let user = until(|| {
         second_arp.probe(&at_second).unwrap();
-        second_arp.receive(&at_second).unwrap().user
+        second_arp.receive(&at_second).unwrap().claimed_by
     });
     let links = first.output("ip link");
     assert!(links.contains(&format!("link/ether {user} ")), "{links}");
@@ -67,7 +67,7 @@ fn probe_finds_another_user_of_the_address_but_not_this_machine() {
         second_arp.probe(&at_second).unwrap();
         Some(first_arp.receive(&at_first).unwrap()).filter(|it| *it != Heard::default())
     });
-    assert_eq!((heard.user, heard.has_probe), (None, true));
+    assert_eq!((heard.claimed_by, heard.has_probe), (None, true));
 }
 
 #[test]

@@ -35,8 +35,8 @@ impl fmt::Display for HardwareAddress {
 /// What other machines have sent about the virtual IP.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Heard {
-    /// A machine that uses the address.
-    pub user: Option<HardwareAddress>,
+    /// A machine that has claimed the address, by using it as the sender of a packet.
+    pub claimed_by: Option<HardwareAddress>,
     /// Whether a machine has probed for the address.
     pub has_probe: bool,
 }
@@ -93,7 +93,7 @@ impl Arp {
                 continue;
             }
             if packet.sender == ip.address {
-                heard.user = Some(packet.from);
+                heard.claimed_by = Some(packet.from);
             }
             heard.has_probe |= packet.sender.is_unspecified() && packet.target == ip.address;
         }
