@@ -5,7 +5,10 @@ use kontiki_replication::{ProposeError, ReplicaId};
 /// A replica could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The log or the state cannot be opened.
+    /// The log or its watermark cannot be opened.
+    #[error("storage: {0}")]
+    Log(String),
+    /// Another part of the data directory cannot be opened.
     #[error("storage: {0}")]
     Storage(String),
     /// The peer port or its keys cannot be used.

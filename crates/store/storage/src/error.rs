@@ -12,7 +12,12 @@ pub enum Error {
     Io { path: PathBuf, error: std::io::Error },
     /// An error of RocksDB.
     #[error("{path}: {reason}")]
-    Database { path: PathBuf, reason: String },
+    Database {
+        path: PathBuf,
+        reason: String,
+        /// Whether one of its files is corrupt or missing.
+        is_damage: bool,
+    },
     /// Stored data is missing, or differs from what was written.
     #[error("{path}: damaged: {reason}")]
     Damaged { path: PathBuf, reason: String },
@@ -63,7 +68,13 @@ impl Error {
     }
 
     pub(crate) fn database(path: &Path) -> impl FnOnce(rocksdb::Error) -> Error + '_ {
-        move |error| Error::Database { path: path.to_owned(), reason: error.to_string() }
+        move |error| {
+            let reason = error.to_string();
+            // RocksDB has no kind for a missing file that its manifest lists.
+            let is_damage =
+                error.kind() == rocksdb::ErrorKind::Corruption || reason.contains("No such file");
+            Error::Database { path: path.to_owned(), reason, is_damage }
+        }
     }
 
     pub(crate) fn damaged(path: &Path, reason: impl Into<String>) -> Error {

@@ -38,15 +38,7 @@ fn with_salvage_advice(
     data_dir: &Path,
     config_file: Option<&Path>,
 ) -> anyhow::Error {
-    let Some(StartError::Storage(reason)) = error.downcast_ref() else {
-        return error;
-    };
-    // Storage errors start with the affected path.
-    let is_in = |name| {
-        let path = data_dir.join(kontiki_config::STORE).join(name);
-        reason.starts_with(&*path.to_string_lossy())
-    };
-    if !is_in("log") && !is_in("watermark") {
+    if !matches!(error.downcast_ref(), Some(StartError::Log(_))) {
         return error;
     }
     let has_data_dir = |file: &&Path| {

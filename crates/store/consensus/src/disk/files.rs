@@ -43,12 +43,15 @@ pub(crate) fn open(config: &Config) -> Result<(Disk, DataDir), StartError> {
         let dir = DataDir::open(&config.data_dir, &identity)?.with_encryptor(encryptor);
         load(dir.clone()).map(|disk| (disk, dir))
     };
-    open_dir().map_err(|error| StartError::Storage(error.to_string()))
+    open_dir().map_err(|error| match error.downcast::<StartError>() {
+        Ok(error) => *error,
+        Err(error) => StartError::Storage(error.to_string()),
+    })
 }
 
 /// Opens the databases of a data directory and reads all objects.
 pub(crate) fn load(dir: DataDir) -> Result<Disk, Box<dyn std::error::Error + Send + Sync>> {
-    let log = LogStore::open(&dir)?;
+    let log = LogStore::open(&dir).map_err(|error| StartError::Log(error.to_string()))?;
     let state = StateStore::open(&dir)?;
     let meta = state.meta();
     let store = Store::new(State::load(meta.position, state.objects()?)?);

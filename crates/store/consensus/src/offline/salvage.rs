@@ -26,15 +26,10 @@ impl Drop for Salvaged {
 /// Whether stored data is damaged or missing, as opposed to locked, unreadable for this user, or
 /// encrypted with a missing key.
 pub fn is_damage(error: &Error) -> bool {
-    match error {
-        Error::Damaged { .. } | Error::LogLost { .. } => true,
-        // RocksDB's errors begin with their kind. A file that its manifest lists may also be
-        // reported as an I/O error.
-        Error::Database { reason, .. } => {
-            reason.starts_with("Corruption") || reason.contains("No such file")
-        }
-        _ => false,
-    }
+    matches!(
+        error,
+        Error::Damaged { .. } | Error::LogLost { .. } | Error::Database { is_damage: true, .. }
+    )
 }
 
 /// Opens the readable beginning of the log in `dir`, or an empty log if nothing can be read.
