@@ -9,6 +9,8 @@ use kontiki_base::status::{Cause, Details, Reason, Status, qualified};
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::messages::INVALID_VALUE;
+
 /// Maximum number of errors collected for one object. It is rejected anyway, and a malicious one
 /// could have millions.
 pub const MAX_ERRORS: usize = 1_000;
@@ -55,7 +57,7 @@ impl ErrorKind {
     const fn description(self) -> &'static str {
         match self {
             Self::Required => "Required value",
-            Self::Invalid | Self::TypeInvalid => kontiki_base::status::messages::INVALID_VALUE,
+            Self::Invalid | Self::TypeInvalid => INVALID_VALUE,
             Self::Duplicate => "Duplicate value",
             Self::Forbidden => "Forbidden",
             Self::NotSupported => "Unsupported value",

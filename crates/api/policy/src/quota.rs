@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, Service};
 use kontiki_apimachinery::json::decode;
+use kontiki_apimachinery::messages::{EXCEEDED_QUOTA, FAILED_QUOTA, UNKNOWN_QUOTA_STATUS};
 use kontiki_apimachinery::pod::totals::{Amounts, add, parse_list};
 use kontiki_apimachinery::quantity::Quantity;
 use kontiki_base::resources::{PERSISTENT_VOLUME_CLAIMS, PODS, ResourceId, SERVICES};
@@ -129,23 +130,16 @@ pub fn charge(
         }
         let name = quota.metadata.name.as_deref().unwrap_or_default();
         if let Subject::Undecodable { error, .. } = change.new {
-            return Err(format!(
-                "{}: {name}: failed to decode the object: {error}",
-                kontiki_base::status::messages::FAILED_QUOTA
-            ));
+            return Err(format!("{FAILED_QUOTA}: {name}: failed to decode the object: {error}"));
         }
         if let Subject::Pod(pod) = change.new {
-            require_constrained_resources(pod, &restricted).map_err(|message| {
-                format!("{}: {name}: {message}", kontiki_base::status::messages::FAILED_QUOTA)
-            })?;
+            require_constrained_resources(pod, &restricted)
+                .map_err(|message| format!("{FAILED_QUOTA}: {name}: {message}"))?;
         }
         let used = used(quota);
         if restricted.iter().any(|name| !used.contains_key(*name)) {
             let resources = restricted.iter().copied().collect::<Vec<_>>().join(",");
-            return Err(format!(
-                "{}: {name}, resources: {resources}",
-                kontiki_base::status::messages::UNKNOWN_QUOTA_STATUS
-            ));
+            return Err(format!("{UNKNOWN_QUOTA_STATUS}: {name}, resources: {resources}"));
         }
         affected.push((quota_idx, name, hard, used));
     }
@@ -221,10 +215,7 @@ fn check_fits(
     };
     let (requested, used, hard) =
         (format_exceeded(requested), format_exceeded(used), format_exceeded(hard));
-    Err(format!(
-        "{}: {name}, requested: {requested}, used: {used}, limited: {hard}",
-        kontiki_base::status::messages::EXCEEDED_QUOTA
-    ))
+    Err(format!("{EXCEEDED_QUOTA}: {name}, requested: {requested}, used: {used}, limited: {hard}"))
 }
 
 /// `status.hard`: the limits that the quota controller has observed.

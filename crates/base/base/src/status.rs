@@ -4,8 +4,6 @@
 //! Source of the pairs: `k8s.io/apimachinery/pkg/apis/meta/v1.StatusReason` and `api/errors`; gRPC
 //! codes follow google.rpc's guidance.
 
-pub mod messages;
-
 use serde::{Deserialize, Serialize};
 
 macro_rules! reasons {

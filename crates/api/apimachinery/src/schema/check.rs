@@ -11,6 +11,7 @@ use serde_json::{Map, Value};
 
 use super::{Object, Schema};
 use crate::field_error::{MAX_PATH_BYTES, go_quote, truncated};
+use crate::messages::{CANNOT_UNMARSHAL, INTO_STRUCT_FIELD, OF_TYPE};
 use crate::quantity::{self, canonical, canonical_amount};
 use crate::time::{UNSET, UNSET_MICRO};
 
@@ -227,10 +228,7 @@ impl<'a> Walk<'a> {
         }
         Error(match self.owner {
             Some(owner) => format!(
-                "json: {}{actual}{}{owner}.{path}{}{go_type}",
-                kontiki_base::status::messages::CANNOT_UNMARSHAL,
-                kontiki_base::status::messages::INTO_STRUCT_FIELD,
-                kontiki_base::status::messages::OF_TYPE
+                "json: {CANNOT_UNMARSHAL}{actual}{INTO_STRUCT_FIELD}{owner}.{path}{OF_TYPE}{go_type}"
             ),
             None => format!("json: cannot unmarshal {actual} into Go value of type {go_type}"),
         })

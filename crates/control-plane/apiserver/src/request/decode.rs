@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use kontiki_apimachinery::messages::{CANNOT_BE_HANDLED_AS, STRICT_DECODING_ERROR};
+use kontiki_apimachinery::messages::{CANNOT_BE_HANDLED_AS, STRICT_DECODING_ERROR, UNKNOWN_FIELD};
 use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;
@@ -68,9 +68,7 @@ pub(crate) fn strict_errors(kind: &Kind, object: &mut Value) -> Result<Vec<Strin
         object["metadata"] = json!({});
     }
     let unknown = unknown.iter();
-    Ok(unknown
-        .map(|path| format!("{}\"{path}\"", kontiki_base::status::messages::UNKNOWN_FIELD))
-        .collect())
+    Ok(unknown.map(|path| format!("{UNKNOWN_FIELD}\"{path}\"")).collect())
 }
 
 /// Prunes and defaults a custom object again after admission has changed it.

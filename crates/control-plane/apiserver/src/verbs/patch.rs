@@ -2,7 +2,7 @@
 //! that do not exist.
 
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
-use kontiki_apimachinery::messages::STRICT_DECODING_ERROR;
+use kontiki_apimachinery::messages::{INVALID_VALUE, STRICT_DECODING_ERROR};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources::SECRETS;
 use kontiki_base::status::{Cause, Details, Reason, Status};
@@ -100,8 +100,7 @@ impl ApiServer {
                 SECRETS => "<secret>".to_owned(),
                 _ => new.to_string(),
             };
-            let message =
-                format!("{}: {tree:?}: {error}", kontiki_base::status::messages::INVALID_VALUE);
+            let message = format!("{INVALID_VALUE}: {tree:?}: {error}");
             let cause =
                 Cause { reason: "FieldValueInvalid".into(), message, field: "patch".into() };
             Status::new(Reason::Invalid, format!(" \"\" is invalid: patch: {}", cause.message))

@@ -1,6 +1,7 @@
 //! The scale subresource: creates a Scale from a workload, and applies a Scale to one.
 
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
+use kontiki_apimachinery::messages::UNKNOWN_FIELD;
 use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_base::status::Status;
 use kontiki_registry::LazyObject;
@@ -216,10 +217,7 @@ fn decode_scale(
         ))
     };
     let checked = kontiki_scheme::scale::check(scale).map_err(|error| malformed(error.0))?;
-    let unknown = checked
-        .unknown
-        .iter()
-        .map(|path| format!("{}\"{path}\"", kontiki_base::status::messages::UNKNOWN_FIELD));
+    let unknown = checked.unknown.iter().map(|path| format!("{UNKNOWN_FIELD}\"{path}\""));
     let mut warnings = Vec::new();
     report(unknown.collect(), validation, &mut warnings)
         .map_err(|error| malformed(format!("strict decoding error: {error}")))?;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, ExecAction, LifecycleHandler, Pod, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kontiki_apimachinery::messages::CONNECTION_REFUSED;
 use kontiki_runtime::{ExecResult, Runtime};
 use tokio::net::TcpStream;
 
@@ -96,9 +97,7 @@ pub(super) async fn connect(host: &str, port: u16) -> Result<TcpStream, Error> {
 /// Formats an error as Go does.
 pub(super) fn describe(error: &std::io::Error) -> String {
     match error.kind() {
-        std::io::ErrorKind::ConnectionRefused => {
-            kontiki_base::status::messages::CONNECTION_REFUSED.into()
-        }
+        std::io::ErrorKind::ConnectionRefused => CONNECTION_REFUSED.into(),
         std::io::ErrorKind::HostUnreachable => "no route to host".into(),
         _ => error.to_string(),
     }

@@ -1,12 +1,12 @@
 //! Plain messages for a wrong kind, field or type. The server's own messages mention Go structs,
 //! and may quote the whole object.
 
-use kontiki_apimachinery::messages::{CANNOT_BE_HANDLED_AS, STRICT_DECODING_ERROR};
+use kontiki_apimachinery::messages::{
+    CANNOT_BE_HANDLED_AS, CANNOT_UNMARSHAL, INTO_STRUCT_FIELD, INVALID_VALUE, OF_TYPE,
+    STRICT_DECODING_ERROR, UNKNOWN_FIELD,
+};
 use kontiki_apimachinery::schema::Schema;
 use kontiki_base::status::Details;
-use kontiki_base::status::messages::{
-    CANNOT_UNMARSHAL, INTO_STRUCT_FIELD, INVALID_VALUE, OF_TYPE, UNKNOWN_FIELD,
-};
 use kontiki_client::objects::Resource;
 use serde::Deserialize as _;
 use serde_json::Value;

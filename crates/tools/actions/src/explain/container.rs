@@ -5,9 +5,8 @@ use k8s_openapi::api::core::v1::{
     self, ContainerStateTerminated, ContainerStatus, Event, Pod, Probe, ResourceRequirements,
 };
 use kontiki_apimachinery::field_path::OrEmpty as _;
-use kontiki_apimachinery::messages::{PULL_FAILED, failed_probe};
+use kontiki_apimachinery::messages::{CONNECTION_REFUSED, PULL_FAILED, failed_probe};
 use kontiki_apimachinery::time;
-use kontiki_base::status::messages::CONNECTION_REFUSED;
 use kontiki_client::typed::{
     age, container_statuses, containers, init_container_statuses, init_containers, last_seen_ms,
     last_terminated, name_of, namespace_of, running, terminated, unix_ms, waiting,

@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_apimachinery::field_path::OrEmpty as _;
-use kontiki_apimachinery::messages::MISSING_SERVICE_ACCOUNT;
+use kontiki_apimachinery::messages::{
+    EXCEEDED_QUOTA, FAILED_QUOTA, MISSING_SERVICE_ACCOUNT, UNKNOWN_QUOTA_STATUS,
+};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
 use kontiki_apimachinery::selector::LabelSelector;
-use kontiki_base::status::messages::{EXCEEDED_QUOTA, FAILED_QUOTA, UNKNOWN_QUOTA_STATUS};
 use kontiki_client::json::{items, text, true_condition};
 use kontiki_client::objects::Resource;
 use kontiki_client::typed::{is_pod_ready, unix_ms};
