@@ -1,6 +1,6 @@
 //! `kontiki version`, and the manifests directory that a replica applies automatically.
 
-use kontiki_tests::{LocalCluster, eventually};
+use kontiki_tests::{CONFIG_MAPS, LocalCluster, eventually};
 use serde_json::Value;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -32,7 +32,7 @@ async fn follower_applies_manifests_and_reports_invalid_ones() {
         );
         std::fs::write(&file, app).unwrap();
         eventually("the file is applied", || async {
-            let found = kubectl.json(&["get", "configmap", "app"]).await.ok()?;
+            let found = kubectl.api_get(&format!("{CONFIG_MAPS}/app")).await.ok()?;
             (found["data"]["color"] == color).then_some(())
         })
         .await;

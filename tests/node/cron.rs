@@ -22,7 +22,7 @@ async fn cron_job_runs_on_schedule() {
     let kubectl = cluster.kubectl();
     kubectl.apply(CRON_JOB).await.unwrap();
     let job = eventually("a job completes", || async {
-        let jobs = kubectl.json(&["get", "jobs"]).await.ok()?;
+        let jobs = kubectl.api_get("/apis/batch/v1/namespaces/default/jobs").await.ok()?;
         let jobs = jobs["items"].as_array()?.clone();
         jobs.into_iter().find(|job| job["status"]["succeeded"] == 1)
     })

@@ -103,12 +103,17 @@ async fn wait_for_phase(kubectl: &Kubectl, name: &str, phase: &str) -> Value {
     .await
 }
 
+/// The events about a pod that have a reason.
+async fn events(kubectl: &Kubectl, name: &str, reason: &str) -> Option<Vec<Value>> {
+    let selector = format!("involvedObject.name={name},reason={reason}");
+    let path = format!("/api/v1/namespaces/default/events?fieldSelector={selector}");
+    kubectl.api_get(&path).await.ok()?["items"].as_array().cloned()
+}
+
 /// Waits for an event about a pod.
 async fn event(kubectl: &Kubectl, name: &str, reason: &str, fragment: &str) {
-    let selector = format!("involvedObject.name={name},reason={reason}");
     eventually(&format!("{name} has a {reason} event with {fragment:?}"), || async {
-        let events = kubectl.json(&["get", "events", "--field-selector", &selector]).await.ok()?;
-        let events = events["items"].as_array()?.clone();
+        let events = events(kubectl, name, reason).await?;
         let matches =
             |event: &Value| event["message"].as_str().is_some_and(|it| it.contains(fragment));
         events.iter().any(matches).then_some(())
@@ -202,11 +207,9 @@ async fn check_failure_reasons(kubectl: &Kubectl) {
 
 /// The process of an exec probe that timed out is killed.
 async fn check_probe_timeout(kubectl: &Kubectl) {
-    let selector = "involvedObject.name=hanging,reason=Unhealthy";
     eventually("the probe fails repeatedly", || async {
-        let args = ["get", "events", "--field-selector", selector];
-        let events = kubectl.json(&args).await.ok()?;
-        (events["items"][0]["count"].as_u64()? >= 4).then_some(())
+        let events = events(kubectl, "hanging", "Unhealthy").await?;
+        (events.first()?["count"].as_u64()? >= 4).then_some(())
     })
     .await;
     let id = container_id(&pod(kubectl, "hanging").await.unwrap(), 0);

@@ -7,6 +7,8 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
+use crate::workload::pod;
+
 const SAMPLE: &str = "/kontiki-sample";
 const PODS: &str = r#"
 apiVersion: v1
@@ -32,7 +34,7 @@ spec:
 async fn start_pod(kubectl: &Kubectl) {
     kubectl.apply(PODS).await.unwrap();
     eventually("the pod is ready", || async {
-        let pod = kubectl.json(&["get", "pod", "web"]).await.ok()?;
+        let pod = pod(kubectl, "web").await?;
         let conditions = pod["status"]["conditions"].as_array()?.clone();
         let mut start_pod = conditions.iter().filter(|it| it["type"] == "Ready");
         (start_pod.next()?["status"] == "True").then_some(())

@@ -41,8 +41,9 @@ spec:
 
 /// Waits until a Deployment has `replicas` ready, up-to-date pods.
 pub async fn wait_ready(kubectl: &Kubectl, name: &str, replicas: u64) {
+    let path = format!("/apis/apps/v1/namespaces/default/deployments/{name}");
     eventually("the deployment is ready", || async {
-        let deployment = kubectl.json(&["get", "deployment", name]).await.ok()?;
+        let deployment = kubectl.api_get(&path).await.ok()?;
         let status = &deployment["status"];
         (status["readyReplicas"] == replicas && status["updatedReplicas"] == replicas).then_some(())
     })
@@ -107,7 +108,7 @@ pub fn docker(args: &[&str]) -> String {
 }
 
 pub async fn pod(kubectl: &Kubectl, name: &str) -> Option<Value> {
-    kubectl.json(&["get", "pod", name]).await.ok()
+    kubectl.api_get(&format!("/api/v1/namespaces/default/pods/{name}")).await.ok()
 }
 
 /// The Docker id of the pod's container at index `idx` of its status.

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use anyhow::{Context, Result, bail};
+use kontiki_client::https::Client;
+use kontiki_client::kubeconfig;
 use serde_json::Value;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
@@ -16,6 +18,7 @@ pub struct Kubectl {
 
 impl Kubectl {
     pub fn new(kubeconfig: PathBuf) -> Self {
+        let _ = rustls::crypto::ring::default_provider().install_default();
         Self { kubeconfig }
     }
 
@@ -58,6 +61,12 @@ impl Kubectl {
         let mut all = args.to_vec();
         all.extend(["-o", "json"]);
         Ok(serde_json::from_str(&self.run(&all).await?)?)
+    }
+
+    /// Reads an API path with kubectl's credentials, but without the cost of starting kubectl. Use
+    /// this for polling.
+    pub async fn api_get(&self, path: &str) -> Result<Value> {
+        Client::new(kubeconfig::read(&self.kubeconfig)?)?.get(path).await?.json()
     }
 
     /// The minor version of the kubectl binary.

@@ -7,7 +7,10 @@ use tokio::time::Instant;
 
 /// Long enough for a loaded machine; a test that meets its condition never waits this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(25);
+/// Between these bounds, the pause after a check is as long as the check was. So a check that
+/// starts a process leaves the core to the cluster half of the time.
+const MIN_PAUSE: Duration = Duration::from_millis(25);
+const MAX_PAUSE: Duration = Duration::from_millis(250);
 
 /// Waits until `/readyz` returns 200.
 pub async fn wait_for_readyz(client: &Client) {
@@ -33,10 +36,11 @@ pub async fn eventually_within<T, F: Future<Output = Option<T>>>(
 ) -> T {
     let deadline = Instant::now() + timeout;
     loop {
+        let started = Instant::now();
         if let Some(value) = check().await {
             return value;
         }
         assert!(Instant::now() < deadline, "timed out after {timeout:?} waiting until {what}");
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(started.elapsed().clamp(MIN_PAUSE, MAX_PAUSE)).await;
     }
 }

@@ -18,6 +18,8 @@ use nix::unistd::Pid;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::workload::pod;
+
 /// An engine is slow to start, especially when it cleans up after a crash.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Restarts after which the pods are recreated, because the restart backoff doubles each time.
@@ -184,7 +186,7 @@ impl Drop for Engine {
 pub async fn wait_for_pod(kubectl: &Kubectl, name: &str, phases: &[&str], restarts: u64) -> Value {
     let what = format!("{name} is {phases:?} after {restarts} restarts");
     eventually_within(TIMEOUT, &what, || async {
-        let pod = kubectl.json(&["get", "pod", name]).await.ok()?;
+        let pod = pod(kubectl, name).await?;
         let container = &pod["status"]["containerStatuses"][0];
         let phase = pod["status"]["phase"].as_str()?;
         let matches = phases.contains(&phase) && container["restartCount"] == restarts;

@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use super::{Engine, TIMEOUT, wait_for_pod};
-use crate::workload::get;
+use crate::workload::{get, pod};
 
 /// Creates a sample pod that is bound to the node, regardless of the node's conditions.
 async fn create(kubectl: &Kubectl, name: &str) {
@@ -26,7 +26,7 @@ async fn run(kubectl: &Kubectl, name: &str) -> Value {
 }
 
 async fn status(kubectl: &Kubectl, name: &str) -> Value {
-    kubectl.json(&["get", "pod", name]).await.unwrap()["status"].take()
+    pod(kubectl, name).await.unwrap()["status"].take()
 }
 
 /// Asserts that a pod still has the same container, and that it responds.
@@ -40,7 +40,7 @@ async fn assert_untouched(kubectl: &Kubectl, name: &str, before: &Value) {
 /// Waits until a condition of the node has a status, and returns its message.
 async fn condition(kubectl: &Kubectl, type_: &str, status: &str) -> String {
     eventually_within(TIMEOUT, &format!("{type_} is {status}"), || async {
-        let node = kubectl.json(&["get", "node", "node-1"]).await.ok()?;
+        let node = kubectl.api_get("/api/v1/nodes/node-1").await.ok()?;
         let mut conditions = node["status"]["conditions"].as_array()?.iter();
         let found = conditions.find(|it| it["type"] == type_ && it["status"] == status)?;
         found["message"].as_str().map(str::to_owned)
