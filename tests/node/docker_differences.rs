@@ -1,6 +1,5 @@
 //! Pods behave as under a kubelet where Docker alone would refuse them or treat them differently.
 
-use kontiki_config::AgentConfig;
 use kontiki_tests::{Kubectl, LocalCluster, eventually};
 
 use crate::busybox::{IMAGE, load_busybox, run_in};
@@ -80,19 +79,20 @@ spec:
 async fn docker_does_not_show_through() {
     load_busybox();
     let cluster = LocalCluster::up(1, 1);
-    let path = cluster.layout.config("node-1");
-    let mut node: AgentConfig = kontiki_config::load(&path).unwrap();
-    node.container_open_files = Some(2345);
-    node.allowed_unsafe_sysctls = vec!["net.ipv4.conf.*".into()];
-    kontiki_config::save(&path, &node).unwrap();
-    cluster.process("node-1").stop().await.unwrap();
-    cluster.start_node("node-1");
+    cluster
+        .reconfigure_node("node-1", |node| {
+            node.container_open_files = Some(2345);
+            node.allowed_unsafe_sysctls = vec!["net.ipv4.conf.*".into()];
+        })
+        .await;
     let kubectl = cluster.kubectl();
     kubectl.apply(&PODS.replace("IMAGE", IMAGE)).await.unwrap();
-    check_normalized_settings(&kubectl).await;
-    check_probe_leaves_no_process(&kubectl).await;
-    check_long_line(&kubectl).await;
-    check_nested_mounts(&kubectl).await;
+    tokio::join!(
+        check_normalized_settings(&kubectl),
+        check_probe_leaves_no_process(&kubectl),
+        check_long_line(&kubectl),
+        check_nested_mounts(&kubectl),
+    );
 }
 
 /// Waits until the container of a pod is ready, and returns its id.

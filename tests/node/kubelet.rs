@@ -126,21 +126,29 @@ async fn agent_behaves_like_a_kubelet() {
     load_busybox();
     let systemd = lifecycle::FakeSystemd::new();
     let cluster = LocalCluster::up_with(1, 1, systemd.environment(), &[]);
+    // A third of this is for critical pods, and `check_node_shutdown` waits for all of that third.
+    cluster.reconfigure_node("node-1", |node| node.shutdown_grace_period = 12).await;
     let kubectl = cluster.kubectl();
     kubectl.apply(PODS).await.unwrap();
     let main = wait_for_phase(&kubectl, "main", "Running").await;
-    let others = async {
+    check_sub_paths(&main);
+    let first_pods = async {
+        check_probe_timeout(&kubectl).await;
         check_admission(&kubectl).await;
         check_failure_reasons(&kubectl).await;
-        check_probe_timeout(&kubectl).await;
-        check_sub_paths(&main);
         check_loopback(&main).await;
         check_resize(&cluster, &kubectl, &main).await;
         check_image_load(&cluster);
+    };
+    let further_pods = async {
         security::check_security_context(&cluster, &kubectl).await;
+        namespaces::check_sharing(&cluster, &kubectl, &main).await;
+    };
+    let others = async {
+        tokio::join!(first_pods, further_pods);
+        // This compares the times of hooks, so it runs when the engine has little else to do.
         lifecycle::check_hooks(&cluster, &kubectl).await;
         lifecycle::check_readiness_gates(&cluster, &kubectl).await;
-        namespaces::check_sharing(&cluster, &kubectl, &main).await;
     };
     // These two mostly wait for the agent's periodic scans.
     tokio::join!(check_static_pods(&cluster, &kubectl), check_empty_dir_limit(&kubectl), others);
@@ -219,6 +227,8 @@ async fn check_probe_timeout(kubectl: &Kubectl) {
         (lines <= 3).then_some(())
     })
     .await;
+    // Its probes would keep the engine busy for the rest of the test.
+    kubectl.run(&["delete", "pod", "hanging", "--wait=false"]).await.unwrap();
 }
 
 fn check_sub_paths(main: &Value) {

@@ -57,6 +57,11 @@ async fn exec_attach_port_forward_and_proxy_work_through_a_gateway() {
 
 async fn check_streams(kubectl: &Kubectl) {
     start_pod(kubectl).await;
+    tokio::join!(check_exec(kubectl), check_attach(kubectl), check_proxy(kubectl));
+    check_port_forward(kubectl).await;
+}
+
+async fn check_exec(kubectl: &Kubectl) {
     let exec = ["exec", "web", "-c", "main", "--", SAMPLE];
     let run = |args: &[&'static str]| [&exec[..], args].concat();
 
@@ -72,16 +77,20 @@ async fn check_streams(kubectl: &Kubectl) {
     let echoed = kubectl.run_with(&echo, &text).await.unwrap();
     assert!(echoed == text, "{} of {} bytes", echoed.len(), text.len());
 
-    // An attached container sees the end of its stdin.
+    let rejected = kubectl.run(&["exec", "web", "-c", "none", "--", "x"]).await;
+    let rejected = rejected.unwrap_err().to_string();
+    assert!(rejected.contains("container none is not valid for pod web"), "{rejected}");
+}
+
+/// An attached container sees the end of its stdin.
+async fn check_attach(kubectl: &Kubectl) {
     let reader = "run reader -i --restart=Never --image=kontiki-sample:v1 -- --echo";
     let reader: Vec<&str> = reader.split(' ').collect();
     let echoed = kubectl.run_with(&reader, "hello\n").await.unwrap();
     assert_eq!(echoed, "hello\n");
+}
 
-    let rejected = kubectl.run(&["exec", "web", "-c", "none", "--", "x"]).await;
-    let rejected = rejected.unwrap_err().to_string();
-    assert!(rejected.contains("container none is not valid for pod web"), "{rejected}");
-
+async fn check_proxy(kubectl: &Kubectl) {
     for path in ["pods/web:8080", "pods/web", "services/web:80", "services/web:http"] {
         let url = format!("/api/v1/namespaces/default/{path}/proxy/");
         let page = eventually("the proxy responds", || async {
@@ -94,8 +103,6 @@ async fn check_streams(kubectl: &Kubectl) {
     let url = "/api/v1/namespaces/default/pods/web:81/proxy/";
     let rejected = kubectl.run(&["get", "--raw", url]).await.unwrap_err().to_string();
     assert!(rejected.contains("error trying to reach service"), "{rejected}");
-
-    check_port_forward(kubectl).await;
 }
 
 /// Fetches a page twice through a forwarded port, because closing one connection must not end the

@@ -6,6 +6,7 @@ use std::process::{Command, Output};
 
 use kontiki_client::https::Client;
 use kontiki_client::kubeconfig;
+use kontiki_config::AgentConfig;
 use kontiki_local::layout::Layout;
 use kontiki_local::process::{DETACHED, Process};
 use kontiki_local::settings::{Settings, loopback};
@@ -99,6 +100,16 @@ impl LocalCluster {
     /// Starts a single agent, as a service manager would.
     pub fn start_node(&self, name: &str) {
         self.start("agent", name);
+    }
+
+    /// Changes the configuration of an agent, and restarts it.
+    pub async fn reconfigure_node(&self, name: &str, change: impl FnOnce(&mut AgentConfig)) {
+        let path = self.layout.config(name);
+        let mut config: AgentConfig = kontiki_config::load(&path).unwrap();
+        change(&mut config);
+        kontiki_config::save(&path, &config).unwrap();
+        self.process(name).stop().await.unwrap();
+        self.start_node(name);
     }
 
     fn start(&self, subcommand: &str, name: &str) {
