@@ -8,8 +8,11 @@ use kontiki_tests::{KillOnDrop, LocalCluster, eventually, kontiki_binary};
 use serde_json::Value;
 
 const NODES: usize = 200;
-/// Benchmarks, each with a small `--count`.
-const BENCHES: &[(&str, &str)] = &[
+/// A benchmark with its `--count`. This one only waits for heartbeats, which each node sends every
+/// ten seconds.
+const HEARTBEAT: (&str, &str) = ("heartbeat", "15");
+/// Benchmarks that leave the replicas and the nodes' sessions as they are.
+const BESIDE_HEARTBEAT: &[(&str, &str)] = &[
     ("create-pods", "50"),
     ("get", "50"),
     ("update-status", "50"),
@@ -19,14 +22,9 @@ const BENCHES: &[(&str, &str)] = &[
     ("memory", "20"),
     ("running", "50"),
     ("rollout", "50"),
-    // Each node sends a heartbeat every ten seconds.
-    ("heartbeat", "15"),
-    ("idle", "1"),
-    ("transfer", "2"),
-    ("overload", "1"),
-    ("failover", "1"),
-    ("schedule", "10"),
 ];
+const ALONE: &[(&str, &str)] =
+    &[("idle", "1"), ("transfer", "2"), ("overload", "1"), ("failover", "1"), ("schedule", "10")];
 
 /// Starts an agent with hollow nodes, and waits until all of them are ready.
 async fn start_hollow_nodes(cluster: &LocalCluster) -> KillOnDrop {
@@ -165,54 +163,61 @@ async fn benchmarks_of_pods_bring_their_own_nodes() {
     assert!(error.contains("does not take --nodes"), "{error}");
 }
 
+/// Runs a benchmark on the hollow nodes, and checks that its report is complete.
+fn check_report(cluster: &LocalCluster, (name, count): (&str, &str)) {
+    let data_dir = cluster.layout.dir().to_str().unwrap();
+    let own = format!("test={}", std::process::id());
+    let output = cluster.kontiki(&[
+        "bench",
+        name,
+        "--count",
+        count,
+        "--connections",
+        "50",
+        "--namespace",
+        name,
+        "--data-dir",
+        data_dir,
+        "--pid",
+        &own,
+        "--json",
+    ]);
+    let error = String::from_utf8_lossy(&output.stderr);
+    if name == "overload" && error.contains("this run is invalid") {
+        // A busy machine cannot generate enough load.
+        return;
+    }
+    assert!(output.status.success(), "{name}: {error}");
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(report["bench"], name);
+    assert_eq!(report["settings"]["count"].to_string(), count);
+    // Requests to an overloaded cluster may time out.
+    let may_fail = name == "overload";
+    assert!(may_fail || report["firstFailure"].is_null(), "{report:#}");
+    let (figures, processes) = (&report["figures"], &report["processes"]);
+    check_spreads(figures);
+    check_spreads(processes);
+    let names: Vec<&String> = processes.as_object().unwrap().keys().collect();
+    let has = |suffix: &str| names.iter().any(|name| name.ends_with(suffix));
+    assert!(has("client"), "{name}: {names:?}");
+    if name == "list" {
+        assert!(figure(&report, "protobuf: per pod", "p50Us") > 0.0);
+    }
+    if name != "schedule" {
+        assert!(has("server-1") && has("test"), "{name}: {names:?}");
+        assert!(figures["disk"]["syncsPerSecond"].is_object(), "{figures:#}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn every_benchmark_reports_figures_processes_and_settings() {
     let cluster = LocalCluster::up(3, 0);
     let _nodes = start_hollow_nodes(&cluster).await;
-    let data_dir = cluster.layout.dir().to_str().unwrap();
-    let own = format!("test={}", std::process::id());
-    for (name, count) in BENCHES {
-        let output = cluster.kontiki(&[
-            "bench",
-            name,
-            "--count",
-            count,
-            "--connections",
-            "50",
-            "--namespace",
-            name,
-            "--data-dir",
-            data_dir,
-            "--pid",
-            &own,
-            "--json",
-        ]);
-        let error = String::from_utf8_lossy(&output.stderr);
-        if *name == "overload" && error.contains("this run is invalid") {
-            // A busy machine cannot generate enough load.
-            continue;
-        }
-        assert!(output.status.success(), "{name}: {error}");
-        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-        assert_eq!(report["bench"], *name);
-        assert_eq!(report["settings"]["count"].to_string(), *count);
-        // Requests to an overloaded cluster may time out.
-        let may_fail = *name == "overload";
-        assert!(may_fail || report["firstFailure"].is_null(), "{report:#}");
-        let (figures, processes) = (&report["figures"], &report["processes"]);
-        check_spreads(figures);
-        check_spreads(processes);
-        let names: Vec<&String> = processes.as_object().unwrap().keys().collect();
-        let has = |suffix: &str| names.iter().any(|name| name.ends_with(suffix));
-        assert!(has("client"), "{name}: {names:?}");
-        if *name == "list" {
-            assert!(figure(&report, "protobuf: per pod", "p50Us") > 0.0);
-        }
-        if *name != "schedule" {
-            assert!(has("server-1") && has("test"), "{name}: {names:?}");
-            assert!(figures["disk"]["syncsPerSecond"].is_object(), "{figures:#}");
-        }
-    }
+    std::thread::scope(|scope| {
+        scope.spawn(|| check_report(&cluster, HEARTBEAT));
+        BESIDE_HEARTBEAT.iter().for_each(|bench| check_report(&cluster, *bench));
+    });
+    ALONE.iter().for_each(|bench| check_report(&cluster, *bench));
 }
 
 #[tokio::test(flavor = "multi_thread")]
