@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_base::task::{TaskKind, spawn};
@@ -17,6 +18,8 @@ const KILLS_OF_EACH: usize = 10;
 const KILLS_OF_ALL: usize = 3;
 /// Writes between two faults, so that each fault happens under load.
 const WRITES_BETWEEN: usize = 20;
+/// Without a delay, the writers would take the cores from the replicas that are starting.
+const RECONNECT_DELAY: Duration = Duration::from_millis(10);
 
 /// Names that the API acknowledged with 201.
 type Acknowledged = Arc<std::sync::Mutex<BTreeSet<String>>>;
@@ -26,7 +29,7 @@ async fn write(client: Client, writer: usize, acknowledged: Acknowledged, stop: 
     let mut attempts = 0;
     while !stop.load(Ordering::Relaxed) {
         let Ok(mut connection) = client.connect().await else {
-            tokio::task::yield_now().await;
+            tokio::time::sleep(RECONNECT_DELAY).await;
             continue;
         };
         while !stop.load(Ordering::Relaxed) {

@@ -34,7 +34,7 @@ fn workload() -> Value {
     let server =
         "[ -e $PGDATA ] || initdb --no-locale --no-sync --wal-segsize=1; exec postgres -k /tmp";
     let client = "until psql -c 'create table numbers (n int primary key)'; do usleep 200000; done
-        while psql -c 'insert into numbers select coalesce(max(n), 0) + 1 from numbers'; do usleep 20000; done";
+        while psql -c 'insert into numbers select coalesce(max(n), 0) + 1 from numbers'; do usleep 100000; done";
     let annotations = json!({
         "backup.kontiki.io/before": "rm -rf /data/backup && pg_basebackup -D /data/backup/pgdata -c fast",
         "backup.kontiki.io/directory": "backup",
