@@ -1,17 +1,12 @@
 //! Follows the feed without keeping its content, so that one process can simulate thousands of
 //! nodes.
 
-use std::net::IpAddr;
-
-use bytes::Bytes;
 use kontiki_internal_proto::node::change::Content;
 use kontiki_internal_proto::node::{Assignment, FeedRequest};
 use kontiki_proto::node::FeedPosition;
 use prost::Message;
 
 use crate::Error;
-use crate::compression::update_in;
-use crate::slice::parse_address;
 
 /// The progress of one node. Keep it from one session to the next.
 #[derive(Debug, Default)]
@@ -27,27 +22,6 @@ struct Progress {
     reset: bool,
     #[prost(message, optional, tag = "5")]
     position: Option<FeedPosition>,
-}
-
-/// The fields of a `FeedUpdate` that tell which addresses are ready.
-#[derive(Message)]
-struct Readiness {
-    #[prost(message, repeated, tag = "4")]
-    slices: Vec<SliceReadiness>,
-}
-
-#[derive(Message)]
-struct SliceReadiness {
-    #[prost(message, repeated, tag = "5")]
-    endpoints: Vec<EndpointReadiness>,
-}
-
-#[derive(Message)]
-struct EndpointReadiness {
-    #[prost(bytes = "bytes", tag = "1")]
-    address: Bytes,
-    #[prost(bool, tag = "4")]
-    ready: bool,
 }
 
 impl ProgressTracker {
@@ -78,32 +52,11 @@ impl ProgressTracker {
     pub fn n_resets(&self) -> u64 {
         self.n_resets
     }
-
-    /// Calls `found` for each ready endpoint in a message. An address may be reported again even if
-    /// it has not changed.
-    pub fn ready_addresses(
-        assignment: &Assignment,
-        mut found: impl FnMut(IpAddr),
-    ) -> Result<(), Error> {
-        for change in &assignment.changes {
-            let Some(update) = update_in(change)? else {
-                continue;
-            };
-            let slices = Readiness::decode(update)?.slices;
-            slices
-                .iter()
-                .flat_map(|slice| &slice.endpoints)
-                .filter(|endpoint| endpoint.ready)
-                .filter_map(|endpoint| parse_address(&endpoint.address))
-                .for_each(&mut found);
-        }
-        Ok(())
-    }
 }
 
 #[cfg(test)]
 mod tests {
-    use kontiki_proto::node::{FeedEndpoint, FeedSlice, FeedUpdate};
+    use kontiki_proto::node::FeedUpdate;
 
     use super::*;
 
@@ -122,23 +75,5 @@ mod tests {
             assert_eq!(tracker.request().position, expected);
         }
         assert_eq!(tracker.n_resets(), 2);
-    }
-
-    #[test]
-    fn only_ready_addresses_are_reported() {
-        let endpoint = |last: u8, ready| FeedEndpoint {
-            address: vec![10, 0, 0, last].into(),
-            ready,
-            serving: true,
-            ..FeedEndpoint::default()
-        };
-        let slice = FeedSlice {
-            endpoints: vec![endpoint(1, false), endpoint(2, true)],
-            ..FeedSlice::default()
-        };
-        let update = FeedUpdate { slices: vec![slice], ..FeedUpdate::default() };
-        let mut found = Vec::new();
-        ProgressTracker::ready_addresses(&assignment(&update), |ip| found.push(ip)).unwrap();
-        assert_eq!(found, [IpAddr::from([10, 0, 0, 2])]);
     }
 }
