@@ -2,11 +2,10 @@
 //! request after a CustomResourceDefinition has changed. A write is only acknowledged after that
 //! change is visible here, so a client that has created a definition can use its kind immediately.
 
-use std::sync::Arc;
-
 use kontiki_kinds::Kinds;
+use kontiki_registry::served_kinds;
 use kontiki_scheme::custom::CRD_RESOURCE;
-use kontiki_state::{Object, Snapshot, Store};
+use kontiki_state::Store;
 
 use crate::cache::StoreCache;
 
@@ -18,15 +17,6 @@ impl ServedKinds {
     }
 
     pub(crate) fn current(&self) -> Kinds {
-        self.0.get(defined)
+        self.0.get(served_kinds)
     }
-}
-
-/// The kinds that a snapshot defines. Unchanged definitions are reused from `before`.
-fn defined(before: &Kinds, snapshot: &Snapshot) -> Kinds {
-    let objects: Vec<Arc<Object>> = snapshot.list(CRD_RESOURCE, None, None).collect();
-    before.with_definitions(objects.iter().map(|object| {
-        let read = || Some(object.value());
-        (&*object.key.name, object.revision, read)
-    }))
 }

@@ -15,10 +15,10 @@ use kontiki_base::metrics::METRICS;
 use kontiki_base::resources::{PODS, ResourceId};
 use kontiki_controllers::commit::{Committed, commit};
 use kontiki_controllers::{
-    CONTROLLERS, Plan, View, WorkKey, Write, map_object, map_update, served_kinds, with_metadata,
+    CONTROLLERS, Plan, View, WorkKey, Write, map_object, map_update, with_metadata,
 };
 use kontiki_kinds::Kinds;
-use kontiki_registry::Actor;
+use kontiki_registry::{Actor, served_kinds};
 use kontiki_replication::{Lane, ProposeError, ReplicatedStore};
 use kontiki_state::command::CONFIGURATION;
 use kontiki_state::{Event, EventKind, Object, Op, OpResult, Proposal, Snapshot};

@@ -10,7 +10,6 @@ use kontiki_apimachinery::cluster_network::ClusterNetwork;
 use kontiki_apimachinery::time::{time, unix_ms};
 use kontiki_base::resources::{PODS, ResourceId};
 use kontiki_kinds::Kinds;
-use kontiki_scheme::custom::CRD_RESOURCE;
 use kontiki_state::{Object, Snapshot};
 use serde::de::DeserializeOwned;
 
@@ -77,15 +76,6 @@ pub struct View<'a> {
     pub indexes: &'a Indexes,
     /// Called with the error if an object cannot be decoded but the controller can continue.
     pub on_decode_error: &'a dyn Fn(&Error),
-}
-
-/// The kinds that are served at a snapshot. Unchanged CRDs are reused from `before`.
-pub fn served_kinds(before: &Kinds, snapshot: &Snapshot) -> Kinds {
-    let objects: Vec<Arc<Object>> = snapshot.list(CRD_RESOURCE, None, None).collect();
-    before.with_definitions(objects.iter().map(|object| {
-        let read = || Some(object.value());
-        (&*object.key.name, object.revision, read)
-    }))
 }
 
 /// A stored object together with its decoded form, to which it dereferences.

@@ -16,11 +16,13 @@ use kontiki_base::status::{Reason, Status};
 use kontiki_controllers::commit::commit;
 use kontiki_controllers::{
     ApiRequest, ApiResponse, ApiResponses, CONTROLLERS, Error, Indexes, Plan, Propagation,
-    Settings, View, Write, served_kinds,
+    Settings, View, Write,
 };
 use kontiki_kinds::{Kinds, by_resource};
 use kontiki_registry::testing::{fixture_writer, ready, update_op};
-use kontiki_registry::{Actor, Admission, Attributes, Component, LazyObject, Operation, Registry};
+use kontiki_registry::{
+    Actor, Admission, Attributes, Component, LazyObject, Operation, Registry, served_kinds,
+};
 use kontiki_state::{
     Command, Key, Object, Op, OpResult, Precondition, Proposal, Snapshot, State, StatePosition,
 };
