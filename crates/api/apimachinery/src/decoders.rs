@@ -15,6 +15,7 @@ use k8s_openapi::api::core::v1::{
     PersistentVolumeClaimSpec, PersistentVolumeSpec, Pod, PodSpec, PodStatus, PodTemplate,
     PodTemplateSpec, ReplicationController, ReplicationControllerSpec, Service, ServiceSpec,
 };
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate};
 use kontiki_base::json;
@@ -26,6 +27,7 @@ pub static FROM_SLICE: &[fn(&[u8]) -> bool] = &[
     from_slice::<CronJob>,
     from_slice::<DaemonSet>,
     from_slice::<Deployment>,
+    from_slice::<EndpointSlice>,
     from_slice::<Ingress>,
     from_slice::<Job>,
     from_slice::<Node>,

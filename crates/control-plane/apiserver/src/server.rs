@@ -164,7 +164,7 @@ impl ApiServer {
         &self,
         peer: &Peer,
         request: Request<outbound::Body>,
-    ) -> Result<Response<Incoming>, outbound::Error> {
+    ) -> Result<Response<Incoming>, outbound::ExchangeError> {
         self.0.outbound.exchange(peer, request).await
     }
 

@@ -38,10 +38,20 @@ pub use kontiki_outbound::{Error, Identity, Trust, read_body};
 pub(crate) use peer::parse_ca_bundle;
 pub use peer::{Destination, Peer};
 use pool::Pool;
-pub(crate) use resolve::{NO_ENDPOINTS, NO_SERVICE_PORT, SERVICE_NOT_FOUND_SUFFIX, endpoints};
+pub use resolve::ServiceError;
+pub(crate) use resolve::{choose_endpoint, service_port_name};
 pub use through_nodes::ThroughNodes;
 
 pub type Body = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
+
+/// Why a request to an extension failed.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ExchangeError {
+    #[error(transparent)]
+    Service(#[from] ServiceError),
+    #[error(transparent)]
+    Http(#[from] Error),
+}
 
 /// How replicas reach extensions.
 #[derive(Clone)]
@@ -83,7 +93,7 @@ impl Client {
         peer: &Peer,
         body: Bytes,
         timeout: Duration,
-    ) -> Result<Bytes, Error> {
+    ) -> Result<Bytes, ExchangeError> {
         let url = peer.destination.path_with_timeout(timeout);
         let mut request =
             Request::new(Full::new(body).map_err(|never| match never {}).boxed_unsync());
@@ -97,11 +107,15 @@ impl Client {
         let exchange = async {
             let response = self.exchange(peer, request).await?;
             if !response.status().is_success() {
-                return Err(Error::Code(response.status().as_u16()));
+                return Err(Error::Code(response.status().as_u16()).into());
             }
-            read_body(response.into_body(), limits::WEBHOOK_REPLY_BYTES).await
+            read_body(response.into_body(), limits::WEBHOOK_REPLY_BYTES)
+                .await
+                .map_err(ExchangeError::Http)
         };
-        tokio::time::timeout(timeout, exchange).await.unwrap_or(Err(Error::Timeout))
+        tokio::time::timeout(timeout, exchange)
+            .await
+            .unwrap_or(Err(ExchangeError::Http(Error::Timeout)))
     }
 
     /// Sends a request and returns the head of its response. The URI must be a path; `Host` is set
@@ -110,7 +124,7 @@ impl Client {
         &self,
         peer: &Peer,
         mut request: Request<Body>,
-    ) -> Result<Response<Incoming>, Error> {
+    ) -> Result<Response<Incoming>, ExchangeError> {
         let host = HeaderValue::try_from(peer.destination.authority())
             .map_err(|error| Error::Unreachable(error.to_string()))?;
         request.headers_mut().insert(HOST, host);

@@ -7,15 +7,16 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use kontiki_base::limits::OUTBOUND_CONNECT_TIMEOUT;
 use kontiki_base::status::{Reason, Status};
 use kontiki_outbound::insecure_client_config;
 use rustls::pki_types::ServerName;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio_rustls::TlsConnector;
 
 use super::connect::{NodeStreamRequest, node_of};
-use crate::extensions::outbound::{Address, Io, endpoints, is_forbidden};
+use crate::extensions::outbound::{Address, Io, choose_endpoint, is_forbidden, service_port_name};
 use crate::nodes::tunnel::{NodeRequest, PodPort, TunnelIo};
 use crate::request::{Context, Target};
 use crate::server::ApiServer;
@@ -67,8 +68,8 @@ fn number(port: &str) -> Option<u16> {
     port.parse().ok().filter(|port| *port > 0)
 }
 
-fn unavailable(message: String) -> Status {
-    Status::new(Reason::ServiceUnavailable, message)
+fn unavailable(message: impl std::fmt::Display) -> Status {
+    Status::new(Reason::ServiceUnavailable, message.to_string())
 }
 
 impl ApiServer {
@@ -97,14 +98,15 @@ impl ApiServer {
         let found = self.find_or_catch_up(context, &object).await?;
         let way = match kind {
             "pods" => {
-                let port = pod_port(&named, &found.value()).ok_or_else(invalid)?;
-                check_pod(&found.value())?;
+                let pod = found.typed::<Pod>()?;
+                let port = pod_port(&named, &pod).ok_or_else(invalid)?;
+                check_pod(&pod)?;
                 let request =
                     NodeRequest::DialPod(PodPort { pod_uid: found.header.uid.to_string(), port });
                 let node = node_of(&found)?;
                 ProxyRoute::Node(NodeStreamRequest { node, request })
             }
-            "services" => self.endpoint(&object, &found.value(), &named)?,
+            "services" => self.endpoint(&object, &*found.typed::<Service>()?, &named)?,
             _ => match named.port {
                 "" => ProxyRoute::Node(NodeStreamRequest {
                     node: object.name,
@@ -112,7 +114,7 @@ impl ApiServer {
                 }),
                 port => {
                     let port = number(port).ok_or_else(invalid)?;
-                    node_port(&object.name, &found.value(), port)?
+                    node_port(&object.name, &*found.typed::<Node>()?, port)?
                 }
             },
         };
@@ -125,28 +127,18 @@ impl ApiServer {
     fn endpoint(
         &self,
         target: &Target,
-        service: &Value,
+        service: &Service,
         named: &ProxyName<'_>,
     ) -> Result<ProxyRoute, Status> {
         let name = &target.name;
         let port_name = match number(named.port) {
-            None => named.port.to_owned(),
-            Some(number) => {
-                let mut ports = service["spec"]["ports"].as_array().into_iter().flatten();
-                let service_port =
-                    ports.find(|service_port| service_port["port"].as_u64() == Some(number.into()));
-                let service_port = service_port.ok_or_else(|| {
-                    unavailable(format!("no service port {number} found for service {name:?}"))
-                })?;
-                service_port["name"].as_str().unwrap_or_default().to_owned()
-            }
+            None => named.port,
+            Some(number) => service_port_name(service, name, number).map_err(unavailable)?,
         };
-        let mut ready = endpoints(&self.store().snapshot(), &target.namespace, name, &port_name);
-        if ready.is_empty() {
-            return Err(unavailable(format!("no endpoints available for service {name:?}")));
-        }
-        let chosen = self.options().random.below(ready.len() as u64) as usize;
-        let Address { ip, port, node, pod_uid } = ready.swap_remove(chosen);
+        let (snapshot, random) = (self.store().snapshot(), &*self.options().random);
+        let Address { ip, port, node, pod_uid } =
+            choose_endpoint(&snapshot, random, &target.namespace, name, port_name)
+                .map_err(unavailable)?;
         check(ip)?;
         Ok(match (node, pod_uid) {
             (Some(node), Some(pod_uid)) => ProxyRoute::Node(NodeStreamRequest {
@@ -191,25 +183,22 @@ impl ApiServer {
 }
 
 /// The requested port, or else the first container port, or else the scheme's default.
-fn pod_port(named: &ProxyName<'_>, pod: &Value) -> Option<u16> {
+fn pod_port(named: &ProxyName<'_>, pod: &Pod) -> Option<u16> {
     if !named.port.is_empty() {
         return number(named.port);
     }
-    let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
-    let mut ports =
-        containers.filter_map(|container| container["ports"][0]["containerPort"].as_u64());
-    match ports.next() {
-        Some(port) => u16::try_from(port).ok(),
+    let mut containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+    match containers.find_map(|container| container.ports.as_ref()?.first()) {
+        Some(port) => u16::try_from(port.container_port).ok(),
         None if named.is_tls => Some(443),
         None => Some(80),
     }
 }
 
 /// Rejects a pod without an address, and one with an address that is local to a machine.
-fn check_pod(pod: &Value) -> Result<(), Status> {
-    let address = pod["status"]["podIP"].as_str().unwrap_or_default();
-    let address = address.parse();
-    check(address.map_err(|_| Status::bad_request("address not allowed"))?)
+fn check_pod(pod: &Pod) -> Result<(), Status> {
+    let address = pod.status.as_ref().and_then(|status| status.pod_ip.as_ref()?.parse().ok());
+    check(address.ok_or_else(|| Status::bad_request("address not allowed"))?)
 }
 
 fn check(address: IpAddr) -> Result<(), Status> {
@@ -221,28 +210,31 @@ fn check(address: IpAddr) -> Result<(), Status> {
 
 /// The route to a port of a node. The kubelet's port leads to the agent, and others are dialed
 /// directly.
-fn node_port(name: &str, node: &Value, port: u16) -> Result<ProxyRoute, Status> {
+fn node_port(name: &str, node: &Node, port: u16) -> Result<ProxyRoute, Status> {
     if port == KUBELET_PORT {
         return Ok(ProxyRoute::Node(NodeStreamRequest {
             node: name.to_owned(),
             request: NodeRequest::Http,
         }));
     }
-    let addresses = node["status"]["addresses"].as_array().into_iter().flatten();
+    let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     let internal = addresses
-        .filter(|address| address["type"] == "InternalIP")
-        .find_map(|address| address["address"].as_str()?.parse::<IpAddr>().ok());
-    let Some(internal) = internal else {
-        let message = format!("no preferred addresses found for node {name:?}");
-        return Err(unavailable(message));
-    };
+        .filter(|address| address.type_ == "InternalIP")
+        .find_map(|address| address.address.parse::<IpAddr>().ok())
+        .ok_or_else(|| unavailable(format!("no preferred addresses found for node {name:?}")))?;
     check(internal)?;
     Ok(ProxyRoute::Direct(SocketAddr::new(internal, port)))
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::Value;
+
     use super::*;
+
+    fn typed<T: serde::de::DeserializeOwned>(object: &Value) -> T {
+        kontiki_base::json::from_value(object).unwrap()
+    }
 
     #[test]
     fn parses_scheme_name_and_port() {
@@ -260,7 +252,7 @@ mod tests {
     #[test]
     fn pod_port_defaults_to_first_container_port() {
         let pod = json!({"spec": {"containers": [{}, {"ports": [{"containerPort": 8080}]}]}});
-        let port = |text, pod: &Value| pod_port(&named(text).unwrap(), pod);
+        let port = |text, pod: &Value| pod_port(&named(text).unwrap(), &typed(pod));
         assert_eq!(port("web", &pod), Some(8080));
         assert_eq!(port("web:81", &pod), Some(81));
         assert_eq!(port("web", &json!({})), Some(80));
@@ -271,15 +263,18 @@ mod tests {
 
     #[test]
     fn rejects_machine_local_addresses() {
-        let node =
-            |ip: &str| json!({"status": {"addresses": [{"type": "InternalIP", "address": ip}]}});
+        let node = |ip: &str| {
+            typed::<Node>(
+                &json!({"status": {"addresses": [{"type": "InternalIP", "address": ip}]}}),
+            )
+        };
         assert!(node_port("n", &node("127.0.0.1"), 22).is_err());
         assert!(node_port("n", &node("169.254.169.254"), 80).is_err());
-        assert!(node_port("n", &json!({}), 80).is_err());
+        assert!(node_port("n", &Node::default(), 80).is_err());
         let way = node_port("n", &node("10.0.0.7"), 9100).unwrap();
         assert_eq!(way, ProxyRoute::Direct("10.0.0.7:9100".parse().unwrap()));
         assert!(matches!(node_port("n", &node("10.0.0.7"), 10250), Ok(ProxyRoute::Node(_))));
-        assert!(check_pod(&json!({"status": {"podIP": "127.0.0.1"}})).is_err());
-        assert!(check_pod(&json!({"status": {}})).is_err());
+        assert!(check_pod(&typed(&json!({"status": {"podIP": "127.0.0.1"}}))).is_err());
+        assert!(check_pod(&typed(&json!({"status": {}}))).is_err());
     }
 }

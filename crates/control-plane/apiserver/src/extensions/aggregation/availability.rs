@@ -18,9 +18,7 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 use super::Delegation;
-use crate::extensions::outbound::{
-    Body, Error, NO_ENDPOINTS, NO_SERVICE_PORT, SERVICE_NOT_FOUND_SUFFIX, read_body,
-};
+use crate::extensions::outbound::{Body, Error, ExchangeError, ServiceError, read_body};
 use crate::request::{Context, Target, User, WriteOptions};
 use crate::server::ApiServer;
 use crate::verbs::modify::Change;
@@ -118,22 +116,21 @@ impl ApiServer {
         let discovery = tokio::time::timeout(TIMEOUT, self.resources(delegation, &path)).await;
         let availability =
             |is_available, reason, message| Availability { is_available, reason, message };
-        match discovery.unwrap_or(Err(Error::Timeout)) {
+        match discovery.unwrap_or(Err(ExchangeError::Http(Error::Timeout))) {
             Ok(list) => {
                 let mut discovered = self.0.aggregation.resource_lists.write();
                 discovered.insert(delegation.name.clone(), Arc::new(list));
                 availability(true, "Passed", "all checks passed".to_owned())
             }
-            Err(Error::Unreachable(error)) if error.ends_with(SERVICE_NOT_FOUND_SUFFIX) => {
-                availability(false, "ServiceNotFound", error)
+            Err(ExchangeError::Service(error)) => {
+                let reason = match error {
+                    ServiceError::NotFound(_) => "ServiceNotFound",
+                    ServiceError::NoPort { .. } => "ServicePortError",
+                    ServiceError::NoEndpoints(_) => "MissingEndpoints",
+                };
+                availability(false, reason, error.to_string())
             }
-            Err(Error::Unreachable(error)) if error.starts_with(NO_ENDPOINTS) => {
-                availability(false, "MissingEndpoints", error)
-            }
-            Err(Error::Unreachable(error)) if error.starts_with(NO_SERVICE_PORT) => {
-                availability(false, "ServicePortError", error)
-            }
-            Err(error) => {
+            Err(ExchangeError::Http(error)) => {
                 let url = format!("https://{}{path}", delegation.destination.authority());
                 let message = match error {
                     Error::Code(code) => format!("bad status from {url}: {code}"),
@@ -146,13 +143,17 @@ impl ApiServer {
         }
     }
 
-    async fn resources(&self, delegation: &Delegation, path: &str) -> Result<Value, Error> {
+    async fn resources(&self, delegation: &Delegation, path: &str) -> Result<Value, ExchangeError> {
         let bytes = self.fetch(delegation, path).await?;
-        serde_json::from_slice(&bytes).map_err(|error| Error::Unreachable(error.to_string()))
+        serde_json::from_slice(&bytes).map_err(|error| Error::Unreachable(error.to_string()).into())
     }
 
     /// GETs `path` from an aggregated API server, as the aggregator's own user.
-    pub(super) async fn fetch(&self, delegation: &Delegation, path: &str) -> Result<Bytes, Error> {
+    pub(super) async fn fetch(
+        &self,
+        delegation: &Delegation,
+        path: &str,
+    ) -> Result<Bytes, ExchangeError> {
         let body: Body = Full::new(Bytes::new()).map_err(|never| match never {}).boxed_unsync();
         let mut request = Request::new(body);
         *request.uri_mut() =
@@ -163,9 +164,9 @@ impl ApiServer {
         headers.insert("x-remote-group", HeaderValue::from_static("system:masters"));
         let response = self.exchange(&self.peer_of(delegation), request).await?;
         if !response.status().is_success() {
-            return Err(Error::Code(response.status().as_u16()));
+            return Err(Error::Code(response.status().as_u16()).into());
         }
-        read_body(response.into_body(), limits::EXTENSION_DISCOVERY_BYTES).await
+        Ok(read_body(response.into_body(), limits::EXTENSION_DISCOVERY_BYTES).await?)
     }
 
     async fn update_condition(

@@ -10,7 +10,7 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use super::{Delegation, OpenApiDocument};
-use crate::extensions::outbound::Error;
+use crate::extensions::outbound::{Error, ExchangeError};
 use crate::server::ApiServer;
 
 mod version_2;
@@ -28,7 +28,7 @@ impl ApiServer {
         let path = format!("apis/{}/{}", delegation.group, delegation.version);
         let url = match self.fetch(delegation, INDEX).await {
             Ok(index) => document_url(&index, &path),
-            Err(Error::Code(404)) => Some(VERSION_2.to_owned()),
+            Err(ExchangeError::Http(Error::Code(404))) => Some(VERSION_2.to_owned()),
             Err(_) => None,
         };
         let Some(url) = url else {

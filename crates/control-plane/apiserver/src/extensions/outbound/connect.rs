@@ -12,17 +12,16 @@ use kontiki_outbound::with_cause;
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
-use super::{Body, Client, Error, Peer};
+use super::{Body, Client, Error, ExchangeError, Peer};
 
 impl Client {
     /// Sends a request. The connection returns to the pool once the response has been read.
     pub(super) async fn send(
         &self,
         peer: &Peer,
-        request: Request<Body>,
-    ) -> Result<Response<Incoming>, Error> {
+        mut request: Request<Body>,
+    ) -> Result<Response<Incoming>, ExchangeError> {
         let key = peer.key();
-        let mut request = request;
         // The peer may have closed an idle connection without our noticing. In that case, the
         // request is returned unsent.
         while let Some(mut sender) = self.pool.take(&key, self.clock.monotonic()) {
@@ -30,7 +29,7 @@ impl Client {
                 Ok(response) => return Ok(self.recycle(key, sender, response)),
                 Err(mut failed) => match failed.take_message() {
                     Some(unsent) => request = unsent,
-                    None => return Err(with_cause(failed.error())),
+                    None => return Err(with_cause(failed.error()).into()),
                 },
             }
         }
@@ -39,7 +38,7 @@ impl Client {
         Ok(self.recycle(key, sender, response))
     }
 
-    async fn connect(&self, peer: &Peer) -> Result<SendRequest<Body>, Error> {
+    async fn connect(&self, peer: &Peer) -> Result<SendRequest<Body>, ExchangeError> {
         let address = self.resolve(&peer.destination).await?;
         let config = Arc::new(peer.trust.client_config(peer.identity.as_deref())?);
         let name = ServerName::try_from(peer.destination.server_name())

@@ -1,89 +1,70 @@
 //! Resolves a destination to an address: a Service to one of its ready pods, using the local store,
 //! and a host name by DNS.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use kontiki_base::random::Random;
 use kontiki_base::resources;
 use kontiki_state::Snapshot;
-use serde_json::Value;
 
 use super::dial::Address;
-use super::{Client, Destination, Error, guard};
+use super::{Client, Destination, Error, ExchangeError, guard};
 
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 
-// Parts of upstream's messages about a Service that cannot be resolved. The availability check of
-// APIServices chooses the reason of its condition by them.
-pub(crate) const SERVICE_NOT_FOUND_SUFFIX: &str = " not found";
-pub(crate) const NO_SERVICE_PORT: &str = "no service port";
-pub(crate) const NO_ENDPOINTS: &str = "no endpoints";
-
-fn unreachable<T>(message: String) -> Result<T, Error> {
-    Err(Error::Unreachable(message))
+/// Why the named Service has no address, in upstream's words.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ServiceError {
+    #[error("service \"{0}\" not found")]
+    NotFound(String),
+    #[error("no service port {port} found for service \"{service}\"")]
+    NoPort { service: String, port: u16 },
+    #[error("no endpoints available for service \"{0}\"")]
+    NoEndpoints(String),
 }
 
 impl Client {
     /// Resolves a destination to an address, and checks that connections to it are allowed.
-    pub(super) async fn resolve(&self, to: &Destination) -> Result<Address, Error> {
+    pub(super) async fn resolve(&self, to: &Destination) -> Result<Address, ExchangeError> {
         let address = match to {
             Destination::Url(url) => {
-                let port = url.port_or_known_default().unwrap_or(443);
-                self.lookup_host(&to.server_name(), port).await?
+                lookup_host(&to.server_name(), url.port_or_known_default().unwrap_or(443)).await?
             }
             Destination::Service { namespace, name, port, .. } => {
                 match self.resolve_service(namespace, name, *port)? {
                     Resolved::Pod(address) => address,
-                    Resolved::Host(host) => self.lookup_host(&host, *port).await?,
+                    Resolved::Host(host) => lookup_host(&host, *port).await?,
                 }
             }
         };
-        self.checked(address)
-    }
-
-    fn checked(&self, address: Address) -> Result<Address, Error> {
-        match guard::forbidden_reason(address.ip, self.options.allow_loopback) {
-            None => Ok(address),
-            Some(message) => unreachable(format!("address {} is refused: {message}", address.ip)),
+        if let Some(reason) = guard::forbidden_reason(address.ip, self.options.allow_loopback) {
+            let message = format!("address {} is refused: {reason}", address.ip);
+            return Err(Error::Unreachable(message).into());
         }
+        Ok(address)
     }
 
-    async fn lookup_host(&self, host: &str, port: u16) -> Result<Address, Error> {
-        let found = tokio::net::lookup_host((host, port)).await;
-        let mut found = found
-            .map_err(|error| Error::Unreachable(format!("dial tcp: lookup {host}: {error}")))?
-            .map(|address| Address { ip: address.ip(), port, node: None, pod_uid: None });
-        let Some(first) = found.next() else {
-            return unreachable(format!("dial tcp: lookup {host}: no such host"));
-        };
-        Ok(first)
-    }
-
-    fn resolve_service(&self, namespace: &str, name: &str, port: u16) -> Result<Resolved, Error> {
+    fn resolve_service(
+        &self,
+        namespace: &str,
+        name: &str,
+        port: u16,
+    ) -> Result<Resolved, ExchangeError> {
         let snapshot = self.store.snapshot();
-        let service = snapshot.find(resources::SERVICES, namespace, name);
-        let Some(service) = service.and_then(|found| found.typed::<Value>().ok()) else {
-            return unreachable(format!("service \"{name}\"{SERVICE_NOT_FOUND_SUFFIX}"));
-        };
-        if service["spec"]["type"] == "ExternalName" {
-            let host = service["spec"]["externalName"].as_str().unwrap_or_default();
-            return Ok(Resolved::Host(host.to_owned()));
+        let service = snapshot
+            .find(resources::SERVICES, namespace, name)
+            .ok_or_else(|| ServiceError::NotFound(name.to_owned()))?
+            .typed::<Service>()
+            .map_err(|error| Error::Unreachable(error.to_string()))?;
+        if let Some(spec) = &service.spec
+            && spec.type_.as_deref() == Some("ExternalName")
+        {
+            return Ok(Resolved::Host(spec.external_name.clone().unwrap_or_default()));
         }
-        let ports = service["spec"]["ports"].as_array();
-        let service_port = ports
-            .into_iter()
-            .flatten()
-            .find(|service_port| service_port["port"].as_u64() == Some(u64::from(port)));
-        let Some(service_port) = service_port else {
-            return unreachable(format!("{NO_SERVICE_PORT} {port} found for service \"{name}\""));
-        };
-        let port_name = service_port["name"].as_str().unwrap_or_default();
-        let ready = endpoints(&snapshot, namespace, name, port_name);
-        if ready.is_empty() {
-            return unreachable(format!("{NO_ENDPOINTS} available for service \"{name}\""));
-        }
-        let i = self.random.below(ready.len() as u64) as usize;
-        Ok(Resolved::Pod(ready[i].clone()))
+        let port_name = service_port_name(&service, name, port)?;
+        Ok(Resolved::Pod(choose_endpoint(&snapshot, &*self.random, namespace, name, port_name)?))
     }
 }
 
@@ -92,40 +73,65 @@ enum Resolved {
     Host(String),
 }
 
-/// The addresses of a Service's ready endpoints, for the port named `port`.
-pub(crate) fn endpoints(
+async fn lookup_host(host: &str, port: u16) -> Result<Address, Error> {
+    let failed = |cause: &str| Error::Unreachable(format!("dial tcp: lookup {host}: {cause}"));
+    let mut found =
+        tokio::net::lookup_host((host, port)).await.map_err(|error| failed(&error.to_string()))?;
+    let first = found.next().ok_or_else(|| failed("no such host"))?;
+    Ok(Address { ip: first.ip(), port, node: None, pod_uid: None })
+}
+
+/// The name of a Service's port, by which its EndpointSlices refer to it.
+pub(crate) fn service_port_name<'a>(
+    service: &'a Service,
+    name: &str,
+    port: u16,
+) -> Result<&'a str, ServiceError> {
+    let mut ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+    match ports.find(|service_port| service_port.port == i32::from(port)) {
+        Some(service_port) => Ok(service_port.name.as_deref().unwrap_or_default()),
+        None => Err(ServiceError::NoPort { service: name.to_owned(), port }),
+    }
+}
+
+/// The address of a random ready endpoint of a Service, for the port named `port_name`.
+pub(crate) fn choose_endpoint(
     snapshot: &Snapshot,
+    random: &dyn Random,
     namespace: &str,
     service: &str,
-    port: &str,
-) -> Vec<Address> {
+    port_name: &str,
+) -> Result<Address, ServiceError> {
     let mut ready = Vec::new();
     let labels = [(SERVICE_LABEL, service)];
     for object in snapshot.by_labels(resources::ENDPOINT_SLICES, namespace, &labels) {
-        let Ok(slice) = object.typed::<Value>() else {
-            continue;
-        };
-        let ports = slice["ports"].as_array().into_iter().flatten();
+        // A slice that does not decode leaves the others usable.
+        let Ok(slice) = object.typed::<EndpointSlice>() else { continue };
+        let ports = slice.ports.iter().flatten();
         let number = ports
-            .filter(|service_port| service_port["name"].as_str().unwrap_or_default() == port)
-            .find_map(|service_port| service_port["port"].as_u64())
-            .and_then(|number| u16::try_from(number).ok());
+            .filter(|port| port.name.as_deref().unwrap_or_default() == port_name)
+            .find_map(|port| u16::try_from(port.port?).ok());
         let Some(number) = number else { continue };
-        for endpoint in slice["endpoints"].as_array().into_iter().flatten() {
-            ready.extend(address(endpoint, number));
-        }
+        let endpoints = slice.endpoints.iter().flatten();
+        ready.extend(endpoints.filter_map(|endpoint| address(endpoint, number)));
     }
-    ready
+    if ready.is_empty() {
+        return Err(ServiceError::NoEndpoints(service.to_owned()));
+    }
+    let chosen = random.below(ready.len() as u64) as usize;
+    Ok(ready.swap_remove(chosen))
 }
 
 /// The address of a ready endpoint. An endpoint without the condition counts as ready.
-fn address(endpoint: &Value, port: u16) -> Option<Address> {
-    if endpoint["conditions"]["ready"] == false {
+fn address(endpoint: &Endpoint, port: u16) -> Option<Address> {
+    if endpoint.conditions.as_ref().is_some_and(|conditions| conditions.ready == Some(false)) {
         return None;
     }
-    let ip: IpAddr = endpoint["addresses"][0].as_str()?.parse().ok()?;
-    let node = endpoint["nodeName"].as_str().map(Arc::from);
-    let pod = &endpoint["targetRef"];
-    let pod_uid = pod["uid"].as_str().filter(|_| pod["kind"] == "Pod");
-    Some(Address { ip, port, node, pod_uid: pod_uid.map(Arc::from) })
+    let pod = endpoint.target_ref.as_ref().filter(|target| target.kind.as_deref() == Some("Pod"));
+    Some(Address {
+        ip: endpoint.addresses.first()?.parse().ok()?,
+        port,
+        node: endpoint.node_name.as_deref().map(Arc::from),
+        pod_uid: pod.and_then(|pod| pod.uid.as_deref()).map(Arc::from),
+    })
 }

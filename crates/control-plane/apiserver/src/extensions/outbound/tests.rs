@@ -22,6 +22,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
+use super::ExchangeError::Http;
 use super::*;
 use crate::server::{ApiServer, Options};
 use crate::testing::{self, MemoryStore, create};
@@ -178,7 +179,7 @@ fn peer(extension: &Extension) -> Peer {
     Peer::from_client_config(&extension.client_config("/x"))
 }
 
-async fn post(server: &ApiServer, peer: &Peer) -> Result<Bytes, Error> {
+async fn post(server: &ApiServer, peer: &Peer) -> Result<Bytes, ExchangeError> {
     let body = Bytes::from_static(b"{}");
     server.0.outbound.post_json(peer, body, Duration::from_secs(30)).await
 }
@@ -207,18 +208,18 @@ async fn reports_tls_errors_and_timeouts() {
     let extension = Extension::start(&["other.default.svc"], |_, _| Reply::Never).await;
     let server = extension.server().await;
     let failed = post(&server, &peer(&extension)).await;
-    let Err(Error::Unreachable(message)) = failed else {
+    let Err(Http(Error::Unreachable(message))) = failed else {
         panic!("{failed:?}");
     };
     assert!(message.starts_with("tls: ") && message.contains("name"), "{message}");
 
     let other_ca = Extension::start(&[NAME], |_, _| Reply::Never).await;
     let failed = post(&server, &peer(&other_ca)).await;
-    assert!(matches!(failed, Err(Error::Unreachable(_))), "{failed:?}");
+    assert!(matches!(failed, Err(Http(Error::Unreachable(_)))), "{failed:?}");
     let anyone = Peer { trust: Trust::Insecure, ..peer(&extension) };
     let failed =
         server.0.outbound.post_json(&anyone, Bytes::new(), Duration::from_millis(200)).await;
-    assert_eq!(failed, Err(Error::Timeout));
+    assert_eq!(failed, Err(Http(Error::Timeout)));
 }
 
 #[tokio::test]
@@ -237,7 +238,7 @@ async fn replies_are_bounded_and_redirects_not_followed() {
         ("/broken", Error::Code(500)),
     ] {
         let peer = Peer::from_client_config(&extension.client_config(path));
-        assert_eq!(post(&server, &peer).await, Err(expected), "{path}");
+        assert_eq!(post(&server, &peer).await, Err(Http(expected)), "{path}");
     }
 }
 
@@ -259,7 +260,7 @@ async fn accepts_self_signed_ca_certificate_with_matching_name() {
     };
     let failed = post(&server, &misnamed).await;
     assert!(
-        matches!(&failed, Err(Error::Unreachable(message)) if message.ends_with("NotValidForName")),
+        matches!(&failed, Err(Http(Error::Unreachable(message))) if message.ends_with("NotValidForName")),
         "{failed:?}"
     );
 }
@@ -275,7 +276,7 @@ async fn local_addresses_are_rejected_unless_allowed() {
     let server = extension.server().await;
     for url in [url.as_str(), "https://169.254.169.254", "https://[::1]:1", "https://localhost:1"] {
         let failed = post(&server, &by_url(url)).await;
-        let Err(Error::Unreachable(message)) = failed else {
+        let Err(Http(Error::Unreachable(message))) = failed else {
             panic!("{url}: {failed:?}");
         };
         assert!(message.contains(" is refused: "), "{message}");
@@ -302,14 +303,25 @@ async fn reports_missing_service_port_and_endpoints() {
         ),
         ..service("hook")
     };
-    let expected = "no service port 1 found for service \"hook\"";
-    let failed = post(&server, &wrong_port).await;
-    assert_eq!(failed, Err(Error::Unreachable(expected.into())));
-    for (name, expected) in [
-        ("lonely", "no endpoints available for service \"lonely\""),
-        ("nobody", "service \"nobody\" not found"),
+    for (peer, expected, message) in [
+        (
+            wrong_port,
+            ServiceError::NoPort { service: "hook".into(), port: 1 },
+            "no service port 1 found for service \"hook\"",
+        ),
+        (
+            service("lonely"),
+            ServiceError::NoEndpoints("lonely".into()),
+            "no endpoints available for service \"lonely\"",
+        ),
+        (
+            service("nobody"),
+            ServiceError::NotFound("nobody".into()),
+            "service \"nobody\" not found",
+        ),
     ] {
-        let failed = post(&server, &service(name)).await;
-        assert_eq!(failed, Err(Error::Unreachable(expected.into())));
+        let error = post(&server, &peer).await.expect_err(message);
+        assert_eq!(error.to_string(), message);
+        assert_eq!(error, ExchangeError::Service(expected));
     }
 }
