@@ -1,5 +1,6 @@
 //! Connect: exec, attach and port-forward, through the tunnel to the pod's node.
 
+use k8s_openapi::api::core::v1::Pod;
 use kontiki_base::status::Status;
 use kontiki_base::tunnel::Tunnel;
 use kontiki_state::Object;
@@ -83,7 +84,8 @@ impl ApiServer {
         self.admit_connect(context, target, &mut admitted).await?;
         let options = RemoteOptions::from_object(&admitted);
         let pod = self.find_or_catch_up(context, target).await?;
-        let container = container_of(&pod.value(), options.container.as_deref(), &target.name)?;
+        let container =
+            container_of(&*pod.typed::<Pod>()?, options.container.as_deref(), &target.name)?;
         let node = node_of(&pod)?;
         let command = RemoteCommand {
             pod_uid: pod.header.uid.to_string(),
@@ -146,14 +148,10 @@ impl ApiServer {
 
 /// The node that a pod is bound to.
 pub(super) fn node_of(pod: &Object) -> Result<String, Status> {
-    let value = pod.value();
-    let node = value.pointer("/spec/nodeName").and_then(Value::as_str);
-    match node.filter(|node| !node.is_empty()) {
+    match pod.header.field("spec.nodeName").filter(|node| !node.is_empty()) {
         Some(node) => Ok(node.to_owned()),
         None => {
-            let name = &pod.key.name;
-            let message = format!("pod {name} does not have a host assigned");
-            Err(Status::bad_request(message))
+            Err(Status::bad_request(format!("pod {} does not have a host assigned", pod.key.name)))
         }
     }
 }

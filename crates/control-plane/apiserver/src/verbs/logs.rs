@@ -1,9 +1,9 @@
 //! Logs of a container, through the tunnel to its node.
 
+use k8s_openapi::api::core::v1::Pod;
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Subresource;
-use serde_json::Value;
 
 use crate::authn::service_accounts::limit_key;
 use crate::nodes::tunnel::{LogOptions, LogRequest, LogStream};
@@ -23,9 +23,9 @@ impl ApiServer {
         check_options(&options)?;
         let pod = self.find_or_catch_up(context, &target).await?;
         let pod_uid = pod.header.uid.to_string();
-        let pod = pod.value();
+        let pod = pod.typed::<Pod>()?;
         let container = container_of(&pod, options.container.as_deref(), &target.name)?;
-        let node = pod.pointer("/spec/nodeName").and_then(Value::as_str).unwrap_or_default();
+        let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default();
         if node.is_empty() {
             return Ok(Box::pin(futures::stream::empty()));
         }
@@ -64,19 +64,18 @@ fn check_options(options: &LogOptions) -> Result<(), Status> {
     if errors.is_empty() { Ok(()) } else { Err(invalid_status("", "PodLogOptions", "", &errors)) }
 }
 
-fn names<'a>(pod: &'a Value, list: &str) -> Vec<&'a str> {
-    let containers = pod["spec"][list].as_array();
-    containers.into_iter().flatten().filter_map(|container| container["name"].as_str()).collect()
-}
-
 /// The container of a request. It can only be omitted if the pod has a single one.
 pub(super) fn container_of(
-    pod: &Value,
+    pod: &Pod,
     requested: Option<&str>,
     name: &str,
 ) -> Result<String, Status> {
-    let main = names(pod, "containers");
-    let (init, ephemeral) = (names(pod, "initContainers"), names(pod, "ephemeralContainers"));
+    let (mut main, mut init, mut ephemeral) = (Vec::new(), Vec::new(), Vec::new());
+    if let Some(spec) = &pod.spec {
+        main.extend(spec.containers.iter().map(|it| it.name.as_str()));
+        init.extend(spec.init_containers.iter().flatten().map(|it| it.name.as_str()));
+        ephemeral.extend(spec.ephemeral_containers.iter().flatten().map(|it| it.name.as_str()));
+    }
     if let Some(requested) = requested.filter(|requested| !requested.is_empty()) {
         if main.iter().chain(&init).chain(&ephemeral).any(|existing| *existing == requested) {
             return Ok(requested.to_owned());
@@ -105,15 +104,20 @@ pub(super) fn container_of(
 
 /// Like upstream's kubelet, fails for a container that has no logs yet, and says what it is waiting
 /// for.
-fn check_started(pod: &Value, container: &str, name: &str, previous: bool) -> Result<(), Status> {
-    let lists = ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"];
-    let mut statuses = lists.iter().filter_map(|list| pod["status"][*list].as_array()).flatten();
+fn check_started(pod: &Pod, container: &str, name: &str, previous: bool) -> Result<(), Status> {
+    let lists = pod.status.iter().flat_map(|status| {
+        [
+            &status.container_statuses,
+            &status.init_container_statuses,
+            &status.ephemeral_container_statuses,
+        ]
+    });
     let refuse = |message: String| Err(Status::bad_request(message));
-    let Some(status) = statuses.find(|status| status["name"] == container) else {
+    let Some(status) = lists.flatten().flatten().find(|status| status.name == container) else {
         return refuse(format!("container \"{container}\" in pod \"{name}\" is not available"));
     };
-    let has_ended = !status["lastState"]["terminated"].is_null();
-    let state = &status["state"];
+    let has_ended = status.last_state.as_ref().is_some_and(|state| state.terminated.is_some());
+    let state = status.state.as_ref();
     if previous {
         if has_ended {
             return Ok(());
@@ -122,11 +126,12 @@ fn check_started(pod: &Value, container: &str, name: &str, previous: bool) -> Re
             format!("previous terminated container \"{container}\" in pod \"{name}\" not found");
         return refuse(message);
     }
-    if !state["running"].is_null() || !state["terminated"].is_null() || has_ended {
+    if has_ended || state.is_some_and(|state| state.running.is_some() || state.terminated.is_some())
+    {
         return Ok(());
     }
     let waiting = format!("container \"{container}\" in pod \"{name}\" is waiting to start");
-    match state["waiting"]["reason"].as_str() {
+    match state.and_then(|state| state.waiting.as_ref()?.reason.as_deref()) {
         Some("ErrImagePull") => refuse(format!("{waiting}: image can't be pulled")),
         Some("ImagePullBackOff") => refuse(format!("{waiting}: trying and failing to pull image")),
         Some(reason) => refuse(format!("{waiting}: {reason}")),
@@ -136,14 +141,19 @@ fn check_started(pod: &Value, container: &str, name: &str, previous: bool) -> Re
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
+
+    fn typed(pod: &Value) -> Pod {
+        kontiki_base::json::from_value(pod).unwrap()
+    }
 
     #[test]
     fn container_name_is_required_for_several_containers() {
         let one = json!({"spec": {"containers": [{"name": "app"}]}});
         let two = json!({"spec": {"containers": [{"name": "a"}, {"name": "b"}], "initContainers": [{"name": "i"}]}});
+        let (one, two) = (typed(&one), typed(&two));
         assert_eq!(container_of(&one, None, "x").unwrap(), "app");
         assert_eq!(container_of(&two, Some("i"), "x").unwrap(), "i");
         let cases = [
@@ -162,7 +172,9 @@ mod tests {
 
     #[test]
     fn waiting_container_has_no_log() {
-        let pod = |state: Value| json!({"status": {"containerStatuses": [{"name": "a", "state": state}]}});
+        let pod = |state: Value| {
+            typed(&json!({"status": {"containerStatuses": [{"name": "a", "state": state}]}}))
+        };
         let waiting = pod(json!({"waiting": {"reason": "ContainerCreating"}}));
         let status = check_started(&waiting, "a", "x", false).unwrap_err();
         assert_eq!(
