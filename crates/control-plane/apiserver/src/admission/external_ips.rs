@@ -4,6 +4,7 @@
 //! Enabled by default (see `docs/security.md`). A Service may keep the addresses that it already
 //! has.
 
+use kontiki_apimachinery::json::lenient::items;
 use kontiki_base::resources;
 use kontiki_base::status::Status;
 use kontiki_state::Snapshot;
@@ -32,6 +33,5 @@ impl Plugin for DenyServiceExternalIps {
 }
 
 fn external_ips(service: &Value) -> &[Value] {
-    let ips = service.pointer("/spec/externalIPs").and_then(Value::as_array);
-    ips.map_or(&[], Vec::as_slice)
+    items(&service["spec"]["externalIPs"])
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::BoxFuture;
 use kontiki_apimachinery::json::decode;
+use kontiki_apimachinery::json::lenient::items;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources::{self, ResourceId};
 use kontiki_base::status::Status;
@@ -196,13 +197,9 @@ fn would_violate(standard: Standard, violations: &Violations) -> String {
 /// Whether an update can change the result of the checks: it changes an image, or adds or removes a
 /// container.
 fn is_significant(new: &Value, old: &Value) -> bool {
-    let containers = |pod: &Value, list: &str| -> Vec<Value> {
-        let list = pod["spec"][list].as_array();
-        list.cloned().unwrap_or_default()
-    };
     let differs = |list: &str| {
-        let (new, old) = (containers(new, list), containers(old, list));
-        let mut pairs = new.iter().zip(&old);
+        let (new, old) = (items(&new["spec"][list]), items(&old["spec"][list]));
+        let mut pairs = new.iter().zip(old);
         new.len() != old.len() || pairs.any(|(new, old)| new["image"] != old["image"])
     };
     let existing = containers(old, "ephemeralContainers");

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use kontiki_apimachinery::json::lenient::items;
+use kontiki_apimachinery::json::lenient::{items, text};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources::{self, ResourceId};
 use kontiki_policy::rbac::RequestAttributes;
@@ -22,7 +22,7 @@ use crate::request::User;
 /// The group of all nodes.
 pub(crate) const NODES: &str = "system:nodes";
 const PREFIX: &str = "system:node:";
-const LEASE_NAMESPACE: &str = "kube-node-lease";
+pub(super) const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// The annotation of mirror pods, which represent a node's static pods in the API.
 pub(crate) const MIRROR: &str = "kubernetes.io/config.mirror";
 
@@ -349,11 +349,7 @@ impl PodReferences {
         self.add(resources::SECRETS, &volume["csi"]["nodePublishSecretRef"]["name"]);
         self.add(resources::SECRETS, &volume["azureFile"]["secretName"]);
         if volume["ephemeral"].is_object() {
-            let claim = format!(
-                "{}-{}",
-                Meta::new(pod).name(),
-                volume["name"].as_str().unwrap_or_default()
-            );
+            let claim = format!("{}-{}", Meta::new(pod).name(), text(&volume["name"]));
             self.0.insert((resources::PERSISTENT_VOLUME_CLAIMS, claim));
         }
     }

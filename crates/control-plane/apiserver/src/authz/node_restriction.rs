@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use kontiki_apimachinery::json::lenient::items;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources;
 use kontiki_base::status::Status;
@@ -10,12 +11,11 @@ use kontiki_policy::node_restriction::{PROTECTED_POD_STATUS_FIELDS, may_set_labe
 use serde_json::Value;
 
 use super::content::Operation;
-use super::node::{MIRROR, PodReferences, node_of};
+use super::node::{LEASE_NAMESPACE, MIRROR, PodReferences, node_of};
 use super::{forbidden_target, pod_certificates};
 use crate::request::{Context, Target};
 use crate::server::ApiServer;
 
-const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// A node's write.
 struct NodeWrite<'a> {
     server: &'a ApiServer,
@@ -134,11 +134,8 @@ impl NodeWrite<'_> {
             return self
                 .deny(format!("node {node:?} can not create pods that reference resourceclaims"));
         }
-        let volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
-        let mut sources = volumes.flat_map(|volume| {
-            let sources = volume["projected"]["sources"].as_array();
-            sources.into_iter().flatten()
-        });
+        let volumes = items(&pod["spec"]["volumes"]);
+        let mut sources = volumes.iter().flat_map(|volume| items(&volume["projected"]["sources"]));
         if sources.any(|source| source["clusterTrustBundle"].is_object()) {
             return self.deny(format!(
                 "node {node:?} can not create pods that reference clustertrustbundles"
@@ -259,9 +256,7 @@ impl NodeWrite<'_> {
 
     fn changed_node(&self, old: &Value, new: &Value) -> Result<(), Status> {
         let node = self.node;
-        let taints =
-            |value: &Value| value["spec"]["taints"].as_array().cloned().unwrap_or_default();
-        if taints(old) != taints(new) {
+        if items(&old["spec"]["taints"]) != items(&new["spec"]["taints"]) {
             return self.deny(format!("node {node:?} is not allowed to modify taints"));
         }
         if Meta::new(old).owners() != Meta::new(new).owners() {

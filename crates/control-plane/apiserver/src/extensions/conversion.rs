@@ -6,6 +6,7 @@ mod selectors;
 
 use std::time::Duration;
 
+use kontiki_apimachinery::json::lenient::{items, text};
 use kontiki_apimachinery::meta::metadata_mut;
 use kontiki_apimachinery::size::Size;
 use kontiki_base::limits::NESTING_DEPTH;
@@ -41,7 +42,7 @@ impl ApiServer {
         };
         let sent: Vec<&Value> = pending.iter().map(|idx| &objects[*idx]).collect();
         let failed = |message: String| {
-            let from = sent[0]["apiVersion"].as_str().unwrap_or_default();
+            let from = text(&sent[0]["apiVersion"]);
             let kind = kind.kind();
             Status::internal(format!(
                 "conversion webhook for {from}, Kind={kind} failed: {message}"
@@ -90,8 +91,7 @@ impl ApiServer {
 
 /// The first of the webhook's `conversionReviewVersions` that this server supports.
 fn review_version(webhook: &Value) -> &'static str {
-    let versions = webhook["conversionReviewVersions"].as_array();
-    let mut versions = versions.into_iter().flatten();
+    let mut versions = items(&webhook["conversionReviewVersions"]).iter();
     let supported = versions.find_map(|version| match version.as_str() {
         Some("v1") => Some(V1),
         Some("v1beta1") => Some("apiextensions.k8s.io/v1beta1"),
@@ -108,16 +108,14 @@ fn check(
     api_version: &str,
 ) -> Result<Vec<Value>, String> {
     if let Some(uid) = uid.filter(|uid| response["uid"] != **uid) {
-        let given = response["uid"].as_str().unwrap_or_default();
+        let given = text(&response["uid"]);
         return Err(format!("expected response.uid={uid:?}, got {given:?}"));
     }
     let result = &response["result"];
     if result["status"] != "Success" {
-        let message = result["message"].as_str().unwrap_or_default();
-        return Err(message.to_owned());
+        return Err(text(&result["message"]).to_owned());
     }
-    let converted = response["convertedObjects"].as_array();
-    let converted = converted.cloned().unwrap_or_default();
+    let converted = items(&response["convertedObjects"]).to_vec();
     if converted.len() != objects.len() {
         let (expected, given) = (objects.len(), converted.len());
         return Err(format!("webhook returned {given} objects, expected {expected}"));
@@ -126,7 +124,7 @@ fn check(
         if after["apiVersion"] != api_version {
             return Err(format!(
                 "invalid converted object at index {idx}: invalid groupVersion (expected {api_version}, received {})",
-                after["apiVersion"].as_str().unwrap_or_default()
+                text(&after["apiVersion"])
             ));
         }
         for field in ["name", "namespace", "uid"] {

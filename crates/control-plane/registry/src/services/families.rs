@@ -2,6 +2,7 @@
 //! (the part of upstream's `initIPFamilyFields` that depends on the cluster).
 
 use kontiki_apimachinery::field_error::FieldError;
+use kontiki_apimachinery::json::lenient::{items, text};
 use kontiki_base::status::Status;
 use kontiki_kinds::core::service::other_family;
 use serde_json::{Value, json};
@@ -28,14 +29,13 @@ pub(super) fn resolve(
         return Ok(());
     }
     let is_dual_stack = allocator.has_family("IPv6");
-    let policy = spec["ipFamilyPolicy"].as_str().unwrap_or_default();
+    let policy = text(&spec["ipFamilyPolicy"]);
     let mut errors = Vec::new();
     if policy == "RequireDualStack" && !is_dual_stack {
         let detail = "this cluster is not configured for dual-stack services";
         errors.push(FieldError::invalid("spec.ipFamilyPolicy", policy, detail));
     }
-    let families = spec["ipFamilies"].as_array();
-    for (i, family) in families.into_iter().flatten().enumerate() {
+    for (i, family) in items(&spec["ipFamilies"]).iter().enumerate() {
         if family == "IPv6" && !is_dual_stack {
             let field = format!("spec.ipFamilies[{i}]");
             let detail = "not configured on this cluster";
@@ -45,7 +45,7 @@ pub(super) fn resolve(
     if policy == "SingleStack" {
         let rule = "must be RequireDualStack or PreferDualStack when multiple";
         for (field, what) in [("clusterIPs", "cluster IPs"), ("ipFamilies", "IP families")] {
-            if spec[field].as_array().is_some_and(|list| list.len() == 2) {
+            if items(&spec[field]).len() == 2 {
                 let detail = format!("{rule} {what} are specified");
                 errors.push(FieldError::invalid("spec.ipFamilyPolicy", policy, detail));
             }

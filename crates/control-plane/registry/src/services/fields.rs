@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 
 use kontiki_apimachinery::field_error::FieldError;
+use kontiki_apimachinery::json::lenient::items;
 use kontiki_base::status::Status;
 use serde_json::{Map, Value, json};
 
@@ -47,8 +48,7 @@ fn cluster_ip(service: &Value) -> &str {
 
 /// `clusterIPs`, or `clusterIP` if only that is set.
 fn addresses(service: &Value) -> Vec<String> {
-    let listed = service["spec"]["clusterIPs"].as_array();
-    let listed = listed.into_iter().flatten().filter_map(Value::as_str);
+    let listed = items(&service["spec"]["clusterIPs"]).iter().filter_map(Value::as_str);
     let mut all: Vec<String> = listed.map(str::to_owned).collect();
     let first = cluster_ip(service);
     match all.first_mut() {
@@ -66,7 +66,7 @@ fn addresses(service: &Value) -> Vec<String> {
 }
 
 fn ports(service: &Value) -> &[Value] {
-    service["spec"]["ports"].as_array().map_or(&[], Vec::as_slice)
+    items(&service["spec"]["ports"])
 }
 
 fn node_port(value: &Value) -> Option<u16> {
@@ -266,10 +266,9 @@ fn fill_ips(
             FieldError::invalid(format!("spec.clusterIPs[{idx}]"), requested[idx].as_str(), detail);
         return Err(allocator.invalid_fields(&[error]));
     }
-    let families = new["spec"]["ipFamilies"].as_array().cloned();
-    let families = families.unwrap_or_default();
+    let families = items(&new["spec"]["ipFamilies"]);
     let is_known = |family: &Value| family == "IPv4" || family == "IPv6";
-    let is_repeated = matches!(families.as_slice(), [first, second] if first == second);
+    let is_repeated = matches!(families, [first, second] if first == second);
     if families.len().max(requested.len()) > 2 || !families.iter().all(is_known) || is_repeated {
         return Ok(()); // Validation reports this.
     }

@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use ipnet::IpNet;
 use kontiki_apimachinery::cluster_network::ClusterNetwork;
 use kontiki_apimachinery::ip::parse_cidr;
+use kontiki_apimachinery::json::lenient::items;
 use kontiki_base::resources;
 use kontiki_state::{Object, Snapshot};
 use serde_json::Value;
@@ -48,7 +49,7 @@ pub(super) fn networks(ranges: &ServiceRanges, snapshot: &Snapshot, family: &str
         if !is_ready(&object, &value) {
             continue;
         }
-        let texts = value["spec"]["cidrs"].as_array().into_iter().flatten();
+        let texts = items(&value["spec"]["cidrs"]).iter();
         let cidrs = texts.filter_map(|text| parse_cidr(text.as_str()?));
         for cidr in cidrs.filter(|cidr| cidr.addr().is_ipv4() == is_v4) {
             let network = Network::new(cidr.trunc());
@@ -62,8 +63,7 @@ pub(super) fn networks(ranges: &ServiceRanges, snapshot: &Snapshot, family: &str
 
 /// Whether addresses may be allocated from a ServiceCIDR.
 fn is_ready(object: &Object, value: &Value) -> bool {
-    let conditions = value["status"]["conditions"].as_array();
-    let mut conditions = conditions.into_iter().flatten();
+    let mut conditions = items(&value["status"]["conditions"]).iter();
     !object.header.deleting
         && conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }

@@ -1,5 +1,6 @@
 //! The binding of a validating or a mutating policy, parsed once per revision.
 
+use kontiki_apimachinery::json::lenient::{items, text};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
@@ -25,13 +26,10 @@ impl<'de> Deserialize<'de> for Binding {
         let object = Value::deserialize(deserializer)?;
         let spec = &object["spec"];
         let actions = &spec["validationActions"];
-        let has = |name: &str| {
-            let mut actions = actions.as_array().into_iter().flatten();
-            actions.any(|action| action == name)
-        };
+        let has = |name: &str| items(actions).iter().any(|action| action == name);
         Ok(Self {
-            name: object["metadata"]["name"].as_str().unwrap_or_default().to_owned(),
-            policy: spec["policyName"].as_str().unwrap_or_default().to_owned(),
+            name: text(&object["metadata"]["name"]).to_owned(),
+            policy: text(&spec["policyName"]).to_owned(),
             criteria: MatchCriteria::from_policy(&spec["matchResources"], true),
             param_ref: spec["paramRef"].clone(),
             denies: has("Deny"),

@@ -60,7 +60,7 @@ impl<'de> Deserialize<'de> for Policy {
         let has_params = param_kind.is_some();
         let conditions = policy_conditions_env(has_params);
         let mut compiled = Self {
-            name: object["metadata"]["name"].as_str().unwrap_or_default().to_owned(),
+            name: text(&object["metadata"]["name"]).to_owned(),
             criteria: MatchCriteria::from_policy(&spec["matchConstraints"], false),
             param_kind,
             ignores_failures: spec["failurePolicy"] == "Ignore",

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kontiki_apimachinery::json::lenient::{items, text};
 use kontiki_base::status::Status;
 use kontiki_cel::admission;
 use kontiki_scheme::kind::Kind;
@@ -44,10 +45,9 @@ pub(super) struct Webhook {
 impl<'de> Deserialize<'de> for Configuration {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let object = Value::deserialize(deserializer)?;
-        let hooks = object["webhooks"].as_array().into_iter().flatten();
         Ok(Self {
-            name: object["metadata"]["name"].as_str().unwrap_or_default().to_owned(),
-            hooks: hooks.map(Webhook::new).collect(),
+            name: text(&object["metadata"]["name"]).to_owned(),
+            hooks: items(&object["webhooks"]).iter().map(Webhook::new).collect(),
         })
     }
 }
@@ -55,21 +55,18 @@ impl<'de> Deserialize<'de> for Configuration {
 impl Webhook {
     fn new(webhook: &Value) -> Self {
         let seconds = webhook["timeoutSeconds"].as_u64();
-        let versions = webhook["admissionReviewVersions"].as_array();
-        let mut versions = versions.into_iter().flatten();
+        let mut versions = items(&webhook["admissionReviewVersions"]).iter();
         let version = versions.find_map(|version| match version.as_str() {
             Some("v1") => Some("admission.k8s.io/v1"),
             Some("v1beta1") => Some("admission.k8s.io/v1beta1"),
             _ => None,
         });
         Self {
-            name: webhook["name"].as_str().unwrap_or_default().to_owned(),
+            name: text(&webhook["name"]).to_owned(),
             peer: Peer::from_client_config(&webhook["clientConfig"]),
             timeout: Duration::from_secs(seconds.unwrap_or(DEFAULT_TIMEOUT_SECONDS).max(1)),
             ignores_failures: webhook["failurePolicy"] == "Ignore",
-            supports_dry_run: ["None", "NoneOnDryRun"]
-                .iter()
-                .any(|class| webhook["sideEffects"] == *class),
+            supports_dry_run: matches!(text(&webhook["sideEffects"]), "None" | "NoneOnDryRun"),
             reinvoke_if_needed: webhook["reinvocationPolicy"] == "IfNeeded",
             review_version: version.unwrap_or("admission.k8s.io/v1"),
             criteria: MatchCriteria::from_webhook(webhook),

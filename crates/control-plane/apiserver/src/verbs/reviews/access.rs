@@ -1,7 +1,7 @@
 //! SubjectAccessReview and its two variants, LocalSubjectAccessReview and SelfSubjectAccessReview.
 
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
-use kontiki_apimachinery::json::lenient::text;
+use kontiki_apimachinery::json::lenient::{items, text};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::Status;
 use kontiki_kinds::auth::subject_access_review::{evaluation_error, validate_selectors};
@@ -34,7 +34,7 @@ impl ApiServer {
         let mut errors = validate_attributes(spec);
         errors.extend(validate_user(spec));
         errors.extend(validate_metadata(target, object));
-        let namespace = spec[RESOURCE]["namespace"].as_str().unwrap_or_default();
+        let namespace = text(&spec[RESOURCE]["namespace"]);
         if spec[RESOURCE].is_object() && namespace != target.namespace {
             let (path, detail) =
                 ("spec.resourceAttributes.namespace", "must match metadata.namespace");
@@ -92,8 +92,8 @@ fn attributes<'a>(user: &'a User, spec: &'a Value) -> Attributes<'a> {
         };
         return Attributes { user, namespace: "", ask, node_name: None };
     }
-    let selected = resource["fieldSelector"]["requirements"].as_array();
-    let node_name = selected.into_iter().flatten().find_map(|requirement| {
+    let selected = items(&resource["fieldSelector"]["requirements"]);
+    let node_name = selected.iter().find_map(|requirement| {
         let values = requirement["values"].as_array()?;
         let is_node = requirement["key"] == "spec.nodeName" && requirement["operator"] == "In";
         values.first()?.as_str().filter(|_| is_node && values.len() == 1)
@@ -114,10 +114,9 @@ fn attributes<'a>(user: &'a User, spec: &'a Value) -> Attributes<'a> {
 }
 
 fn user_in(spec: &Value) -> User {
-    let text = |field: &str| spec[field].as_str().unwrap_or_default().to_owned();
     User {
-        name: text("user"),
-        uid: text("uid"),
+        name: text(&spec["user"]).to_owned(),
+        uid: text(&spec["uid"]).to_owned(),
         groups: serde_json::from_value(spec["groups"].clone()).unwrap_or_default(),
         extra: serde_json::from_value(spec["extra"].clone()).unwrap_or_default(),
     }
@@ -141,8 +140,8 @@ fn validate_attributes(spec: &Value) -> Vec<FieldError> {
 }
 
 fn validate_user(spec: &Value) -> Option<FieldError> {
-    let user = spec["user"].as_str().unwrap_or_default();
-    let has_no_subject = user.is_empty() && spec["groups"].as_array().is_none_or(Vec::is_empty);
+    let user = text(&spec["user"]);
+    let has_no_subject = user.is_empty() && items(&spec["groups"]).is_empty();
     let detail = "at least one of user or group must be specified";
     has_no_subject.then(|| FieldError::invalid("spec.user", user, detail))
 }

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use kontiki_apimachinery::json::lenient::items;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
 use kontiki_apimachinery::selector::LabelSelector;
@@ -125,8 +126,7 @@ fn ignores_budgets(pod: &Value) -> bool {
 }
 
 fn is_ready(pod: &Value) -> bool {
-    let conditions = pod["status"]["conditions"].as_array();
-    let mut conditions = conditions.into_iter().flatten();
+    let mut conditions = items(&pod["status"]["conditions"]).iter();
     conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }
 
@@ -195,8 +195,7 @@ fn set_disruption_condition(pod: &mut Value, now: &str) {
         "lastProbeTime": null,
         "lastTransitionTime": now,
     });
-    let conditions = pod["status"]["conditions"].as_array().cloned();
-    let mut conditions = conditions.unwrap_or_default();
+    let mut conditions = items(&pod["status"]["conditions"]).to_vec();
     match conditions.iter_mut().find(|other| other["type"] == CONDITION) {
         Some(other) => {
             if other["status"] == "True" {
