@@ -202,15 +202,14 @@ fn is_significant(new: &Value, old: &Value) -> bool {
         let mut pairs = new.iter().zip(old);
         new.len() != old.len() || pairs.any(|(new, old)| new["image"] != old["image"])
     };
-    let existing = containers(old, "ephemeralContainers");
+    let existing = items(&old["spec"]["ephemeralContainers"]);
     let is_new = |container: &Value| {
-        let mut existing = existing.iter();
-        let same = existing.find(|existing| existing["name"] == container["name"]);
+        let same = existing.iter().find(|existing| existing["name"] == container["name"]);
         same.is_none_or(|same| same["image"] != container["image"])
     };
     differs("containers")
         || differs("initContainers")
-        || containers(new, "ephemeralContainers").iter().any(is_new)
+        || items(&new["spec"]["ephemeralContainers"]).iter().any(is_new)
 }
 
 fn namespace(request: &Request<'_>, new: &Value, effects: &mut Effects) -> Result<(), Status> {

@@ -109,13 +109,9 @@ impl Client {
             if !response.status().is_success() {
                 return Err(Error::Code(response.status().as_u16()).into());
             }
-            read_body(response.into_body(), limits::WEBHOOK_REPLY_BYTES)
-                .await
-                .map_err(ExchangeError::Http)
+            Ok(read_body(response.into_body(), limits::WEBHOOK_REPLY_BYTES).await?)
         };
-        tokio::time::timeout(timeout, exchange)
-            .await
-            .unwrap_or(Err(ExchangeError::Http(Error::Timeout)))
+        tokio::time::timeout(timeout, exchange).await.map_err(|_| Error::Timeout)?
     }
 
     /// Sends a request and returns the head of its response. The URI must be a path; `Host` is set

@@ -51,9 +51,7 @@ fn merge_fields(
             return Ok(());
         }
         Some(Value::String(directive)) if directive == "merge" => {}
-        Some(other) => {
-            return Err(Status::bad_request(format!("unknown patch type found: {other}")));
-        }
+        Some(other) => return Err(bad_request(format!("unknown patch type found: {other}"))),
     }
     if let Some(retained) = patch.remove(RETAIN_KEYS) {
         retain(original, &patch, &retained)?;
@@ -73,7 +71,7 @@ fn merge_fields(
 
 /// `$retainKeys` lists all keys that are kept, which must include those that the patch sets.
 fn retain(original: &mut Fields, patch: &Fields, retained: &Value) -> Result<(), Status> {
-    let malformed = || Status::bad_request("invalid patch format of retainKeys");
+    let malformed = || bad_request("invalid patch format of retainKeys");
     let names = retained.as_array().ok_or_else(malformed)?;
     let names: HashSet<&str> = names.iter().filter_map(Value::as_str).collect();
     let is_named = |name: &str| names.contains(name);
@@ -95,7 +93,7 @@ fn merge_field(
     if let Some(name) = name.strip_prefix(DELETE_PRIMITIVES) {
         let deleted = value
             .as_array()
-            .ok_or_else(|| Status::bad_request("invalid patch format of primitive list"))?;
+            .ok_or_else(|| bad_request("invalid patch format of primitive list"))?;
         if let Some(items) = original.get_mut(name).and_then(Value::as_array_mut) {
             let deleted: HashSet<&Value> = deleted.iter().collect();
             items.retain(|item| !deleted.contains(item));
@@ -139,7 +137,7 @@ fn merge_ordered(
     name: &str,
     repeats: &mut Budget,
 ) -> Result<(), Status> {
-    let malformed = || Status::bad_request("invalid patch format of setElementOrder list");
+    let malformed = || bad_request("invalid patch format of setElementOrder list");
     let patch_order = patch.remove(&format!("{ELEMENT_ORDER}{name}"));
     let Some(Value::Array(patch_order)) = patch_order else {
         return Err(malformed());
@@ -189,13 +187,9 @@ fn merge_items(
                 deleted.insert(key_of(&item, merge_key)?);
             }
             Some("merge") => {
-                return Err(Status::bad_request(
-                    "merging list cannot yet be specified in the patch",
-                ));
+                return Err(bad_request("merging list cannot yet be specified in the patch"));
             }
-            Some(other) => {
-                return Err(Status::bad_request(format!("unknown patch type found: {other}")));
-            }
+            Some(other) => return Err(bad_request(format!("unknown patch type found: {other}"))),
         }
     }
     let is_deleted = |item: &Value| item.get(merge_key).is_some_and(|key| deleted.contains(key));
@@ -274,6 +268,10 @@ fn is_directive(name: &str) -> bool {
         || name == RETAIN_KEYS
         || name.starts_with(ELEMENT_ORDER)
         || name.starts_with(DELETE_PRIMITIVES)
+}
+
+fn bad_request(message: impl Into<String>) -> Status {
+    Status::bad_request(message)
 }
 
 #[cfg(test)]

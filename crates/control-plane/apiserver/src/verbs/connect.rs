@@ -84,8 +84,8 @@ impl ApiServer {
         self.admit_connect(context, target, &mut admitted).await?;
         let options = RemoteOptions::from_object(&admitted);
         let pod = self.find_or_catch_up(context, target).await?;
-        let container =
-            container_of(&*pod.typed::<Pod>()?, options.container.as_deref(), &target.name)?;
+        let decoded = pod.typed::<Pod>()?;
+        let container = container_of(&decoded, options.container.as_deref(), &target.name)?;
         let node = node_of(&pod)?;
         let command = RemoteCommand {
             pod_uid: pod.header.uid.to_string(),

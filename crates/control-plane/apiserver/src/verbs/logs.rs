@@ -70,7 +70,7 @@ pub(super) fn container_of(
     requested: Option<&str>,
     name: &str,
 ) -> Result<String, Status> {
-    let (mut main, mut init, mut ephemeral) = (Vec::new(), Vec::new(), Vec::new());
+    let [mut main, mut init, mut ephemeral]: [Vec<&str>; 3] = Default::default();
     if let Some(spec) = &pod.spec {
         main.extend(spec.containers.iter().map(|it| it.name.as_str()));
         init.extend(spec.init_containers.iter().flatten().map(|it| it.name.as_str()));

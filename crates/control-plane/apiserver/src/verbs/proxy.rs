@@ -106,7 +106,7 @@ impl ApiServer {
                 let node = node_of(&found)?;
                 ProxyRoute::Node(NodeStreamRequest { node, request })
             }
-            "services" => self.endpoint(&object, &*found.typed::<Service>()?, &named)?,
+            "services" => self.endpoint(&object, found.typed::<Service>()?.as_ref(), &named)?,
             _ => match named.port {
                 "" => ProxyRoute::Node(NodeStreamRequest {
                     node: object.name,
@@ -114,7 +114,7 @@ impl ApiServer {
                 }),
                 port => {
                     let port = number(port).ok_or_else(invalid)?;
-                    node_port(&object.name, &*found.typed::<Node>()?, port)?
+                    node_port(&object.name, found.typed::<Node>()?.as_ref(), port)?
                 }
             },
         };
