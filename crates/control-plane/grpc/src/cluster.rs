@@ -250,7 +250,7 @@ fn membership_error(error: MembershipError) -> Status {
     Status::new(reason, error.to_string())
 }
 
-fn call_error(error: &CallError) -> Status {
+fn unavailable(error: impl std::fmt::Display) -> Status {
     Status::new(Reason::ServiceUnavailable, error.to_string())
 }
 
@@ -352,7 +352,7 @@ impl ClusterService for Service {
     ) -> RpcResult<Self::SaveSnapshotStream> {
         let method = "/kontiki.cluster.v1.ClusterService/SaveSnapshot";
         let context = self.interceptor.admin_context(method, &request).await?;
-        let to_status = |error: CallError| to_tonic(&call_error(&error));
+        let to_status = |error: CallError| to_tonic(&unavailable(error));
         let now_unix_ms = self.interceptor.api.options().clock.unix_ms();
         let chunks = self
             .consensus

@@ -18,7 +18,7 @@ use kontiki_replication::{CallError, CallHandler, CallStream, ReplicaId};
 use kontiki_state::Object;
 use prost::Message as _;
 
-use super::peer_call;
+use super::{peer_call, unavailable};
 use crate::join::JoinAuthority;
 
 /// The peer call that returns the certificates of a replica.
@@ -99,10 +99,7 @@ pub(super) async fn rotate(
     authority: &dyn JoinAuthority,
     request: &proto::RotateAuthoritiesRequest,
 ) -> Result<proto::RotateAuthoritiesResponse, Status> {
-    consensus
-        .read_barrier()
-        .await
-        .map_err(|error| Status::new(Reason::ServiceUnavailable, error.to_string()))?;
+    consensus.read_barrier().await.map_err(unavailable)?;
     let proto::GetCertificatesResponse { step, behind, .. } = status(consensus, authority).await;
     if step != request.after {
         let message = format!("after: the last step is {step:?}, not {:?}", request.after);

@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tonic::Request;
 
-use super::RpcResult;
+use super::{RpcResult, unavailable};
 use crate::interceptor::{CallInterceptor, RequestAttributes};
 
 /// The call with which a replica confirms that it has applied a revision, and thereby that it
@@ -144,10 +144,6 @@ impl RevocationService for Service {
         };
         self.interceptor.as_admin(method, &request, list).await
     }
-}
-
-fn unavailable(error: impl std::fmt::Display) -> Status {
-    Status::new(Reason::ServiceUnavailable, error.to_string())
 }
 
 /// Serves `CONFIRM`. Consensus drops this handler when it stops.

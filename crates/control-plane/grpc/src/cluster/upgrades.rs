@@ -35,7 +35,7 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Streaming};
 
 use self::streams::Streams;
-use super::{RpcResult, call_error};
+use super::{RpcResult, unavailable};
 use crate::error::to_tonic;
 use crate::interceptor::{CallInterceptor, RequestAttributes};
 use crate::join::JoinAuthority;
@@ -213,7 +213,7 @@ impl Service {
             .as_ref()
             .ok_or_else(|| Status::bad_request("the request names no process"))?;
         let response = self.call_peer(process.replica_id, CALL, call).await;
-        let response: ProcessResponse = response.map_err(|error| call_error(&error))?;
+        let response: ProcessResponse = response.map_err(unavailable)?;
         if response.error.is_empty() {
             Ok(response)
         } else {

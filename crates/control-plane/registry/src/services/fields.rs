@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::json::lenient::items;
 use kontiki_base::status::Status;
+use kontiki_kinds::core::service::{needs_health_check_node_port, needs_node_port};
 use serde_json::{Map, Value, json};
 
 use super::claims::{Allocator, PORT_TAKEN};
@@ -77,14 +78,6 @@ pub(super) fn needs_cluster_ip(service: &Value) -> bool {
     text(service, "type") != "ExternalName"
 }
 
-fn needs_node_ports(service: &Value) -> bool {
-    match text(service, "type") {
-        "NodePort" => true,
-        "LoadBalancer" => service["spec"]["allocateLoadBalancerNodePorts"] != json!(false),
-        _ => false,
-    }
-}
-
 /// A LoadBalancer keeps the node ports that it specifies, even if it is allocated no others.
 fn may_have_node_ports(service: &Value) -> bool {
     matches!(text(service, "type"), "NodePort" | "LoadBalancer")
@@ -93,10 +86,6 @@ fn may_have_node_ports(service: &Value) -> bool {
 /// The number in a node port field, even if it is not a valid port.
 fn requested_port(value: &Value) -> Option<i64> {
     value.as_i64().filter(|port| *port != 0)
-}
-
-fn needs_health_check_port(service: &Value) -> bool {
-    text(service, "type") == "LoadBalancer" && text(service, "externalTrafficPolicy") == "Local"
 }
 
 fn spec_mut(service: &mut Value) -> &mut Map<String, Value> {
@@ -117,12 +106,12 @@ pub(super) fn carry_over(new: &mut Value, old: &Value) {
             }
         }
     }
-    match (needs_node_ports(old), needs_node_ports(new)) {
+    match (needs_node_port(old), needs_node_port(new)) {
         (true, true) => keep_node_ports(new, old),
         (true, false) if text(new, "type") != "LoadBalancer" => drop_node_ports(new, old),
         _ => {}
     }
-    match (needs_health_check_port(old), needs_health_check_port(new)) {
+    match (needs_health_check_node_port(old), needs_health_check_node_port(new)) {
         (true, true) => keep_field(new, old, "healthCheckNodePort"),
         (true, false) => {
             spec_mut(new).remove("healthCheckNodePort");
@@ -192,16 +181,17 @@ pub(super) fn fill(
     if may_have_node_ports(new) {
         check_ports(new, before, allocator)?;
     }
-    if needs_health_check_port(new) {
+    if needs_health_check_node_port(new) {
         check_health_check_port(new, before, allocator)?;
     }
     for port in Allocations::from_service(new).ports {
         allocator.reserve(port);
     }
-    if needs_node_ports(new) {
+    if needs_node_port(new) {
         fill_ports(new, allocator)?;
     }
-    if needs_health_check_port(new) && requested_port(&new["spec"]["healthCheckNodePort"]).is_none()
+    if needs_health_check_node_port(new)
+        && requested_port(&new["spec"]["healthCheckNodePort"]).is_none()
     {
         let port = allocator.free_port()?;
         spec_mut(new).insert("healthCheckNodePort".into(), json!(port));
