@@ -5,6 +5,7 @@
 //! replica keeps the schemas in memory, so they are compact: no descriptions, shared definitions,
 //! and no schemars tree.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
@@ -12,13 +13,11 @@ use serde_json::{Map, Value};
 
 mod check;
 pub mod compile;
-mod field_table;
 mod rules;
 mod written;
 
 pub use check::{Checked, Error, check, check_applied};
 pub use compile::compile;
-pub use field_table::FieldTable;
 pub use rules::{DROPPED_IF_EMPTY, ListRule, is_atomic, rule};
 pub use written::{Completion, complete};
 
@@ -76,7 +75,7 @@ pub struct Object {
     pub name: Box<str>,
     /// Full definition name, such as `io.k8s.api.apps.v1.DeploymentSpec`.
     pub definition: Box<str>,
-    pub fields: FieldTable,
+    pub fields: BTreeMap<Box<str>, Field>,
     /// Whether server-side apply treats it as a single value (`x-kubernetes-map-type: atomic`).
     pub atomic: bool,
     /// The schema of fields that are not in `fields`; `None` if there can be no others.

@@ -171,7 +171,7 @@ impl Compiler<'_> {
         let object = Arc::new(Object {
             name: name.into(),
             definition: definition.into(),
-            fields: fields.into(),
+            fields,
             atomic: is_atomic(definition),
             additional: None,
             times,

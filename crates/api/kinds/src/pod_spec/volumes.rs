@@ -326,7 +326,7 @@ mod tests {
         let Some(Schema::Object(volume)) = schema.at_path(&["spec", "volumes", "[]"]) else {
             panic!("a pod has volumes");
         };
-        for name in volume.fields.keys().filter(|name| *name != "name") {
+        for name in volume.fields.keys().map(|name| &**name).filter(|name| *name != "name") {
             let mut tree = json!({"name": "v"});
             tree[name] = json!({});
             let volume: Volume = serde_json::from_value(tree).unwrap();

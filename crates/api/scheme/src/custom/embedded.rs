@@ -23,8 +23,7 @@ pub(crate) fn check_metadata(kind: &str, object: &mut Value) -> Result<Vec<Strin
         fields: BTreeMap::from([(
             "metadata".into(),
             merge_schema::field(merge_schema::metadata(), false),
-        )])
-        .into(),
+        )]),
         atomic: false,
         additional: None,
         times: Vec::new(),

@@ -60,7 +60,7 @@ fn object(
     Schema::Object(Arc::new(Object {
         name: name.into(),
         definition: definition.into(),
-        fields: fields.into(),
+        fields,
         atomic: schema.is_atomic_map,
         additional: rest,
         times: Vec::new(),

@@ -98,7 +98,7 @@ fn similar_field<'a>(mut schema: &'a Schema, path: &str) -> Option<&'a str> {
     let Schema::Object(object) = schema.resolved() else {
         return None;
     };
-    closest(name, object.fields.keys().collect())
+    closest(name, object.fields.keys().map(|name| &**name).collect())
 }
 
 fn closest<'a>(word: &str, names: Vec<&'a str>) -> Option<&'a str> {
