@@ -86,7 +86,7 @@ impl Client {
         Ok(sender)
     }
 
-    /// Opens a connection on which the caller speaks HTTP/1.1 itself.
+    /// Opens a connection and completes its TLS handshake.
     pub async fn connect_tls(&self) -> Result<TlsConnection> {
         self.handshake(self.tls.clone()).await
     }

@@ -9,7 +9,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use bytes::{Buf as _, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
+use futures::TryStreamExt as _;
+use http_body_util::{BodyDataStream, BodyExt as _};
+use hyper::body::Incoming;
+use hyper::header::ACCEPT;
 use kontiki_apimachinery::protobuf::MEDIA_TYPE;
 use kontiki_base::backoff::Backoff;
 use kontiki_base::random::{Random as _, SystemRandom};
@@ -17,7 +21,6 @@ use kontiki_client::https::Client;
 use tokio::time::{sleep, timeout};
 
 use self::wire::WatchEvent;
-use crate::http1::Connection;
 use crate::task::Task;
 
 /// client-go's back-off between attempts.
@@ -64,12 +67,11 @@ pub fn start(servers: &[Client], count: usize, counters: &Arc<InformerCounters>)
     (0..count).map(start_one).collect()
 }
 
-/// Sends a GET that asks for protobuf, on a new connection. Returns the status code, and the
-/// connection to read the body from.
-async fn get_protobuf(client: &Client, path: &str) -> Result<(u16, Connection)> {
-    let mut connection = Connection::open(client).await?;
-    let code = connection.request("GET", path, MEDIA_TYPE, &[]).await?;
-    Ok((code, connection))
+/// Sends a GET that asks for protobuf, on a new connection. Returns the status code and the body.
+async fn get_protobuf(client: &Client, path: &str) -> Result<(u16, BodyDataStream<Incoming>)> {
+    let mut connection = client.connect().await?;
+    let response = connection.request("GET", path, &[(ACCEPT, MEDIA_TYPE)], Bytes::new()).await?;
+    Ok((response.status().as_u16(), response.into_body().into_data_stream()))
 }
 
 impl Informer {
@@ -109,7 +111,7 @@ impl Informer {
             let (code, mut body) = get_protobuf(client, &format!("/api/v1/pods?{query}")).await?;
             ensure!(code == OK, "the list failed with status {code}");
             let mut head = Vec::new();
-            while let Some(data) = body.next_data().await? {
+            while let Some(data) = body.try_next().await? {
                 head.extend_from_slice(&data[..data.len().min(LIST_HEAD_BYTES - head.len())]);
             }
             let metadata = wire::list_meta(&head).context("the list is not in protobuf")?;
@@ -132,8 +134,8 @@ impl Informer {
             return Err(self.watch_failed(code.into()));
         }
         let mut buffer = BytesMut::new();
-        while let Some(data) = body.next_data().await? {
-            buffer.unsplit(data);
+        while let Some(data) = body.try_next().await? {
+            buffer.extend_from_slice(&data);
             while let Some(frame) = split_frame(&mut buffer) {
                 let revision = match wire::watch_event(&frame).context("malformed watch event")? {
                     WatchEvent::Change(revision) => {

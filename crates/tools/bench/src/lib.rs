@@ -20,7 +20,6 @@ mod failover;
 mod get;
 mod growth;
 mod heartbeat;
-mod http1;
 mod idle;
 mod informer;
 mod list;

@@ -4,11 +4,13 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use bytes::Bytes;
+use http_body_util::BodyExt as _;
+use hyper::header::ACCEPT;
 use kontiki_apimachinery::protobuf;
 use tokio::time::Instant;
 
 use super::create_pods::creates;
-use super::http1::Connection;
 use super::load;
 use super::params::{Bench, BenchParams};
 use super::report::{Results, latency_stats};
@@ -57,16 +59,16 @@ async fn lists(load: &BenchParams, media_type: &'static str) -> Result<Results> 
 
 /// Returns the time to the first byte, the time to the last, and the size in bytes.
 async fn list(load: &BenchParams, media_type: &'static str) -> Result<(Duration, Duration, usize)> {
-    let mut connection = Connection::open(&load.client).await?;
+    let mut connection = load.client.connect().await?;
     let path = load.path("pods");
     let started = Instant::now();
-    let code = connection.request("GET", &path, media_type, &[]).await?;
-    ensure!(code == 200, "GET {path} failed with status {code}");
-    let first = connection.next_data().await?;
-    let mut n_bytes = first.context("the response is empty")?.len();
-    let first_byte = started.elapsed();
-    while let Some(data) = connection.next_data().await? {
-        n_bytes += data.len();
+    let response = connection.request("GET", &path, &[(ACCEPT, media_type)], Bytes::new()).await?;
+    ensure!(response.status().is_success(), "GET {path} failed with status {}", response.status());
+    let mut body = response.into_body();
+    let (mut first_byte, mut n_bytes) = (None, 0);
+    while let Some(frame) = body.frame().await {
+        n_bytes += frame?.data_ref().map_or(0, Bytes::len);
+        first_byte.get_or_insert_with(|| started.elapsed());
     }
-    Ok((first_byte, started.elapsed(), n_bytes))
+    Ok((first_byte.context("the response is empty")?, started.elapsed(), n_bytes))
 }

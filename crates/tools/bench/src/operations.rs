@@ -11,11 +11,10 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, bail};
 use bytes::Bytes;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_client::https::{Client, Http2Connection, Response};
+use kontiki_client::https::{Client, Connection, Http2Connection, Response};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::http1::Connection;
 use super::report::{Row, latency_stats};
 
 /// Concurrent streams per HTTP/2 connection. Servers allow at least 100.
@@ -161,16 +160,16 @@ impl Worker {
     }
 
     pub async fn open(client: Client) -> Result<Self> {
-        let connection = Some(Connection::open(&client).await?);
+        let connection = Some(client.connect().await?);
         Ok(Self { client, connection })
     }
 
     pub async fn send(&mut self, method: &str, path: &str, body: Bytes) -> Result<Response> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => Connection::open(&self.client).await?,
+            None => self.client.connect().await?,
         };
-        let response = connection.send(method, path, &body).await?;
+        let response = connection.send(method, path, body).await?;
         self.connection = Some(connection);
         Ok(response)
     }
