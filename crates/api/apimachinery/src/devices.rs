@@ -46,8 +46,7 @@ pub fn resolve_claim<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> ResolvedC
 
 /// The entries of a pod's `spec.resourceClaims`.
 pub fn pod_claims(pod: &Pod) -> &[PodResourceClaim] {
-    let spec = pod.spec.as_ref();
-    spec.and_then(|spec| spec.resource_claims.as_deref()).unwrap_or_default()
+    pod.spec.as_ref().and_then(|spec| spec.resource_claims.as_deref()).unwrap_or_default()
 }
 
 pub fn is_reserved_for(claim: &ResourceClaim, pod_uid: &str) -> bool {

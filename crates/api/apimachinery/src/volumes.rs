@@ -96,8 +96,7 @@ pub fn failed_nodes(claim: &PersistentVolumeClaim) -> (u64, Vec<&str>) {
 
 /// The claim's `spec.volumeName`, or an empty string.
 pub fn claim_volume_name(claim: &PersistentVolumeClaim) -> &str {
-    let spec = claim.spec.as_ref();
-    spec.and_then(|spec| spec.volume_name.as_deref()).unwrap_or("")
+    claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or("")
 }
 
 /// Whether a volume's `claimRef` refers to this claim: by name, and also by uid if it has one.

@@ -161,8 +161,7 @@ fn total(costs: impl IntoIterator<Item = u64>) -> u64 {
 
 /// The range that covers the sizes of all these values.
 fn union_of_sizes(estimates: &[Estimate<'_>]) -> Size {
-    let sizes = estimates.iter().map(Estimate::size);
-    sizes.reduce(Size::union).unwrap_or(Size::exactly(0))
+    estimates.iter().map(Estimate::size).reduce(Size::union).unwrap_or(Size::exactly(0))
 }
 
 struct Estimator<'e> {

@@ -38,10 +38,7 @@ pub(super) static FORMATS: &[Format] = &[
     Format { name: "labelValue", check: names::label_value },
     Format {
         name: "uri",
-        check: |text| {
-            let error = Url::parse_request_uri(text).err();
-            error.iter().map(ToString::to_string).collect()
-        },
+        check: |text| Url::parse_request_uri(text).err().iter().map(ToString::to_string).collect(),
     },
     Format {
         name: "uuid",

@@ -149,8 +149,7 @@ pub fn validate_immutable_in_spec(errors: &mut Errors, new: &Value, old: &Value,
 
 /// Whether the list at `key` is absent or empty.
 pub fn is_empty_list(fields: &Fields, key: &str) -> bool {
-    let list = fields.get(key).and_then(Value::as_array);
-    list.is_none_or(Vec::is_empty)
+    fields.get(key).and_then(Value::as_array).is_none_or(Vec::is_empty)
 }
 
 /// The result of a `row` hook for an object that does not decode: `<invalid>` in each of its

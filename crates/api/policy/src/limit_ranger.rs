@@ -95,8 +95,7 @@ fn add_missing(resources: &mut Fields, side: &str, defaults: &Fields) -> Vec<Str
 }
 
 fn items<'a>(range: &'a LimitRange, kind: &str) -> Vec<&'a LimitRangeItem> {
-    let items = range.spec.iter().flat_map(|spec| &spec.limits);
-    items.filter(|item| item.type_ == kind).collect()
+    range.spec.iter().flat_map(|spec| &spec.limits).filter(|item| item.type_ == kind).collect()
 }
 
 /// Checks a pod against a range. The error is upstream's message.

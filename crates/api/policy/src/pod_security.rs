@@ -108,8 +108,7 @@ impl Policy {
     pub fn from_labels(namespace: &Value) -> (Self, Vec<FieldError>) {
         let (mut policy, mut errors) = (Self::default(), Vec::new());
         let label = |name: &str| {
-            let labels = namespace.pointer("/metadata/labels")?;
-            labels.get(format!("{PREFIX}{name}"))?.as_str()
+            namespace.pointer("/metadata/labels")?.get(format!("{PREFIX}{name}"))?.as_str()
         };
         let mut reject = |name: &str, value: &str, detail: &str| {
             let field = format!("metadata.labels[{PREFIX}{name}]");

@@ -60,8 +60,7 @@ impl Host {
 }
 
 fn is_below(name: &str, parent: &str) -> bool {
-    let label = name.strip_suffix(parent);
-    label.is_some_and(|label| label.len() > 1 && label.ends_with('.'))
+    name.strip_suffix(parent).is_some_and(|label| label.len() > 1 && label.ends_with('.'))
 }
 
 /// A map whose keys are hostname patterns.

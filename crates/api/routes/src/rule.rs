@@ -42,15 +42,13 @@ impl Routes {
     pub fn backends(&self) -> impl Iterator<Item = &Backend> {
         let policy = self.annotated.as_ref().map(|it| &it.policy);
         let auth = policy.and_then(|policy| policy.external_auth.as_ref()?.service.as_ref());
-        let rules = self.effective_rules().iter();
-        rules.flat_map(|rule| &rule.backends).chain(auth)
+        self.effective_rules().iter().flat_map(|rule| &rule.backends).chain(auth)
     }
 }
 
 /// An object's creation time as a string that sorts chronologically.
 pub fn created(metadata: &ObjectMeta) -> String {
-    let created = metadata.creation_timestamp.as_ref();
-    created.map_or_else(String::new, |time| time.0.to_string())
+    metadata.creation_timestamp.as_ref().map_or_else(String::new, |time| time.0.to_string())
 }
 
 /// Matches requests, and says how to filter and forward them.

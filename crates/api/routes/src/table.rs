@@ -253,13 +253,11 @@ impl Candidate {
     }
 
     fn matches_decoded(&self, path: &[u8], case: Case) -> bool {
-        let pattern = self.pattern.as_ref();
-        pattern.is_none_or(|pattern| pattern.matches(path, case))
+        self.pattern.as_ref().is_none_or(|pattern| pattern.matches(path, case))
     }
 
     fn matches_conditions(&self, request: &Parts) -> bool {
-        let condition = self.condition();
-        condition.is_none_or(|expected| conditions_match(expected, request))
+        self.condition().is_none_or(|expected| conditions_match(expected, request))
     }
 
     fn restrictive_policy(&self) -> Option<&Arc<Policy>> {
@@ -304,8 +302,7 @@ fn matches_raw_path(expected: &PathMatch, path: &str) -> bool {
 
 /// Whether a request has the expected method, headers and query.
 fn conditions_match(expected: &Match, request: &Parts) -> bool {
-    let method = expected.method.as_deref();
-    method.is_none_or(|method| method == request.method.as_str())
+    expected.method.as_deref().is_none_or(|method| method == request.method.as_str())
         && expected.headers.iter().all(|header| header_matches(request, header))
         && expected.query.iter().all(|expected| query_matches(request, expected))
 }

@@ -245,8 +245,7 @@ impl CustomKind {
     }
 
     pub(crate) fn scale_of(&self, object: &Value) -> Result<Value, scale::Error> {
-        let paths = self.scale.as_ref().ok_or(scale::Error::NoSubresource)?;
-        paths.to_scale(object)
+        self.scale.as_ref().ok_or(scale::Error::NoSubresource)?.to_scale(object)
     }
 
     pub(crate) fn apply_scale(

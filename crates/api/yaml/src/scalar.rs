@@ -150,8 +150,7 @@ fn integer(text: &str) -> Option<Scalar> {
 /// A number that is too large, such as the commit `1e9999`, is a string. So are `-inf` and `+nan`,
 /// which Rust would parse.
 fn float(text: &str) -> Option<Scalar> {
-    let number = text.parse::<f64>().ok();
-    number.filter(|it| it.is_finite()).map(Scalar::Float)
+    text.parse::<f64>().ok().filter(|it| it.is_finite()).map(Scalar::Float)
 }
 
 /// Formats a float key like Go's `%g`, with the fewest digits.

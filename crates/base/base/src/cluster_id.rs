@@ -13,6 +13,5 @@ pub fn generation(cluster_id: &str) -> u64 {
     let Some((_, suffix)) = cluster_id.split_once('+') else {
         return 0;
     };
-    let recorded = suffix.split_once('-').and_then(|(it, _)| it.parse().ok());
-    recorded.unwrap_or(1)
+    suffix.split_once('-').and_then(|(it, _)| it.parse().ok()).unwrap_or(1)
 }

@@ -21,8 +21,7 @@ pub fn read(path: &Path) -> Result<String> {
 pub fn read_verbatim(path: &Path) -> Result<String> {
     let failed = || format!("cannot read {}", path.display());
     let bytes = fs::read(path).with_context(failed)?;
-    let text = String::from_utf8(bytes).ok();
-    text.context("it is not UTF-8 text").with_context(failed)
+    String::from_utf8(bytes).ok().context("it is not UTF-8 text").with_context(failed)
 }
 
 /// A YAML error with its position, but without the surrounding lines of the file, which may hold

@@ -150,18 +150,15 @@ impl Decoder {
     ) -> Result<(), Error> {
         let depth = descend(depth)?;
         let (mut key, mut value) = (String::new(), None);
-        let mut decode_map_entry = Reader::new(raw.bytes(field.name)?);
-        while let Some((number, raw)) = decode_map_entry.next()? {
+        let mut entry = Reader::new(raw.bytes(field.name)?);
+        while let Some((number, raw)) = entry.next()? {
             match number {
                 1 => key = raw.text(field.name)?,
                 2 => value = Some(raw),
                 _ => {}
             }
         }
-        let value = match value {
-            Some(raw) => self.content(field, raw, depth)?,
-            None => self.content(field, empty(&field.content), depth)?,
-        };
+        let value = self.content(field, value.unwrap_or_else(|| empty(&field.content)), depth)?;
         if let Value::Object(entries) = field_mut(into, field.name, || Map::new().into()) {
             entries.insert(key, value);
         }

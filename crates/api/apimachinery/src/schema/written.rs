@@ -149,8 +149,7 @@ fn complete_struct(object: &Object, fields: &mut Map<String, Value>) {
 /// Like `str::cmp`, but saves the call of `memcmp` if the first bytes differ, as they do for most
 /// names.
 fn compare(a: &str, b: &str) -> Ordering {
-    let first = a.as_bytes().first().cmp(&b.as_bytes().first());
-    first.then_with(|| a.cmp(b))
+    a.as_bytes().first().cmp(&b.as_bytes().first()).then_with(|| a.cmp(b))
 }
 
 #[cfg(test)]

@@ -52,8 +52,7 @@ fn find<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a>
         return no_such_overload();
     };
     let found = with_regex(context, text, pattern, |pattern| {
-        let found = pattern.find(text);
-        found.map_or_else(String::new, |found| found.as_str().to_owned())
+        pattern.find(text).map_or_else(String::new, |found| found.as_str().to_owned())
     })?;
     Ok(Value::string(found))
 }

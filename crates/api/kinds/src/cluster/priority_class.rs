@@ -77,8 +77,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 
 /// The value of the system class with this name.
 fn system_priority(name: &str) -> Option<i32> {
-    let class = SYSTEM_CLASSES.iter().find(|class| class.0 == name);
-    class.map(|(_, value, _)| *value)
+    SYSTEM_CLASSES.iter().find(|class| class.0 == name).map(|(_, value, _)| *value)
 }
 
 fn is_default(class: &Value) -> bool {

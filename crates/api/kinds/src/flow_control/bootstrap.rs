@@ -186,8 +186,7 @@ fn accounts(names: &[&str]) -> Value {
 }
 
 fn concat(one: Value, other: Value) -> Value {
-    let lists = [one, other].into_iter();
-    lists.flat_map(|list| list.as_array().cloned().unwrap_or_default()).collect()
+    [one, other].into_iter().flat_map(|list| list.as_array().cloned().unwrap_or_default()).collect()
 }
 
 fn rule(verbs: &[&str], group: &str, resources: &[&str], cluster_scope: bool) -> Value {

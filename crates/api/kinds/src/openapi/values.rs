@@ -96,8 +96,7 @@ static VALUES: &[(&[&str], &[&str])] = &[
 pub(super) fn enum_values(definition: &str, field: &str) -> Option<&'static [&'static str]> {
     let name = definition.strip_prefix("io.k8s.api.")?;
     let is_field = |candidate: &&str| candidate.rsplit_once('.') == Some((name, field));
-    let row = VALUES.iter().find(|(_, fields)| fields.iter().any(is_field));
-    row.map(|(values, _)| *values)
+    VALUES.iter().find(|(_, fields)| fields.iter().any(is_field)).map(|(values, _)| *values)
 }
 
 #[cfg(test)]

@@ -218,8 +218,7 @@ fn windows_user_name(name: &str) -> Vec<String> {
     if user.contains(|c| RESERVED.contains(c)) {
         problems.push(format!("User cannot contain the following characters: {RESERVED}"));
     }
-    let problems = problems.iter();
-    problems.map(|problem| format!("runAsUserName's {problem}")).collect()
+    problems.iter().map(|problem| format!("runAsUserName's {problem}")).collect()
 }
 
 /// Whether `domain` is a NetBIOS name or a DNS name.

@@ -16,8 +16,7 @@ use serde_json::{Map, Value};
 /// the pod has any of its own.
 pub fn default(spec: &mut Fields) {
     let is_set = |resources: &Fields, list: &str| {
-        let amounts = resources.get(list).and_then(Value::as_object);
-        amounts.is_some_and(|amounts| !amounts.is_empty())
+        resources.get(list).and_then(Value::as_object).is_some_and(|amounts| !amounts.is_empty())
     };
     let Some(resources) = child_mut(spec, "resources") else {
         return;

@@ -215,8 +215,7 @@ fn seccomp(pod: &PodView<'_>) -> CheckResult {
         return None;
     }
     let implicit = container_names_where(pod.spec, |container| {
-        let profile = container.security.and_then(|context| context.seccomp_profile.as_ref());
-        profile.is_none()
+        container.security.and_then(|context| context.seccomp_profile.as_ref()).is_none()
     });
     if implicit.is_empty() {
         return None;

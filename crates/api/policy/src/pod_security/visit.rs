@@ -55,8 +55,7 @@ pub fn container_names_where<'a>(
     spec: &'a PodSpec,
     predicate: impl Fn(&ContainerView<'a>) -> bool,
 ) -> Vec<&'a str> {
-    let all = containers(spec);
-    all.filter(|container| predicate(container)).map(|container| container.name).collect()
+    containers(spec).filter(predicate).map(|container| container.name).collect()
 }
 
 /// Formats items as `"a", "b"`.
@@ -77,14 +76,14 @@ pub fn describe_containers(names: &[&str]) -> String {
 
 /// Names the offenders, such as `pod and container "a"`, or returns `None` if there are none.
 pub fn describe_offenders(pod: bool, containers: &[&str]) -> Option<String> {
-    let mut describe_offenders = Vec::new();
+    let mut offenders = Vec::new();
     if pod {
-        describe_offenders.push("pod".to_owned());
+        offenders.push("pod".to_owned());
     }
     if !containers.is_empty() {
-        describe_offenders.push(describe_containers(containers));
+        offenders.push(describe_containers(containers));
     }
-    (!describe_offenders.is_empty()).then(|| describe_offenders.join(" and "))
+    (!offenders.is_empty()).then(|| offenders.join(" and "))
 }
 
 pub const fn plural<'a>(count: usize, singular: &'a str, plural_form: &'a str) -> &'a str {

@@ -167,6 +167,5 @@ fn class_of(claim: &PersistentVolumeClaim) -> Option<&str> {
     let annotations = claim.metadata.annotations.as_ref();
     let annotated = annotations.and_then(|annotations| annotations.get(CLASS_ANNOTATION));
     let named = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref());
-    let class = annotated.or(named).map(String::as_str);
-    class.filter(|class| !class.is_empty())
+    annotated.or(named).map(String::as_str).filter(|class| !class.is_empty())
 }

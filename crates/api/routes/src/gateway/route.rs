@@ -121,8 +121,7 @@ fn attach(
 ) -> Result<Vec<(String, Listener)>, ConditionReason> {
     let all = listeners(gateway, resolver);
     let is_selected = |listener: &&ListenerState<'_>| {
-        let section = parent.section_name.as_ref();
-        section.is_none_or(|name| *name == listener.spec.name)
+        parent.section_name.as_ref().is_none_or(|name| *name == listener.spec.name)
             && parent.port.is_none_or(|port| port == listener.spec.port)
     };
     let selected: Vec<_> = all.iter().filter(is_selected).collect();

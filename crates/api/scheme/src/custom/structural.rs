@@ -85,8 +85,7 @@ impl Pattern {
     /// Whether a string matches. An invalid pattern allows everything.
     pub(crate) fn allows(&self, text: &str) -> bool {
         let compile = || pattern::compile_stored(&self.source).ok();
-        let compiled = self.compiled.get_or_init(compile).as_ref();
-        compiled.is_none_or(|regex| regex.is_match(text))
+        self.compiled.get_or_init(compile).as_ref().is_none_or(|regex| regex.is_match(text))
     }
 }
 

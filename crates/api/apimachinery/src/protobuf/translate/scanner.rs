@@ -41,8 +41,7 @@ impl<'a> Scanner<'a> {
 
     #[inline]
     pub fn peek(&self) -> Result<u8, Declined> {
-        let byte = self.json.as_bytes().get(self.position);
-        byte.copied().ok_or(Declined)
+        self.json.as_bytes().get(self.position).copied().ok_or(Declined)
     }
 
     /// Moves past a value that is known to come next, and to have this length.

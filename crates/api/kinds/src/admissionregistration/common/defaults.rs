@@ -43,6 +43,5 @@ pub fn default_webhook(webhook: &mut Fields) {
 }
 
 pub fn webhooks_mut(configuration: &mut Value) -> impl Iterator<Item = &mut Fields> {
-    let fields = configuration.as_object_mut();
-    fields.into_iter().flat_map(|fields| items_mut(fields, "webhooks"))
+    configuration.as_object_mut().into_iter().flat_map(|fields| items_mut(fields, "webhooks"))
 }

@@ -188,10 +188,8 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
 /// `storageClassName` may be set once if there was no class, or to the value of the deprecated
 /// annotation. Except for that migration, the annotation is immutable.
 fn class_may_change(errors: &mut Errors, new: &Value, old: &Value) -> bool {
-    let annotation = |object: &Value| {
-        let class = Meta::new(object).annotation(CLASS_ANNOTATION);
-        class.map(str::to_owned)
-    };
+    let annotation =
+        |object: &Value| Meta::new(object).annotation(CLASS_ANNOTATION).map(str::to_owned);
     let (class, previous) = (annotation(new), annotation(old));
     let field = text(new, "/spec/storageClassName");
     let had_field = !text(old, "/spec/storageClassName").is_empty();

@@ -32,8 +32,7 @@ pub(super) fn apply(stored: &mut Value, requested: &mut Value) {
         }
         let is_same = |(a, b): (&Value, &Value)| a["name"] == b["name"];
         let merged: Vec<Value> = if new.iter().zip(old).all(is_same) {
-            let pairs = new.iter().zip(old);
-            pairs.map(|(new, old)| resized(old, new)).collect()
+            new.iter().zip(old).map(|(new, old)| resized(old, new)).collect()
         } else {
             new.to_vec()
         };

@@ -162,8 +162,7 @@ fn summarize_containers(status: &PodStatus, summary: &mut Summary) {
 }
 
 fn waiting_reason(state: &ContainerState) -> &str {
-    let waiting = state.waiting.as_ref();
-    waiting.map_or("", |waiting| waiting.reason.or_empty())
+    state.waiting.as_ref().map_or("", |waiting| waiting.reason.or_empty())
 }
 
 fn termination_reason(state: &ContainerState) -> String {

@@ -30,8 +30,7 @@ pub fn warnings(secret: &Value, _: Option<&Value>) -> Vec<String> {
 
 fn blocks(base64: &str) -> Vec<Pem> {
     let bytes = STANDARD.decode(base64).unwrap_or_default();
-    let blocks = Pem::iter_from_buffer(&bytes);
-    blocks.map_while(Result::ok).collect()
+    Pem::iter_from_buffer(&bytes).map_while(Result::ok).collect()
 }
 
 fn check(certificates: &[Pem], keys: &[Pem]) -> Result<(), &'static str> {

@@ -174,8 +174,7 @@ fn keep_allocated(new: &mut Value, old: &Value) {
 }
 
 fn node_ports(service: &Value) -> impl Iterator<Item = i64> {
-    let ports = list(service, "/spec/ports");
-    ports.iter().map(|port| int(port, "/nodePort"))
+    list(service, "/spec/ports").iter().map(|port| int(port, "/nodePort"))
 }
 
 fn keep_node_ports(new: &mut Value, old: &Value) {

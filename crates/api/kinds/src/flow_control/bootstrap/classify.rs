@@ -70,8 +70,7 @@ impl Schema {
 /// Sorts schemas into matching order: by precedence, then by name.
 pub fn sort(schemas: &mut [Schema]) {
     schemas.sort_by(|one, other| {
-        let order = one.precedence.cmp(&other.precedence);
-        order.then_with(|| one.name.cmp(&other.name))
+        one.precedence.cmp(&other.precedence).then_with(|| one.name.cmp(&other.name))
     });
 }
 

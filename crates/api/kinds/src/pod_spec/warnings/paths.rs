@@ -22,8 +22,7 @@ impl File<'_> {
     /// Whether the paths are equal, or one is a parent directory of the other.
     fn overlaps(&self, other: &File<'_>) -> bool {
         let is_below = |path: &str, folder: &str| {
-            let rest = path.strip_prefix(folder);
-            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+            path.strip_prefix(folder).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         };
         is_below(self.path, other.path) || is_below(other.path, self.path)
     }

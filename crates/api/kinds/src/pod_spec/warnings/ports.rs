@@ -24,8 +24,7 @@ impl PortEntry<'_> {
         let (list, container, port) = self.position;
         let list = spec.child(list);
         let container = list.index(container);
-        let ports = container.child("ports");
-        ports.index(port).to_string()
+        container.child("ports").index(port).to_string()
     }
 }
 
