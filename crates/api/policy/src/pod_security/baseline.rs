@@ -19,11 +19,20 @@ pub(super) const CHECKS: &[Check] = &[
     check("hostProbesAndHostLifecycle", &[(34, hosts)]),
     check("privileged", &[(0, privileged)]),
     check("procMount", &[(0, proc_mount), (35, proc_mount_35)]),
-    check("seLinuxOptions", &[(0, selinux_0), (31, selinux_31)]),
+    check(
+        "seLinuxOptions",
+        &[(0, |pod| selinux(pod, &SELINUX_TYPES[..4])), (31, |pod| selinux(pod, &SELINUX_TYPES))],
+    ),
     check("seccompProfile_baseline", &[(0, seccomp_annotations), (19, seccomp)]),
     check(
         "sysctls",
-        &[(0, sysctls_0), (27, sysctls_27), (29, sysctls_29), (32, sysctls_32), (37, sysctls_37)],
+        &[
+            (0, |pod| sysctls(pod, &SYSCTLS[..5])),
+            (27, |pod| sysctls(pod, &SYSCTLS[..6])),
+            (29, |pod| sysctls(pod, &SYSCTLS[..10])),
+            (32, |pod| sysctls(pod, &SYSCTLS[..12])),
+            (37, |pod| sysctls(pod, &SYSCTLS)),
+        ],
     ),
     check("windowsHostProcess", &[(0, host_process)]),
 ];
@@ -250,14 +259,6 @@ pub(super) fn has_user_namespace(spec: &PodSpec) -> bool {
 const SELINUX_TYPES: [&str; 5] =
     ["", "container_t", "container_init_t", "container_kvm_t", "container_engine_t"];
 
-fn selinux_0(pod: &PodView<'_>) -> CheckResult {
-    selinux(pod, &SELINUX_TYPES[..4])
-}
-
-fn selinux_31(pod: &PodView<'_>) -> CheckResult {
-    selinux(pod, &SELINUX_TYPES)
-}
-
 fn selinux(pod: &PodView<'_>, allowed: &[&str]) -> CheckResult {
     let bad_type = |options: &SELinuxOptions| {
         let kind = options.type_.clone().unwrap_or_default();
@@ -363,26 +364,6 @@ const SYSCTLS: [&str; 14] = [
     "net.ipv4.tcp_slow_start_after_idle",
     "net.ipv4.tcp_notsent_lowat",
 ];
-
-fn sysctls_0(pod: &PodView<'_>) -> CheckResult {
-    sysctls(pod, &SYSCTLS[..5])
-}
-
-fn sysctls_27(pod: &PodView<'_>) -> CheckResult {
-    sysctls(pod, &SYSCTLS[..6])
-}
-
-fn sysctls_29(pod: &PodView<'_>) -> CheckResult {
-    sysctls(pod, &SYSCTLS[..10])
-}
-
-fn sysctls_32(pod: &PodView<'_>) -> CheckResult {
-    sysctls(pod, &SYSCTLS[..12])
-}
-
-fn sysctls_37(pod: &PodView<'_>) -> CheckResult {
-    sysctls(pod, &SYSCTLS)
-}
 
 fn sysctls(pod: &PodView<'_>, allowed: &[&str]) -> CheckResult {
     let security = pod.spec.security_context.as_ref();
