@@ -52,7 +52,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         prepare_status,
         prepare_delete: naming::prepare_delete,
         validate: validate::validate,
-        validate_status: validate::validate_status,
+        validate_status: |new, _| validate::validate_status(new),
         warnings: warnings::warnings,
         row,
         ..Hooks::NONE

@@ -3,7 +3,7 @@
 //! restricted.
 
 use kontiki_apimachinery::field_error::{FieldError, MAX_ERRORS};
-use kontiki_apimachinery::json::lenient::{items, text};
+use kontiki_apimachinery::json::lenient::{fields, items, text};
 use kontiki_apimachinery::pattern::{MAX_PROGRAM_BYTES, compile};
 use serde_json::{Value, json};
 
@@ -59,8 +59,7 @@ fn validate_invariants(path: &str, schema: &Value, level: Level, errors: &mut Ve
             errors.push(FieldError::invalid(child(keyword), true, detail));
         }
     }
-    let (any_of, all_of) = int_or_string_patterns(schema);
-    validate_value_rules(path, schema, (any_of, all_of), errors);
+    validate_value_rules(path, schema, int_or_string_patterns(schema), errors);
     if is_embedded && kind != "object" {
         let detail = "must be object if x-kubernetes-embedded-resource is true";
         errors.push(match kind {
@@ -97,13 +96,8 @@ fn validate_children(path: &str, schema: &Value, level: Level, errors: &mut Vec<
     if let Some(child_schema @ Value::Object(_)) = schema.get("items") {
         validate_invariants(&format!("{path}.items"), child_schema, Level::Item, errors);
     }
-    for (name, child_schema) in schema["properties"].as_object().into_iter().flatten() {
-        validate_invariants(
-            &format!("{path}.properties[{name}]"),
-            child_schema,
-            Level::Field,
-            errors,
-        );
+    for (name, property) in fields(&schema["properties"]) {
+        validate_invariants(&format!("{path}.properties[{name}]"), property, Level::Field, errors);
     }
     let additional = &schema["additionalProperties"];
     let child_path = format!("{path}.additionalProperties");
@@ -122,16 +116,11 @@ fn validate_children(path: &str, schema: &Value, level: Level, errors: &mut Vec<
 /// `generateName`.
 fn metadata(path: &str, schema: &Value, level: Level, errors: &mut Vec<FieldError>) {
     for keyword in ["kind", "apiVersion"] {
-        if let Some(child_schema) = schema["properties"]
-            .get(keyword)
-            .filter(|child_schema| text(&child_schema["type"]) != "string")
+        if let Some(property) = schema["properties"].get(keyword)
+            && property["type"] != "string"
         {
             let child_path = format!("{path}.properties[{keyword}].type");
-            errors.push(FieldError::invalid(
-                child_path,
-                text(&child_schema["type"]),
-                "must be string",
-            ));
+            errors.push(FieldError::invalid(child_path, text(&property["type"]), "must be string"));
         }
     }
     let Some(child_schema) = schema["properties"].get("metadata") else {
@@ -145,17 +134,10 @@ fn metadata(path: &str, schema: &Value, level: Level, errors: &mut Vec<FieldErro
     if level != Level::Root {
         return;
     }
-    let names_only = |properties: &Value| {
-        properties
-            .as_object()
-            .is_none_or(|all| all.keys().all(|name| name == "name" || name == "generateName"))
-    };
-    let is_bare = child_schema.as_object().into_iter().flatten().all(|(keyword, value)| {
-        match keyword.as_str() {
-            "type" | "default" | "example" | "externalDocs" => true,
-            "properties" => names_only(value),
-            _ => value.is_null(),
-        }
+    let is_bare = fields(child_schema).all(|(keyword, value)| match keyword.as_str() {
+        "type" | "default" | "example" | "externalDocs" => true,
+        "properties" => fields(value).all(|(name, _)| name == "name" || name == "generateName"),
+        _ => value.is_null(),
     });
     if !is_bare {
         let detail = "must not specify anything other than name and generateName, but metadata is implicitly specified";
@@ -182,7 +164,7 @@ fn validate_value_rules(
         if keyword == "anyOf" && skips_any_of {
             continue;
         }
-        for (idx, child_schema) in schema[keyword].as_array().into_iter().flatten().enumerate() {
+        for (idx, child_schema) in items(&schema[keyword]).iter().enumerate() {
             let skips = keyword == "allOf" && idx == 0 && skips_all_of;
             validate_nested(&format!("{path}.{keyword}[{idx}]"), child_schema, skips, errors);
         }
@@ -208,7 +190,7 @@ fn validate_nested(path: &str, schema: &Value, skips_any_of: bool, errors: &mut 
     if let Some(child_schema @ Value::Object(_)) = schema.get("items") {
         validate_nested(&format!("{path}.items"), child_schema, false, errors);
     }
-    for (name, child_schema) in schema["properties"].as_object().into_iter().flatten() {
+    for (name, child_schema) in fields(&schema["properties"]) {
         let child_path = format!("{path}.properties[{name}]");
         validate_nested(&child_path, child_schema, false, errors);
         if name == "metadata" {
@@ -254,40 +236,29 @@ fn require_specified(
     errors: &mut Vec<FieldError>,
 ) {
     require_alternatives_specified(child_path, shape_path, child_schema, shape, errors);
-    for (name, child_schema) in child_schema["properties"].as_object().into_iter().flatten() {
+    for (name, property) in fields(&child_schema["properties"]) {
         if errors.len() >= MAX_ERRORS {
             return;
         }
-        let validate_children = format!("{shape_path}.properties[{name}]");
+        let child_path = format!("{child_path}.properties[{name}]");
+        let shape_path = format!("{shape_path}.properties[{name}]");
         match shape["properties"].get(name) {
-            Some(shape) => {
-                let child_path = format!("{child_path}.properties[{name}]");
-                require_specified(&child_path, &validate_children, child_schema, shape, errors);
-            }
-            None => {
-                let detail = format!("because it is defined in {child_path}.properties[{name}]");
-                errors.push(FieldError::required(validate_children, detail));
-            }
+            Some(shape) => require_specified(&child_path, &shape_path, property, shape, errors),
+            None => errors.push(unspecified(&child_path, &shape_path)),
         }
     }
-    if let Some(child_schema @ Value::Object(_)) = child_schema.get("items") {
-        let validate_children = format!("{shape_path}.items");
-        match shape.get("items") {
-            Some(shape @ Value::Object(_)) => {
-                require_specified(
-                    &format!("{child_path}.items"),
-                    &validate_children,
-                    child_schema,
-                    shape,
-                    errors,
-                );
-            }
-            _ => {
-                let detail = format!("because it is defined in {child_path}.items");
-                errors.push(FieldError::required(validate_children, detail));
-            }
+    if let Some(item @ Value::Object(_)) = child_schema.get("items") {
+        let child_path = format!("{child_path}.items");
+        let shape_path = format!("{shape_path}.items");
+        match shape.get("items").filter(|shape| shape.is_object()) {
+            Some(shape) => require_specified(&child_path, &shape_path, item, shape, errors),
+            None => errors.push(unspecified(&child_path, &shape_path)),
         }
     }
+}
+
+fn unspecified(child_path: &str, shape_path: &str) -> FieldError {
+    FieldError::required(shape_path, format!("because it is defined in {child_path}"))
 }
 
 fn require_alternatives_specified(
@@ -298,16 +269,9 @@ fn require_alternatives_specified(
     errors: &mut Vec<FieldError>,
 ) {
     for keyword in ["anyOf", "allOf", "oneOf"] {
-        for (idx, child_schema) in
-            child_schema[keyword].as_array().into_iter().flatten().enumerate()
-        {
-            require_specified(
-                &format!("{child_path}.{keyword}[{idx}]"),
-                shape_path,
-                child_schema,
-                shape,
-                errors,
-            );
+        for (idx, alternative) in items(&child_schema[keyword]).iter().enumerate() {
+            let child_path = format!("{child_path}.{keyword}[{idx}]");
+            require_specified(&child_path, shape_path, alternative, shape, errors);
         }
     }
     if let Some(child_schema @ Value::Object(_)) = child_schema.get("not") {

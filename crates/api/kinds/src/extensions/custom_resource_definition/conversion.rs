@@ -51,7 +51,7 @@ fn validate_review_versions(errors: &mut Errors, versions: &[Value]) {
     }
     let mut seen = BTreeSet::new();
     for (path, version) in VERSIONS.items(versions) {
-        let version = version.as_str().unwrap_or_default();
+        let version = text(version);
         if seen.insert(version) {
             errors.check(path, version, dns1035_label);
         } else {

@@ -2,8 +2,10 @@
 //! `x-kubernetes-list-map-keys` and `x-kubernetes-map-type`.
 
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::json::lenient::text;
+use kontiki_apimachinery::json::lenient::{self, text};
 use serde_json::Value;
+
+const KEYS: &str = "x-kubernetes-list-map-keys";
 
 /// Requires the schema's type to be `expected` because it uses `keyword`.
 fn require_type(path: &str, schema: &Value, expected: &str, keyword: &str) -> Option<FieldError> {
@@ -31,10 +33,9 @@ pub(super) fn validate_map_type(path: &str, schema: &Value, errors: &mut Vec<Fie
 
 pub(super) fn validate_list_type(path: &str, schema: &Value, errors: &mut Vec<FieldError>) {
     const KEYWORD: &str = "x-kubernetes-list-type";
-    const KEYS: &str = "x-kubernetes-list-map-keys";
     let specified = schema[KEYWORD].as_str();
     let field_path = format!("{path}.{KEYWORD}");
-    let keys = schema[KEYS].as_array().map_or(&[][..], Vec::as_slice);
+    let keys = lenient::items(&schema[KEYS]);
     if let Some(specified) = specified {
         errors.extend(require_type(path, schema, "array", KEYWORD));
         if !matches!(specified, "atomic" | "set" | "map") {
@@ -68,7 +69,6 @@ fn validate_map_list_items(
     keys: &[Value],
     errors: &mut Vec<FieldError>,
 ) {
-    const KEYS: &str = "x-kubernetes-list-map-keys";
     let field_path = format!("{path}.{KEYS}");
     if keys.is_empty() {
         let detail = "must not be empty if x-kubernetes-list-type is map";
@@ -108,8 +108,8 @@ fn validate_map_list_items(
             let detail = "this property is in x-kubernetes-list-map-keys, so it cannot be nullable";
             errors.push(FieldError::forbidden(format!("{child}.nullable"), detail));
         }
-        let required = items["required"].as_array().into_iter().flatten();
-        if subschema.get("default").is_none() && !required.into_iter().any(|name| name == key) {
+        let required = lenient::items(&items["required"]);
+        if subschema.get("default").is_none() && !required.iter().any(|name| name == key) {
             let detail = "this property is in x-kubernetes-list-map-keys, so it must have a default or be a required property";
             errors.push(FieldError::required(format!("{child}.default"), detail));
         }
@@ -117,17 +117,12 @@ fn validate_map_list_items(
 }
 
 fn validate_set_items(path: &str, items: &Value, errors: &mut Vec<FieldError>) {
-    let (keyword, detail) = match text(&items["type"]) {
-        "array" => (
-            "x-kubernetes-list-type",
-            "must be atomic as item of a list with x-kubernetes-list-type=set",
-        ),
-        "object" => (
-            "x-kubernetes-map-type",
-            "must be atomic as item of a list with x-kubernetes-list-type=set",
-        ),
+    let keyword = match text(&items["type"]) {
+        "array" => "x-kubernetes-list-type",
+        "object" => "x-kubernetes-map-type",
         _ => return,
     };
+    let detail = "must be atomic as item of a list with x-kubernetes-list-type=set";
     let field_path = format!("{path}.items.{keyword}");
     match items[keyword].as_str() {
         Some("atomic") => {}

@@ -10,28 +10,25 @@ use super::joined_error;
 const MIXED_CASE: &str = "may have mixed case, but should otherwise match: ";
 
 /// `metadata.name` must be `<plural>.<group>`.
-pub(super) fn validate_object_name(definition: &Value) -> Vec<FieldError> {
-    let name = definition["metadata"]["name"].as_str().unwrap_or_default();
+pub(super) fn validate_object_name(definition: &Value) -> Option<FieldError> {
+    let name = text(&definition["metadata"]["name"]);
     let spec = &definition["spec"];
     let expected = format!("{}.{}", text(&spec["names"]["plural"]), text(&spec["group"]));
     let detail = "must be spec.names.plural+\".\"+spec.group";
-    let error = || FieldError::invalid("metadata.name", name, detail);
-    (!name.is_empty() && name != expected).then(error).into_iter().collect()
+    (!name.is_empty() && name != expected)
+        .then(|| FieldError::invalid("metadata.name", name, detail))
 }
 
 pub(super) fn validate_group(spec: &Value) -> Option<FieldError> {
     let path = "spec.group";
-    match text(&spec["group"]) {
-        "" => Some(FieldError::required(path, "")),
-        group => {
-            let messages = dns1123_subdomain(group);
-            let dotless = || {
-                let detail = "should be a domain with at least one dot";
-                (!group.contains('.')).then(|| FieldError::invalid(path, group, detail))
-            };
-            joined_error(path.to_owned(), group, &messages, "").or_else(dotless)
-        }
+    let group = text(&spec["group"]);
+    if group.is_empty() {
+        return Some(FieldError::required(path, ""));
     }
+    joined_error(path.to_owned(), group, &dns1123_subdomain(group), "").or_else(|| {
+        let detail = "should be a domain with at least one dot";
+        (!group.contains('.')).then(|| FieldError::invalid(path, group, detail))
+    })
 }
 
 /// Validates `spec.names`: required names and their format.

@@ -3,7 +3,7 @@
 //! valid.
 
 use kontiki_apimachinery::field_error::{FieldError, MAX_ERRORS};
-use kontiki_apimachinery::json::lenient::text;
+use kontiki_apimachinery::json::lenient::{fields, items, text};
 use kontiki_apimachinery::schema::DROPPED_IF_EMPTY;
 use kontiki_scheme::custom::structural::Structural;
 use kontiki_scheme::custom::{rules, structural_validation};
@@ -100,12 +100,11 @@ pub(super) fn drop_empty_keywords(schema: &mut Value, is_root_with_status: bool)
 /// Whether `has` is true for a schema or any schema in it. Parents are visited before their
 /// children.
 pub(super) fn any_schema<'s>(schema: &'s Value, has: &mut impl FnMut(&'s Value) -> bool) -> bool {
-    let properties = schema["properties"].as_object().into_iter().flatten();
-    let alternatives = ["allOf", "anyOf", "oneOf"].map(|keyword| schema[keyword].as_array());
+    let alternatives = ["allOf", "anyOf", "oneOf"].map(|keyword| items(&schema[keyword]));
     let mut children = (["items", "additionalProperties", "not"].into_iter())
         .filter_map(|keyword| schema.get(keyword))
-        .chain(alternatives.into_iter().flatten().flatten())
-        .chain(properties.map(|(_, property)| property));
+        .chain(alternatives.into_iter().flatten())
+        .chain(fields(&schema["properties"]).map(|(_, property)| property));
     has(schema) || children.any(|child| any_schema(child, has))
 }
 
@@ -132,8 +131,7 @@ fn is_set(schema: &Value, keyword: &str) -> bool {
 }
 
 fn has_unsupported_keyword(schema: &Value) -> bool {
-    schema["items"].as_array().is_some_and(|items| !items.is_empty())
-        || UNSUPPORTED.iter().any(|keyword| is_set(schema, keyword))
+    !items(&schema["items"]).is_empty() || UNSUPPORTED.iter().any(|keyword| is_set(schema, keyword))
 }
 
 fn validate_root_with_status(path: &str, schema: &Value) -> Option<FieldError> {
@@ -216,7 +214,7 @@ impl Walk {
     fn children(&mut self, path: &str, schema: &Value, position: Position<'_>) {
         let child = Position { is_root: false, ..position };
         let is_resource = position.is_root || schema["x-kubernetes-embedded-resource"] == true;
-        for (name, property) in schema["properties"].as_object().into_iter().flatten() {
+        for (name, property) in fields(&schema["properties"]) {
             let is_meta = is_resource && META_FIELDS.contains(&name.as_str());
             let meta_field =
                 position.meta_field.or(is_meta.then_some((name.as_str(), position.is_root)));
@@ -237,7 +235,7 @@ impl Walk {
         }
         let nested = Position { compiles_rules: false, ..child };
         for keyword in ["allOf", "anyOf", "oneOf"] {
-            for (idx, alternative) in schema[keyword].as_array().into_iter().flatten().enumerate() {
+            for (idx, alternative) in items(&schema[keyword]).iter().enumerate() {
                 self.schema(&format!("{path}.{keyword}[{idx}]"), alternative, nested);
             }
         }

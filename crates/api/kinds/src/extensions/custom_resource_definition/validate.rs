@@ -27,12 +27,8 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         errors.extend(validate_immutable_fields(new, old));
     }
     errors.extend(validate_approval(new, old));
-    errors.extend(validate_status_fields(new));
+    errors.extend(validate_status(new));
     errors
-}
-
-pub(super) fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
-    validate_status_fields(new)
 }
 
 fn validate_spec(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -78,7 +74,7 @@ fn validate_immutable_fields(new: &Value, old: &Value) -> Vec<FieldError> {
     changed.map(error).collect()
 }
 
-fn validate_status_fields(new: &Value) -> Vec<FieldError> {
+pub(super) fn validate_status(new: &Value) -> Vec<FieldError> {
     let status = &new["status"];
     let mut errors = names::validate_format("status.acceptedNames", &status["acceptedNames"]);
     let supported: BTreeSet<&str> =

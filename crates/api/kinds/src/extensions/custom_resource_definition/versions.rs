@@ -81,22 +81,18 @@ pub(super) fn validate(definition: &Value, old: Option<&Value>) -> Vec<FieldErro
 
 fn validate_names_and_storage(definition: &Value) -> Vec<FieldError> {
     let (mut errors, versions) = (Vec::new(), versions_of(definition));
-    let mut names: Vec<&str> = Vec::new();
+    let names: Vec<&str> = versions.iter().map(|version| text(&version["name"])).collect();
     for (idx, version) in versions.iter().enumerate() {
         let (name, path) = (text(&version["name"]), format!("spec.versions[{idx}]"));
         errors.extend(joined_error(format!("{path}.name"), name, &dns1035_label(name), ""));
         errors.extend(validate_deprecation_warning(&path, version));
-        names.push(name);
     }
     // Upstream's internal version repeats the first name in a field of its own.
     if let Some(first) = names.first().filter(|name| !name.is_empty()) {
         errors.extend(joined_error("spec.version".to_owned(), first, &dns1035_label(first), ""));
     }
     let versions_value = &definition["spec"]["versions"];
-    let name_count = names.len();
-    names.sort_unstable();
-    names.dedup();
-    if names.len() < name_count {
+    if names.iter().collect::<HashSet<_>>().len() < names.len() {
         let detail = "must contain unique version names";
         errors.push(FieldError::invalid("spec.versions", versions_value, detail));
     }
@@ -122,10 +118,9 @@ fn validate_deprecation_warning(path: &str, version: &Value) -> Option<FieldErro
     if warning.chars().count() > MAX_WARNING_CHARS {
         return invalid(format!("must be <= {MAX_WARNING_CHARS} characters long"));
     }
-    let unprintable = warning.char_indices().find(|(_, c)| c.is_control());
-    let (field_path, c) = unprintable?;
+    let (index, c) = warning.char_indices().find(|(_, c)| c.is_control())?;
     invalid(format!(
-        "must only contain printable UTF-8 characters; non-printable character U+{:04X} found at index {field_path}",
+        "must only contain printable UTF-8 characters; non-printable character U+{:04X} found at index {index}",
         c as u32
     ))
 }
@@ -212,11 +207,8 @@ fn validate_selectable_fields(base_path: &str, version: &Value) -> Vec<FieldErro
         let field = match field_path::resolve(schema, value, false) {
             Ok(field) => field,
             Err(error) => {
-                errors.push(FieldError::invalid(
-                    path,
-                    value,
-                    format!("is an invalid path: {error}"),
-                ));
+                let detail = format!("is an invalid path: {error}");
+                errors.push(FieldError::invalid(path, value, detail));
                 continue;
             }
         };
