@@ -29,9 +29,7 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, object: &Value, pointer: &
 fn validate_condition(errors: &mut Errors, path: &Path<'_>, value: &Value) {
     let status = text(value, "/status");
     validate_label_key(errors, path.child("type"), text(value, "/type"));
-    if !STATUSES.contains(&status) {
-        errors.not_supported(path.child("status"), status, STATUSES);
-    }
+    errors.one_of_if_set(path.child("status"), Some(status), STATUSES);
     if let Some(generation @ ..0) = value["observedGeneration"].as_i64() {
         let detail = "must be greater than or equal to zero";
         errors.invalid(path.child("observedGeneration"), generation, detail);

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::Meta;
 use crate::field_error::{FieldError, MAX_ERRORS, go_quote};
+use crate::json::lenient;
 use crate::meta::{FOREGROUND_FINALIZER, ORPHAN_FINALIZER};
 use crate::names::{self, NameRule};
 
@@ -156,7 +157,7 @@ fn validate_owners(owners: &[Value], path: &str) -> Vec<FieldError> {
         if errors.len() >= MAX_ERRORS {
             break;
         }
-        let text = |field: &str| owner.get(field).and_then(Value::as_str).unwrap_or_default();
+        let text = |field: &str| lenient::text(&owner[field]);
         let version = text("apiVersion");
         let version_is_empty = version.rsplit('/').next().is_none_or(str::is_empty);
         for (field, is_invalid, detail) in [
@@ -173,7 +174,7 @@ fn validate_owners(owners: &[Value], path: &str) -> Vec<FieldError> {
             let detail = "/v1, Kind=Event is disallowed from being an owner";
             errors.push(FieldError::invalid(path, owner, detail));
         }
-        if owner.get("controller").and_then(Value::as_bool) == Some(true) {
+        if owner["controller"] == true {
             let name = format!("{}/{}", text("kind"), text("name"));
             match &controller {
                 Some(first) => {
@@ -272,7 +273,7 @@ pub fn validate_managed_fields(meta: Meta<'_>) -> Vec<FieldError> {
             break;
         }
         let path = |field: &str| format!("metadata.managedFields[{idx}].{field}");
-        let text = |field: &str| entry.get(field).and_then(Value::as_str).unwrap_or_default();
+        let text = |field: &str| lenient::text(&entry[field]);
         let operation = text("operation");
         if !matches!(operation, "Apply" | "Update") {
             let detail = "must be `Apply` or `Update`";

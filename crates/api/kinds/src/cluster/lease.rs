@@ -2,9 +2,13 @@
 
 use k8s_openapi::api::coordination::v1::Lease;
 use kontiki_apimachinery::field_error::FieldError;
+use kontiki_apimachinery::field_path::Errors;
+use kontiki_apimachinery::json::text;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;
+
+use crate::validation::SPEC;
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "lease",
@@ -41,23 +45,16 @@ fn drop_coordination(lease: &mut Value, old: Option<&Value>) {
 
 fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let number = |field: &str| new.get("spec")?.get(field)?.as_i64();
-    let text = |field: &str| new.get("spec")?.get(field)?.as_str();
-    let mut errors = Vec::new();
+    let mut errors = Errors::default();
     if let Some(seconds) = number("leaseDurationSeconds").filter(|seconds| *seconds <= 0) {
-        let detail = "must be greater than 0";
-        errors.push(FieldError::invalid("spec.leaseDurationSeconds", seconds, detail));
+        errors.invalid(SPEC.child("leaseDurationSeconds"), seconds, "must be greater than 0");
     }
-    if let Some(transitions) = number("leaseTransitions").filter(|transitions| *transitions < 0) {
-        let detail = "must be greater than or equal to 0";
-        errors.push(FieldError::invalid("spec.leaseTransitions", transitions, detail));
-    }
-    if text("preferredHolder").is_some_and(|holder| !holder.is_empty())
-        && text("strategy").unwrap_or_default().is_empty()
-    {
+    errors.nonnegative_if_set(SPEC.child("leaseTransitions"), number("leaseTransitions"));
+    if !text(new, "/spec/preferredHolder").is_empty() && text(new, "/spec/strategy").is_empty() {
         let detail = "may only be specified if `strategy` is defined";
-        errors.push(FieldError::forbidden("spec.preferredHolder", detail));
+        errors.forbidden(SPEC.child("preferredHolder"), detail);
     }
-    errors
+    errors.0
 }
 
 fn row(object: &Value, _: u64) -> Vec<Value> {

@@ -107,11 +107,8 @@ fn validate_new_style(event: &Value) -> Vec<FieldError> {
 
 fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
     let age = |pointers: &[&str]| {
-        let first_set = pointers
-            .iter()
-            .filter_map(|pointer| object.pointer(pointer))
-            .find(|time| !time.is_null());
-        time::age(first_set, now_unix_ms)
+        let mut times = pointers.iter().filter_map(|pointer| object.pointer(pointer));
+        time::age(times.find(|time| !time.is_null()), now_unix_ms)
     };
     let first = ["/firstTimestamp", "/eventTime"];
     let last = ["/series/lastObservedTime", "/lastTimestamp", "/firstTimestamp", "/eventTime"];

@@ -123,19 +123,16 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors.extend(validate_pod_cidrs(new));
     let Some(old) = old else { return errors };
     for (field, supported) in [("podCIDRs", "podCIDR"), ("providerID", "providerID")] {
-        let value = |node: &Value| node.get("spec").and_then(|spec| spec.get(field)).cloned();
-        let old_value = value(old);
-        let is_set =
-            old_value.as_ref().is_some_and(|value| *value != json!([]) && *value != json!(""));
-        if is_set && old_value != value(new) {
+        let old_value = old["spec"].get(field);
+        let is_set = old_value.is_some_and(|value| *value != json!([]) && *value != json!(""));
+        if is_set && old_value != new["spec"].get(field) {
             let detail =
                 format!("node updates may not change {supported} except from \"\" to valid");
             errors.push(FieldError::forbidden(format!("spec.{field}"), detail));
         }
     }
     if text(new, "/spec/externalID") != text(old, "/spec/externalID") {
-        let detail = "may not be updated";
-        errors.push(FieldError::forbidden("spec.externalID", detail));
+        errors.push(FieldError::forbidden("spec.externalID", "may not be updated"));
     }
     errors
 }

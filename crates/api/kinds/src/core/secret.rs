@@ -60,8 +60,7 @@ fn default(object: &mut Value) {
     }
     let data = object_mut(fields.entry("data").or_insert_with(|| Map::new().into()));
     for (key, value) in texts {
-        let text = value.as_str().unwrap_or_default();
-        data.insert(key, STANDARD.encode(text).into());
+        data.insert(key, STANDARD.encode(text(&value)).into());
     }
 }
 
@@ -138,8 +137,7 @@ fn json_errors(base64: Option<&str>, key: &str) -> Vec<FieldError> {
 /// Rejects changes to `data_fields` and to `immutable` itself once it is set. Shared with
 /// ConfigMap.
 pub(crate) fn immutable_errors(new: &Value, old: &Value, data_fields: &[&str]) -> Vec<FieldError> {
-    let is_immutable =
-        |object: &Value| object.get("immutable").and_then(Value::as_bool) == Some(true);
+    let is_immutable = |object: &Value| object["immutable"] == true;
     if !is_immutable(old) {
         return Vec::new();
     }

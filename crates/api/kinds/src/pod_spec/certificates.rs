@@ -75,9 +75,7 @@ fn validate_certificate(errors: &mut Errors, path: &Path<'_>, source: &PodCertif
         path.child("userAnnotations"),
         source.user_annotations.as_ref(),
     );
-    if !KEY_TYPES.contains(&source.key_type.as_str()) {
-        errors.not_supported(path.child("keyType"), source.key_type.as_str(), KEY_TYPES);
-    }
+    errors.one_of_if_set(path.child("keyType"), Some(source.key_type.as_str()), KEY_TYPES);
     let (seconds_path, max_s) =
         (path.child("maxExpirationSeconds"), max_lifetime_s(&source.signer_name));
     match source.max_expiration_seconds {

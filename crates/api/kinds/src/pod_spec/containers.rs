@@ -143,8 +143,7 @@ fn validate_ephemeral_containers(
         .map(|container| container.name.as_str())
         .collect();
     let mut all_names = other_names.clone();
-    for (i, container) in spec.ephemeral_containers.or_empty().iter().enumerate() {
-        let path = path.index(i);
+    for (path, container) in path.items(spec.ephemeral_containers.or_empty()) {
         // An ephemeral container is a container with one more field, which decoding drops.
         let Some(as_container) = decode_field::<Container>(errors, path, &to_value(container))
         else {

@@ -82,24 +82,14 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
     let requests_path = path.child("requests");
     for (name, aggregate) in totals::container_totals(spec, |resources| resources.requests.as_ref())
     {
-        validate_covers_containers(
-            errors,
-            requests_path.key(&name),
-            requests.get(&name),
-            aggregate,
-            "requests",
-        );
+        let path = requests_path.key(&name);
+        validate_covers_containers(errors, path, requests.get(&name), aggregate, "requests");
     }
     let limits_path = path.child("limits");
     for (name, aggregate) in totals::container_totals(spec, |resources| resources.limits.as_ref()) {
         if is_hugepages(&name) {
-            validate_covers_containers(
-                errors,
-                limits_path.key(&name),
-                limits.get(&name),
-                aggregate,
-                "limits",
-            );
+            let path = limits_path.key(&name);
+            validate_covers_containers(errors, path, limits.get(&name), aggregate, "limits");
         }
     }
     validate_container_limits(errors, path, spec, limits);

@@ -8,6 +8,7 @@ use kontiki_apimachinery::names;
 
 use super::os;
 
+const PROFILE_TYPES: &[&str] = &["Localhost", "RuntimeDefault", "Unconfined"];
 /// The sysctls of the IPC namespace, besides `fs.mqueue.*`.
 const IPC_SYSCTLS: &[&str] = &[
     "kernel.msg",
@@ -47,12 +48,8 @@ pub fn validate_pod(
     ] {
         errors.one_of_if_set(path.child(name), value.as_deref(), supported);
     }
-    validate_profiles(
-        errors,
-        path,
-        context.seccomp_profile.as_ref(),
-        context.app_armor_profile.as_ref(),
-    );
+    validate_seccomp(errors, path, context.seccomp_profile.as_ref());
+    validate_app_armor(errors, path, context.app_armor_profile.as_ref());
     if let Some(options) = &context.windows_options {
         os::validate_windows_options(errors, &path.child("windowsOptions"), options);
     }
@@ -86,12 +83,8 @@ pub fn validate_container(
             reject(errors, "`capabilities.Add` CAP_SYS_ADMIN");
         }
     }
-    validate_profiles(
-        errors,
-        path,
-        context.seccomp_profile.as_ref(),
-        context.app_armor_profile.as_ref(),
-    );
+    validate_seccomp(errors, path, context.seccomp_profile.as_ref());
+    validate_app_armor(errors, path, context.app_armor_profile.as_ref());
     if let Some(options) = &context.windows_options {
         os::validate_windows_options(errors, &path.child("windowsOptions"), options);
     }
@@ -135,63 +128,58 @@ fn validate_sysctls(
     }
 }
 
-fn validate_profiles(
-    errors: &mut Errors,
-    field_path: &Path<'_>,
-    seccomp: Option<&SeccompProfile>,
-    app_armor: Option<&AppArmorProfile>,
-) {
-    const TYPES: &[&str] = &["Localhost", "RuntimeDefault", "Unconfined"];
-    if let Some(profile) = seccomp {
-        let field_path = field_path.child("seccompProfile");
-        let profile_path = field_path.child("localhostProfile");
-        match (profile.type_.as_str(), &profile.localhost_profile) {
-            ("Localhost", None) => {
-                errors.required(profile_path, "must be set when seccomp type is Localhost");
+fn validate_seccomp(errors: &mut Errors, parent: &Path<'_>, profile: Option<&SeccompProfile>) {
+    let Some(profile) = profile else { return };
+    let field_path = parent.child("seccompProfile");
+    let profile_path = field_path.child("localhostProfile");
+    match (profile.type_.as_str(), &profile.localhost_profile) {
+        ("Localhost", None) => {
+            errors.required(profile_path, "must be set when seccomp type is Localhost");
+        }
+        ("Localhost", Some(path)) => {
+            names::validate_local_descending_path(errors, profile_path, path)
+        }
+        (kind, path) => {
+            if kind.is_empty() {
+                let detail = "type is required when seccompProfile is set";
+                errors.required(field_path.child("type"), detail);
+            } else {
+                errors.one_of(field_path.child("type"), kind, PROFILE_TYPES);
             }
-            ("Localhost", Some(path)) => {
-                names::validate_local_descending_path(errors, profile_path, path)
-            }
-            (kind, path) => {
-                if kind.is_empty() {
-                    let detail = "type is required when seccompProfile is set";
-                    errors.required(field_path.child("type"), detail);
-                } else {
-                    errors.one_of(field_path.child("type"), kind, TYPES);
-                }
-                if path.is_some() {
-                    let detail = "can only be set when seccomp type is Localhost";
-                    errors.invalid(profile_path, to_value(profile), detail);
-                }
+            if path.is_some() {
+                let detail = "can only be set when seccomp type is Localhost";
+                errors.invalid(profile_path, to_value(profile), detail);
             }
         }
     }
-    if let Some(profile) = app_armor {
-        let field_path = field_path.child("appArmorProfile");
-        let profile_path = field_path.child("localhostProfile");
-        let path = profile.localhost_profile.as_deref();
-        match profile.type_.as_str() {
-            "" => {
-                let detail = "type is required when appArmorProfile is set";
-                errors.required(field_path.child("type"), detail);
-            }
-            "Localhost" => match path {
-                None | Some("") => {
-                    errors.required(profile_path, "must be set when AppArmor type is Localhost");
-                }
-                Some(path) if path.trim() != path => {
-                    errors.invalid(profile_path, path, "must not be padded with whitespace");
-                }
-                Some(path) if path.len() > 4095 => errors.too_long(profile_path, 4095),
-                Some(_) => {}
-            },
-            "RuntimeDefault" | "Unconfined" => {
-                if let Some(path) = path {
-                    let detail = "can only be set when AppArmor type is Localhost";
-                    errors.invalid(profile_path, path, detail);
-                }
-            }
-            kind => errors.not_supported(field_path.child("type"), kind, TYPES),
+}
+
+fn validate_app_armor(errors: &mut Errors, parent: &Path<'_>, profile: Option<&AppArmorProfile>) {
+    let Some(profile) = profile else { return };
+    let field_path = parent.child("appArmorProfile");
+    let profile_path = field_path.child("localhostProfile");
+    let path = profile.localhost_profile.as_deref();
+    match profile.type_.as_str() {
+        "" => {
+            let detail = "type is required when appArmorProfile is set";
+            errors.required(field_path.child("type"), detail);
         }
+        "Localhost" => match path {
+            None | Some("") => {
+                errors.required(profile_path, "must be set when AppArmor type is Localhost");
+            }
+            Some(path) if path.trim() != path => {
+                errors.invalid(profile_path, path, "must not be padded with whitespace");
+            }
+            Some(path) if path.len() > 4095 => errors.too_long(profile_path, 4095),
+            Some(_) => {}
+        },
+        "RuntimeDefault" | "Unconfined" => {
+            if let Some(path) = path {
+                let detail = "can only be set when AppArmor type is Localhost";
+                errors.invalid(profile_path, path, detail);
+            }
+        }
+        kind => errors.not_supported(field_path.child("type"), kind, PROFILE_TYPES),
     }
 }

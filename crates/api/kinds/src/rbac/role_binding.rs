@@ -4,7 +4,7 @@
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::rbac::v1::{RoleBinding, RoleRef, Subject};
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, OrEmpty};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::json::{decode, default_if_empty, ensure_object, items_mut, object_mut};
 use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
@@ -47,8 +47,10 @@ pub(crate) fn validate(new: &Value, old: Option<&Value>, namespaced: bool) -> Ve
     let mut errors = Errors::default();
     let reference = decode_new::<RoleRef>(&mut errors, new, old, "/roleRef");
     let subjects = decode_new::<Vec<Subject>>(&mut errors, new, old, "/subjects");
+    if let Some(reference) = &reference {
+        validate_reference(&mut errors, reference, namespaced);
+    }
     let mut errors = errors.0;
-    errors.extend(reference.iter().flat_map(|it| validate_reference(it, namespaced)));
     for (idx, subject) in subjects.iter().flatten().enumerate() {
         errors.extend(validate_subject(subject, namespaced, &format!("subjects[{idx}]")));
     }
@@ -58,25 +60,13 @@ pub(crate) fn validate(new: &Value, old: Option<&Value>, namespaced: bool) -> Ve
     errors
 }
 
-fn validate_reference(reference: &RoleRef, namespaced: bool) -> Vec<FieldError> {
-    let mut errors = Vec::new();
-    let (group, kind) = (reference.api_group.or_empty(), reference.kind.as_str());
-    if group != RoleBinding::GROUP {
-        errors.push(FieldError::not_supported("roleRef.apiGroup", group, &[RoleBinding::GROUP]));
-    }
+fn validate_reference(errors: &mut Errors, reference: &RoleRef, namespaced: bool) {
+    let path = Path::root("roleRef");
+    let group = reference.api_group.or_empty();
+    errors.one_of_if_set(path.child("apiGroup"), Some(group), &[RoleBinding::GROUP]);
     let kinds: &[&str] = if namespaced { &["Role", "ClusterRole"] } else { &["ClusterRole"] };
-    if !kinds.contains(&kind) {
-        errors.push(FieldError::not_supported("roleRef.kind", kind, kinds));
-    }
-    match reference.name.as_str() {
-        "" => errors.push(FieldError::required("roleRef.name", "")),
-        name => errors.extend(FieldError::invalid_each(
-            "roleRef.name",
-            name,
-            names::path_segment(name, false),
-        )),
-    }
-    errors
+    errors.one_of_if_set(path.child("kind"), Some(reference.kind.as_str()), kinds);
+    names::validate_required_segment(errors, path.child("name"), &reference.name);
 }
 
 fn validate_subject(subject: &Subject, namespaced: bool, path: &str) -> Vec<FieldError> {

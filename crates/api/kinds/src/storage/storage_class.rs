@@ -152,12 +152,10 @@ fn validate_topologies(errors: &mut Errors, topologies: &[TopologySelectorTerm])
     let list_path = Path::root("allowedTopologies");
     // As upstream, a term without requirements counts as a duplicate.
     let mut seen = BTreeSet::from([BTreeMap::new()]);
-    for (i, term) in topologies.iter().enumerate() {
-        let path = list_path.index(i);
+    for (path, term) in list_path.items(topologies) {
         let expressions_path = path.child("matchLabelExpressions");
         let mut term_values: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-        for (i, requirement) in term.match_label_expressions.or_empty().iter().enumerate() {
-            let path = expressions_path.index(i);
+        for (path, requirement) in expressions_path.items(term.match_label_expressions.or_empty()) {
             let values_path = path.child("values");
             if requirement.values.is_empty() {
                 errors.required(values_path, "");

@@ -1,6 +1,7 @@
 //! Validates audit policies (upstream `ValidatePolicy`).
 
 use kontiki_apimachinery::field_error::FieldError;
+use kontiki_apimachinery::names::dns1123_subdomain;
 
 use super::{GroupResources, Policy, Rule};
 
@@ -9,11 +10,7 @@ const API_VERSION: &str = "audit.k8s.io/v1";
 pub(super) fn policy(policy: &Policy) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if policy.api_version != API_VERSION {
-        errors.push(FieldError::not_supported(
-            "apiVersion",
-            policy.api_version.as_str(),
-            &[API_VERSION],
-        ));
+        errors.push(FieldError::not_supported("apiVersion", &policy.api_version, &[API_VERSION]));
     }
     if policy.kind != "Policy" {
         errors.push(FieldError::not_supported("kind", policy.kind.as_str(), &["Policy"]));
@@ -36,11 +33,9 @@ pub(super) fn policy(policy: &Policy) -> Vec<FieldError> {
 fn validate_request_type(errors: &mut Vec<FieldError>, path: &str, rule: &Rule) {
     let has_resources = !rule.resources.is_empty() || !rule.namespaces.is_empty();
     if has_resources && !rule.non_resource_urls.is_empty() {
-        errors.push(FieldError::invalid(
-            format!("{path}.nonResourceURLs"),
-            rule.non_resource_urls.clone(),
-            "rules cannot apply to both regular resources and non-resource URLs",
-        ));
+        let detail = "rules cannot apply to both regular resources and non-resource URLs";
+        let path = format!("{path}.nonResourceURLs");
+        errors.push(FieldError::invalid(path, &rule.non_resource_urls, detail));
     }
 }
 
@@ -64,14 +59,12 @@ fn validate_urls(errors: &mut Vec<FieldError>, path: &str, rule: &Rule) {
 
 fn validate_resources(errors: &mut Vec<FieldError>, path: &str, group: &GroupResources) {
     if !group.group.is_empty() {
-        for detail in kontiki_apimachinery::names::name_is_dns_subdomain(&group.group, false) {
-            let path = format!("{path}.group");
-            errors.push(FieldError::invalid(path, group.group.as_str(), detail));
-        }
+        let path = format!("{path}.group");
+        errors.extend(FieldError::check(&path, &group.group, dns1123_subdomain));
     }
     if !group.resource_names.is_empty() && group.resources.is_empty() {
         let detail = "using resourceNames requires at least one resource";
         let path = format!("{path}.resourceNames");
-        errors.push(FieldError::invalid(path, group.resource_names.clone(), detail));
+        errors.push(FieldError::invalid(path, &group.resource_names, detail));
     }
 }
