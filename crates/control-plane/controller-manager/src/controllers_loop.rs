@@ -216,8 +216,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         let snapshot = self.backend.store().snapshot();
         let items = self.with_view(&snapshot, |view| {
             let items = events.iter().flat_map(|event| {
-                let items = map_event(view, event).into_iter();
-                items.map(move |item| (event, item))
+                map_event(view, event).into_iter().map(move |item| (event, item))
             });
             items.collect::<Vec<_>>()
         });

@@ -52,8 +52,7 @@ impl Sweep {
     }
 
     fn next_position(&mut self) -> Option<(ResourceId, Option<Arc<Object>>)> {
-        let current = self.current.take();
-        current.or_else(|| Some((self.waiting.pop_front()?, None)))
+        self.current.take().or_else(|| Some((self.waiting.pop_front()?, None)))
     }
 }
 

@@ -154,8 +154,7 @@ pub(crate) fn send_request(
 }
 
 fn unreachable_node(node: &str, reason: &str) -> Status {
-    let message = format!("node \"{node}\" {reason}");
-    Status::new(Reason::ServiceUnavailable, message)
+    Status::new(Reason::ServiceUnavailable, format!("node \"{node}\" {reason}"))
 }
 
 async fn wait_until_ready(node: &str, opened: &mut Opened) -> Result<(), Status> {

@@ -120,7 +120,6 @@ impl DecodedPod {
     }
 
     pub fn volumes(&self) -> &[Volume] {
-        let volumes = self.spec().and_then(|spec| spec.volumes.as_deref());
-        volumes.unwrap_or_default()
+        self.spec().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default()
     }
 }

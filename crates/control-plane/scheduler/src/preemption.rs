@@ -211,8 +211,7 @@ fn harm(victims: &[Arc<PodInfo>]) -> (i32, i64, usize, Reverse<i64>) {
 /// Whether a pod is terminating because the scheduler preempted it.
 pub fn is_preempted(pod: &PodInfo) -> bool {
     let has_condition = |pod: Arc<Pod>| {
-        let mut conditions = pod.status.iter().flat_map(|it| &it.conditions).flatten();
-        conditions.any(|it| {
+        pod.status.iter().flat_map(|it| &it.conditions).flatten().any(|it| {
             (&*it.type_, &*it.status) == ("DisruptionTarget", "True")
                 && it.reason.as_deref() == Some("PreemptionByScheduler")
         })

@@ -152,8 +152,7 @@ impl SchedulingQueue {
     }
 
     fn longest_waiting(&self) -> Option<(u64, Arc<str>)> {
-        let firsts = self.unschedulable.values().filter_map(BTreeSet::first);
-        firsts.min().cloned()
+        self.unschedulable.values().filter_map(BTreeSet::first).min().cloned()
     }
 
     /// Activates the pods whose backoff has ended, or that have been unschedulable for too long.

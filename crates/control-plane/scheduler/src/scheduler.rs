@@ -207,8 +207,7 @@ impl Scheduler {
         }
         let info = self.interner.intern_decoded(&pod);
         let node = pod.spec.as_ref().and_then(|it| it.node_name.as_deref());
-        let status = pod.status.as_ref();
-        let nominated = status.and_then(|it| it.nominated_node_name.as_deref());
+        let nominated = pod.status.as_ref().and_then(|it| it.nominated_node_name.as_deref());
         self.upsert(info, node.unwrap_or_default(), nominated.unwrap_or_default(), now_ms);
     }
 
@@ -298,8 +297,7 @@ impl Scheduler {
     pub fn bind_failed(&mut self, uid: &str, now_ms: u64) {
         self.claim_updates.remove(uid);
         self.forget_devices(uid, now_ms);
-        let placed = self.cache.pod(uid);
-        let still_pending = placed.is_some_and(|info| !info.is_bound);
+        let still_pending = self.cache.pod(uid).is_some_and(|info| !info.is_bound);
         if still_pending && let Some((info, _)) = self.cache.remove_pod(uid) {
             if !info.is_terminating() {
                 self.queue.add_unschedulable(info, 0, u32::MAX, now_ms);

@@ -16,8 +16,7 @@ pub fn with_path(path: &Path) -> impl Fn(io::Error) -> PathError + Copy {
 
 /// The paths in a directory; none if it cannot be read.
 pub fn list(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.map(|entry| entry.path())
+    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
 /// Reads a JSON file, and logs any failure other than a missing file.

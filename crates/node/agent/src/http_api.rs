@@ -164,7 +164,6 @@ fn response_with(
 ) -> HttpResponse {
     let mut response = Response::new(body);
     *response.status_mut() = code;
-    let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }

@@ -176,8 +176,7 @@ fn open(
         return (false, PORT_TAKEN, failures.join("; "));
     }
     let numbers: Vec<String> = ports.iter().map(|port| port.number.to_string()).collect();
-    let message = format!("listening on ports {}", numbers.join(" and "));
-    (true, "Listening", message)
+    (true, "Listening", format!("listening on ports {}", numbers.join(" and ")))
 }
 
 /// Listens on all addresses, dual-stack if the machine supports IPv6.

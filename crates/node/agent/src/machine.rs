@@ -87,8 +87,7 @@ pub fn files(path: &Path) -> (u64, u64) {
 }
 
 fn stat_file_system(path: &Path) -> Option<Statvfs> {
-    let mut dirs = path.ancestors();
-    let existing = dirs.find(|dir| dir.exists());
+    let existing = path.ancestors().find(|dir| dir.exists());
     statvfs(existing.unwrap_or(Path::new("/"))).ok()
 }
 

@@ -69,8 +69,7 @@ impl PodExt for Pod {
     }
 
     fn container(&self, name: &str) -> Option<&Container> {
-        let all = self.init_containers().iter().chain(&self.spec().containers);
-        all.into_iter().find(|container| container.name == name)
+        self.init_containers().iter().chain(&self.spec().containers).find(|it| it.name == name)
     }
 
     fn any_container(&self, name: &str) -> Option<Container> {
@@ -96,8 +95,7 @@ impl PodExt for Pod {
             used.extend(mounts.iter().flatten().map(|mount| &mount.name));
             used.extend(devices.iter().flatten().map(|device| &device.name));
         }
-        let volumes = spec.volumes.iter().flatten();
-        volumes.filter(|it| used.contains(&it.name)).collect()
+        spec.volumes.iter().flatten().filter(|it| used.contains(&it.name)).collect()
     }
 
     fn on_host_network(&self) -> bool {

@@ -184,8 +184,7 @@ fn sample(cache: &ObjectCache, own: &str, path_to: impl Fn(Cidr) -> Option<Path>
 fn member(node: Node) -> Option<Member> {
     let (spec, status) = (node.spec?, node.status.unwrap_or_default());
     let mut cidrs = spec.pod_cidrs.iter().flatten().chain(&spec.pod_cidr);
-    let addresses = status.addresses.iter().flatten();
-    let mut internal = addresses.filter(|it| it.type_ == "InternalIP");
+    let mut internal = status.addresses.iter().flatten().filter(|it| it.type_ == "InternalIP");
     let mut conditions = status.conditions.iter().flatten();
     Some(Member {
         name: node.metadata.name?,

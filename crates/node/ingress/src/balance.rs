@@ -45,8 +45,7 @@ impl Backends {
     }
 
     pub(crate) fn addresses(&self) -> HashSet<SocketAddr> {
-        let ready = self.0.values().flat_map(|endpoints| &endpoints.ready);
-        ready.copied().collect()
+        self.0.values().flat_map(|endpoints| &endpoints.ready).copied().collect()
     }
 }
 

@@ -158,8 +158,7 @@ impl Body for SharedBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        let body = self.body.as_ref();
-        body.map_or(SizeHint::with_exact(0), |it| it.lock().size_hint())
+        self.body.as_ref().map_or(SizeHint::with_exact(0), |it| it.lock().size_hint())
     }
 }
 

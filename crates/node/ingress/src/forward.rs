@@ -144,8 +144,7 @@ async fn forward(
     let body = SharedBody::new(body, policy.and_then(|policy| policy.max_body_bytes))?;
     let backend = choose(&matched.rule.backends).filter(|it| !it.service.is_empty());
     let backend = backend.ok_or_else(|| {
-        let text = "the route has no valid backend";
-        respond(StatusCode::INTERNAL_SERVER_ERROR, text)
+        respond(StatusCode::INTERNAL_SERVER_ERROR, "the route has no valid backend")
     })?;
     if let Some(policy) = policy {
         rewrite(&mut head, matched, policy)?;
@@ -165,8 +164,7 @@ async fn forward(
     let permits = std::mem::take(&mut admission.permits);
     let mut response = adapt_response(response, client_side, &body, read_timeout, permits)?;
     admission.set_cookies(&mut response);
-    let modifiers = filters.iter();
-    for filter in modifiers.filter_map(|it| it.response_header_modifier.as_ref()) {
+    for filter in filters.iter().filter_map(|it| it.response_header_modifier.as_ref()) {
         modify_headers(response.headers_mut(), filter);
     }
     Ok(response)
@@ -211,8 +209,7 @@ fn validate(request: &Request<Incoming>) -> Result<Authority, Response<Body>> {
         return Err(respond(StatusCode::METHOD_NOT_ALLOWED, text));
     }
     let Some(authority) = authority(request) else {
-        let text = "the request has no valid Host header";
-        return Err(respond(StatusCode::BAD_REQUEST, text));
+        return Err(respond(StatusCode::BAD_REQUEST, "the request has no valid Host header"));
     };
     if !has_no_dot_segments(request.uri().path()) {
         let text = "the path must not contain `.` or `..` segments";
@@ -245,10 +242,7 @@ fn adapt_response(
 
 /// The request's host and port, from the URI (HTTP/2) or else from the `Host` header.
 fn authority(request: &Request<Incoming>) -> Option<Authority> {
-    let from_header = || {
-        let host = request.headers().get(header::HOST)?;
-        host.to_str().ok()?.parse().ok()
-    };
+    let from_header = || request.headers().get(header::HOST)?.to_str().ok()?.parse().ok();
     request.uri().authority().cloned().or_else(from_header)
 }
 

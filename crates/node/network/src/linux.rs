@@ -288,8 +288,7 @@ impl Linux {
         let address = attachment.address.ok_or(Error::NotConfigured)?;
         let handle = connect()?;
         let host_link = self.host_link(&attachment.pod_uid);
-        let gateway = network.ipv6.as_ref();
-        let gateway = gateway.map(|ipv6| Ipam::gateway(ipv6.pod_cidr));
+        let gateway = network.ipv6.as_ref().map(|ipv6| Ipam::gateway(ipv6.pod_cidr));
         let plan = namespace::Plan {
             host_link: host_link.clone(),
             address,
@@ -393,8 +392,7 @@ impl PodNetwork for Linux {
     }
 
     fn held(&self) -> BTreeSet<String> {
-        let plugins = self.plugins.as_ref();
-        plugins.map(|it| it.pods()).unwrap_or_default()
+        self.plugins.as_ref().map(|it| it.pods()).unwrap_or_default()
     }
 
     fn attach<'a>(&'a self, attachment: &'a PodAttachment) -> BoxFuture<'a, Result<Ipv4Addr>> {

@@ -328,8 +328,7 @@ impl Runtime for Fake {
 
     fn list(&self, selector: Vec<(&'static str, String)>) -> BoxFuture<'_, Result<Vec<Summary>>> {
         self.ready(|state| {
-            let all = state.containers.values();
-            let selected = all.filter(|it| {
+            let selected = state.containers.values().filter(|it| {
                 selector.iter().all(|(key, value)| it.labels.get(*key) == Some(value))
             });
             let summaries = selected.map(|container| Summary {

@@ -33,14 +33,12 @@ impl NodeContainer {
 
 /// The engine's path for the path of a `hostPath` or `local` volume.
 pub fn host_path(path: &str) -> PathBuf {
-    let translated = CURRENT.get().and_then(|it| it.translate(Path::new(path)));
-    translated.unwrap_or_else(|| path.into())
+    CURRENT.get().and_then(|it| it.translate(Path::new(path))).unwrap_or_else(|| path.into())
 }
 
 /// Docker's network mode for pods with `hostNetwork`.
 pub(crate) fn host_network_mode() -> String {
-    let own = CURRENT.get();
-    own.map_or_else(|| "host".into(), |it| format!("container:{}", it.network))
+    CURRENT.get().map_or_else(|| "host".into(), |it| format!("container:{}", it.network))
 }
 
 #[cfg(test)]

@@ -74,8 +74,7 @@ fn pending_requests(view: &View<'_>, _: &Object) -> Vec<WorkKey> {
 /// When the condition of a type was set, in Unix milliseconds.
 fn condition_ms(request: &Request, kind: &str) -> Option<u64> {
     let status = request.status.as_ref()?;
-    let mut conditions = status.conditions.iter().flatten();
-    let condition = conditions.find(|condition| condition.type_ == kind)?;
+    let condition = status.conditions.iter().flatten().find(|it| it.type_ == kind)?;
     Some(condition.last_update_time.as_ref().map_or(0, unix_ms))
 }
 

@@ -44,8 +44,7 @@ impl Controller for ServiceAccountTokens {
 
 fn if_token(_: &View<'_>, secret: &Object) -> Vec<WorkKey> {
     let is_token = secret.header.field("type") == Some(SERVICE_ACCOUNT_TOKEN);
-    let key = is_token.then(|| WorkKey::for_object(secret));
-    key.into_iter().collect()
+    is_token.then(|| WorkKey::for_object(secret)).into_iter().collect()
 }
 
 /// Maps a ServiceAccount to the token Secrets of its namespace. They are few, and ServiceAccounts

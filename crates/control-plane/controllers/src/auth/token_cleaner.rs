@@ -42,8 +42,7 @@ impl Controller for TokenCleaner {
 
 fn if_token(_: &View<'_>, secret: &Object) -> Vec<WorkKey> {
     let is_token = &*secret.key.namespace == NAMESPACE && secret.header.field("type") == Some(TYPE);
-    let key = is_token.then(|| WorkKey::for_object(secret));
-    key.into_iter().collect()
+    is_token.then(|| WorkKey::for_object(secret)).into_iter().collect()
 }
 
 /// Parses an expiration time. A token with an invalid one counts as expired.

@@ -74,8 +74,7 @@ fn group(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
 fn crds_in_group(view: &View<'_>, group: &str) -> Vec<(std::sync::Arc<Object>, Value)> {
     let all = view.snapshot.list(CRD_RESOURCE, None, None);
     let own = all.filter(|object| {
-        let name = object.key.name.split_once('.');
-        name.is_some_and(|(_, name_group)| name_group == group)
+        object.key.name.split_once('.').is_some_and(|(_, name_group)| name_group == group)
     });
     own.map(|object| {
         let value = object.value();

@@ -92,8 +92,7 @@ impl Selects for Service {
 
 impl Selects for ReplicationController {
     fn selector(&self) -> Option<LabelSelector> {
-        let labels = self.spec.as_ref()?.selector.as_ref();
-        labels.map(LabelSelector::from_map)
+        self.spec.as_ref()?.selector.as_ref().map(LabelSelector::from_map)
     }
 }
 

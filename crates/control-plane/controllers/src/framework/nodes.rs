@@ -17,8 +17,7 @@ pub fn is_ready(node: &Node) -> bool {
 }
 
 pub fn taints_of(node: &Node) -> &[Taint] {
-    let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref());
-    taints.unwrap_or_default()
+    node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default()
 }
 
 /// Whether a node is not ready and has the `out-of-service` taint.

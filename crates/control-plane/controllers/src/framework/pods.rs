@@ -77,8 +77,7 @@ pub fn is_active(pod: &Pod) -> bool {
 }
 
 pub fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
-    let conditions = pod.status.as_ref()?.conditions.as_ref()?;
-    conditions.iter().find(|condition| condition.type_ == type_)
+    pod.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == type_)
 }
 
 pub fn is_ready(pod: &Pod) -> bool {
@@ -163,8 +162,7 @@ pub fn finished_ms(pod: &Pod) -> u64 {
     let status = pod.status.as_ref();
     let containers = status.and_then(|status| status.container_statuses.as_ref());
     let ends = containers.into_iter().flatten().map(|container| {
-        let ended = container.state.as_ref()?.terminated.as_ref()?;
-        ended.finished_at.as_ref().map(unix_ms)
+        container.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref().map(unix_ms)
     });
     let last_end = || ends.collect::<Option<Vec<u64>>>()?.into_iter().max();
     let unready_since = || {

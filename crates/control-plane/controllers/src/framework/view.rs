@@ -126,8 +126,7 @@ pub fn typed<T: DeserializeOwned + Send + Sync + 'static>(
 }
 
 fn decoded<T: DeserializeOwned + Send + Sync + 'static>(object: &Object) -> Result<Arc<T>, Error> {
-    let typed = object.typed::<T>();
-    typed.map_err(|error| Error::Undecodable(error.to_string()))
+    object.typed::<T>().map_err(|error| Error::Undecodable(error.to_string()))
 }
 
 impl View<'_> {

@@ -121,8 +121,7 @@ impl EndpointPod {
 
     /// The pod's address of a family.
     pub fn ip(&self, v6: bool) -> Option<&str> {
-        let mut ips = self.summary.ips.iter().map(String::as_str);
-        ips.find(|ip| ip.contains(':') == v6)
+        self.summary.ips.iter().map(String::as_str).find(|ip| ip.contains(':') == v6)
     }
 
     pub fn node_name(&self) -> Option<String> {

@@ -77,8 +77,7 @@ impl Controller for EndpointSliceMirroring {
 fn slice_to_endpoints(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let ours = object.header.label(MANAGED_BY) == Some(MANAGER);
     let service = object.header.label(SERVICE_NAME).filter(|_| ours);
-    let key = service.map(|name| WorkKey::new(object.key.namespace.clone(), name));
-    key.into_iter().collect()
+    service.map(|name| WorkKey::new(object.key.namespace.clone(), name)).into_iter().collect()
 }
 
 fn is_mirrored(endpoints: &Endpoints) -> bool {
@@ -94,8 +93,7 @@ fn is_mirrored(endpoints: &Endpoints) -> bool {
 fn mirrored(view: &View<'_>, key: &WorkKey) -> Result<Vec<Stored<EndpointSlice>>, Error> {
     let labels = [(MANAGED_BY, MANAGER), (SERVICE_NAME, &*key.name)];
     let slices = view.snapshot.by_labels(ENDPOINT_SLICES, &key.namespace, &labels);
-    let ours = slices.into_iter().filter(|it| !it.header.deleting);
-    ours.map(typed).collect()
+    slices.into_iter().filter(|it| !it.header.deleting).map(typed).collect()
 }
 
 /// The address family and the ports, which all endpoints of a slice share.

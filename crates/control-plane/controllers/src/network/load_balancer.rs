@@ -208,8 +208,7 @@ fn is_load_balancer(service: &Object) -> bool {
 
 /// The status of a LoadBalancer with a `loadBalancerClass` belongs to another controller.
 fn is_ours(service: &Service) -> bool {
-    let class = service.spec.as_ref().and_then(|spec| spec.load_balancer_class.as_ref());
-    class.is_none()
+    service.spec.as_ref().and_then(|spec| spec.load_balancer_class.as_ref()).is_none()
 }
 
 fn has_addresses(object: &Object) -> bool {

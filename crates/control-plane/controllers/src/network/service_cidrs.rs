@@ -110,6 +110,5 @@ fn with_terminating_cidrs(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
 /// The ServiceCIDRs that are being deleted, usually none.
 fn terminating_cidrs(view: &View<'_>) -> Vec<WorkKey> {
     let all = view.snapshot.list(SERVICE_CIDRS, None, None);
-    let waiting = all.filter(|cidr| cidr.header.deleting);
-    waiting.map(|cidr| WorkKey::for_object(&cidr)).collect()
+    all.filter(|cidr| cidr.header.deleting).map(|cidr| WorkKey::for_object(&cidr)).collect()
 }

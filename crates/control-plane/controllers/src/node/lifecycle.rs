@@ -134,8 +134,7 @@ fn mark_pods_not_ready(view: &View<'_>, node: &Stored<Node>, plan: &mut Plan) {
         }
         let now = to_value(&view.now());
         plan.edit_status(&pod.object, |value| {
-            let conditions = value["status"]["conditions"].as_array_mut();
-            for condition in conditions.into_iter().flatten() {
+            for condition in value["status"]["conditions"].as_array_mut().into_iter().flatten() {
                 if condition["type"] == "Ready" {
                     condition["status"] = json!("False");
                     condition["lastTransitionTime"] = now.clone();

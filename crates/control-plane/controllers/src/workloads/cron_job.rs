@@ -88,13 +88,11 @@ fn clean_up(cron: &Stored<CronJob>, spec: &CronJobSpec, jobs: &[Stored<Job>], pl
 
 fn delete(cron: &Stored<CronJob>, job: &Stored<Job>, plan: &mut Plan) {
     plan.delete(&job.object);
-    let message = format!("Deleted job {}", job.name());
-    plan.event(cron, "SuccessfulDelete", message);
+    plan.event(cron, "SuccessfulDelete", format!("Deleted job {}", job.name()));
 }
 
 fn is_listed(refs: &[ObjectReference], job: &Stored<Job>) -> bool {
-    let mut uids = refs.iter().map(|it| it.uid.as_deref());
-    uids.any(|uid| uid == Some(job.uid()))
+    refs.iter().map(|it| it.uid.as_deref()).any(|uid| uid == Some(job.uid()))
 }
 
 /// Brings `status.active` up to date.
@@ -162,8 +160,7 @@ fn reference(job: &Stored<Job>) -> ObjectReference {
 fn schedule(cron: &Stored<CronJob>, spec: &CronJobSpec, plan: &mut Plan) -> Option<Schedule> {
     let parsed = Schedule::parse(&spec.schedule, spec.time_zone.as_deref());
     if let Err(error @ cron::Error::TimeZone(zone)) = &parsed {
-        let message = format!("invalid timeZone: {zone:?}: {error}");
-        plan.warn(cron, "UnknownTimeZone", message);
+        plan.warn(cron, "UnknownTimeZone", format!("invalid timeZone: {zone:?}: {error}"));
         return None;
     }
     if spec.suspend == Some(true) {

@@ -116,8 +116,7 @@ fn delete_pods<T: Replicated>(
     let remaining = doomed.split_off(count);
     for pod in doomed {
         plan.delete(&pod);
-        let message = format!("Deleted pod: {}", pod.key.name);
-        plan.event(set, "SuccessfulDelete", message);
+        plan.event(set, "SuccessfulDelete", format!("Deleted pod: {}", pod.key.name));
     }
     Ok(remaining)
 }

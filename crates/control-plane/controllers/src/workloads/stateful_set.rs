@@ -126,13 +126,11 @@ fn claim_to_stateful_sets(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     };
     let sets = view.list_decodable::<StatefulSet>(Some(&object.key.namespace));
     let uses = |set: &&Stored<StatefulSet>| {
-        let templates = set.spec.volume_claim_templates.iter();
-        templates.flatten().any(|template| {
+        set.spec.volume_claim_templates.iter().flatten().any(|template| {
             let name = template.metadata.name.as_deref().unwrap_or_default();
             let prefix = rest.strip_suffix(set.name());
             prefix.and_then(|prefix| prefix.strip_suffix('-')) == Some(name)
         })
     };
-    let using = sets.iter().filter(uses);
-    using.map(|set| WorkKey::for_object(&set.object)).collect()
+    sets.iter().filter(uses).map(|set| WorkKey::for_object(&set.object)).collect()
 }

@@ -277,8 +277,7 @@ fn certificate(object: &Object, hosts: Vec<Host>) -> Option<Certificate> {
 }
 
 fn json_of<T: Serialize>(value: &T) -> Bytes {
-    let json = serde_json::to_vec(value);
-    json.expect("routes and certificates serialize").into()
+    serde_json::to_vec(value).expect("routes and certificates serialize").into()
 }
 
 #[cfg(test)]

@@ -39,8 +39,7 @@ pub(crate) fn describe(hello: &Hello) -> Option<String> {
         .find(|entry| entry["type"] == "InternalIP")
         .and_then(|entry| entry["address"].as_str());
     let printable = |text: &str| -> String {
-        let chars = text.chars().filter(char::is_ascii_graphic);
-        chars.take(PART_CHARS).collect()
+        text.chars().filter(char::is_ascii_graphic).take(PART_CHARS).collect()
     };
     Some(format!(
         "{} (boot {})",

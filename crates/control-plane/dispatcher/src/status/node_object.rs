@@ -177,8 +177,7 @@ fn keep_extended_resources(status: &mut Map<String, Value>, before: &Value) {
 }
 
 fn extended_resources(amounts: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    let amounts = amounts.as_object().into_iter().flatten();
-    amounts.filter(|(name, _)| name.contains('/'))
+    amounts.as_object().into_iter().flatten().filter(|(name, _)| name.contains('/'))
 }
 
 /// Whether two nodes differ in heartbeat times at most. Those are kept in memory and are not worth
@@ -249,8 +248,7 @@ impl ReportedStatus {
 fn ready(status: &Value) -> String {
     let mut conditions = status["conditions"].as_array().into_iter().flatten();
     let ready = conditions.find(|condition| condition["type"] == "Ready");
-    let status = ready.and_then(|ready| ready["status"].as_str());
-    status.unwrap_or_default().to_owned()
+    ready.and_then(|ready| ready["status"].as_str()).unwrap_or_default().to_owned()
 }
 
 #[cfg(test)]

@@ -219,8 +219,7 @@ impl Devices {
 
     /// The taints that rules put on the device with this driver, pool and name.
     fn rule_taints(&self, id: [&str; 3]) -> impl Iterator<Item = &DeviceTaint> {
-        let rules = self.rules.values().filter(move |rule| selects(rule, id));
-        rules.map(|rule| &rule.spec.taint)
+        self.rules.values().filter(move |rule| selects(rule, id)).map(|rule| &rule.spec.taint)
     }
 
     /// Whether the pods of an allocation are evicted, now or later, because of a taint on one of

@@ -35,8 +35,7 @@ impl<T> LabelIndex<T> {
         }
         if let Some(((key, value), item)) = item {
             let values = self.items.entry(key.clone()).or_default();
-            let items = values.entry(value.clone()).or_default();
-            items.insert(name.to_owned(), item);
+            values.entry(value.clone()).or_default().insert(name.to_owned(), item);
             self.labels.insert(name.to_owned(), (key, value));
         }
     }

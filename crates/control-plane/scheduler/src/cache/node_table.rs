@@ -138,8 +138,7 @@ impl NodeTable {
     }
 
     pub fn taints(&self, slot: usize) -> &[Taint] {
-        let taints = self.spec(slot).and_then(|spec| spec.taints.as_deref());
-        taints.unwrap_or_default()
+        self.spec(slot).and_then(|spec| spec.taints.as_deref()).unwrap_or_default()
     }
 
     /// Whether the node is cordoned.
@@ -190,8 +189,7 @@ impl NodeTable {
             }
         }
         for (name, size) in image_sizes(new.as_deref()) {
-            let nodes = self.images.entry(name.clone()).or_default();
-            nodes.set(slot, Some(size));
+            self.images.entry(name.clone()).or_default().set(slot, Some(size));
         }
     }
 
@@ -284,8 +282,7 @@ fn scheduling_fields(node: &Node) -> impl PartialEq + '_ {
 }
 
 fn images(node: Option<&Node>) -> &[ContainerImage] {
-    let images = node.and_then(|node| node.status.as_ref()?.images.as_deref());
-    images.unwrap_or_default()
+    node.and_then(|node| node.status.as_ref()?.images.as_deref()).unwrap_or_default()
 }
 
 fn image_sizes(node: Option<&Node>) -> impl Iterator<Item = (&String, i64)> {

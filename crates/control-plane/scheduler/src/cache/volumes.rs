@@ -68,8 +68,7 @@ pub struct UnboundClaim {
 impl UnboundClaim {
     /// The node that the scheduler has already selected for the claim, if any.
     pub fn selected_node(&self) -> Option<&str> {
-        let annotations = self.claim.metadata.annotations.as_ref()?;
-        annotations.get(SELECTED_NODE).map(String::as_str)
+        self.claim.metadata.annotations.as_ref()?.get(SELECTED_NODE).map(String::as_str)
     }
 
     /// Whether the claim's class provisions volumes dynamically.
@@ -239,8 +238,7 @@ fn is_free(volume: &PersistentVolume) -> bool {
 /// A label that every node with access to the volume has, usually its hostname or zone. Empty if
 /// there is no such label.
 fn index_label(volume: &PersistentVolume) -> Label {
-    let spec = volume.spec.as_ref();
-    let affinity = spec.and_then(|it| it.node_affinity.as_ref());
+    let affinity = volume.spec.as_ref().and_then(|it| it.node_affinity.as_ref());
     let required = affinity.and_then(|it| it.required.as_ref());
     let terms = required.map(|it| it.node_selector_terms.as_slice());
     let Some([term]) = terms else {

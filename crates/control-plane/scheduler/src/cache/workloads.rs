@@ -67,8 +67,7 @@ impl Workloads {
             .map(|(key, value)| namespaced(namespace, key, value))
             .min_by_key(|label| self.services_by_label.get(label).map_or(0, BTreeSet::len));
         if let Some(label) = rarest {
-            let names = self.services_by_label.entry(label).or_default();
-            names.insert(name.to_owned());
+            self.services_by_label.entry(label).or_default().insert(name.to_owned());
             self.services.insert(key, selector);
         }
     }

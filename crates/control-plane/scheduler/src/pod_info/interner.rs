@@ -171,8 +171,7 @@ fn disks(pod: &Pod) -> Box<[Volume]> {
             || volume.iscsi.is_some()
             || volume.rbd.is_some()
     };
-    let volumes = pod.spec.iter().flat_map(|spec| &spec.volumes).flatten();
-    volumes.filter(is_disk).cloned().collect()
+    pod.spec.iter().flat_map(|spec| &spec.volumes).flatten().filter(is_disk).cloned().collect()
 }
 
 #[cfg(test)]

@@ -59,8 +59,7 @@ impl Scheduler {
         let pod = DecodedPod { pod: pod.read()?, info: pod.clone() };
         let mut cycle = CycleState::new(&self.cache, &pod, &lookups, &profile);
         VolumeBinding.pre_filter(&mut cycle).ok()?;
-        let mut claims = cycle.claims.iter();
-        if claims.any(|it| matches!(it, VolumeClaim::Bound(None))) {
+        if cycle.claims.iter().any(|it| matches!(it, VolumeClaim::Bound(None))) {
             return Some(false); // the claim's update was observed before its new volume
         }
         VolumeBinding.filter(&cycle, slot).ok()?;

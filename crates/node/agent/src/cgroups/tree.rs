@@ -110,8 +110,7 @@ impl Tree {
 
     /// The tree that this owner has created since the machine booted, if any.
     pub fn find(host: &Host, driver: Driver, owner: &str) -> Option<Self> {
-        let mut candidates = Self::candidates(host, driver, owner).into_iter();
-        candidates.find(Self::is_own)
+        Self::candidates(host, driver, owner).into_iter().find(Self::is_own)
     }
 
     /// Finds or creates the tree of this owner. Its top cgroup is named `kubepods` if that name is
@@ -161,8 +160,7 @@ impl Tree {
             Group::Class(qos) => (qos.name(), None),
             Group::Pod(qos, uid) => (qos.name(), Some(format!("pod{uid}"))),
         };
-        let names = [Some(self.top.clone()), qos.map(str::to_owned), pod];
-        names.into_iter().flatten().collect()
+        [Some(self.top.clone()), qos.map(str::to_owned), pod].into_iter().flatten().collect()
     }
 
     fn slice(&self, group: &Group) -> String {

@@ -167,8 +167,7 @@ pub fn unmounted_volume_warnings(pod: &Pod, container: &Container, image: &Image
 /// Whether a container of the pod asks for this volume as a device.
 pub fn is_device(pod: &Pod, volume: &str) -> bool {
     let containers = pod_options(pod).unwrap_or_default().containers;
-    let mut devices = containers.values().flat_map(|options| &options.devices);
-    devices.any(|device| device.volume == volume)
+    containers.values().flat_map(|options| &options.devices).any(|device| device.volume == volume)
 }
 
 fn volume<'a>(pod: &'a Pod, name: &str) -> Option<&'a Volume> {

@@ -35,8 +35,7 @@ impl PodAddresses {
     }
 
     pub fn pod_ips(&self) -> impl Iterator<Item = IpAddr> {
-        let ipv4 = self.pod_ip.map(IpAddr::V4);
-        ipv4.into_iter().chain(self.pod_ipv6.map(IpAddr::V6))
+        self.pod_ip.map(IpAddr::V4).into_iter().chain(self.pod_ipv6.map(IpAddr::V6))
     }
 
     pub fn host_ips(&self) -> impl Iterator<Item = IpAddr> {

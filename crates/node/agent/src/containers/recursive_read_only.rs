@@ -43,7 +43,6 @@ pub fn mount_statuses(container: &Container, is_applied: bool) -> Option<Vec<Vol
             volume_status: None,
         }
     };
-    let mounts = container.volume_mounts.iter().flatten();
-    let statuses: Vec<_> = mounts.map(status).collect();
+    let statuses: Vec<_> = container.volume_mounts.iter().flatten().map(status).collect();
     (!statuses.is_empty()).then_some(statuses)
 }

@@ -86,8 +86,7 @@ pub fn is_labelled(spec: &ContainerSpec) -> bool {
 pub fn needs_apparmor(pod: &Pod) -> bool {
     let pod_level =
         pod.spec().security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref());
-    let mut containers = pod.init_containers().iter().chain(&pod.spec().containers);
-    containers.any(|container| {
+    pod.init_containers().iter().chain(&pod.spec().containers).any(|container| {
         let own = container
             .security_context
             .as_ref()

@@ -38,8 +38,7 @@ fn is_of_interface(path: &str) -> bool {
 /// The sysctls that the engine sets, by name.
 pub fn for_sandbox(pod: &Pod) -> BTreeMap<String, String> {
     let sysctls = all(pod).filter(|(path, _)| !is_of_interface(path));
-    let named = sysctls.map(|(path, value)| (path.replace('/', "."), value));
-    named.collect()
+    sysctls.map(|(path, value)| (path.replace('/', "."), value)).collect()
 }
 
 /// Sets the sysctls of the pod's interfaces, in the network namespace of the process `pid`.

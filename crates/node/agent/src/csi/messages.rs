@@ -209,8 +209,7 @@ where
     A: prost::Message + Default + 'static,
 {
     let mut client = Grpc::new(channel);
-    let ready = client.ready().await;
-    ready.map_err(|error| Status::unavailable(error.to_string()))?;
+    client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
     let codec = ProstCodec::<Q, A>::default();
     let path = PathAndQuery::from_static(path);
     let response = client.unary(tonic::Request::new(request), path, codec);
@@ -256,13 +255,11 @@ impl Driver {
     }
 
     pub(super) async fn unpublish(&self, handle: &str, target: &Path) -> Result<(), Error> {
-        let request = volume_path_request(handle, target);
-        self.unary("/csi.v1.Node/NodeUnpublishVolume", request).await
+        self.unary("/csi.v1.Node/NodeUnpublishVolume", volume_path_request(handle, target)).await
     }
 
     pub(super) async fn unstage(&self, handle: &str, staged: &Path) -> Result<(), Error> {
-        let request = volume_path_request(handle, staged);
-        self.unary("/csi.v1.Node/NodeUnstageVolume", request).await
+        self.unary("/csi.v1.Node/NodeUnstageVolume", volume_path_request(handle, staged)).await
     }
 }
 

@@ -92,6 +92,5 @@ pub(super) fn secrets(
     let Some((namespace, name)) = named else {
         return Ok(BTreeMap::new());
     };
-    let texts = cache.secret_texts(namespace, name);
-    texts.ok_or_else(|| Error::MissingSecret(name.clone()))
+    cache.secret_texts(namespace, name).ok_or_else(|| Error::MissingSecret(name.clone()))
 }

@@ -332,8 +332,7 @@ impl Plugin {
 
     async fn list_and_watch(&self) -> Result<tonic::Streaming<ListAndWatchResponse>, Status> {
         let mut client = Grpc::new(self.channel.clone());
-        let ready = client.ready().await;
-        ready.map_err(|error| Status::unavailable(error.to_string()))?;
+        client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let path = PathAndQuery::from_static(messages::LIST_AND_WATCH);
         let request = tonic::Request::new(Empty {});
         let lists = client.server_streaming(request, path, ProstCodec::default());

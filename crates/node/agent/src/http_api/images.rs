@@ -22,8 +22,7 @@ pub(super) async fn list(runtime: &dyn Runtime) -> HttpResponse {
 
 /// Loads an image archive as a stream, without buffering it.
 pub(super) async fn load<B: Body>(runtime: &dyn Runtime, request: Request<B>) -> HttpResponse {
-    let body = request.into_body().into_data_stream();
-    let archive = body.map_err(std::io::Error::other).boxed();
+    let archive = request.into_body().into_data_stream().map_err(std::io::Error::other).boxed();
     match runtime.load(archive).await {
         Ok(loaded) => respond(StatusCode::OK, JSON, json!({"loaded": loaded}).to_string()),
         Err(error) => respond(StatusCode::UNPROCESSABLE_ENTITY, TEXT, format!("{error}\n")),

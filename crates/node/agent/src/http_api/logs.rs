@@ -31,8 +31,7 @@ pub(super) async fn serve(path: &str) -> HttpResponse {
             // If the file grows meanwhile, serve only its original length.
             let content = tokio::fs::File::from_std(file).take(n_bytes);
             let mut response = streamed(StatusCode::OK, TEXT, ReaderStream::new(content));
-            let headers = response.headers_mut();
-            headers.insert(CONTENT_LENGTH, HeaderValue::from(n_bytes));
+            response.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(n_bytes));
             response
         }
         Ok(Err(Errno::ENOENT | Errno::ENOTDIR)) => {

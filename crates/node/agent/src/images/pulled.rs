@@ -215,8 +215,7 @@ fn access(all: &Images, reference: &str, image: &Image) -> Option<Access> {
 /// The same for all spellings of a reference: with or without a tag, a digest, or Docker Hub's
 /// name.
 fn repository(reference: &str) -> String {
-    let parsed = Reference::parse(reference);
-    parsed.map_or_else(|| reference.to_owned(), |it| it.repository())
+    Reference::parse(reference).map_or_else(|| reference.to_owned(), |it| it.repository())
 }
 
 #[derive(Deserialize)]

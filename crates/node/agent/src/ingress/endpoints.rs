@@ -22,8 +22,7 @@ pub fn backends(cache: &ObjectCache, requested: &[Backend]) -> Backends {
     let mut wanted: HashMap<&str, HashMap<&str, HashMap<&Port, &Backend>>> = HashMap::new();
     for backend in requested {
         let services = wanted.entry(&backend.namespace).or_default();
-        let ports = services.entry(&backend.service).or_default();
-        ports.insert(&backend.port, backend);
+        services.entry(&backend.service).or_default().insert(&backend.port, backend);
     }
     let all_slices = cache.slices();
     let mut by_service: BTreeMap<(&str, &str), Vec<&CompactSlice>> = BTreeMap::new();

@@ -158,8 +158,7 @@ impl<A: Address> Slices<A> {
             }
         }
         let sources = |port: &Port<A>| {
-            let found = by_port.get(&(port.name.clone(), port.protocol));
-            found.map_or(&[][..], Vec::as_slice)
+            by_port.get(&(port.name.clone(), port.protocol)).map_or(&[][..], Vec::as_slice)
         };
         let n_ports = service.ports.len().max(1);
         let mut is_limited = false;
@@ -257,8 +256,7 @@ impl<A: Address> Slices<A> {
 
 /// The names of a service of a Compose project.
 fn networks(object: &ServiceObject) -> Option<Box<Networks>> {
-    let annotations = object.metadata.annotations.as_ref()?;
-    let text = annotations.get(compose::NETWORKS_ANNOTATION)?;
+    let text = object.metadata.annotations.as_ref()?.get(compose::NETWORKS_ANNOTATION)?;
     let compose::Networks { names, links } = serde_json::from_str(text).ok()?;
     Some(Box::new(Networks { names, links }))
 }
@@ -344,8 +342,7 @@ fn convert_slice<A: Address>(slice: &CompactSlice, topology: &Topology) -> Slice
 }
 
 fn parsed<T: std::str::FromStr>(texts: &Option<Vec<String>>) -> Vec<T> {
-    let texts = texts.iter().flatten();
-    texts.filter_map(|text| text.trim().parse().ok()).collect()
+    texts.iter().flatten().filter_map(|text| text.trim().parse().ok()).collect()
 }
 
 pub fn protocol(name: Option<&str>) -> Option<Protocol> {

@@ -231,8 +231,7 @@ impl PodAdmitter {
         }
         let spec = pod.spec();
         let context = spec.security_context.as_ref();
-        let sysctls = context.and_then(|context| context.sysctls.as_ref());
-        for sysctl in sysctls.into_iter().flatten() {
+        for sysctl in context.and_then(|context| context.sysctls.as_ref()).into_iter().flatten() {
             if let Some(message) = forbidden_sysctl(pod, sysctl, &self.node.unsafe_sysctls) {
                 return Err(Rejection::new("SysctlForbidden", message));
             }
@@ -289,8 +288,7 @@ fn others<'a>(
     allocations: &'a BTreeMap<String, AllocatedResources>,
     pod: &'a Pod,
 ) -> impl Iterator<Item = &'a AllocatedResources> {
-    let others = allocations.iter().filter(move |(uid, _)| *uid != pod.uid());
-    others.map(|(_, allocated)| allocated)
+    allocations.iter().filter(move |(uid, _)| *uid != pod.uid()).map(|(_, allocated)| allocated)
 }
 
 /// The allocations that `pod` cannot take over. A critical pod may take those of pods that are

@@ -22,6 +22,5 @@ pub(super) async fn handshake(
 ) -> Result<TlsStream<TcpStream>, Error> {
     let config = CONFIG.clone().map_err(io::Error::other)?;
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-    let connected = TlsConnector::from(config).connect(name, stream).await;
-    connected.map_err(Error::Tls)
+    TlsConnector::from(config).connect(name, stream).await.map_err(Error::Tls)
 }

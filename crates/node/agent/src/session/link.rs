@@ -112,8 +112,7 @@ impl Link {
     }
 
     async fn send(&mut self, message: session_request::Message) -> Result<(), SessionEnd> {
-        let request = SessionRequest { message: Some(message) };
-        let sent = self.outgoing.send(request).await;
+        let sent = self.outgoing.send(SessionRequest { message: Some(message) }).await;
         sent.map_err(|_| SessionEnd::Broken("the server stopped listening".into()))
     }
 

@@ -20,8 +20,7 @@ impl Outbound {
     }
 
     async fn send(&self, message: Message) -> Result<(), TunnelClosed> {
-        let request = TunnelRequest { message: Some(message) };
-        self.0.send(request).await.map_err(|_| TunnelClosed)
+        self.0.send(TunnelRequest { message: Some(message) }).await.map_err(|_| TunnelClosed)
     }
 
     /// Reports that the request was accepted and that data follows.

@@ -51,8 +51,7 @@ pub(super) async fn dial(
     let port = port(request.port)?;
     let address = address(cache, &request.pod_uid)?;
     let failed = |reason: String| {
-        let reason = format!("dial tcp {address}:{port}: {reason}");
-        Failure::new(Reason::ServiceUnavailable, reason)
+        Failure::new(Reason::ServiceUnavailable, format!("dial tcp {address}:{port}: {reason}"))
     };
     let stream = tokio::time::timeout(DIAL_TIMEOUT, TcpStream::connect((address, port)))
         .await
@@ -65,8 +64,7 @@ pub(super) async fn dial(
 }
 
 fn port(port: u32) -> Result<u16, Failure> {
-    let valid = u16::try_from(port).ok().filter(|port| *port > 0);
-    valid.ok_or_else(|| {
+    u16::try_from(port).ok().filter(|port| *port > 0).ok_or_else(|| {
         Failure::new(Reason::BadRequest, format!("invalid port {port}: expected 1 to 65535"))
     })
 }

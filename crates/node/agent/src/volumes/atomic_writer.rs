@@ -63,8 +63,7 @@ pub fn write(root: &Path, files: &Files, group: Option<i64>) -> io::Result<()> {
     for (path, file) in files {
         let is_within = |part| matches!(part, Component::Normal(_));
         if !Path::new(path).components().all(is_within) {
-            let message = format!("path {path:?} must stay within the volume");
-            return Err(io::Error::other(message));
+            return Err(io::Error::other(format!("path {path:?} must stay within the volume")));
         }
         write_file(&fresh.join(path), file, group)?;
     }

@@ -23,10 +23,8 @@ pub fn name(pod: &Pod, volume: &Volume) -> Option<String> {
 }
 
 fn is_ephemeral(pod: &Pod, claim: &str) -> bool {
-    let volumes = pod.spec().volumes.iter().flatten();
-    volumes
-        .filter(|volume| volume.ephemeral.is_some())
-        .any(|volume| name(pod, volume).as_deref() == Some(claim))
+    let mut ephemeral = pod.spec().volumes.iter().flatten().filter(|it| it.ephemeral.is_some());
+    ephemeral.any(|volume| name(pod, volume).as_deref() == Some(claim))
 }
 
 fn is_owned(claim: &PersistentVolumeClaim, pod: &Pod) -> bool {

@@ -57,8 +57,7 @@ pub(super) fn ensure(
 ) -> Result<(), Error> {
     let (node, path) = (&volumes.node, path(&volumes.node, handle));
     let name = volume.metadata.name.clone().unwrap_or_default();
-    let annotations = volume.metadata.annotations.as_ref();
-    if annotations.is_some_and(|it| it.contains_key(MOVING_TO)) {
+    if volume.metadata.annotations.as_ref().is_some_and(|it| it.contains_key(MOVING_TO)) {
         return Err(Error::Moving(name));
     }
     if !path.try_exists().map_err(with_path(&path))? {
@@ -167,8 +166,7 @@ impl LocalPathDriver {
                 })
             }
             other => {
-                let message = format!("unsupported CSI method {other}");
-                return Err(Status::invalid_argument(message));
+                return Err(Status::invalid_argument(format!("unsupported CSI method {other}")));
             }
         };
         match work.await.map_err(io::Error::other).flatten() {

@@ -74,8 +74,7 @@ pub async fn ensure(node: &NodeInfo, cache: &ObjectCache, pod: &Pod) -> Result<(
             continue;
         };
         let target = volume_dir(node, pod, &volume.name);
-        let mounted = mount(&export, &target).await;
-        mounted.map_err(|error| VolumeError::new(&volume.name, error))?;
+        mount(&export, &target).await.map_err(|error| VolumeError::new(&volume.name, error))?;
     }
     Ok(())
 }

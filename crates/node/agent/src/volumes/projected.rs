@@ -96,8 +96,7 @@ impl<'a> Projection<'a> {
             self.add_fields(source.items.as_deref())
         } else if let Some(source) = &volume.projected {
             self.mode = source.default_mode.unwrap_or(DEFAULT_MODE);
-            let mut sources = source.sources.iter().flatten();
-            sources.try_for_each(|source| self.add(&volume.name, source))
+            source.sources.iter().flatten().try_for_each(|source| self.add(&volume.name, source))
         } else {
             Err(Error::UnsupportedVolume)
         }
@@ -232,8 +231,7 @@ fn only_user(pod: &Pod) -> Option<u32> {
     let pod_level = pod.spec().security_context.as_ref().and_then(|context| context.run_as_user);
     let all = pod.init_containers().iter().chain(&pod.spec().containers);
     let mut users = all.map(|container| {
-        let own = container.security_context.as_ref();
-        own.and_then(|context| context.run_as_user).or(pod_level)
+        container.security_context.as_ref().and_then(|context| context.run_as_user).or(pod_level)
     });
     let first = users.next()??;
     let is_one = users.all(|user| user == Some(first));

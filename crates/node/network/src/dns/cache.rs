@@ -85,8 +85,7 @@ fn lifetime(response: &Message) -> Option<u32> {
         let is_valid = i32::try_from(record.ttl).is_ok();
         if is_valid { record.ttl.min(minimum) } else { 0 }
     };
-    let records = response.records().filter(|it| it.kind != kind::OPT);
-    records.map(seconds).min()
+    response.records().filter(|it| it.kind != kind::OPT).map(seconds).min()
 }
 
 #[cfg(test)]

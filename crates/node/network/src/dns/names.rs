@@ -214,8 +214,7 @@ impl Zone {
 fn parse_nibbles(labels: &[&str]) -> Option<Ipv6Addr> {
     let digits: String = labels.iter().rev().copied().collect();
     let is_whole = labels.len() == 32 && labels.iter().all(|label| label.len() == 1);
-    let number = u128::from_str_radix(&digits, 16).ok();
-    number.filter(|_| is_whole).map(Ipv6Addr::from)
+    u128::from_str_radix(&digits, 16).ok().filter(|_| is_whole).map(Ipv6Addr::from)
 }
 
 /// Merges the answers of both address families.

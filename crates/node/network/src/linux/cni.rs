@@ -148,8 +148,7 @@ impl Plugins {
         // A corrupt record contains nothing to revert.
         let record = parse(record_path, &record).unwrap_or_default();
         let namespace = netns::find(record_path).unwrap_or_default();
-        let plugins = record["network"]["plugins"].as_array();
-        for plugin in plugins.into_iter().flatten().rev() {
+        for plugin in record["network"]["plugins"].as_array().into_iter().flatten().rev() {
             self.run("DEL", plugin, &record, &namespace).await?;
         }
         netns::release(record_path).map_err(failed)?;

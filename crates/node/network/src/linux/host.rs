@@ -161,8 +161,7 @@ pub(super) async fn link(handle: &Handle, index: u32) -> Result<Option<LinkMessa
 }
 
 pub(super) fn name(link: &LinkMessage) -> &str {
-    let mut attributes = link.attributes.iter();
-    let name = attributes.find_map(|attribute| match attribute {
+    let name = link.attributes.iter().find_map(|attribute| match attribute {
         LinkAttribute::IfName(name) => Some(name.as_str()),
         _ => None,
     });

@@ -170,8 +170,7 @@ pub async fn by_index(handle: &Handle, index: u32) -> Option<Link> {
 
 /// Finds a link that has to exist.
 pub async fn get(handle: &Handle, name: &str) -> Result<LinkMessage> {
-    let found = find(handle, name).await?;
-    found.ok_or_else(|| kernel(format!("look for {name}"), &Errno::ENODEV))
+    find(handle, name).await?.ok_or_else(|| kernel(format!("look for {name}"), &Errno::ENODEV))
 }
 
 pub async fn index_of(handle: &Handle, name: &str) -> Result<Option<u32>> {

@@ -41,8 +41,7 @@ impl Uplinks {
         let node_ip = IpAddr::from(network.node_ip);
         let addresses = links::addresses(handle).await?;
         let own = addresses.iter().find(|address| {
-            let mut ips = address.attributes.iter().filter_map(routes::local);
-            ips.any(|ip| ip == node_ip)
+            address.attributes.iter().filter_map(routes::local).any(|ip| ip == node_ip)
         });
         let mut indexes: BTreeSet<u32> = own.iter().map(|it| it.header.index).collect();
         for peer in network.remote_peers().take(MAX_SAMPLED_PEERS) {

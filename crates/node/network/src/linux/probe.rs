@@ -59,8 +59,7 @@ pub enum Fault {
 
 /// The address at which a node with this pod CIDR answers probes. It is never given to a pod.
 pub fn address(pod_cidr: Cidr) -> Ipv4Addr {
-    let last = pod_cidr.nth(pod_cidr.size().saturating_sub(2));
-    last.unwrap_or_else(|| pod_cidr.network())
+    pod_cidr.nth(pod_cidr.size().saturating_sub(2)).unwrap_or_else(|| pod_cidr.network())
 }
 
 /// The namespace that sends and answers a node's probes. The kernel removes it and its link when

@@ -60,8 +60,7 @@ pub async fn communicate(mut child: Child, input: &[u8], limit: Duration) -> io:
     };
     let both = async { tokio::join!(write, child.wait_with_output()).1 };
     tokio::time::timeout(limit, both).await.map_err(|_| {
-        let message = format!("it did not finish within {limit:?}");
-        io::Error::new(io::ErrorKind::TimedOut, message)
+        io::Error::new(io::ErrorKind::TimedOut, format!("it did not finish within {limit:?}"))
     })?
 }
 

@@ -84,8 +84,7 @@ impl<A: Address> Routes<A> {
     /// Whether any route that was found leads to another machine directly.
     pub fn has_direct(&self, tunnel: u32) -> bool {
         let is_gateway = |it: &RouteAttribute| matches!(it, RouteAttribute::Gateway(_));
-        let mut routes = self.unclaimed.values();
-        routes.any(|route| {
+        self.unclaimed.values().any(|route| {
             route.attributes.iter().any(is_gateway) && output_link(route) != Some(tunnel)
         })
     }

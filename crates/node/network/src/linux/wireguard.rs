@@ -137,8 +137,7 @@ fn new_key() -> io::Result<[u8; 32]> {
 }
 
 fn private_key(description: &[Message]) -> Option<[u8; 32]> {
-    let key = netlink::find(&description.first()?.attributes, DEVICE_PRIVATE_KEY)?;
-    key.try_into().ok()
+    netlink::find(&description.first()?.attributes, DEVICE_PRIVATE_KEY)?.try_into().ok()
 }
 
 /// A long list of peers is spread over several messages.

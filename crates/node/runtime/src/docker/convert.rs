@@ -147,10 +147,8 @@ pub fn layers(found: ImageInspect) -> Result<Vec<PathBuf>> {
 
 /// Converts an entry of the image list, in which `<none>` stands for a missing name.
 pub fn listed(found: ImageSummary) -> Image {
-    let named = |names: Vec<String>| {
-        let named = names.into_iter().filter(|name| !name.contains("<none>"));
-        named.collect()
-    };
+    let named =
+        |names: Vec<String>| names.into_iter().filter(|name| !name.contains("<none>")).collect();
     Image {
         id: found.id,
         tags: named(found.repo_tags),
@@ -215,8 +213,7 @@ fn recursive_read_only(found: &SystemInfo) -> BTreeSet<String> {
     let runtimes = found.runtimes.iter().flatten();
     let supported = runtimes.filter(|(_, runtime)| can(runtime));
     let mut names: BTreeSet<String> = supported.map(|(name, _)| name.clone()).collect();
-    let default = found.default_runtime.as_ref();
-    if default.is_some_and(|name| names.contains(name)) {
+    if found.default_runtime.as_ref().is_some_and(|name| names.contains(name)) {
         names.insert(String::new());
     }
     names

@@ -37,8 +37,7 @@ impl Progress {
 
     fn waits_for_engine(&self) -> bool {
         let any = |statuses: &[&str]| {
-            let mut layers = self.0.values();
-            layers.any(|(status, _)| statuses.contains(&status.as_str()))
+            self.0.values().any(|(status, _)| statuses.contains(&status.as_str()))
         };
         let is_downloading = any(&["Pulling fs layer", "Downloading"]);
         any(&["Extracting"]) || (any(&["Waiting"]) && !is_downloading)

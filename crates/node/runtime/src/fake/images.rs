@@ -47,8 +47,7 @@ impl Images {
         if owner.is_some_and(|owner| {
             credentials.is_none_or(|credentials| credentials.username != *owner)
         }) {
-            let message = format!("pull access denied for {reference}");
-            return Err(Error::Refused(message));
+            return Err(Error::Refused(format!("pull access denied for {reference}")));
         }
         if let Some((newest, pulled)) = self.versions.get_mut(reference) {
             *pulled = *newest;

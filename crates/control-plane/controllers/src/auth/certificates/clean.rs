@@ -16,8 +16,7 @@ const PENDING_MS: u64 = 24 * HOUR_MS;
 /// When the request should be deleted, in Unix milliseconds.
 pub(super) fn due_ms(request: &Request) -> Option<u64> {
     let since = |kind: &str, ms: u64| condition_ms(request, kind).map(|at_ms| at_ms + ms);
-    let conditions = request.status.as_ref();
-    let conditions = conditions.and_then(|status| status.conditions.as_deref());
+    let conditions = request.status.as_ref().and_then(|status| status.conditions.as_deref());
     let pending = match conditions {
         None | Some([]) => request.metadata.creation_timestamp.as_ref().map(unix_ms),
         Some(_) => None,

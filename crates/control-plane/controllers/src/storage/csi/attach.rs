@@ -190,8 +190,7 @@ fn is_used(
     if !status.volumes_in_use.iter().flatten().any(|used| *used == name) {
         return Ok(false);
     }
-    let mut conditions = status.conditions.iter().flatten();
-    let ready = conditions.find(|it| it.type_ == "Ready");
+    let ready = status.conditions.iter().flatten().find(|it| it.type_ == "Ready");
     let Some(unready) = ready.filter(|ready| ready.status != "True") else {
         return Ok(true);
     };
@@ -220,20 +219,20 @@ fn volumes_of_pod(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     if node_name(&pod).is_none() {
         return Vec::new();
     }
-    let claims = pod_claim_names(&pod).into_iter();
-    let claims = claims.filter_map(|name| {
-        let resource = PERSISTENT_VOLUME_CLAIMS;
-        view.snapshot.find(resource, &object.key.namespace, &name)
-    });
-    claims.flat_map(|claim| volume_of_claim(view, &claim)).collect()
+    pod_claim_names(&pod)
+        .into_iter()
+        .filter_map(|name| {
+            view.snapshot.find(PERSISTENT_VOLUME_CLAIMS, &object.key.namespace, &name)
+        })
+        .flat_map(|claim| volume_of_claim(view, &claim))
+        .collect()
 }
 
 /// Maps a node to the volumes attached to it, because it may have unmounted some.
 fn volumes_of_node(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let all = view.snapshot.list(VOLUME_ATTACHMENTS, None, None);
     let own = all.filter(|it| {
-        let attachment = it.typed::<VolumeAttachment>();
-        attachment.is_ok_and(|it| *it.spec.node_name == *object.key.name)
+        it.typed::<VolumeAttachment>().is_ok_and(|it| *it.spec.node_name == *object.key.name)
     });
     own.flat_map(|it| volume_of_attachment(view, &it)).collect()
 }

@@ -22,8 +22,7 @@ pub struct Attacher;
 fn attachments_of_driver(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let all = view.snapshot.list(VOLUME_ATTACHMENTS, None, None);
     let own = all.filter(|it| {
-        let attachment = it.typed::<VolumeAttachment>();
-        attachment.is_ok_and(|it| *it.spec.attacher == *object.key.name)
+        it.typed::<VolumeAttachment>().is_ok_and(|it| *it.spec.attacher == *object.key.name)
     });
     own.map(|it| WorkKey::for_object(&it)).collect()
 }

@@ -214,8 +214,7 @@ impl Reconciler<'_> {
         let name = claim_volume_name(&self.claim).to_owned();
         let Some(volume) = self.volume()? else {
             self.set_phase("Pending");
-            let message = format!("volume \"{name}\" not found");
-            self.plan.warn(&self.claim, "FailedBinding", message);
+            self.plan.warn(&self.claim, "FailedBinding", format!("volume \"{name}\" not found"));
             return Ok(());
         };
         let free = is_unclaimed(&volume);

@@ -75,8 +75,7 @@ fn volume_of_claim(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
 }
 
 fn phase(volume: &PersistentVolume) -> &str {
-    let status = volume.status.as_ref();
-    status.and_then(|it| it.phase.as_deref()).unwrap_or("")
+    volume.status.as_ref().and_then(|it| it.phase.as_deref()).unwrap_or("")
 }
 
 fn set_phase(

@@ -62,8 +62,7 @@ impl Reconciler<'_> {
         if self.burst_left > 0 {
             self.burst_left -= 1;
             self.plan.delete(&pod.object);
-            let message = format!("Deleted pod: {}", pod.name());
-            self.plan.event(&self.set, "SuccessfulDelete", message);
+            self.plan.event(&self.set, "SuccessfulDelete", format!("Deleted pod: {}", pod.name()));
         }
     }
 

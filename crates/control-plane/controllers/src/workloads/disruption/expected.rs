@@ -125,8 +125,7 @@ fn scale_of(
         .filter(|object| *object.header.uid == *owner.uid);
     Ok(found.map(|object| {
         let scale = kind.scale_of(&object.value()).unwrap_or_default();
-        let replicas = scale["spec"]["replicas"].as_i64();
-        replicas.and_then(|it| i32::try_from(it).ok()).unwrap_or(0)
+        scale["spec"]["replicas"].as_i64().and_then(|it| i32::try_from(it).ok()).unwrap_or(0)
     }))
 }
 

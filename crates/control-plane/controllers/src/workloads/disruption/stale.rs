@@ -69,8 +69,7 @@ fn if_target(view: &View<'_>, pod: &Object) -> Vec<WorkKey> {
     if pod.revision == pod.created || pod.header.deleting || !mentions(pod, CONDITION) {
         return Vec::new();
     }
-    let partial = pod.typed::<PartialPod>();
-    if partial.is_ok_and(|pod| condition(&pod, CONDITION).is_some()) {
+    if pod.typed::<PartialPod>().is_ok_and(|pod| condition(&pod, CONDITION).is_some()) {
         own_key(view, pod)
     } else {
         Vec::new()

@@ -81,8 +81,7 @@ impl History {
     /// The net change of replicas within a period.
     pub fn change_within(&self, period_ms: u64, now_ms: u64) -> i32 {
         let cutoff = now_ms.saturating_sub(period_ms);
-        let recent = self.scaled.iter().filter(|(time, _)| *time > cutoff);
-        recent.map(|(_, change)| *change).sum()
+        self.scaled.iter().filter(|(time, _)| *time > cutoff).map(|(_, change)| *change).sum()
     }
 
     pub fn scaled(&mut self, change: i32, behavior: &HorizontalPodAutoscalerBehavior, now_ms: u64) {

@@ -30,8 +30,7 @@ impl Target {
     pub fn scaled_to(&self, replicas: i32) -> Result<Value, String> {
         let (mut object, mut scale) = (self.object.value(), self.scale.clone());
         scale["spec"]["replicas"] = json!(replicas);
-        let applied = self.kind.apply_scale(&mut object, &scale);
-        applied.map_err(|errors| {
+        self.kind.apply_scale(&mut object, &scale).map_err(|errors| {
             let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
             errors.join(", ")
         })?;
@@ -82,8 +81,7 @@ pub fn pods(
     namespace: &str,
     selector: &LabelSelector,
 ) -> Result<Vec<Stored<Pod>>, Error> {
-    let pods = select(view.snapshot, PODS, namespace, selector);
-    pods.into_iter().map(typed).collect()
+    select(view.snapshot, PODS, namespace, selector).into_iter().map(typed).collect()
 }
 
 /// The autoscalers whose targets select any of these pods, formatted for the message of a

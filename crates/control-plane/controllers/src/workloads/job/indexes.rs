@@ -59,8 +59,7 @@ impl Indexes {
     }
 
     pub fn count(&self) -> usize {
-        let ranges = self.ranges.iter();
-        ranges.map(|(&first, &last)| length(first, last)).sum()
+        self.ranges.iter().map(|(&first, &last)| length(first, last)).sum()
     }
 
     /// The number of indexes that are in both sets.

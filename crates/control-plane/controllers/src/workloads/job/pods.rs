@@ -48,8 +48,7 @@ impl Reconciler<'_> {
     /// Deletes a pod whose result does not count.
     pub fn delete_uncounted(&mut self, pod: &Stored<Pod>) {
         self.plan.delete_released(&pod.object, FINALIZER);
-        let message = format!("Deleted pod: {}", pod.name());
-        self.plan.event(&self.job, "SuccessfulDelete", message);
+        self.plan.event(&self.job, "SuccessfulDelete", format!("Deleted pod: {}", pod.name()));
     }
 
     /// Removes a pod's tracking finalizer, and deletes the pod if it is active.

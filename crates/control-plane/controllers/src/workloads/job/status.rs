@@ -75,8 +75,7 @@ impl Reconciler<'_> {
             return failure("BackoffLimitExceeded", "Job has reached the specified backoff limit");
         }
         if self.past_deadline() {
-            let message = "Job was active longer than specified deadline";
-            return failure("DeadlineExceeded", message);
+            return failure("DeadlineExceeded", "Job was active longer than specified deadline");
         }
         let failed = i32::try_from(self.failed_indexes().count()).unwrap_or(i32::MAX);
         if self.spec.max_failed_indexes.is_some_and(|limit| failed > limit) {

@@ -107,8 +107,7 @@ fn candidates<'a>(devices: &'a Devices, node: NodeRef<'_>) -> (Vec<Candidate<'a>
         reachable.partition(|pool_slice| pool_slice.is_pool_complete);
     let candidates = complete.into_iter().flat_map(|pool_slice| {
         let slice = &pool_slice.slice.spec;
-        let devices = slice.devices.iter().flatten();
-        devices.map(move |device| Candidate {
+        slice.devices.iter().flatten().map(move |device| Candidate {
             id: (slice.driver.clone(), slice.pool.name.clone(), device.name.clone()),
             device,
             slice,
@@ -232,8 +231,7 @@ impl<'a> Search<'a> {
     /// selected so far.
     fn satisfies_constraints(&self, new: Selection) -> bool {
         let (claim, _) = self.requests[new.request];
-        let spec = self.claims[claim].object.spec.as_ref();
-        let devices = spec.and_then(|it| it.devices.as_ref());
+        let devices = self.claims[claim].object.spec.as_ref().and_then(|it| it.devices.as_ref());
         for constraint in devices.iter().flat_map(|it| &it.constraints).flatten() {
             let Some(attribute) = &constraint.match_attribute else {
                 return false; // an unknown kind of constraint
@@ -311,8 +309,7 @@ impl<'a> Search<'a> {
                 opaque: found.opaque.clone(),
             }));
         }
-        let spec = self.claims[claim].object.spec.as_ref();
-        let devices = spec.and_then(|it| it.devices.as_ref());
+        let devices = self.claims[claim].object.spec.as_ref().and_then(|it| it.devices.as_ref());
         for found in devices.iter().flat_map(|it| &it.config).flatten() {
             let requests = found.requests.clone().unwrap_or_default();
             if requests.is_empty() || names.iter().any(|name| lists_request(&requests, name)) {

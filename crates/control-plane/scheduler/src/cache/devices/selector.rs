@@ -55,8 +55,7 @@ impl Selector {
             .iter()
             .flatten()
             .filter_map(|(name, attribute)| Some((name.as_str(), attribute_value(attribute)?)));
-        let capacity = device.capacity.iter().flatten();
-        let capacity = capacity.filter_map(|(name, capacity)| {
+        let capacity = device.capacity.iter().flatten().filter_map(|(name, capacity)| {
             let quantity = capacity.value.0.parse().ok()?;
             Some((name.as_str(), Value::Quantity(quantity)))
         });

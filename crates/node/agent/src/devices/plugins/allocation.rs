@@ -180,6 +180,5 @@ fn limits(container: &Container) -> impl Iterator<Item = (&str, usize)> {
 }
 
 fn count(container: &Container, resource: &str) -> usize {
-    let found = limits(container).find(|(name, _)| *name == resource);
-    found.map_or(0, |(_, count)| count)
+    limits(container).find(|(name, _)| *name == resource).map_or(0, |(_, count)| count)
 }

@@ -48,10 +48,8 @@ pub(super) async fn used(node: &NodeInfo, runtime: &dyn Runtime, pod: &Arc<Pod>)
 
 async fn volumes(node: &NodeInfo, pod: &Arc<Pod>) -> BTreeMap<String, u64> {
     let dir = node.pod_dir(pod.uid()).join(VOLUMES);
-    let all = pod.spec().volumes.iter().flatten();
-    let on_disk = all.filter(|volume| {
-        let source = volume.empty_dir.as_ref();
-        source.is_some_and(|it| it.medium.as_deref().unwrap_or("").is_empty())
+    let on_disk = pod.spec().volumes.iter().flatten().filter(|volume| {
+        volume.empty_dir.as_ref().is_some_and(|it| it.medium.as_deref().unwrap_or("").is_empty())
     });
     let names: Vec<String> = on_disk.map(|volume| volume.name.clone()).collect();
     if names.is_empty() {

@@ -53,8 +53,7 @@ impl PodContainers {
             (found.state, found.pid) = (recorded.state.clone(), 0);
         }
         if let Some(sandbox) = recorded.labels.remove(labels::SANDBOX) {
-            let label = found.labels.entry(labels::SANDBOX.to_owned());
-            label.or_insert(sandbox);
+            found.labels.entry(labels::SANDBOX.to_owned()).or_insert(sandbox);
         }
         *recorded = found;
         observation

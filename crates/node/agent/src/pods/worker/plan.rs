@@ -186,8 +186,7 @@ impl Planner<'_> {
         for running in self.containers.running() {
             let name = running.container();
             if running.sandbox_id() != Some(sandbox.id.as_str()) {
-                let message = format!("Stopping container {name}: its sandbox is gone");
-                self.stop(running, message);
+                self.stop(running, format!("Stopping container {name}: its sandbox is gone"));
             } else if let Some(reason) = self.state.kill_requests.get(&running.id) {
                 let (id, reason) = (running.id.clone(), reason.clone());
                 self.plan.steps.push(Step::Stop { id, reason });
@@ -223,8 +222,7 @@ impl Planner<'_> {
 
     fn stop_all(&mut self) {
         for running in self.containers.running() {
-            let message = format!("Stopping container {}", running.container());
-            self.stop(running, message);
+            self.stop(running, format!("Stopping container {}", running.container()));
         }
     }
 
@@ -258,8 +256,7 @@ impl Planner<'_> {
             changes && policy.restart_policy == "RestartContainer"
         });
         if restarts {
-            let message = format!("Container {name} resize requires restart");
-            self.stop(running, message);
+            self.stop(running, format!("Container {name} resize requires restart"));
         } else {
             let (id, resources) = (running.id.clone(), desired);
             self.plan.steps.push(Step::Resize { id, resources });

@@ -59,14 +59,12 @@ impl Worker {
         if !deps.node.writes_files {
             return Ok(spec);
         }
-        let placed = deps.cgroups.place(&self.pod, &mut spec).await;
-        placed.map_err(cgroup_error)?;
+        deps.cgroups.place(&self.pod, &mut spec).await.map_err(cgroup_error)?;
         kubelet_dir::share_for(deps.volumes.csi.root(), &spec.mounts).map_err(|error| {
             RuntimeError::Refused(format!("failed to enable mount propagation for {error}"))
         })?;
         let name = spec.labels.get(labels::CONTAINER).map_or("", String::as_str);
-        let prepared = deps.device_plugins.pre_start(&self.pod, name).await;
-        prepared.map_err(|error| {
+        deps.device_plugins.pre_start(&self.pod, name).await.map_err(|error| {
             RuntimeError::Refused(format!("failed to prepare devices: {error}"))
         })?;
         if !spec.annotations.is_empty() {

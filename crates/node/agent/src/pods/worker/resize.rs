@@ -91,15 +91,13 @@ impl Worker {
     ) -> Result<(), RuntimeError> {
         let updated = async {
             self.check_memory_usage(id, resources).await?;
-            let prepared = self.deps.cgroups.prepare_resize(&self.pod).await;
-            prepared.map_err(cgroup_error)?;
+            self.deps.cgroups.prepare_resize(&self.pod).await.map_err(cgroup_error)?;
             self.deps.runtime.update(id, resources).await
         };
         match updated.await {
             Ok(()) => {
                 self.state.resize = None;
-                let message = "Pod resize completed";
-                self.record_normal(None, "ResizeCompleted", message);
+                self.record_normal(None, "ResizeCompleted", "Pod resize completed");
             }
             Err(error @ RuntimeError::Unreachable(_)) => return Err(error),
             Err(error) => {

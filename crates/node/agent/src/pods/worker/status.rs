@@ -371,8 +371,7 @@ fn conditions(
 }
 
 fn is_resizing(inputs: &StatusInputs<'_>) -> bool {
-    let mut running = inputs.containers.running();
-    running.any(|found| desired_resources(inputs.pod, found).is_some())
+    inputs.containers.running().any(|found| desired_resources(inputs.pod, found).is_some())
 }
 
 /// The names of the init containers that have not completed, and of the sidecars that have not

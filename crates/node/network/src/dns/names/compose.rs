@@ -31,8 +31,7 @@ impl Lookup<'_> {
         // slow or know another host of that name. A CNAME to a name without an IPv6 address ends
         // glibc's search.
         let peers = peers(ipv4, &name, client, namespace);
-        let first = peers.iter().find_map(|peer| peer.hosts.first());
-        first.map_or(answer, |host| {
+        peers.iter().find_map(|peer| peer.hosts.first()).map_or(answer, |host| {
             let dashed = host.ip.to_string().replace('.', "-");
             Answer::Alias(self.zone.below(&format!("{dashed}.{namespace}.pod")))
         })
@@ -76,14 +75,12 @@ fn peers<A: Address>(
     };
     let name = own.links.get(name).map_or(name, String::as_str);
     let has_name = |service: &&Arc<Service<A>>| {
-        let mut networks = service.networks.iter().flat_map(|it| &it.names);
-        networks.any(|(network, names)| {
+        service.networks.iter().flat_map(|it| &it.names).any(|(network, names)| {
             let short =
                 name.strip_suffix(network.as_str()).and_then(|short| short.strip_suffix('.'));
             own.names.contains_key(network)
                 && (names.contains(name) || short.is_some_and(|short| names.contains(short)))
         })
     };
-    let found = catalog.in_namespace(namespace).filter(has_name);
-    found.cloned().collect()
+    catalog.in_namespace(namespace).filter(has_name).cloned().collect()
 }

@@ -124,8 +124,7 @@ fn request(token: Token, size_bytes: u16) -> Vec<u8> {
 fn reply_token(packet: &[u8]) -> Option<Token> {
     let header_bytes = usize::from(packet.first()? & 0x0f) * 4;
     let (header, payload) = packet.get(header_bytes..)?.split_first_chunk::<ICMP_HEADER_BYTES>()?;
-    let token = payload.first_chunk().copied();
-    token.filter(|_| header[0] == ECHO_REPLY)
+    payload.first_chunk().copied().filter(|_| header[0] == ECHO_REPLY)
 }
 
 #[cfg(test)]

@@ -48,8 +48,7 @@ impl Lines {
 
     /// The unfinished lines at the end of the log.
     pub fn finish(self) -> Vec<u8> {
-        let lines = self.unfinished.into_iter().flatten();
-        lines.flat_map(|line| line.held).collect()
+        self.unfinished.into_iter().flatten().flat_map(|line| line.held).collect()
     }
 
     fn begin(&self, time: &str) -> Line {

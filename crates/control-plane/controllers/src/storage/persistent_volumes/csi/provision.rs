@@ -49,8 +49,7 @@ struct VolumeRequest<'a> {
 
 /// Whether a driver may be creating a volume for a claim.
 pub fn is_provisioning(claim: &PersistentVolumeClaim) -> bool {
-    let mut finalizers = claim.metadata.finalizers.iter().flatten();
-    finalizers.any(|finalizer| finalizer == PROVISIONING_FINALIZER)
+    claim.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == PROVISIONING_FINALIZER)
 }
 
 /// Asks the driver to create a claim's volume, accessible from `node` if one is selected.

@@ -86,8 +86,7 @@ impl CredentialProvider {
     }
 
     pub(crate) fn matches(&self, repository: &str) -> bool {
-        let mut patterns = self.match_images.iter();
-        patterns.any(|pattern| covers(&prefix(pattern), repository))
+        self.match_images.iter().any(|pattern| covers(&prefix(pattern), repository))
     }
 
     fn problem(&self, earlier: &[Self]) -> Option<&'static str> {
