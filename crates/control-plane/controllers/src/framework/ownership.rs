@@ -3,9 +3,8 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
-use k8s_openapi::api::batch::v1::{CronJob, Job};
-use k8s_openapi::api::core::v1::ReplicationController;
+use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
+use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::{Metadata, Resource};
 use kontiki_base::resources::REPLICA_SETS;
@@ -168,37 +167,11 @@ pub fn controller_keys<T: Resource>(object: &Object) -> Vec<WorkKey> {
 }
 
 /// Like `controller_keys`, but maps an orphan to the objects of kind `T` that could adopt it.
-fn owner_keys<T: Selects>(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
+pub fn owner_keys<T: Selects>(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     if !is_orphan(object) {
         return controller_keys::<T>(object);
     }
     view.selecting::<T>(object)
-}
-
-pub fn pod_to_replica_sets(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    owner_keys::<ReplicaSet>(view, object)
-}
-
-pub fn pod_to_replication_controllers(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    owner_keys::<ReplicationController>(view, object)
-}
-
-/// For pods and ControllerRevisions.
-pub fn to_stateful_sets(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    owner_keys::<StatefulSet>(view, object)
-}
-
-/// For pods and ControllerRevisions.
-pub fn to_daemon_sets(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    owner_keys::<DaemonSet>(view, object)
-}
-
-pub fn pod_to_jobs(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    owner_keys::<Job>(view, object)
-}
-
-pub fn replica_set_to_deployments(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    owner_keys::<Deployment>(view, object)
 }
 
 /// Maps a pod to the Deployment of its ReplicaSet, because a `Recreate` rollout waits for the last

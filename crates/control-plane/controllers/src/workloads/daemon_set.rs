@@ -19,7 +19,7 @@ use kontiki_base::resources::{CONTROLLER_REVISIONS, DAEMON_SETS, NODES, PODS};
 use node_pods::{Fit, NodePods};
 
 use crate::framework::nodes::changes_eligibility;
-use crate::framework::ownership::{claim, to_daemon_sets};
+use crate::framework::ownership::{claim, owner_keys};
 use crate::framework::pods::burst;
 use crate::framework::prelude::*;
 use crate::workloads::history;
@@ -65,8 +65,8 @@ impl Controller for DaemonSetController {
     fn watches(&self) -> &'static [Watch] {
         watches![
             DAEMON_SETS => own_key,
-            PODS => to_daemon_sets,
-            CONTROLLER_REVISIONS => to_daemon_sets,
+            PODS => owner_keys::<DaemonSet>,
+            CONTROLLER_REVISIONS => owner_keys::<DaemonSet>,
             NODES if changes_eligibility => |view, _| view.keys(DAEMON_SETS),
         ]
     }

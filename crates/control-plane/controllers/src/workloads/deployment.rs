@@ -19,7 +19,7 @@ use kontiki_scheme::kind::Subresource;
 use replica_sets::WorkingSet;
 use serde_json::json;
 
-use crate::framework::ownership::{claim, pod_to_deployments, replica_set_to_deployments};
+use crate::framework::ownership::{claim, owner_keys, pod_to_deployments};
 use crate::framework::pods::header_phase;
 use crate::framework::prelude::*;
 use crate::workloads::int_or_percent::IntOrPercent;
@@ -91,7 +91,7 @@ impl Controller for DeploymentController {
     fn watches(&self) -> &'static [Watch] {
         watches![
             DEPLOYMENTS => own_key,
-            REPLICA_SETS => replica_set_to_deployments,
+            REPLICA_SETS => owner_keys::<Deployment>,
             PODS => if_pod_finished,
         ]
     }

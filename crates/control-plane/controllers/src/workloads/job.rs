@@ -20,7 +20,7 @@ use kontiki_apimachinery::label_selector;
 use kontiki_base::resources::{JOBS, PODS};
 pub use orphans::JobOrphans;
 
-use crate::framework::ownership::{claim, pod_to_jobs};
+use crate::framework::ownership::{claim, owner_keys};
 use crate::framework::plan::Write;
 use crate::framework::pods::is_active;
 use crate::framework::prelude::*;
@@ -51,7 +51,7 @@ impl Controller for JobController {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        watches![JOBS => own_key, PODS => pod_to_jobs]
+        watches![JOBS => own_key, PODS => owner_keys::<Job>]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

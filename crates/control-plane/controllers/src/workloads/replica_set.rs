@@ -5,7 +5,7 @@ use std::time::Duration;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetStatus};
 use kontiki_base::resources::{PODS, REPLICA_SETS};
 
-use crate::framework::ownership::pod_to_replica_sets;
+use crate::framework::ownership::owner_keys;
 use crate::framework::prelude::*;
 use crate::workloads::replicas;
 use crate::workloads::replicas::{ReplicaSpec, Replicated};
@@ -35,7 +35,7 @@ impl Controller for ReplicaSetController {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        watches![REPLICA_SETS => own_key, PODS => pod_to_replica_sets]
+        watches![REPLICA_SETS => own_key, PODS => owner_keys::<ReplicaSet>]
     }
 
     fn max_cooldown(&self) -> Duration {

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::ReplicationController;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kontiki_base::resources::{PODS, REPLICATION_CONTROLLERS};
 
-use crate::framework::ownership::pod_to_replication_controllers;
+use crate::framework::ownership::owner_keys;
 use crate::framework::prelude::*;
 use crate::workloads::replicas;
 use crate::workloads::replicas::{ReplicaSpec, Replicated};
@@ -38,7 +38,7 @@ impl Controller for ReplicationControllers {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        watches![REPLICATION_CONTROLLERS => own_key, PODS => pod_to_replication_controllers]
+        watches![REPLICATION_CONTROLLERS => own_key, PODS => owner_keys::<ReplicationController>]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

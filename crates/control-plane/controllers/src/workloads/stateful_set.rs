@@ -20,7 +20,7 @@ use kontiki_base::resources::{
 };
 use revisions::Revision;
 
-use crate::framework::ownership::{claim_named, to_stateful_sets};
+use crate::framework::ownership::{claim_named, owner_keys};
 use crate::framework::pods::burst;
 use crate::framework::prelude::*;
 use crate::workloads::history;
@@ -74,8 +74,8 @@ impl Controller for StatefulSetController {
     fn watches(&self) -> &'static [Watch] {
         watches![
             STATEFUL_SETS => own_key,
-            PODS => to_stateful_sets,
-            CONTROLLER_REVISIONS => to_stateful_sets,
+            PODS => owner_keys::<StatefulSet>,
+            CONTROLLER_REVISIONS => owner_keys::<StatefulSet>,
             PERSISTENT_VOLUME_CLAIMS => claim_to_stateful_sets,
         ]
     }

@@ -10,7 +10,7 @@ use kontiki_registry::pod_header::sole_controller;
 use super::FINALIZER;
 use super::count::tracked;
 use super::pods::release;
-use crate::framework::ownership::pod_to_jobs;
+use crate::framework::ownership::owner_keys;
 use crate::framework::pods::mentions;
 use crate::framework::prelude::*;
 
@@ -44,7 +44,7 @@ fn is_orphan(view: &View<'_>, object: &Object, pod: &Pod) -> Result<bool, Error>
         return Ok(false);
     }
     Ok(match controller_of(&pod.metadata) {
-        None => object.header.deleting || pod_to_jobs(view, object).is_empty(),
+        None => object.header.deleting || owner_keys::<Job>(view, object).is_empty(),
         Some(owner) if owner.kind == Job::KIND && owner.api_version == Job::API_VERSION => {
             let job = view.get::<Job>(&object.key.namespace, &owner.name)?;
             job.is_none_or(|job| job.uid() != owner.uid)
