@@ -4,7 +4,7 @@
 mod latest;
 
 use k8s_openapi::Resource;
-use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus, Job};
+use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus, Job};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::jiff::fmt::strtime;
 use kontiki_apimachinery::time;
@@ -42,17 +42,16 @@ impl Controller for CronJobController {
         let Some(cron) = view.get::<CronJob>(&key.namespace, &key.name)? else {
             return Ok(Plan::default());
         };
-        let spec = cron.spec.clone();
         let mut plan = Plan::default();
         let jobs = view.controlled::<Job>(cron.uid())?;
         let mut status = cron.status.clone().unwrap_or_default();
         update_active(&cron, &jobs, &mut status, &mut plan);
         if cron.metadata.deletion_timestamp.is_none() {
-            run(view, &cron, &spec, &jobs, &mut status, &mut plan);
+            run(view, &cron, &jobs, &mut status, &mut plan);
         }
         plan.set_status(&cron.object, &status);
         // Cleanup comes last, because it can wait if the plan is too large for one proposal.
-        clean_up(&cron, &spec, &jobs, &mut plan);
+        clean_up(&cron, &jobs, &mut plan);
         Ok(plan)
     }
 }
@@ -65,17 +64,16 @@ fn finished_condition(job: &Job) -> Option<&'static str> {
 }
 
 /// Deletes the oldest finished Jobs beyond the history limits.
-fn clean_up(cron: &Stored<CronJob>, spec: &CronJobSpec, jobs: &[Stored<Job>], plan: &mut Plan) {
+fn clean_up(cron: &Stored<CronJob>, jobs: &[Stored<Job>], plan: &mut Plan) {
     let limits = [
-        ("Complete", spec.successful_jobs_history_limit.unwrap_or(3)),
-        ("Failed", spec.failed_jobs_history_limit.unwrap_or(1)),
+        ("Complete", cron.spec.successful_jobs_history_limit.unwrap_or(3)),
+        ("Failed", cron.spec.failed_jobs_history_limit.unwrap_or(1)),
     ];
     for (outcome, limit) in limits {
-        let alive = |job: &&Stored<Job>| job.metadata.deletion_timestamp.is_none();
         let mut done: Vec<&Stored<Job>> = jobs
             .iter()
             .filter(|job| finished_condition(job) == Some(outcome))
-            .filter(alive)
+            .filter(|job| job.metadata.deletion_timestamp.is_none())
             .collect();
         done.sort_by_key(|job| {
             let start = job.status.as_ref().and_then(|status| status.start_time.as_ref());
@@ -108,8 +106,7 @@ fn update_active(
         let existing = listed.iter().find(|it| it.uid.as_deref() == Some(job.uid()));
         let Some(outcome) = finished_condition(job) else {
             let is_deleting = job.metadata.deletion_timestamp.is_some();
-            let annotations = job.metadata.annotations.as_ref();
-            let is_scheduled = annotations.is_some_and(|it| it.contains_key(SCHEDULED));
+            let is_scheduled = annotation(&job.metadata, SCHEDULED).is_some();
             match existing {
                 // Keep the old reference, or each change of the Job's `resourceVersion` would
                 // update the CronJob.
@@ -157,17 +154,17 @@ fn reference(job: &Stored<Job>) -> ObjectReference {
 
 /// The schedule of a CronJob. `None` if it is suspended or invalid; users are warned about the
 /// latter.
-fn schedule(cron: &Stored<CronJob>, spec: &CronJobSpec, plan: &mut Plan) -> Option<Schedule> {
-    let parsed = Schedule::parse(&spec.schedule, spec.time_zone.as_deref());
+fn schedule(cron: &Stored<CronJob>, plan: &mut Plan) -> Option<Schedule> {
+    let parsed = Schedule::parse(&cron.spec.schedule, cron.spec.time_zone.as_deref());
     if let Err(error @ cron::Error::TimeZone(zone)) = &parsed {
         plan.warn(cron, "UnknownTimeZone", format!("invalid timeZone: {zone:?}: {error}"));
         return None;
     }
-    if spec.suspend == Some(true) {
+    if cron.spec.suspend == Some(true) {
         return None;
     }
     let warn = |error: &cron::Error| {
-        let message = format!("unparseable schedule: {:?} : {error}", spec.schedule);
+        let message = format!("unparseable schedule: {:?} : {error}", cron.spec.schedule);
         plan.warn(cron, "UnparseableSchedule", message);
     };
     parsed.inspect_err(warn).ok()
@@ -177,12 +174,11 @@ fn schedule(cron: &Stored<CronJob>, spec: &CronJobSpec, plan: &mut Plan) -> Opti
 fn run(
     view: &View<'_>,
     cron: &Stored<CronJob>,
-    spec: &CronJobSpec,
     jobs: &[Stored<Job>],
     status: &mut CronJobStatus,
     plan: &mut Plan,
 ) {
-    let Some(schedule) = schedule(cron, spec, plan) else {
+    let Some(schedule) = schedule(cron, plan) else {
         return;
     };
     let created = created_ms(&cron.metadata);
@@ -192,12 +188,13 @@ fn run(
     let Some(next) = schedule.next_after(last) else {
         // Upstream's message for a date that never occurs.
         let cause = "time difference between two schedules is less than 1 second";
-        let message = format!("invalid schedule: {} : {cause}", spec.schedule);
+        let message = format!("invalid schedule: {} : {cause}", cron.spec.schedule);
         plan.warn(cron, "InvalidSchedule", message);
         return;
     };
     plan.requeue_after_ms(next.saturating_sub(view.now_ms) + SCHEDULE_SLACK_MS);
-    let deadline_ms = spec
+    let deadline_ms = cron
+        .spec
         .starting_deadline_seconds
         .and_then(|seconds| u64::try_from(seconds).ok())
         .map(|seconds| seconds.saturating_mul(1000));
@@ -223,7 +220,7 @@ fn run(
         at_ms: scheduled,
         written: schedule.format_rfc3339(scheduled).unwrap_or_default(),
     };
-    start(view, cron, spec, jobs, status, plan, time);
+    start(view, cron, jobs, status, plan, time);
 }
 
 struct ScheduledTime {
@@ -235,7 +232,6 @@ struct ScheduledTime {
 fn start(
     view: &View<'_>,
     cron: &Stored<CronJob>,
-    spec: &CronJobSpec,
     jobs: &[Stored<Job>],
     status: &mut CronJobStatus,
     plan: &mut Plan,
@@ -246,7 +242,7 @@ fn start(
     if existing || status.last_schedule_time.as_ref().map(unix_ms) == Some(time.at_ms) {
         return;
     }
-    match spec.concurrency_policy.as_deref() {
+    match cron.spec.concurrency_policy.as_deref() {
         Some("Forbid") if status.active.is_some() => {
             let message = "Not starting job because prior execution is running and concurrency \
                            policy is Forbid";
@@ -262,7 +258,7 @@ fn start(
         }
         _ => {}
     }
-    let template = spec.job_template.metadata.clone().unwrap_or_default();
+    let template = cron.spec.job_template.metadata.clone().unwrap_or_default();
     let mut annotations = template.annotations.unwrap_or_default();
     annotations.insert(SCHEDULED.into(), time.written);
     let job = Job {
@@ -274,7 +270,7 @@ fn start(
             owner_references: Some(vec![controller_ref(cron)]),
             ..ObjectMeta::default()
         },
-        spec: spec.job_template.spec.clone(),
+        spec: cron.spec.job_template.spec.clone(),
         status: None,
     };
     // The status is updated in the same transaction. Otherwise, the same time could be scheduled
