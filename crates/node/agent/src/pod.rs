@@ -22,6 +22,7 @@ pub trait PodExt {
     /// The volumes that a container mounts. Nothing is prepared for the others, and nothing waits
     /// for them (upstream `GetPodVolumeNames`).
     fn used_volumes(&self) -> Vec<&Volume>;
+    fn volume(&self, name: &str) -> Option<&Volume>;
     fn on_host_network(&self) -> bool;
     fn fs_group(&self) -> Option<i64>;
     /// `Always`, `OnFailure` or `Never`.
@@ -98,6 +99,10 @@ impl PodExt for Pod {
         spec.volumes.iter().flatten().filter(|it| used.contains(&it.name)).collect()
     }
 
+    fn volume(&self, name: &str) -> Option<&Volume> {
+        self.spec().volumes.iter().flatten().find(|volume| volume.name == name)
+    }
+
     fn on_host_network(&self) -> bool {
         self.spec().host_network == Some(true)
     }
@@ -139,7 +144,7 @@ pub const MIRROR: &str = "kubernetes.io/config.mirror";
 /// Upstream's `SystemCriticalPriority`.
 const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
-fn annotation<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
+pub(crate) fn annotation<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
     Some(pod.metadata.annotations.as_ref()?.get(name)?)
 }
 

@@ -83,8 +83,7 @@ fn slice_to_endpoints(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
 fn is_mirrored(endpoints: &Endpoints) -> bool {
     let metadata = &endpoints.metadata;
     let label = metadata.labels.as_ref().and_then(|labels| labels.get(SKIP));
-    let is_leader_election =
-        metadata.annotations.as_ref().is_some_and(|it| it.contains_key(LEADER));
+    let is_leader_election = annotation(metadata, LEADER).is_some();
     metadata.deletion_timestamp.is_none()
         && label.is_none_or(|skip| skip != "true")
         && !is_leader_election

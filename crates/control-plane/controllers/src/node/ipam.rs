@@ -67,10 +67,8 @@ fn if_unassigned_or_deleted(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
 }
 
 fn needs_cidr(node: &Node) -> bool {
-    let spec = node.spec.as_ref();
-    let labels = node.metadata.labels.as_ref();
-    spec.and_then(|spec| spec.pod_cidr.as_ref()).is_none()
-        && !labels.is_some_and(|labels| labels.contains_key(HOLLOW))
+    node.spec.as_ref().is_none_or(|spec| spec.pod_cidr.is_none())
+        && node.metadata.labels.as_ref().is_none_or(|labels| !labels.contains_key(HOLLOW))
 }
 
 /// Splits the cluster's network into the CIDRs of nodes. A node gets the subnets with the same

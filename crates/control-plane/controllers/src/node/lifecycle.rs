@@ -15,6 +15,8 @@ use kontiki_base::resources::{NODES, PODS};
 use serde_json::json;
 pub(crate) use zones::Zones;
 
+use crate::framework::nodes::taints_of;
+use crate::framework::pods;
 use crate::framework::prelude::*;
 
 /// How long a node may miss heartbeats before it is marked `Unknown`
@@ -56,20 +58,16 @@ impl Controller for NodeLifecycle {
         let ready = status_of(conditions, "Ready");
         let old_conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref());
         if status_of(old_conditions.unwrap_or_default(), "Ready") == "True" && ready != "True" {
-            plan.event(
-                &node,
-                "NodeNotReady",
-                format!("Node {} status is now: NodeNotReady", node.name()),
-            );
+            let message = format!("Node {} status is now: NodeNotReady", node.name());
+            plan.event(&node, "NodeNotReady", message);
         }
         if due <= view.now_ms {
             mark_pods_not_ready(view, &node, &mut plan);
         }
         let taints = taints::desired(&node, conditions, view);
-        let old_taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref());
         // Skip the edit if possible: it decodes the whole node, and every node is reconciled once
         // per grace period.
-        if old_conditions != Some(&conditions[..]) || old_taints.unwrap_or_default() != taints {
+        if old_conditions != Some(&conditions[..]) || taints_of(&node) != taints {
             plan.edit(&node.object, |value| {
                 value["status"]["conditions"] = to_value(conditions);
                 taints::write(value, &taints);
@@ -127,9 +125,7 @@ fn mark_pods_not_ready(view: &View<'_>, node: &Stored<Node>, plan: &mut Plan) {
         let Some(pod) = view.try_decode::<Pod>(object) else {
             continue;
         };
-        if crate::framework::pods::condition(&pod, "Ready")
-            .is_none_or(|ready| ready.status != "True")
-        {
+        if !pods::is_ready(&pod) {
             continue;
         }
         let now = to_value(&view.now());

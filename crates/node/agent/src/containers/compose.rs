@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Container, Pod, Probe, Volume};
+use k8s_openapi::api::core::v1::{Container, Pod, Probe};
 use kontiki_apimachinery::names::dns1123_label;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_runtime::compose::{
@@ -15,7 +15,7 @@ use kontiki_runtime::compose::{
 use kontiki_runtime::{ContainerSpec, Device, Fill, Image, Runtime, labels, node_container};
 
 use super::downward_api::PodAddresses;
-use crate::pod::{PodExt as _, is_read_only_volume};
+use crate::pod::{PodExt as _, annotation, is_read_only_volume};
 use crate::volumes::VolumeManager;
 use crate::volumes::fill::{STAGES, run};
 
@@ -39,8 +39,7 @@ pub enum Error {
 
 /// The options of a pod; `None` unless it belongs to a Compose project.
 fn parse(pod: &Pod) -> Result<Option<PodOptions>, Error> {
-    let annotations = pod.metadata.annotations.as_ref();
-    let Some(text) = annotations.and_then(|all| all.get(POD_ANNOTATION)) else {
+    let Some(text) = annotation(pod, POD_ANNOTATION) else {
         return Ok(None);
     };
     let options: PodOptions = serde_json::from_str(text)?;
@@ -108,7 +107,8 @@ pub fn apply(
         spec.labels.insert(labels::HEALTH_CHECK.to_owned(), probe);
     }
     for device in options.devices {
-        let host = volume(pod, &device.volume)
+        let host = pod
+            .volume(&device.volume)
             .and_then(|it| it.host_path.as_ref())
             .filter(|host| is_device_path(&host.path));
         let mut mounts = container.volume_mounts.iter().flatten();
@@ -170,11 +170,6 @@ pub fn is_device(pod: &Pod, volume: &str) -> bool {
     containers.values().flat_map(|options| &options.devices).any(|device| device.volume == volume)
 }
 
-fn volume<'a>(pod: &'a Pod, name: &str) -> Option<&'a Volume> {
-    let mut volumes = pod.spec().volumes.iter().flatten();
-    volumes.find(|volume| volume.name == name)
-}
-
 /// Further lines of the pod's `/etc/hosts`.
 pub fn hosts(pod: &Pod, addresses: &PodAddresses) -> String {
     let options = pod_options(pod).unwrap_or_default();
@@ -206,7 +201,7 @@ pub fn volumes_to_populate(
         .flatten()
         .filter(|mount| node.writes_files && paths.contains(&mount.mount_path));
     let fills = mounts.filter_map(|mount| {
-        let volume = volume(pod, &mount.name)?;
+        let volume = pod.volume(&mount.name)?;
         // Docker also populates a volume that is mounted read-only. Shared files are exempt here,
         // because policies rely on `readOnly` to protect them.
         let is_shared = volume.host_path.is_some() || volume.nfs.is_some();

@@ -202,8 +202,7 @@ pub fn block_devices(
 }
 
 fn volume<'a>(pod: &'a Pod, name: &str) -> Result<&'a Volume, Error> {
-    let mut volumes = pod.spec().volumes.iter().flatten();
-    volumes.find(|volume| volume.name == name).ok_or_else(|| Error::UnknownVolume(name.to_owned()))
+    pod.volume(name).ok_or_else(|| Error::UnknownVolume(name.to_owned()))
 }
 
 fn text(path: &Path) -> String {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::{Service, ServicePort};
+use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_base::resources;
 use kontiki_feed::CompactSlice;
 use kontiki_ingress::{Backends, Endpoints};
@@ -63,10 +64,9 @@ fn add_service(
     let n_endpoints: usize = addresses.iter().flatten().map(Vec::len).sum();
     let limit = (budget::entries(wanted.len() + n_endpoints) / wanted.len()).max(1);
     let mut remaining = wanted.clone();
-    let ports = service.spec.iter().flat_map(|it| it.ports.iter().flatten());
-    for port in ports {
+    for port in service.spec.iter().flat_map(|it| it.ports.iter().flatten()) {
         let ServicePort { name, app_protocol, .. } = port;
-        let sources = by_name.get(name_of(name)).map_or(&[][..], Vec::as_slice);
+        let sources = by_name.get(name.or_empty()).map_or(&[][..], Vec::as_slice);
         let of_state = |state: usize| {
             let mut found: Vec<SocketAddr> = sources
                 .iter()
@@ -79,7 +79,7 @@ fn add_service(
             found.dedup();
             found
         };
-        for key in [Port::Number(port.port), Port::Name(name_of(name).to_owned())] {
+        for key in [Port::Number(port.port), Port::Name(name.or_empty().to_owned())] {
             let Some(backend) = wanted.get_key_value(&key).and_then(|it| remaining.remove(it.0))
             else {
                 continue;
@@ -93,10 +93,6 @@ fn add_service(
             backends.insert(backend, Endpoints::new(ready, is_h2c));
         }
     }
-}
-
-fn name_of(name: &Option<String>) -> &str {
-    name.as_deref().unwrap_or_default()
 }
 
 /// The addresses of a slice's ready endpoints, and of those that are not ready but still serve.

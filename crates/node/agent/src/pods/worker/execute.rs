@@ -6,18 +6,16 @@ use kontiki_runtime::{ContainerSpec, Error as RuntimeError, labels};
 
 use super::Worker;
 use super::plan::Step;
-use crate::pod::PodExt as _;
+use crate::pod::{PodExt as _, annotation};
 
 impl Worker {
     /// Executes the steps of a plan. Until the pod runs, they belong to the trace of the request
     /// that created it.
     pub(super) async fn execute(&mut self, steps: Vec<Step>) -> Result<(), RuntimeError> {
-        let annotations = self.pod.metadata.annotations.as_ref();
-        let context = annotations
-            .and_then(|all| all.get(trace::ANNOTATION))
+        let context = annotation(&self.pod, trace::ANNOTATION)
             .filter(|_| !steps.is_empty())
             .filter(|_| self.last.phase.as_deref() == Some(PodPhase::Pending.as_str()));
-        let (context, about) = (context.cloned(), self.full_name());
+        let (context, about) = (context.map(str::to_owned), self.full_name());
         let acting = async {
             for (idx, step) in steps.into_iter().enumerate() {
                 // Yield between steps: a start that fails may never await anything, and a pod can
