@@ -125,8 +125,7 @@ impl Scheduler {
         selector: Option<&LabelSelector>,
     ) {
         let selector = selector.map(|selector| Selector::new(Some(selector)));
-        let workloads = &mut self.cache.workloads;
-        workloads.set_owner(owner, namespace, name, selector);
+        self.cache.workloads.set_owner(owner, namespace, name, selector);
     }
 
     /// A PodDisruptionBudget was created, changed, or deleted (`None`).

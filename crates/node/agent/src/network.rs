@@ -327,8 +327,7 @@ impl NetworkSyncer {
         if !complete && changes.is_empty() && self.is_synced {
             return Ok(());
         }
-        let network = &self.network.pod_network;
-        network.apply_services(complete, changes, ipv6).await
+        self.network.pod_network.apply_services(complete, changes, ipv6).await
     }
 }
 

@@ -207,8 +207,7 @@ impl PodManager {
             .collect();
         for victim in pods_to_preempt(pod, &others, &shortfalls).unwrap_or_default() {
             let message = "Preempted in order to admit critical pod";
-            let events = &self.deps.events;
-            events.warning(&victim, None, "Preempting", message);
+            self.deps.events.warning(&victim, None, "Preempting", message);
             if let Some(entry) = workers.get_mut(victim.uid()) {
                 let eviction = Eviction {
                     reason: "Preempting",

@@ -136,8 +136,7 @@ impl Fake {
     /// Removes all containers that do not run, like `docker container prune`.
     pub fn prune(&self) {
         let mut state = self.0.state.lock();
-        let containers = &mut state.containers;
-        let stopped = containers.extract_if(.., |_, it| !it.state.is_running());
+        let stopped = state.containers.extract_if(.., |_, it| !it.state.is_running());
         for (id, container) in stopped.collect::<Vec<_>>() {
             state.specs.remove(&id);
             self.emit_event(&container, EventKind::Removed);
@@ -157,8 +156,7 @@ impl Fake {
 
     pub fn names(&self) -> Vec<String> {
         let state = self.0.state.lock();
-        let containers = state.containers.values();
-        containers.map(|it| it.name.clone()).collect()
+        state.containers.values().map(|it| it.name.clone()).collect()
     }
 
     pub fn spec(&self, name_prefix: &str) -> Option<ContainerSpec> {

@@ -53,8 +53,8 @@ impl Controller for ClusterRoleAggregation {
 
 /// Maps any ClusterRole to all aggregated ones, since any of them may select it.
 fn aggregated_roles(view: &View<'_>, _: &Object) -> Vec<WorkKey> {
-    let roles = view.list_decodable::<ClusterRole>(None).into_iter();
-    roles
+    view.list_decodable::<ClusterRole>(None)
+        .into_iter()
         .filter(|role| role.aggregation_rule.is_some())
         .map(|role| WorkKey::for_object(&role.object))
         .collect()

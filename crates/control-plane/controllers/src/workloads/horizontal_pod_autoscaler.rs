@@ -118,8 +118,7 @@ fn recommend(
     let metrics = std::mem::take(&mut outcome.metrics);
     if current == 0 && min != 0 {
         let message = "scaling is disabled since the replica count of the target is zero";
-        let conditions = &mut outcome.conditions;
-        conditions.set("ScalingActive", false, "ScalingDisabled", message);
+        outcome.conditions.set("ScalingActive", false, "ScalingDisabled", message);
         return Ok(Recommendation::Replicas(0, String::new()));
     }
     if current > max {
@@ -156,8 +155,7 @@ fn recommend(
     let limited = behavior::limit(behavior, &mut outcome.history, bounds, proposed);
     outcome.able_to_scale(true, limited.able_to_scale.0, limited.able_to_scale.1);
     let (is_limited, reason, message) = limited.limited;
-    let conditions = &mut outcome.conditions;
-    conditions.set("ScalingLimited", is_limited, reason, message);
+    outcome.conditions.set("ScalingLimited", is_limited, reason, message);
     Ok(Recommendation::Replicas(limited.replicas, cause))
 }
 

@@ -241,13 +241,11 @@ impl Plugin for InterPodAffinity {
         }
         cycle.affinity.weights = weights;
         let n_nodes = cache.table.n_present();
-        let weights = &cycle.affinity.weights;
-        weights.iter().any(|it| !it.is_uniform(n_nodes))
+        cycle.affinity.weights.iter().any(|it| !it.is_uniform(n_nodes))
     }
 
     fn split_groups(&self, cycle: &CycleState<'_>, groups: &mut ScoreGroups) -> bool {
-        let weights = &cycle.affinity.weights;
-        weights.iter().all(|it| groups.split_by_domain(it.column))
+        cycle.affinity.weights.iter().all(|it| groups.split_by_domain(it.column))
     }
 
     fn score(&self, cycle: &CycleState<'_>, slot: usize) -> i64 {

@@ -309,13 +309,11 @@ impl Worker {
     }
 
     fn record_normal(&self, container: Option<&str>, reason: &str, message: &str) {
-        let events = &self.deps.events;
-        events.normal(&self.pod, container, reason, message);
+        self.deps.events.normal(&self.pod, container, reason, message);
     }
 
     fn record_warning(&self, container: Option<&str>, reason: &str, message: &str) {
-        let events = &self.deps.events;
-        events.warning(&self.pod, container, reason, message);
+        self.deps.events.warning(&self.pod, container, reason, message);
     }
 
     fn full_name(&self) -> String {

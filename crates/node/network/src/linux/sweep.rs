@@ -133,8 +133,7 @@ impl<A: Address> Sweep<A> {
             if let Some(pods) = self.inherits {
                 inherited.extend(ends(flow).into_iter().filter(|ip| contains(pods, *ip)));
             }
-            let translation = &self.translation;
-            translation.is_stale(flow, &self.changed, self.scope, &own)
+            self.translation.is_stale(flow, &self.changed, self.scope, &own)
         })?;
         let connection = |flow: &Flow| match (flow.protocol, flow.destination, flow.client) {
             (Protocol::Tcp, SocketAddr::V4(server), SocketAddr::V4(client)) if flow.has_reply => {

@@ -69,8 +69,7 @@ pub fn endpoints<A: Address>(service: &Service<A>, port: &Port<A>) -> Option<End
         Protocol::Tcp if is_api => port.usable(false),
         Protocol::Tcp => return None,
         Protocol::Udp | Protocol::Sctp => {
-            let all = port.endpoints.iter();
-            all.filter(|end| end.ready || end.serving).collect()
+            port.endpoints.iter().filter(|end| end.ready || end.serving).collect()
         }
     };
     let address = |end: &&Endpoint<A>| SocketAddr::new(end.ip.into(), end.port);

@@ -121,14 +121,12 @@ impl Fake {
 
     pub fn publish(&self, reference: &str) {
         let mut state = self.0.state.lock();
-        let versions = &mut state.images.versions;
-        versions.entry(reference.into()).or_default().0 += 1;
+        state.images.versions.entry(reference.into()).or_default().0 += 1;
     }
 
     /// Lets only one user of the registry pull an image.
     pub fn set_owner(&self, reference: &str, username: &str) {
         let mut state = self.0.state.lock();
-        let owners = &mut state.images.owners;
-        owners.insert(reference.into(), username.into());
+        state.images.owners.insert(reference.into(), username.into());
     }
 }

@@ -8,8 +8,7 @@ use k8s_openapi::api::core::v1::Pod;
 pub const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 
 pub fn index_of(pod: &Pod) -> Option<i32> {
-    let annotations = pod.metadata.annotations.as_ref()?;
-    annotations.get(INDEX)?.parse().ok()
+    pod.metadata.annotations.as_ref()?.get(INDEX)?.parse().ok()
 }
 
 /// A set of indexes. It is kept as ranges, because a few bytes of a Job can name two billion

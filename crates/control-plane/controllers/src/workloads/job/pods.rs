@@ -173,8 +173,7 @@ impl Reconciler<'_> {
             let is_relevant = move |pod: &&Stored<Pod>| {
                 pod.phase() == desired && (index.is_none() || index_of(pod) == index)
             };
-            let pods = self.pods.iter().filter(is_relevant);
-            pods.map(|pod| finished_ms(pod)).collect::<Vec<_>>()
+            self.pods.iter().filter(is_relevant).map(|pod| finished_ms(pod)).collect::<Vec<_>>()
         };
         let last_success = ended(PodPhase::Succeeded).into_iter().max().unwrap_or(0);
         let failures: Vec<u64> =

@@ -135,8 +135,7 @@ impl Reconciler<'_> {
             }
         }
         let mut ascending = condemned.iter().rev();
-        let found = ascending.find(|pod| self.is_unavailable(pod));
-        found.map(|pod| pod.uid().to_owned())
+        ascending.find(|pod| self.is_unavailable(pod)).map(|pod| pod.uid().to_owned())
     }
 
     /// Deletes the pods beyond `spec.replicas`, highest ordinal first.

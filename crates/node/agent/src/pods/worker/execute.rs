@@ -35,8 +35,7 @@ impl Worker {
             Step::CreateSandbox { attempt } => {
                 if attempt > 0 && !self.awaits_network() {
                     let text = "Pod sandbox changed, it will be killed and re-created.";
-                    let events = &self.deps.events;
-                    events.normal(&self.pod, None, "SandboxChanged", text);
+                    self.deps.events.normal(&self.pod, None, "SandboxChanged", text);
                 }
                 self.create_sandbox(attempt).await
             }

@@ -61,8 +61,7 @@ impl Worker {
         let Some(name) = name.filter(|name| !name.is_empty()) else {
             return Ok(String::new());
         };
-        let api_client = &self.deps.volumes.api_client;
-        let found = api_client.get("node.k8s.io", "runtimeclasses", name).await;
+        let found = self.deps.volumes.api_client.get("node.k8s.io", "runtimeclasses", name).await;
         let found: RuntimeClass = found?.ok_or_else(|| Error::MissingRuntimeClass(name.into()))?;
         Ok(found.handler)
     }
@@ -195,8 +194,7 @@ impl Worker {
 
     fn reported_address(&self) -> Option<Ipv4Addr> {
         let may_have_address = !self.pod.on_host_network() && !self.state.is_terminal;
-        let address = self.last.pod_ip.as_ref().filter(|_| may_have_address)?;
-        address.parse().ok()
+        self.last.pod_ip.as_ref().filter(|_| may_have_address)?.parse().ok()
     }
 
     /// Connects the running sandbox if there is one. If that is not possible yet, records the

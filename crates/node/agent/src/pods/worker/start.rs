@@ -72,8 +72,7 @@ impl Worker {
             }
         };
         container_spec.runtime = runtime;
-        let own_labels = &mut container_spec.labels;
-        own_labels.insert(labels::SANDBOX.to_owned(), sandbox.clone());
+        container_spec.labels.insert(labels::SANDBOX.to_owned(), sandbox.clone());
         if container_spec.pid == Namespace::Private
             && let Some(id) = self.target_container_id(&spec.name)
         {

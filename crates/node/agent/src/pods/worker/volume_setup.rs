@@ -134,8 +134,7 @@ impl Worker {
             self.volumes.is_ready = true;
             self.volumes.changed();
         }
-        let tokens = &self.deps.volumes.tokens;
-        if tokens.has_token_from_future(&self.pod, self.unix_ms()) {
+        if self.deps.volumes.tokens.has_token_from_future(&self.pod, self.unix_ms()) {
             self.volumes.changed();
         }
         if self.until_volumes().is_zero()
