@@ -22,6 +22,7 @@ pub trait PodExt {
     /// The volumes that a container mounts. Nothing is prepared for the others, and nothing waits
     /// for them (upstream `GetPodVolumeNames`).
     fn used_volumes(&self) -> Vec<&Volume>;
+    fn volume(&self, name: &str) -> Option<&Volume>;
     fn on_host_network(&self) -> bool;
     fn fs_group(&self) -> Option<i64>;
     /// `Always`, `OnFailure` or `Never`.
@@ -69,8 +70,7 @@ impl PodExt for Pod {
     }
 
     fn container(&self, name: &str) -> Option<&Container> {
-        let all = self.init_containers().iter().chain(&self.spec().containers);
-        all.into_iter().find(|container| container.name == name)
+        self.init_containers().iter().chain(&self.spec().containers).find(|it| it.name == name)
     }
 
     fn any_container(&self, name: &str) -> Option<Container> {
@@ -96,8 +96,11 @@ impl PodExt for Pod {
             used.extend(mounts.iter().flatten().map(|mount| &mount.name));
             used.extend(devices.iter().flatten().map(|device| &device.name));
         }
-        let volumes = spec.volumes.iter().flatten();
-        volumes.filter(|it| used.contains(&it.name)).collect()
+        spec.volumes.iter().flatten().filter(|it| used.contains(&it.name)).collect()
+    }
+
+    fn volume(&self, name: &str) -> Option<&Volume> {
+        self.spec().volumes.iter().flatten().find(|volume| volume.name == name)
     }
 
     fn on_host_network(&self) -> bool {
@@ -141,7 +144,7 @@ pub const MIRROR: &str = "kubernetes.io/config.mirror";
 /// Upstream's `SystemCriticalPriority`.
 const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
-fn annotation<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
+pub(crate) fn annotation<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
     Some(pod.metadata.annotations.as_ref()?.get(name)?)
 }
 

@@ -48,8 +48,7 @@ impl Reconciler<'_> {
     /// Deletes a pod whose result does not count.
     pub fn delete_uncounted(&mut self, pod: &Stored<Pod>) {
         self.plan.delete_released(&pod.object, FINALIZER);
-        let message = format!("Deleted pod: {}", pod.name());
-        self.plan.event(&self.job, "SuccessfulDelete", message);
+        self.plan.event(&self.job, "SuccessfulDelete", format!("Deleted pod: {}", pod.name()));
     }
 
     /// Removes a pod's tracking finalizer, and deletes the pod if it is active.
@@ -174,8 +173,7 @@ impl Reconciler<'_> {
             let is_relevant = move |pod: &&Stored<Pod>| {
                 pod.phase() == desired && (index.is_none() || index_of(pod) == index)
             };
-            let pods = self.pods.iter().filter(is_relevant);
-            pods.map(|pod| finished_ms(pod)).collect::<Vec<_>>()
+            self.pods.iter().filter(is_relevant).map(|pod| finished_ms(pod)).collect::<Vec<_>>()
         };
         let last_success = ended(PodPhase::Succeeded).into_iter().max().unwrap_or(0);
         let failures: Vec<u64> =
