@@ -128,8 +128,7 @@ const LEADING_FLAGS: [&str; 4] = ["--context", "--kubeconfig", "--namespace", "-
 
 /// Parses a command line, whose first word is the program.
 pub fn parse(command: Command, words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
-    let matches = arrange(command).try_get_matches_from(move_leading_flags(words));
-    matches.map_err(point_to_kubectl)
+    arrange(command).try_get_matches_from(move_leading_flags(words)).map_err(point_to_kubectl)
 }
 
 fn arrange(command: Command) -> Command {

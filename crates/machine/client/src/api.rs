@@ -88,8 +88,7 @@ impl ApiClient {
     ) -> Result<Response> {
         let mut request = https::request(&self.config, method, path.to_owned(), Body::from(body))?;
         for (name, value) in headers {
-            let value = HeaderValue::from_static(value);
-            request.headers_mut().insert(name, value);
+            request.headers_mut().insert(name, HeaderValue::from_static(value));
         }
         let request = self.config.authorize(request).await?;
         let response = self.inner.send(request).await;
@@ -102,8 +101,7 @@ impl ApiClient {
         let mut request = request.map(Body::from);
         request.headers_mut().extend(self.config.auth_headers()?);
         let request = self.config.authorize(request).await?;
-        let response = self.inner.send(request).await;
-        response.map_err(|error| self.explain(&error))
+        self.inner.send(request).await.map_err(|error| self.explain(&error))
     }
 
     /// Visits all objects of a collection.
@@ -129,8 +127,7 @@ impl ApiClient {
         path: &str,
         content: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
     ) -> Result<Response> {
-        let client = https::Client::new(self.config.clone())?;
-        client.upload(path, content).await
+        https::Client::new(self.config.clone())?.upload(path, content).await
     }
 
     /// Reduces a transport error to its root cause, with a hint if the server could not be reached

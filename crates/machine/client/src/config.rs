@@ -82,8 +82,7 @@ impl ClientConfig {
     /// The server's host name or IP address, without brackets.
     pub(crate) fn host(&self) -> &str {
         let endpoint = self.endpoint();
-        let host = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host);
-        host.trim_matches(['[', ']'])
+        endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host).trim_matches(['[', ']'])
     }
 
     /// The same settings for another `host:port`.

@@ -32,6 +32,5 @@ pub(crate) fn from_code(code: u16, message: String) -> anyhow::Error {
 /// The reason of an error or of its cause. An error without a reason is attributed to the user's
 /// input.
 pub fn reason_of(error: &anyhow::Error) -> Reason {
-    let found = error.downcast_ref::<ReasonedError>();
-    found.map_or(Reason::BadRequest, |it| it.reason)
+    error.downcast_ref::<ReasonedError>().map_or(Reason::BadRequest, |it| it.reason)
 }

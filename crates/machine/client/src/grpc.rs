@@ -42,8 +42,7 @@ pub async fn channel(config: &ClientConfig) -> Result<Channel> {
         let (tls, target) = (tls.clone(), target.clone());
         async move {
             let tcp = transport::connect_tcp(&target).await?;
-            let stream = transport::connect_tls(&target, tls, tcp).await;
-            stream.map(TokioIo::new)
+            transport::connect_tls(&target, tls, tcp).await.map(TokioIo::new)
         }
     });
     // The scheme `http` keeps tonic from adding TLS on top of the connector's.

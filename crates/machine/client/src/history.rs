@@ -281,8 +281,7 @@ fn encode_query_value(text: &str) -> String {
 }
 
 fn revision_of(object: &Value) -> u64 {
-    let revision = text(&object["metadata"]["resourceVersion"]);
-    revision.parse().unwrap_or(0)
+    text(&object["metadata"]["resourceVersion"]).parse().unwrap_or(0)
 }
 
 fn controller_annotations(object: &Value) -> Vec<String> {

@@ -98,8 +98,7 @@ impl Client {
             let tcp = transport::connect_tcp(&self.config).await;
             transport::connect_tls(&self.config, tls, tcp.with_context(hint)?).await
         };
-        let connected = tokio::time::timeout(HANDSHAKE_TIMEOUT, connect).await;
-        connected.with_context(hint)?
+        tokio::time::timeout(HANDSHAKE_TIMEOUT, connect).await.with_context(hint)?
     }
 
     /// Opens an HTTP/2 connection.
@@ -181,8 +180,7 @@ impl Connection {
         let uri = format!("{}{path}", self.config.base_path());
         let mut request = request(&self.config, method, uri, Full::new(body))?;
         for (name, value) in headers {
-            let value = HeaderValue::from_static(value);
-            request.headers_mut().insert(name, value);
+            request.headers_mut().insert(name, HeaderValue::from_static(value));
         }
         let host = self.config.endpoint().parse()?;
         request.headers_mut().insert("host", host);

@@ -60,8 +60,7 @@ impl KubeconfigArgs {
 
     /// The files that the command reads; none if it has no cluster.
     pub fn files(&self) -> Vec<PathBuf> {
-        let files = self.selection().map(|it| it.files.clone());
-        files.unwrap_or_default()
+        self.selection().map(|it| it.files.clone()).unwrap_or_default()
     }
 
     /// Chooses the files and the context on the first call, and prints a note if the choice may

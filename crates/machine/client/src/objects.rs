@@ -73,8 +73,7 @@ impl Resource {
 impl ObjectClient {
     /// Connects and runs discovery.
     pub async fn connect(kubeconfig: &KubeconfigArgs) -> Result<Self> {
-        let api = kubeconfig.api_client().await?;
-        Self::discover(Box::new(api), kubeconfig.namespace()?).await
+        Self::discover(Box::new(kubeconfig.api_client().await?), kubeconfig.namespace()?).await
     }
 
     /// Runs discovery over any transport.
@@ -166,8 +165,7 @@ impl ObjectClient {
     pub async fn apply_at(&self, path: &str, object: &Value, query: &str) -> Result<Response> {
         let path = format!("{path}?fieldManager={}&force=true{query}", self.manager);
         let headers = [(CONTENT_TYPE, "application/apply-patch+yaml")];
-        let body = Bytes::from(object.to_string());
-        self.api.request("PATCH", &path, &headers, body).await
+        self.api.request("PATCH", &path, &headers, Bytes::from(object.to_string())).await
     }
 }
 

@@ -457,8 +457,7 @@ impl ServerConfig {
         hosts.extend(services.map(|services| services.kubernetes_ip().to_string()));
         let addresses = [Some(self.listen), self.shared_listen, self.pod_listen];
         let ips = addresses.into_iter().flatten().map(|address| address.ip());
-        let ips = ips.filter(|ip| !ip.is_unspecified());
-        hosts.extend(ips.map(|ip| ip.to_string()));
+        hosts.extend(ips.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string()));
         if let Some((host, _)) = self.advertise.rsplit_once(':') {
             hosts.push(host.trim_matches(['[', ']']).to_owned());
         }

@@ -29,14 +29,12 @@ const USED_TOKEN: &str = "join-token-id";
 
 /// Gets a node's certificate unless it has one. Returns the replicas' endpoints if it has joined.
 pub async fn node(config: &AgentConfig, join: &JoinConfig) -> Result<Vec<String>> {
-    let dir = config.data_dir.join("pki");
-    Machine::node(config).join_once(&dir, join).await
+    Machine::node(config).join_once(&config.data_dir.join("pki"), join).await
 }
 
 /// Gets a gateway's certificate unless it has one.
 pub async fn gateway(config: &GatewayConfig, join: &JoinConfig) -> Result<Vec<String>> {
-    let dir = config.data_dir.join("pki");
-    Machine::Gateway(config.clone()).join_once(&dir, join).await
+    Machine::Gateway(config.clone()).join_once(&config.data_dir.join("pki"), join).await
 }
 
 /// A machine that gets a client certificate by joining.

@@ -44,14 +44,12 @@ pub struct Rejoin {
 impl Rejoin {
     /// For a node; `None` if it is not configured to join.
     pub fn node(config: &AgentConfig, picker: Arc<ReplicaPicker>) -> Option<Self> {
-        let machine = Machine::node(config);
-        Some(Self::new(machine, config.join.clone()?, picker))
+        Some(Self::new(Machine::node(config), config.join.clone()?, picker))
     }
 
     /// For a gateway; `None` if it is not configured to join.
     pub fn gateway(config: &GatewayConfig, picker: Arc<ReplicaPicker>) -> Option<Self> {
-        let machine = Machine::Gateway(config.clone());
-        Some(Self::new(machine, config.join.clone()?, picker))
+        Some(Self::new(Machine::Gateway(config.clone()), config.join.clone()?, picker))
     }
 
     fn new(machine: Machine, join: JoinConfig, picker: Arc<ReplicaPicker>) -> Self {
@@ -117,8 +115,7 @@ impl Rejoin {
             // looks alive.
             if matches!(self.machine, Machine::Node { .. }) && current.name == desired.name {
                 let key_pem = Some(credentials.pair.key_pem.as_str());
-                let joining = self.machine.join(&cert_files.dir, &self.join, key_pem);
-                match joining.await {
+                match self.machine.join(&cert_files.dir, &self.join, key_pem).await {
                     Err(error)
                         if is_new_token
                             && Rejection::code_of(&error) == Some(Code::PermissionDenied) => {}
@@ -149,8 +146,7 @@ impl Rejoin {
     async fn is_accepted(&self, credentials: &Credentials) -> Option<bool> {
         let channel = grpc::replica(&self.join.endpoint, &credentials.ca_pem, &credentials.pair);
         let mut client = JoinServiceClient::new(channel.await.ok()?);
-        let response = client.renew_certificate(RenewCertificateRequest::default());
-        match response.await {
+        match client.renew_certificate(RenewCertificateRequest::default()).await {
             Ok(_) => Some(true),
             Err(status) => (status.code() == Code::Unauthenticated).then_some(false),
         }

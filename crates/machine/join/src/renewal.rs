@@ -75,8 +75,7 @@ impl CertificateFiles {
         let mut credentials = self.load()?.context("there is no certificate to renew")?;
         let renew = async |credentials: &Credentials, csr_pem| {
             let ca_digest = kontiki_pki::bundle_digest(&credentials.ca_pem);
-            let request = RenewCertificateRequest { csr_pem, ca_digest };
-            signer.renew(credentials, request).await
+            signer.renew(credentials, RenewCertificateRequest { csr_pem, ca_digest }).await
         };
         let mut response = renew(&credentials, String::new())
             .await

@@ -27,8 +27,7 @@ impl Token {
     }
 
     pub fn parse(text: &str) -> Result<Self> {
-        let text = text.trim_start_matches('\u{feff}').trim();
-        let parts: Vec<&str> = text.split('.').collect();
+        let parts: Vec<&str> = text.trim_start_matches('\u{feff}').trim().split('.').collect();
         let hex = |part: &str, length| {
             part.len() == length && part.bytes().all(|byte| byte.is_ascii_hexdigit())
         };

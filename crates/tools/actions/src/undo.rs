@@ -137,8 +137,7 @@ fn before_last_change(versions: &[Version]) -> Result<(&Version, Value)> {
     };
     let is_by_controller =
         |it: &Version| it.change == ChangeType::Changed && it.origin == Origin::Unknown;
-    let mut pairs = versions.windows(2).rev();
-    match pairs.find(|pair| !is_by_controller(&pair[1])) {
+    match versions.windows(2).rev().find(|pair| !is_by_controller(&pair[1])) {
         Some([before, after]) if after.change == ChangeType::Changed => {
             let mut content = current.content();
             take_back(&mut content, &before.content(), &after.content());

@@ -142,8 +142,7 @@ impl<'a> Cluster<'a> {
             record("memory per bound pod", per_pod);
         }
         let creating = self.create_network();
-        let name = "creating Services and NetworkPolicies";
-        progress.phase(name, creating).await?;
+        progress.phase("creating Services and NetworkPolicies", creating).await?;
         if self.load.skips_memory {
             self.connect_nodes(progress).await?;
         } else {
@@ -204,8 +203,9 @@ impl<'a> Cluster<'a> {
 
     fn memory(&self) -> memory::Sample {
         let resident = self.load.processes.resident();
-        let replicas = self.replicas.all().iter();
-        replicas
+        self.replicas
+            .all()
+            .iter()
             .filter_map(|replica| {
                 let name = replica.process_name();
                 let bytes = *resident.get(&name)?;

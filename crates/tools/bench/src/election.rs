@@ -57,8 +57,7 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
         format!("{n_sent} pods sent; {}; {memory}", fleet.figures())
     });
     let results = async {
-        let attaching = fleet.attach(0..n_nodes, Link::Shared);
-        progress.phase("registering nodes", attaching).await?;
+        progress.phase("registering nodes", fleet.attach(0..n_nodes, Link::Shared)).await?;
         let creating = create_pods(load, &namespaces, pods_per_node, Arc::clone(&n_sent));
         progress.phase("creating pods", creating).await?;
         let size = vec![("nodes", n_nodes as f64), ("pods", load.count as f64)];
@@ -126,8 +125,7 @@ async fn measure(
         progress.print(&format!("first binding after {time:.3?}"));
         times.push(time);
     }
-    let results = meter.finish(times.len());
-    Ok(results.with("new leader to the first binding", latency_stats(times)))
+    Ok(meter.finish(times.len()).with("new leader to the first binding", latency_stats(times)))
 }
 
 /// Hands the leadership to the next replica in turn, and returns the time until it has bound a pod.

@@ -59,8 +59,7 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
         gaps.push(cluster.kill_leader(&load.namespace).await?);
     }
     cluster.wait_until_healthy(&load.namespace).await?;
-    let results = meter.finish(load.count);
-    Ok(results.with("leader's SIGKILL to the next write", latency_stats(gaps)))
+    Ok(meter.finish(load.count).with("leader's SIGKILL to the next write", latency_stats(gaps)))
 }
 
 impl Cluster {

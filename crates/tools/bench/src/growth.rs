@@ -110,8 +110,7 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
     };
     let progress = Progress::new(|| growth.fleet.figures());
     let results = growth.run(&progress).await;
-    let namespaces = growth.workloads.namespaces();
-    growth.fleet.finish(load, &progress, &namespaces, results).await
+    growth.fleet.finish(load, &progress, &growth.workloads.namespaces(), results).await
 }
 
 impl Growth<'_> {
@@ -120,8 +119,7 @@ impl Growth<'_> {
         self.workloads.create_namespaces(self.load).await?;
         let (small, large) = (self.size(FACTOR), self.size(1));
         let meter = self.load.processes.meter();
-        let growing = self.grow(Size::default(), small);
-        progress.phase("building the small cluster", growing).await?;
+        progress.phase("building the small cluster", self.grow(Size::default(), small)).await?;
         let small_costs = self.measure_all(progress, 0).await?;
         progress.phase("building the large cluster", self.grow(small, large)).await?;
         let large_costs = self.measure_all(progress, self.n_samples).await?;
@@ -203,8 +201,7 @@ impl Growth<'_> {
         let processes = &self.load.processes;
         let (started, before) = (Instant::now(), processes.server_cpu());
         sleep(PAUSE * self.n_samples as u32 / 2).await;
-        let used = processes.server_cpu().saturating_sub(before);
-        used.div_duration_f64(started.elapsed())
+        processes.server_cpu().saturating_sub(before).div_duration_f64(started.elapsed())
     }
 
     /// Measures one operation. `idle_share` holds the idle usage before the measurement, and is
@@ -269,8 +266,7 @@ impl Growth<'_> {
                 return self.fleet.attach(node..node + 1, Link::Shared).await;
             }
         };
-        let response = send_with_retries(worker, method, &path, json_bytes(&body));
-        response.await?.check()
+        send_with_retries(worker, method, &path, json_bytes(&body)).await?.check()
     }
 
     fn event(&self, idx: usize) -> Value {

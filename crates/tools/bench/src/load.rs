@@ -56,8 +56,7 @@ pub async fn fill(load: &BenchParams, range: Range<usize>, request: Arc<RequestF
                 return anyhow::Ok(());
             }
             let (_, path, body) = request(idx);
-            let response = send_with_retries(&mut worker, "POST", &path, body).await?;
-            response.check_created()?;
+            send_with_retries(&mut worker, "POST", &path, body).await?.check_created()?;
         }
     };
     try_join_all((0..FILL_CONNECTIONS).map(worker)).await?;
@@ -142,8 +141,7 @@ pub async fn delete_namespace(load: &BenchParams, name: &str) -> Result<()> {
         vec![namespace]
     };
     for path in paths {
-        let response = send_with_retries(&mut worker, "DELETE", &path, Bytes::new()).await?;
-        response.check()?;
+        send_with_retries(&mut worker, "DELETE", &path, Bytes::new()).await?.check()?;
     }
     Ok(())
 }
@@ -157,6 +155,5 @@ pub async fn owns_namespace(load: &BenchParams, name: &str) -> Result<bool> {
 }
 
 pub fn json_bytes(value: &serde_json::Value) -> Bytes {
-    let json = serde_json::to_vec(value);
-    Bytes::from(json.expect("a JSON value can always be serialized"))
+    Bytes::from(serde_json::to_vec(value).expect("a JSON value can always be serialized"))
 }

@@ -54,8 +54,7 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
     let results = meter.finish(n_pods);
     let stored = load.client.get(&format!("{path}/bench-0")).await?;
     let pod_bytes = stored.body.len() as f64;
-    let row = vec![("count", n_pods as f64), ("podBytes", pod_bytes)];
-    let results = results.with("pods", row);
+    let results = results.with("pods", vec![("count", n_pods as f64), ("podBytes", pod_bytes)]);
     if n_nodes.is_none() || load.processes.local.is_none() {
         return Ok(results);
     }

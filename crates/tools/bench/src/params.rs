@@ -107,16 +107,14 @@ impl Bench {
         fleet.set_behaviour(behaviour);
         let progress = Progress::new(|| fleet.figures());
         let results = async {
-            let attaching = fleet.attach(0..n_nodes, Link::Shared);
-            progress.phase("registering nodes", attaching).await?;
+            progress.phase("registering nodes", fleet.attach(0..n_nodes, Link::Shared)).await?;
             // The controllers' work for the new nodes, such as removing their taints, is no part of
             // the measurement.
             load.processes.wait_until_quiet().await;
             progress.phase("measuring", (self.measure)(load)).await
         };
         let results = results.await;
-        let namespaces = [load.namespace.clone()];
-        fleet.finish(load, &progress, &namespaces, results).await
+        fleet.finish(load, &progress, std::slice::from_ref(&load.namespace), results).await
     }
 }
 

@@ -74,8 +74,7 @@ async fn pods(load: &BenchParams) -> Result<StartTimes> {
         let creates = zip(&mut connections, &names).map(|(connection, name)| {
             let (path, sent_at) = (&path, Instant::now());
             async move {
-                let body = json_bytes(&pod(name));
-                connection.send("POST", path, body).await?.check()?;
+                connection.send("POST", path, json_bytes(&pod(name))).await?.check()?;
                 anyhow::Ok((name.clone(), sent_at))
             }
         });
@@ -88,10 +87,7 @@ async fn pods(load: &BenchParams) -> Result<StartTimes> {
         times.each.extend(elapsed);
         let deletes = zip(&mut connections, &names).map(|(connection, name)| {
             let path = format!("{path}/{name}?gracePeriodSeconds=0");
-            async move {
-                let response = connection.send("DELETE", &path, Bytes::new()).await?;
-                response.check()
-            }
+            async move { connection.send("DELETE", &path, Bytes::new()).await?.check() }
         });
         let is_gone = |event: &Value| event["type"] == "DELETED";
         let gone = wait_for_events(&mut events, names.len(), is_gone);

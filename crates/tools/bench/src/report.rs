@@ -52,15 +52,13 @@ impl Results {
     pub fn with_phase(mut self, phase: &str, results: Self) -> Self {
         let named = |(label, row): (String, Row)| (format!("{phase}: {label}"), row);
         self.rows.extend(results.rows.into_iter().map(named));
-        let processes = results.processes.into_iter();
-        self.processes.extend(processes.map(named));
+        self.processes.extend(results.processes.into_iter().map(named));
         self.with_failure(results.first_failure)
     }
 
     /// One line for each row and each process, for progress messages.
     pub(crate) fn lines(&self) -> Vec<String> {
-        let rows = self.rows.iter().chain(&self.processes);
-        rows.map(|(label, row)| line(label, row)).collect()
+        self.rows.iter().chain(&self.processes).map(|(label, row)| line(label, row)).collect()
     }
 
     /// Sums the value `key` over the processes whose name matches.
@@ -107,8 +105,7 @@ impl Report {
     pub fn to_json(&self) -> Value {
         let all = |rows| -> Map<String, Value> {
             let spread = |(key, [min, median, max]): (&str, Spread)| {
-                let spread = json!({ "min": min, "median": median, "max": max });
-                (key.to_owned(), spread)
+                (key.to_owned(), json!({ "min": min, "median": median, "max": max }))
             };
             let row = |(label, row): (&str, Vec<_>)| {
                 let row: Map<_, _> = row.into_iter().map(spread).collect();

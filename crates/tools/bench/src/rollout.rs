@@ -28,15 +28,13 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
     let mut connection = load.client.connect().await?;
     let meter = load.processes.meter();
     let started = Instant::now();
-    let created = connection.send("POST", &collection, json_bytes(&deployment(load.count)));
-    created.await?.check()?;
+    connection.send("POST", &collection, json_bytes(&deployment(load.count))).await?.check()?;
     wait_until_available(&mut connection, &path, load.count).await?;
     let scale = started.elapsed();
     let changed =
         json!({ "spec": { "template": { "metadata": { "labels": { "version": "2" } } } } });
     let started = Instant::now();
-    let sent = connection.send("PATCH", &path, json_bytes(&changed));
-    sent.await?.check()?;
+    connection.send("PATCH", &path, json_bytes(&changed)).await?.check()?;
     wait_until_available(&mut connection, &path, load.count).await?;
     let update = started.elapsed();
     let row = |elapsed: Duration| {

@@ -54,8 +54,7 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
     let results = meter.finish(created.done.len());
     let events = events::of_starts(load, seen.n_running).await?;
     let reached = |instants: &[Option<Instant>]| {
-        let created = created.done.iter();
-        let reached = created.filter_map(|it| Some((it.due, instants[it.idx]?)));
+        let reached = created.done.iter().filter_map(|it| Some((it.due, instants[it.idx]?)));
         summarize(&reached.collect::<Vec<_>>())
     };
     Ok(results

@@ -285,8 +285,7 @@ impl Fleet {
             progress.print(&format!("{error:#}"));
         }
         let cleaning = async {
-            let cleaned = timeout(CLEAN_UP_TIMEOUT, self.clean_up(load, namespaces)).await;
-            cleaned.context("timed out")?
+            timeout(CLEAN_UP_TIMEOUT, self.clean_up(load, namespaces)).await.context("timed out")?
         };
         let cleaned = progress.phase("cleaning up", cleaning).await;
         Ok(results?.with_failure(cleaned.err().map(|error| format!("{error:#}"))))
@@ -337,8 +336,7 @@ impl Shared {
     /// Opens a node's own connection.
     async fn dial(&self, server: String) -> Result<Channel> {
         let endpoint = self.endpoint(&server)?;
-        let connector = service_fn(socket::connect);
-        Ok(endpoint.connect_with_connector(connector).await?)
+        Ok(endpoint.connect_with_connector(service_fn(socket::connect)).await?)
     }
 
     /// The replica to which a node connects first. Nodes are spread evenly.

@@ -82,8 +82,7 @@ impl Processes {
             .iter()
             .flat_map(Process::all)
             .filter_map(|process| Some((process.name.clone(), process.pid()?.as_raw())));
-        let named = self.named.iter().cloned();
-        [own].into_iter().chain(local).chain(named).collect()
+        [own].into_iter().chain(local).chain(self.named.iter().cloned()).collect()
     }
 
     /// The usage of each process but this one.
@@ -168,8 +167,7 @@ impl Meter<'_> {
             let earlier = self.before.get(&id).unwrap_or(&none);
             Some((name, now.since(earlier, elapsed, n_operations)))
         };
-        let processes = self.processes.all().into_iter();
-        Results::from_processes(processes.filter_map(row).collect())
+        Results::from_processes(self.processes.all().into_iter().filter_map(row).collect())
     }
 }
 

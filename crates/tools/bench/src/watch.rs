@@ -61,8 +61,7 @@ async fn run_both_phases(load: &BenchParams) -> Result<Results> {
     // The second phase lasts as long as the first.
     let n_events = load.count * rate as usize / own_rate as usize;
     let all = run_bench(load, WatchScope::All, rate, n_events.max(1)).await?;
-    let results = Results::default().with_phase("its own", own);
-    Ok(results.with_phase("all", all))
+    Ok(Results::default().with_phase("its own", own).with_phase("all", all))
 }
 
 async fn run_bench(
@@ -132,6 +131,5 @@ async fn write_all(
     // At most one writer per object, to avoid conflicts.
     let n_writers = WRITERS.min(n_objects);
     let writers = workers(slice::from_ref(&load.client), n_writers).await?;
-    let written = run_closed_loop(writers, n_events, Some(rate), Arc::new(request)).await?;
-    written.check()
+    run_closed_loop(writers, n_events, Some(rate), Arc::new(request)).await?.check()
 }

@@ -37,8 +37,7 @@ pub struct Workloads {
 
 impl Workloads {
     pub fn namespaces(&self) -> Vec<String> {
-        let first_apps = (0..self.n_apps).step_by(self.apps_per_namespace);
-        first_apps.map(|app| self.namespace(app)).collect()
+        (0..self.n_apps).step_by(self.apps_per_namespace).map(|app| self.namespace(app)).collect()
     }
 
     pub fn namespace(&self, app: usize) -> String {

@@ -202,8 +202,7 @@ async fn roll_out(
             let file = args.snapshot.display();
             println!("{file} exists and is kept; the new snapshot is saved beside it");
         }
-        let saved = save(&args.kubeconfig, target).await;
-        saved.context(
+        save(&args.kubeconfig, target).await.context(
             "failed to save a snapshot, so nothing was restarted; see --snapshot and --no-snapshot",
         )?;
     }

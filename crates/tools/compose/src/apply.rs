@@ -77,8 +77,7 @@ pub async fn up(cluster: &Cluster, project: &Project, options: &UpOptions) -> Re
         }
         let mut workload = service.workload.clone();
         let files = ["ConfigMap", "Secret"].into_iter().flat_map(|kind| {
-            let names = mounted(&service.workload, kind).into_iter();
-            names.map(move |name| (kind, name))
+            mounted(&service.workload, kind).into_iter().map(move |name| (kind, name))
         });
         let files: Vec<&str> = files.filter_map(|key| Some(versions.get(&key)?.as_str())).collect();
         if !files.is_empty() {

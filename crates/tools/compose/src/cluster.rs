@@ -40,8 +40,9 @@ impl Existing {
     /// its label, and with that its volumes.
     pub fn new(project: &str, former_name: &str, objects: Vec<Value>) -> Self {
         let is_managed = |object: &Value| label_of(object, MANAGED_BY) == MANAGER;
-        let managed = objects.iter().filter(|it| is_managed(it));
-        let owners: BTreeSet<(&str, &str)> = managed
+        let owners: BTreeSet<(&str, &str)> = objects
+            .iter()
+            .filter(|it| is_managed(it))
             .map(|it| (label_of(it, PART_OF), text(&it["metadata"]["annotations"][PROJECT])))
             .collect();
         let is_claimed = |label: &str| owners.iter().any(|it| it.0 == label && !it.1.is_empty());

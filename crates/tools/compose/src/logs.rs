@@ -61,8 +61,7 @@ pub async fn run(
     loop {
         let mut replicas = cluster.replicas(services).await?;
         replicas.retain(|it| options.index.is_none_or(|index| it.index == index));
-        let lengths = replicas.iter().map(|it| it.name().len());
-        width = lengths.fold(width, usize::max);
+        width = replicas.iter().map(|it| it.name().len()).fold(width, usize::max);
         let tail = tail.take().unwrap_or_default();
         let before = std::mem::take(&mut seen);
         for replica in &replicas {

@@ -62,8 +62,7 @@ impl<'a> Mapping<'a> {
 
     /// Takes a scalar as text.
     pub fn text(&mut self, key: &str) -> Result<Option<String>> {
-        let value = self.take(key).map(|value| scalar(&value));
-        value.transpose().with_context(|| self.path(key))
+        self.take(key).map(|value| scalar(&value)).transpose().with_context(|| self.path(key))
     }
 
     pub fn number(&mut self, key: &str) -> Result<Option<i64>> {
@@ -89,8 +88,7 @@ impl<'a> Mapping<'a> {
     /// Takes a list of scalars as text.
     pub fn strings(&mut self, key: &str) -> Result<Vec<String>> {
         let items = self.list(key);
-        let items = items.iter().map(scalar).collect::<Result<_>>();
-        items.with_context(|| self.path(key))
+        items.iter().map(scalar).collect::<Result<_>>().with_context(|| self.path(key))
     }
 
     /// Takes a mapping of names to scalars. Names without a value are left out.

@@ -38,8 +38,7 @@ pub fn name(text: &str) -> String {
 /// A hash that is the same in all versions, because names of objects contain it.
 pub fn hash(text: &str) -> u64 {
     let digest = Sha256::digest(text);
-    let bytes = digest.iter().take(8);
-    bytes.fold(0, |number, byte| number << 8 | u64::from(*byte))
+    digest.iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
 /// Like [`name`], but different for different texts, and with room for the suffix of a Service.

@@ -104,11 +104,9 @@ impl Pod {
     }
 
     pub fn into_template(mut self, labels: &Value) -> Value {
-        let options = json!(self.options).to_string();
-        self.annotations.insert(POD_ANNOTATION.into(), options);
+        self.annotations.insert(POD_ANNOTATION.into(), json!(self.options).to_string());
         if !self.other_labels.is_empty() {
-            let labels = json!(self.other_labels).to_string();
-            self.annotations.insert(OTHER_LABELS.into(), labels);
+            self.annotations.insert(OTHER_LABELS.into(), json!(self.other_labels).to_string());
         }
         json!({"metadata": {"labels": labels, "annotations": self.annotations}, "spec": self.spec})
     }

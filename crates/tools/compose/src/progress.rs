@@ -99,8 +99,7 @@ pub async fn start(
     };
     let seconds = timeout.as_secs();
     let late = format!("{name} has not started within {seconds} s; see `kontiki compose ps`");
-    let started = tokio::time::timeout(timeout, started).await;
-    started.unwrap_or_else(|_| Ok([late].into()))
+    tokio::time::timeout(timeout, started).await.unwrap_or_else(|_| Ok([late].into()))
 }
 
 /// A workload as it is now, and those of its pods that are not being deleted.

@@ -100,8 +100,7 @@ pub fn convert(loaded: Loaded, existing: &Existing, warnings: &Warnings) -> Resu
     let mut converted = Vec::new();
     for name in order.iter().filter(|name| hosts[name] == *name) {
         let guests = order.iter().filter(|it| *it != name && hosts[it] == name);
-        let guests = guests.map(|it| Ok((it.clone(), keys(it)?)));
-        let guests = guests.collect::<Result<_>>()?;
+        let guests = guests.map(|it| Ok((it.clone(), keys(it)?))).collect::<Result<_>>()?;
         converted.push(converter.convert(name, keys(name)?, guests)?);
     }
     let mut services = ordered(converted, warnings);

@@ -56,7 +56,6 @@ pub fn consequence(path: &str) -> &'static str {
             rest.is_empty() && (start.is_empty() || start.ends_with('.'))
         })
     };
-    let mut table = CONSEQUENCES.into_iter();
-    let found = table.find(|(ends, _)| ends.split(' ').any(ends_with));
+    let found = CONSEQUENCES.into_iter().find(|(ends, _)| ends.split(' ').any(ends_with));
     found.map_or("the project runs as if it were not there", |(_, text)| text)
 }

@@ -135,8 +135,7 @@ pub fn agent(config: &AgentConfig, is_cleanup: bool) -> Findings {
     }
     if config.ingress_http_port != 0 && config.ingress_http_port == config.ingress_https_port {
         let value = config.ingress_https_port.to_string();
-        let reason = "must differ from ingress-http-port";
-        findings.add("ingress-https-port", &value, reason);
+        findings.add("ingress-https-port", &value, "must differ from ingress-http-port");
     }
     if let Some(path) = config.resolv_conf.as_deref().filter(|_| !is_cleanup)
         && let Err(error) = kontiki_network::resolv_conf::ResolvConf::read(path)
@@ -248,8 +247,7 @@ impl Findings {
             }
         }
         if !config.advertise.is_empty() && config.advertise == config.advertise_peer {
-            let reason = "must differ from advertise";
-            self.add("advertise-peer", &config.advertise_peer, reason);
+            self.add("advertise-peer", &config.advertise_peer, "must differ from advertise");
         }
     }
 

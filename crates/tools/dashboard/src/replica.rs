@@ -92,8 +92,7 @@ impl Caller {
                 caller.headers.append(name, value.clone());
             }
         }
-        let agent = HeaderValue::from_static("kontiki-dashboard");
-        caller.headers.insert(USER_AGENT, agent);
+        caller.headers.insert(USER_AGENT, HeaderValue::from_static("kontiki-dashboard"));
         if let Some(cert) = request.extensions().get::<PeerCert>() {
             caller.extensions.insert(cert.clone());
         }
@@ -145,8 +144,7 @@ impl Transport for InProcess {
                 .header(CONTENT_TYPE, "application/json")
                 .body(Body::from(body))?;
             for (name, value) in headers {
-                let value = HeaderValue::from_static(value);
-                request.headers_mut().insert(name, value);
+                request.headers_mut().insert(name, HeaderValue::from_static(value));
             }
             self.caller.add_to(&mut request);
             let Ok(response) = self.rest.clone().oneshot(request).await;

@@ -25,8 +25,7 @@ const HEADERS: [(&str, &str); 6] = [
 
 pub fn harden(mut response: Response) -> Response {
     for (name, value) in HEADERS {
-        let value = HeaderValue::from_static(value);
-        response.headers_mut().insert(name, value);
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
     response
 }
@@ -50,8 +49,7 @@ pub fn require_method(request: &Request, method: &Method) -> Result<(), Status> 
     if request.method() == method {
         return Ok(());
     }
-    let message = format!("this endpoint only takes {method}");
-    Err(Status::new(Reason::MethodNotAllowed, message))
+    Err(Status::new(Reason::MethodNotAllowed, format!("this endpoint only takes {method}")))
 }
 
 /// Reads the JSON body of a POST. Another site cannot send this content type without a preflight

@@ -108,8 +108,7 @@ fn check_store(report: &mut Report, usage: &StoreUsage) {
 fn check_certificates(report: &mut Report, status: &GetCertificatesResponse, now_s: i64) {
     const CHECK: &str = "certificates";
     let all = status.replicas.iter().flat_map(|replica| {
-        let certificates = replica.certificates.iter();
-        certificates.map(|it| (it.expires_unix_s, replica.replica_id, &it.name))
+        replica.certificates.iter().map(|it| (it.expires_unix_s, replica.replica_id, &it.name))
     });
     if let Some((expiry, id, name)) = all.min() {
         let date = kontiki_pki::date(expiry);

@@ -48,8 +48,7 @@ pub fn run(args: Args) -> LocalBoxFuture<'static, Result<()>> {
 
 async fn check_all(args: Args) -> Result<()> {
     let given = args.data_dir.as_deref().map(local::cluster_in_dir).transpose()?;
-    let own_kubeconfig = given.as_ref().map(|it| it.kubeconfig());
-    let mut kubeconfig = args.kubeconfig.or_file(own_kubeconfig);
+    let mut kubeconfig = args.kubeconfig.or_file(given.as_ref().map(|it| it.kubeconfig()));
     // `install` gives the cluster to the caller of sudo, so root has no kubeconfig of its own.
     if kubeconfig.selection().is_err_and(|it| it.is::<NoCluster>()) {
         kubeconfig = kubeconfig.or_file(machine::replica_kubeconfig(&args.config_dir));

@@ -50,8 +50,7 @@ pub fn check(report: &mut Report, layout: &Layout) -> bool {
     }
     let failures: Vec<_> = processes.iter().filter_map(|it| it.check_running().err()).collect();
     for failure in &failures {
-        let remedy = format!("`{up}` starts it again");
-        report.error(CHECK, format!("{failure:#}"), remedy);
+        report.error(CHECK, format!("{failure:#}"), format!("`{up}` starts it again"));
     }
     if processes.iter().any(Process::runs_other_binary) {
         let remedy = format!("run `kontiki down{flag}`, which keeps the data, and `{up}`");

@@ -68,8 +68,7 @@ fn minor(version: &str) -> Option<u32> {
 fn find_program(name: &str, more_dirs: &[&str]) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let is_executable = |file: &PathBuf| {
-        let metadata = file.metadata();
-        metadata.is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
+        file.metadata().is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
     };
     std::env::split_paths(&path)
         .chain(more_dirs.iter().map(PathBuf::from))

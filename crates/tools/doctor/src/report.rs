@@ -112,8 +112,7 @@ impl Report {
     }
 
     fn count(&self, status: Status) -> usize {
-        let findings = self.findings.iter();
-        findings.filter(|it| it.status == status).count()
+        self.findings.iter().filter(|it| it.status == status).count()
     }
 
     pub fn to_json(&self) -> Value {

@@ -45,8 +45,7 @@ pub async fn check_backups(report: &mut Report, client: &ApiClient) {
             let message = format!("the backup of {claim} failed (last: {last}): {cause}");
             report.error(CHECK, message, remedy);
         } else if status.is_overdue {
-            let message = format!("the backup of {claim} is overdue (last: {last})");
-            report.warn(CHECK, message, remedy);
+            report.warn(CHECK, format!("the backup of {claim} is overdue (last: {last})"), remedy);
         }
     }
     if report.findings.len() == n_before && !statuses.is_empty() {

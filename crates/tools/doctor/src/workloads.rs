@@ -84,8 +84,7 @@ fn check_node(report: &mut Report, node: &Node) {
     }
     if let Some(stalled) = true_node_condition(node, "kontiki.io/AssignmentsStalled") {
         let message = format!("{name} starts no new pods: {}", stalled.message.or_empty());
-        let remedy = "see the logs of its agent and of the replicas";
-        report.error(CHECK, message, remedy);
+        report.error(CHECK, message, "see the logs of its agent and of the replicas");
     }
     for (condition, remedy) in PRESSURES {
         if true_node_condition(node, condition).is_some() {

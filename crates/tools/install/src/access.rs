@@ -95,8 +95,7 @@ pub fn client(endpoint: &str, ca_pem: String, identity: Option<CertKeyPair>) -> 
 
 /// The digests of the authorities in a bundle. There are two during a rotation.
 pub fn digests(ca_pem: &str) -> Vec<String> {
-    let digests = kontiki_pki::each_pem(ca_pem).map(kontiki_pki::digest_of_pem);
-    digests.flatten().collect()
+    kontiki_pki::each_pem(ca_pem).flat_map(kontiki_pki::digest_of_pem).collect()
 }
 
 fn trusts(config: &impl RoleConfig, digest: &String) -> bool {

@@ -118,8 +118,8 @@ impl Installer<'_> {
         checks::server(machine, &replica, inherit).await?;
         if let Some(node) = &node {
             checks::node_beside(&replica, node)?;
-            let checked = checks::agent(node).await;
-            checked
+            checks::agent(node)
+                .await
                 .context("this machine cannot be a node (--no-node installs only the replica)")?;
         }
         self.progress.end("checked");

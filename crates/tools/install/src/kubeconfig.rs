@@ -115,8 +115,7 @@ fn read(path: &Path) -> Result<Value> {
 }
 
 fn entry<'a>(config: &'a Value, list: &str, name: &str) -> &'a Value {
-    let found = items(&config[list]).iter().find(|it| it["name"] == name);
-    found.unwrap_or(&Value::Null)
+    items(&config[list]).iter().find(|it| it["name"] == name).unwrap_or(&Value::Null)
 }
 
 /// Whether the cluster `name` of a user's kubeconfig is the replica's. After a rotation of the

@@ -240,8 +240,7 @@ impl Machine {
     /// The installed config of a role, as it is written; `None` if there is none.
     pub fn load<T: RoleConfig>(&self) -> Result<Option<T>> {
         let path = self.config(T::ROLE);
-        let config = path.exists().then(|| kontiki_config::load(&path));
-        config.transpose()
+        path.exists().then(|| kontiki_config::load(&path)).transpose()
     }
 
     /// Like `load`, with the data directory that the service uses.

@@ -43,8 +43,7 @@ pub struct Installed {
 /// never replaced, because that would upgrade the machine's other services unasked.
 pub fn install(machine: &Machine, this_program: &Path) -> Result<Installed> {
     let find = |name: &str| {
-        let mut paths = UNIT_DIRS.iter().map(|dir| machine.path(dir).join(name));
-        paths.find(|path| path.exists())
+        UNIT_DIRS.iter().map(|dir| machine.path(dir).join(name)).find(|path| path.exists())
     };
     let local = machine.path(LOCAL_UNITS);
     if find(ORDER).is_none() {
@@ -114,8 +113,7 @@ fn write(path: &Path, mut content: impl Read, mode: u32) -> Result<()> {
         let dir = path.parent().unwrap_or(path);
         let mut builder = fs::DirBuilder::new();
         builder.recursive(true).mode(0o755).create(dir)?;
-        let mut builder = tempfile::Builder::new();
-        let mut file = builder.prefix(".kontiki.").tempfile_in(dir)?;
+        let mut file = tempfile::Builder::new().prefix(".kontiki.").tempfile_in(dir)?;
         io::copy(&mut content, &mut file)?;
         let written = file.as_file();
         written.set_permissions(Permissions::from_mode(mode))?;

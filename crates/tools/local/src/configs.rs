@@ -57,8 +57,7 @@ pub fn write(
     let server = format!("https://{}", loopback(settings.port));
     kubeconfig::write(&layout.kubeconfig(), &server, api.cert_pem(), &admin)?;
     if !layout.admin_token().exists() {
-        let token = kontiki_pki::random_hex(16);
-        files::write_private(&layout.admin_token(), token.as_bytes())?;
+        files::write_private(&layout.admin_token(), kontiki_pki::random_hex(16).as_bytes())?;
     }
     let token = files::read(&layout.admin_token())?;
     let tokens = layout.pki().join("tokens.csv");

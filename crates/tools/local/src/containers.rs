@@ -65,8 +65,7 @@ impl Containers {
         let image = NodeImage::find(&self.settings.cluster_id).await?;
         let reference = image.reference();
         if self.engine.image(&reference).await?.is_none() {
-            let imported = image.import(&self.engine).await;
-            imported.context("failed to build the image of the nodes")?;
+            image.import(&self.engine).await.context("failed to build the image of the nodes")?;
             self.remove_images(Some(&reference)).await?;
         }
         Ok(reference)
@@ -75,8 +74,7 @@ impl Containers {
     /// Removes the cluster's images, except for `kept` and those that a container uses.
     async fn remove_images(&self, kept: Option<&str>) -> Result<()> {
         let prefix = image::prefix(&self.settings.cluster_id);
-        let images = self.engine.images().await?;
-        let tags = images.into_iter().flat_map(|image| image.tags);
+        let tags = self.engine.images().await?.into_iter().flat_map(|image| image.tags);
         for tag in tags.filter(|tag| tag.starts_with(&prefix) && Some(tag.as_str()) != kept) {
             self.engine.remove_image(&tag).await?;
         }
@@ -114,10 +112,11 @@ impl Containers {
             holder.sysctls.insert(setting.into(), "0".into());
         }
         self.engine.ensure_volume(&self.name(), self.labels()).await?;
-        let started = self.replace(&holder).await;
-        started.context("failed to start the container of the nodes' network")?;
-        let address = self.address().await?;
-        address
+        self.replace(&holder)
+            .await
+            .context("failed to start the container of the nodes' network")?;
+        self.address()
+            .await?
             .with_context(|| format!("the container has ended; see `docker logs {}`", holder.name))
     }
 

@@ -23,8 +23,7 @@ impl Layout {
     }
 
     pub fn has_cluster(&self) -> Result<bool> {
-        let found = self.settings().try_exists();
-        found.with_context(|| self.access_error())
+        self.settings().try_exists().with_context(|| self.access_error())
     }
 
     fn access_error(&self) -> String {

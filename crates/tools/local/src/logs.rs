@@ -59,8 +59,7 @@ impl Logs {
     /// the moment.
     pub fn next_line(&mut self) -> Result<Option<(&str, String)>> {
         for log in &mut self.0 {
-            let filled = log.fill();
-            filled.with_context(|| format!("cannot read the log of {}", log.name))?;
+            log.fill().with_context(|| format!("cannot read the log of {}", log.name))?;
         }
         let complete = self.0.iter_mut().filter(|log| log.is_complete());
         let Some(log) = complete.min_by(|a, b| a.time.cmp(&b.time)) else {

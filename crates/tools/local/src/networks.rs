@@ -32,8 +32,7 @@ impl UsedNetworks {
         let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
         let mut used = Self::parse(&routes);
         let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
-        let own = interfaces.filter_map(|it| Some(it.address?.as_sockaddr_in()?.ip()));
-        used.addresses.extend(own);
+        used.addresses.extend(interfaces.filter_map(|it| Some(it.address?.as_sockaddr_in()?.ip())));
         used
     }
 

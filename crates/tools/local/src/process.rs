@@ -200,8 +200,7 @@ impl Process {
             file.read_to_end(&mut bytes)?;
             Ok(String::from_utf8_lossy(&bytes).trim_end().to_owned())
         };
-        let text = tail().unwrap_or_default();
-        text.lines().last().unwrap_or("no log output").to_owned()
+        tail().unwrap_or_default().lines().last().unwrap_or("no log output").to_owned()
     }
 
     /// Sends a signal, unless the process has ended.

@@ -148,6 +148,5 @@ async fn delete(args: Orphan) -> Result<()> {
 
 async fn post(client: &ApiClient, path: &str, body: &Value) -> Result<Value> {
     let headers = [(CONTENT_TYPE, "application/json")];
-    let response = client.send_with("POST", path, &headers, body.to_string().into());
-    response.await?.json()
+    client.send_with("POST", path, &headers, body.to_string().into()).await?.json()
 }

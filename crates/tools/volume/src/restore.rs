@@ -149,8 +149,7 @@ pub async fn status_of(client: &ApiClient, node: &str, handle: &str) -> Status {
         return Status::Missing;
     }
     let inventory = Inventory::read(client, Some(node)).await;
-    let mut directories = inventory.into_iter().flat_map(|it| it.directories);
-    let found = directories.find(|it| it.name == handle);
+    let found = inventory.into_iter().flat_map(|it| it.directories).find(|it| it.name == handle);
     found.map_or(Status::Unknown, |it| it.status)
 }
 

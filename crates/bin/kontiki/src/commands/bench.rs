@@ -174,8 +174,7 @@ async fn against_cluster(args: Args) -> Result<Report> {
     });
     let mut runs = Vec::new();
     for _ in 0..args.repeat {
-        let syncs = OptionFuture::from(disk.as_deref().map(syncs_per_s));
-        let syncs = syncs.await.transpose()?;
+        let syncs = OptionFuture::from(disk.as_deref().map(syncs_per_s)).await.transpose()?;
         let mut results = bench.run(&load).await?;
         if let Some(syncs) = syncs {
             results = results.with("disk", vec![("syncsPerSecond", syncs)]);

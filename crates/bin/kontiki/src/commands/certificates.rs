@@ -230,8 +230,7 @@ async fn renew(kubeconfig: &KubeconfigArgs, key_change: KeyChange) -> Result<()>
 /// another certificate.
 fn embedded_key(kubeconfig: &KubeconfigArgs, pair: &CertKeyPair) -> Result<Option<String>> {
     let paths = kubeconfig.files();
-    let texts = paths.iter().map(|path| files::read(path));
-    let text = texts.collect::<Result<String>>()?;
+    let text = paths.iter().map(|path| files::read(path)).collect::<Result<String>>()?;
     let count = |pem: &str| text.matches(&STANDARD.encode(pem)).count();
     let forms = [elliptic::for_kubeconfig(&pair.key_pem), pair.key_pem.clone()];
     let n_certs = count(&pair.cert_pem);
@@ -268,8 +267,7 @@ fn print(status: &GetCertificatesResponse) {
         for certificate in &replica.certificates {
             let expiry = chrono::DateTime::from_timestamp(certificate.expires_unix_s, 0)
                 .map(|it| it.format("%Y-%m-%d").to_string());
-            let name = certificate.name.clone();
-            rows.push(vec![id.clone(), name, expiry.unwrap_or_default()]);
+            rows.push(vec![id.clone(), certificate.name.clone(), expiry.unwrap_or_default()]);
         }
     }
     output::table(&["REPLICA", "CERTIFICATE", "EXPIRES"], &rows);

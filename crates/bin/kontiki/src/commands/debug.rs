@@ -158,8 +158,7 @@ impl Bundle {
 
     fn pack(mut self) -> Result<Vec<u8>> {
         if !self.problems.is_empty() {
-            let text = self.problems.join("\n");
-            self.add("problems.txt", &text);
+            self.add("problems.txt", &self.problems.join("\n"));
         }
         let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
         for (name, content) in &self.files {

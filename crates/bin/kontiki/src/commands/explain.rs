@@ -103,8 +103,7 @@ fn print_rejections(report: &Report) {
     for node in nodes.iter().take(MAX_NODES) {
         for (idx, failure) in node.filter_failures.iter().enumerate() {
             let name = if idx == 0 { node.node.as_str() } else { "" };
-            let reasons = failure.reasons.join(", ");
-            rows.push(vec![name.to_owned(), reasons, failure.remedy.clone()]);
+            rows.push(vec![name.to_owned(), failure.reasons.join(", "), failure.remedy.clone()]);
         }
     }
     println!();
@@ -148,8 +147,7 @@ fn print_scores(current_node: &str, report: &Report) {
                 _ => (String::new(), ""),
             };
             let reasons = format!("{}: {}", refusal.plugin, refusal.reasons.join(", "));
-            let remedy = refusal.remedy.clone();
-            rows.push(vec![name, no.into(), String::new(), reasons, remedy]);
+            rows.push(vec![name, no.into(), String::new(), reasons, refusal.remedy.clone()]);
         }
     }
     output::table(&["NODE", "FITS", "SCORE", "REASON", "REQUIRES"], &rows);

@@ -109,8 +109,7 @@ async fn save(kubeconfig: &KubeconfigArgs, target: &Path, keep: Option<u16>) -> 
     let file = if is_dir {
         retention::persist(partial, target, SystemClock::shared().unix_ms())?
     } else {
-        let persisted = partial.persist(target).map_err(|failed| failed.error);
-        persisted.with_context(unwritable)?;
+        partial.persist(target).map_err(|failed| failed.error).with_context(unwritable)?;
         target.to_owned()
     };
     let size = output::size(size_bytes as u64);

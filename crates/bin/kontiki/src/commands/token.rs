@@ -70,8 +70,7 @@ pub async fn run(args: Args) -> Result<()> {
             }
         }
         Action::List { format } => {
-            let response = grpc::call(cluster.list_tokens(ListTokensRequest {})).await?;
-            let tokens = response.tokens;
+            let tokens = grpc::call(cluster.list_tokens(ListTokensRequest {})).await?.tokens;
             if format.is_document() {
                 let row = |token: &kontiki_proto::cluster::Token| json!({ "id": token.id, "role": token.role, "expires": token.expires_unix_s });
                 return format.print(&tokens.iter().map(row).collect());
@@ -83,8 +82,7 @@ pub async fn run(args: Args) -> Result<()> {
             output::table(&["ID", "ROLE", "EXPIRES"], &rows);
         }
         Action::Delete { id } => {
-            let request = DeleteTokenRequest { id: id.clone() };
-            grpc::call(cluster.delete_token(request)).await?;
+            grpc::call(cluster.delete_token(DeleteTokenRequest { id: id.clone() })).await?;
             println!("token {id} was deleted");
         }
     }

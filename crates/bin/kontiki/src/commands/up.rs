@@ -241,8 +241,7 @@ fn existing_settings(args: &Args, layout: &Layout) -> Result<Settings> {
     let (servers, nodes, port) = (settings.servers, settings.nodes, settings.port);
     // The flag may lack the IPv6 network that `--ipv6` has added.
     let differs = |given: &Option<String>, stored: &str| {
-        let given = given.as_deref();
-        given.is_some_and(|it| it != stored && Some(it) != stored.split(',').next())
+        given.as_deref().is_some_and(|it| it != stored && Some(it) != stored.split(',').next())
     };
     let difference = if args.servers.is_some_and(|it| it != servers) {
         Some(format!("{servers} replicas"))

@@ -76,8 +76,7 @@ pub fn write_with_replicas(
         own.extend(added);
         after[list] = own.into();
     }
-    let mut contexts = items(&after["contexts"]).iter();
-    if !contexts.any(|entry| entry["name"] == before["current-context"]) {
+    if !items(&after["contexts"]).iter().any(|entry| entry["name"] == before["current-context"]) {
         after["current-context"] = CONTEXT.into();
     }
     if after == before {

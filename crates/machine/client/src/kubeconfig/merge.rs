@@ -74,8 +74,7 @@ impl MergedKubeconfig {
     }
 
     pub fn namespace(&self) -> &str {
-        let namespace = self.context.namespace.as_deref();
-        non_empty(namespace).unwrap_or("default")
+        non_empty(self.context.namespace.as_deref()).unwrap_or("default")
     }
 
     pub fn cluster_name(&self) -> &str {
@@ -149,8 +148,7 @@ impl MergedKubeconfig {
     }
 
     pub fn uses_https(&self) -> bool {
-        let server = self.cluster.server.as_deref().unwrap_or_default();
-        !server.starts_with("http://")
+        !self.cluster.server.as_deref().unwrap_or_default().starts_with("http://")
     }
 
     /// The cluster's `proxy-url`. Unlike kubectl, commands never use `HTTPS_PROXY`: scripts that

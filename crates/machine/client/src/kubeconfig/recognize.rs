@@ -52,8 +52,7 @@ pub(crate) fn has_own_authority(ca_pem: &str) -> bool {
 /// may not run in a runtime.
 fn probe_server(config: ClientConfig) -> Result<bool> {
     let probe = move || {
-        let mut builder = tokio::runtime::Builder::new_current_thread();
-        let runtime = builder.enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (endpoint, client) = (config.endpoint().to_owned(), Client::new(config)?);
         let request =
             async { tokio::time::timeout(PROBE_TIMEOUT, client.get("/readyz?verbose")).await };
@@ -62,8 +61,7 @@ fn probe_server(config: ClientConfig) -> Result<bool> {
         runtime.shutdown_background();
         from_report(&response.with_context(|| format!("no API server answers at {endpoint}"))??)
     };
-    let outcome = std::thread::spawn(probe).join();
-    outcome.map_err(|_| anyhow!("the request to its server failed"))?
+    std::thread::spawn(probe).join().map_err(|_| anyhow!("the request to its server failed"))?
 }
 
 fn from_report(response: &Response) -> Result<bool> {

@@ -122,9 +122,7 @@ fn server<'a>(config: &'a Value, cluster: &str) -> Option<&'a str> {
 }
 
 fn entry_of<'a>(config: &'a Value, list: &str, name: &str) -> &'a Value {
-    let mut entries = crate::json::items(&config[list]).iter();
-    let entry = entries.find(|entry| entry["name"] == name);
-    entry.unwrap_or(&Value::Null)
+    crate::json::items(&config[list]).iter().find(|it| it["name"] == name).unwrap_or(&Value::Null)
 }
 
 pub(super) fn read(path: &Path) -> Result<Value> {

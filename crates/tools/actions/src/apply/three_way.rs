@@ -20,8 +20,7 @@ pub(super) fn patch(
     current: &Value,
     schema: Option<&Schema>,
 ) -> Fields {
-    let versions = Versions { originals: vec![original], modified, current };
-    versions.patch_object(schema, false)
+    Versions { originals: vec![original], modified, current }.patch_object(schema, false)
 }
 
 /// The values at the same path in the three versions.
@@ -189,8 +188,7 @@ impl<'a> Versions<'a> {
         if modified.len() == own.len() && modified.iter().zip(&own).all(is_applied) {
             return Vec::new();
         }
-        let all = modified.iter().chain(foreign).cloned();
-        all.chain([json!({"$patch": "replace"})]).collect()
+        modified.iter().chain(foreign).cloned().chain([json!({"$patch": "replace"})]).collect()
     }
 }
 

@@ -83,6 +83,5 @@ pub fn not_ready(node: &Node, now_ms: u64) -> Option<Cause> {
         "False" => format!("Node {name} has not been ready for {age}."),
         _ => format!("The agent of node {name} has not reported for {age}."),
     };
-    let cause = Cause::new(summary).detail(ready.message.or_empty());
-    Some(cause.remedy(remedy))
+    Some(Cause::new(summary).detail(ready.message.or_empty()).remedy(remedy))
 }

@@ -74,8 +74,7 @@ async fn unscheduled(reader: &Reader<'_>, pod: &Pod) -> Vec<Cause> {
     let gates = spec.into_iter().flat_map(|it| it.scheduling_gates.or_empty());
     let gates = Vec::from_iter(gates.map(|gate| gate.name.as_str())).join(", ");
     if !gates.is_empty() {
-        let summary = format!("The pod is blocked by scheduling gates: {gates}");
-        return vec![Cause::new(summary)];
+        return vec![Cause::new(format!("The pod is blocked by scheduling gates: {gates}"))];
     }
     let mut causes = Vec::new();
     let claims = core(namespace_of(pod), "persistentvolumeclaims");

@@ -39,8 +39,7 @@ impl<'a> Reader<'a> {
     }
 
     pub fn into_notes(self) -> Vec<String> {
-        let notes = self.notes.into_inner();
-        Vec::from_iter(notes.unwrap_or_else(PoisonError::into_inner))
+        Vec::from_iter(self.notes.into_inner().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn note(&self, what: &str, error: &anyhow::Error) {
@@ -108,8 +107,7 @@ impl<'a> Reader<'a> {
             anyhow::Ok(response.body)
         };
         let body = read.await.inspect_err(|error| self.note("the log", error)).unwrap_or_default();
-        let log = String::from_utf8_lossy(&body);
-        log.lines().take(LOG_LINES).map(shorten).collect()
+        String::from_utf8_lossy(&body).lines().take(LOG_LINES).map(shorten).collect()
     }
 }
 
@@ -123,8 +121,7 @@ pub fn newest(events: &[Event], is_wanted: impl Fn(&Event) -> bool) -> Option<&E
     let wanted = events.iter().filter(|event| is_wanted(event));
     // Times have whole seconds, so the revision decides between the events of one second.
     wanted.max_by_key(|event| {
-        let revision = event.metadata.resource_version.or_empty().parse::<u64>();
-        (last_seen_ms(event), revision.ok())
+        (last_seen_ms(event), event.metadata.resource_version.or_empty().parse::<u64>().ok())
     })
 }
 

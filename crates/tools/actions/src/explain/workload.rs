@@ -46,8 +46,7 @@ pub async fn explain(
     lines.extend(failure_conditions(workload).map(|line| format!("  {line}")));
     // The failed attempts of a Job that has succeeded since are of no interest.
     if true_condition(workload, "Complete").is_some() {
-        let state = format!("{plural}/{name} has completed");
-        return Ok(Explanation::of_state(state, Vec::new()));
+        return Ok(Explanation::of_state(format!("{plural}/{name} has completed"), Vec::new()));
     }
 
     let lacks_pods = (pods.len() as u64) < n_desired || pods.is_empty();

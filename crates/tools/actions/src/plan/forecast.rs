@@ -110,8 +110,7 @@ impl Forecast {
                 .checked_sub(n_pods.saturating_mul(batch.pod.to_string().len()))
                 .context("there are too many new pods to predict here; use `kontiki plan`")?;
             for pod in forecast.admitted(&mut quotas, batch, &nodes) {
-                let uid = Meta::new(&pod).uid();
-                pods.insert(uid.to_owned(), idx);
+                pods.insert(Meta::new(&pod).uid().to_owned(), idx);
                 placement::observe(&mut scheduler, PODS, &pod);
             }
         }
@@ -281,8 +280,7 @@ fn nodes_for(scheduler: &mut Scheduler, pod: &Value) -> Result<Vec<String>> {
     let pod = from_value::<Pod>(pod)?;
     let nodes = scheduler.report(Arc::new(pod)).nodes.into_iter();
     let is_eligible = |node: &NodeReport| {
-        let mut refusals = node.filter_failures.iter();
-        !refusals.any(|it| DAEMON_SET_FILTERS.contains(&it.plugin))
+        !node.filter_failures.iter().any(|it| DAEMON_SET_FILTERS.contains(&it.plugin))
     };
     Ok(nodes.filter(is_eligible).map(|node| node.node).collect())
 }
@@ -294,8 +292,7 @@ fn charge_quotas(
     new: &Value,
     old: Option<&Value>,
 ) -> Result<(), String> {
-    let namespace = Meta::new(new).namespace();
-    let Some(quotas) = quotas.get_mut(namespace) else {
+    let Some(quotas) = quotas.get_mut(Meta::new(new).namespace()) else {
         return Ok(());
     };
     let new = OwnedSubject::decode(resource, new);
@@ -319,14 +316,12 @@ async fn remove_replaced_pods(
     selector: &Value,
 ) -> Result<()> {
     let selector: LabelSelector = from_value(selector)?;
-    let namespace = Meta::new(pod).namespace();
-    let path = objects.resource_named(PODS)?.path(namespace, "");
+    let path = objects.resource_named(PODS)?.path(Meta::new(pod).namespace(), "");
     objects
         .list(&path, |other| {
             let labels = from_value(&other["metadata"]["labels"]).ok();
             if label_selector::matches(&selector, labels.as_ref()) {
-                let uid = Meta::new(other).uid();
-                scheduler.pod_removed(uid, 0);
+                scheduler.pod_removed(Meta::new(other).uid(), 0);
             }
         })
         .await

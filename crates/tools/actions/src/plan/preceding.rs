@@ -42,8 +42,7 @@ impl PrecedingChanges<'_> {
     /// The object of this kind and name, if the plan creates it. `user` is an object that refers to
     /// it.
     pub fn created(&self, kind: &str, name: &Value, user: &Value) -> Option<&Value> {
-        let created = self.0.iter().filter(|it| it.action == Action::Create);
-        created.map(|it| &it.new).find(|new| {
+        self.0.iter().filter(|it| it.action == Action::Create).map(|it| &it.new).find(|new| {
             let namespace = &new["metadata"]["namespace"];
             new["kind"] == kind
                 && new["metadata"]["name"] == *name

@@ -22,8 +22,7 @@ pub fn growth(before: &Sample, after: &Sample) -> Sample {
 impl Trend {
     pub fn record(&mut self, time: Duration, sample: Sample) {
         for (name, bytes) in sample {
-            let points = self.0.entry(name).or_default();
-            points.push((time.as_secs_f64(), bytes));
+            self.0.entry(name).or_default().push((time.as_secs_f64(), bytes));
         }
     }
 
@@ -39,8 +38,7 @@ impl Trend {
                 ("lateGrowthBytesPerMinute", 60.0 * slope(last_third)),
             ]
         };
-        let processes = self.0.iter();
-        processes.map(|(name, points)| (name.clone(), row(points))).collect()
+        self.0.iter().map(|(name, points)| (name.clone(), row(points))).collect()
     }
 }
 

@@ -179,12 +179,11 @@ impl Shape {
             (Object(fields), value) => {
                 convert_object(fields, tree::into_fields(value), path, reader)
             }
-            (List(shape) | Set(shape) | Several(shape), Value::Array(items)) => {
-                let items = items.into_iter().enumerate();
-                items
-                    .map(|(idx, item)| shape.convert(item, &format!("{path}[{idx}]"), reader))
-                    .collect()
-            }
+            (List(shape) | Set(shape) | Several(shape), Value::Array(items)) => items
+                .into_iter()
+                .enumerate()
+                .map(|(idx, item)| shape.convert(item, &format!("{path}[{idx}]"), reader))
+                .collect(),
             (Several(shape), single) => Ok(vec![shape.convert(single, path, reader)?].into()),
             (Map(shape) | Named(shape), value) => {
                 let convert = |(key, value): (String, Value)| {

@@ -230,8 +230,7 @@ impl<'a> Expansion<'a> {
 
     /// The path of the current node, for messages.
     fn place(&self) -> String {
-        let keys = self.path.iter();
-        keys.fold(String::new(), |path, key| tree::join(&path, key))
+        self.path.iter().fold(String::new(), |path, key| tree::join(&path, key))
     }
 
     fn scalar(&self, text: &str, style: ScalarStyle, tag: Option<&str>) -> Result<Value> {

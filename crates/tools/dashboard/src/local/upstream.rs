@@ -147,8 +147,7 @@ impl Upstream {
         *outgoing.uri_mut() =
             parts.uri.path_and_query().cloned().map(Into::into).unwrap_or_default();
         *outgoing.headers_mut() = select(&parts.headers, &REQUEST_HEADERS);
-        let agent = HeaderValue::from_static("kontiki-dashboard");
-        outgoing.headers_mut().insert(USER_AGENT, agent);
+        outgoing.headers_mut().insert(USER_AGENT, HeaderValue::from_static("kontiki-dashboard"));
 
         let replica = self.current();
         let mut incoming =

@@ -25,8 +25,7 @@ impl BackupStatus {
     pub async fn get(client_config: &ClientConfig) -> Result<Self> {
         let mut backups = grpc::backups(client_config).await?;
         let outcome = backups.get_backup_status(GetBackupStatusRequest {}).await;
-        let status = health::scheduled_backups(outcome);
-        status.map(Self).map_err(grpc::status_error)
+        health::scheduled_backups(outcome).map(Self).map_err(grpc::status_error)
     }
 
     /// The value of the field `backup`.

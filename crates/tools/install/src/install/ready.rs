@@ -72,8 +72,7 @@ impl<'a> Node<'a> {
         // know its last heartbeat.
         let replicas = access::node(self.config)?;
         let answers = join_all(replicas.iter().map(read)).await;
-        let nodes = answers.iter().flatten();
-        match nodes.max_by_key(|node| heartbeat_ms(node)) {
+        match answers.iter().flatten().max_by_key(|node| heartbeat_ms(node)) {
             Some(node) => self.judge(node),
             None => match answers.iter().find_map(|it| it.as_ref().err()) {
                 Some(error) => bail!("the node is not registered yet: {}", error.root_cause()),

@@ -36,8 +36,7 @@ pub async fn deploy(admin: &ClientConfig, node: &AgentConfig, timeout: Duration)
     let node: Node = access::get(&client, &format!("/api/v1/nodes/{}", node.name())).await?;
     for (path, object) in [(DEPLOYMENTS, deployment(&node)), (SERVICES, service())] {
         let response = access::send(&client, "POST", path, &object).await?;
-        let created = response.check_created();
-        created.context("failed to create the sample")?;
+        response.check_created().context("failed to create the sample")?;
     }
     let (path, deadline) = (format!("{DEPLOYMENTS}/{NAME}"), Instant::now() + timeout);
     let is_ready = |it: Deployment| it.status.and_then(|status| status.ready_replicas) > Some(0);

@@ -162,8 +162,7 @@ impl<'a> Service<'a> {
 }
 
 fn cause(journal: &[String]) -> Option<&str> {
-    let mut lines = journal.iter().rev();
-    lines.find_map(|line| line.strip_prefix(ERROR_PREFIX))
+    journal.iter().rev().find_map(|line| line.strip_prefix(ERROR_PREFIX))
 }
 
 fn print_journal(unit: &str, lines: &[String]) {

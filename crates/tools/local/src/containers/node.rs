@@ -100,8 +100,7 @@ impl Containers {
     }
 
     async fn follow(&self, name: &str, stop: impl Future<Output = ()>) -> Result<i64> {
-        let started = self.engine.start(name).await;
-        started.context("failed to start the node's container")?;
+        self.engine.start(name).await.context("failed to start the node's container")?;
         let mut ended = pin!(async {
             let options = LogOptions { follow: true, ..LogOptions::default() };
             let mut log = self.engine.logs(name, &options).await?;
