@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, TryStreamExt as _};
 use http::header::{HeaderName, HeaderValue};
@@ -259,9 +259,7 @@ pub(crate) fn request<B>(
 
 fn success_body(path: &str, response: http::Response<Incoming>) -> Result<Incoming> {
     let code = response.status().as_u16();
-    if !response.status().is_success() {
-        bail!("GET {path} failed with status {code}");
-    }
+    ensure!(response.status().is_success(), "GET {path} failed with status {code}");
     Ok(response.into_body())
 }
 

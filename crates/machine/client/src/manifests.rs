@@ -4,7 +4,7 @@
 mod files;
 mod kustomize;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 pub use files::{ManifestArgs, list_folder};
 use kontiki_yaml::Limits;
 use serde_json::Value;
@@ -75,9 +75,7 @@ impl Manifests {
 /// Checks that a document has `apiVersion` and `kind`, and recognizes files that are meant for
 /// another command.
 fn check_type(document: &Value) -> Result<()> {
-    if !document.is_object() {
-        bail!("expected an object with apiVersion and kind");
-    }
+    ensure!(document.is_object(), "expected an object with apiVersion and kind");
     match (text(&document["apiVersion"]), text(&document["kind"])) {
         (version, _) if version.starts_with("kustomize.config.k8s.io/") => {
             bail!("this is a kustomization; pass its directory to `kontiki apply -k`")

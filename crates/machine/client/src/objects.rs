@@ -1,7 +1,7 @@
 //! Access to objects of any kind for client commands. Kinds are found by discovery under the names
 //! that users type, like in kubectl, so these commands work with any Kubernetes API server.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use serde_json::Value;
@@ -145,9 +145,7 @@ impl ObjectClient {
     pub fn path_of(&self, object: &Value, namespace: &str) -> Result<String> {
         let resource = self.resource_of(object)?;
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
-        if name.is_empty() {
-            bail!("a {} without a name cannot be applied", resource.kind);
-        }
+        ensure!(!name.is_empty(), "a {} without a name cannot be applied", resource.kind);
         let own = object["metadata"]["namespace"].as_str();
         Ok(resource.path(own.unwrap_or(namespace), name))
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use kontiki_client::grpc;
 use kontiki_client::https::Client;
 use kontiki_local::settings::Settings;
@@ -62,9 +62,7 @@ impl Replicas {
                 client: Client::new(client.config().at(&member.api_endpoint))?,
             });
         }
-        if all.is_empty() {
-            bail!("the cluster reports no members");
-        }
+        ensure!(!all.is_empty(), "the cluster reports no members");
         Ok(Self(all))
     }
 

@@ -8,7 +8,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use futures::StreamExt as _;
 use kontiki_client::api::ApiClient;
 use kontiki_client::json::{items, text};
@@ -112,9 +112,7 @@ impl Build {
             // If the write fails, Docker has exited and printed its own error.
             let _ = stdin.write_all(dockerfile.as_bytes());
         }
-        if !docker.wait()?.success() {
-            bail!("{path_in_file}: failed to build the image {image}");
-        }
+        ensure!(docker.wait()?.success(), "{path_in_file}: failed to build the image {image}");
         Ok(())
     }
 }

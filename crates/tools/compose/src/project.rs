@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use serde_json::{Map, Value, json};
 
 use crate::cluster::Existing;
@@ -146,9 +146,7 @@ fn start_order(services: &mut Value, warnings: &Warnings) -> Result<Vec<String>>
         let is_ready =
             |name: &&String| dependencies(&services[*name]).all(|(it, _)| !waiting.contains(it));
         let ready: Vec<&String> = waiting.iter().copied().filter(is_ready).collect();
-        if ready.is_empty() {
-            bail!("depends_on has a cycle among {waiting:?}");
-        }
+        ensure!(!ready.is_empty(), "depends_on has a cycle among {waiting:?}");
         for name in ready {
             waiting.remove(name);
             order.push(name.clone());

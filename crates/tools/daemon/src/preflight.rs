@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, ensure};
 use ipnet::IpNet;
 use kontiki_apimachinery::cluster_network::ClusterNetwork;
 use kontiki_base::endpoint::{check_endpoint, check_host, check_ip};
@@ -195,9 +195,7 @@ impl Findings {
 
     /// Fails if there are problems.
     pub fn ensure_valid(&self) -> Result<()> {
-        if !self.problems.is_empty() {
-            bail!("{}", self.problems.join("; "));
-        }
+        ensure!(self.problems.is_empty(), "{}", self.problems.join("; "));
         Ok(())
     }
 

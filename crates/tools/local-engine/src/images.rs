@@ -1,7 +1,7 @@
 //! Copies images from the local Docker Engine, or from archives, to a cluster's nodes without a
 //! registry.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use futures::stream::LocalBoxStream;
 use futures::{StreamExt as _, stream};
 use kontiki_client::api::ApiClient;
@@ -43,9 +43,7 @@ pub async fn node_names(client: &ApiClient) -> Result<Vec<String>> {
     let list = client.get("/api/v1/nodes").await?.json()?;
     let name = |node: &Value| text(&node["metadata"]["name"]).to_owned();
     let names: Vec<String> = items(&list["items"]).iter().map(name).collect();
-    if names.is_empty() {
-        bail!("the cluster has no nodes");
-    }
+    ensure!(!names.is_empty(), "the cluster has no nodes");
     Ok(names)
 }
 

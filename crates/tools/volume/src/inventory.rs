@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use futures::{StreamExt as _, stream};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kontiki_apimachinery::volumes::{DirectoryState, local_source};
@@ -92,9 +92,7 @@ impl Inventory {
 
 /// `None` for a hollow node.
 async fn list_on(client: &ApiClient, node: &str, is_ready: bool) -> Result<Option<Vec<Entry>>> {
-    if !is_ready {
-        bail!("the node is not ready");
-    }
+    ensure!(is_ready, "the node is not ready");
     let path = format!("/api/v1/nodes/{node}/proxy/volumes");
     let response = tokio::time::timeout(NODE_TIMEOUT, client.get(&path))
         .await

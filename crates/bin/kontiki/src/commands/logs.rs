@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use kontiki_io::output;
 use kontiki_local::logs::{self, Logs};
 
@@ -65,9 +65,7 @@ fn select(names: &[String], words: &[String]) -> Result<Vec<String>> {
         "node" | "nodes" | "agent" | "agents" => name.starts_with("node-"),
         _ => name == word,
     };
-    if names.is_empty() {
-        bail!("the cluster has no logs yet");
-    }
+    ensure!(!names.is_empty(), "the cluster has no logs yet");
     if let Some(word) = words.iter().find(|word| !names.iter().any(|name| selects(word, name))) {
         bail!(
             "the cluster has no process {word:?}: choose from {}; for the log of a pod, use `kubectl logs`",

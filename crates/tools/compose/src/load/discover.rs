@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 use super::dotenv::{self, Format};
 use super::model::File;
@@ -163,9 +163,7 @@ pub fn names(
             "invalid project name {explicit:?}: use lowercase letters, digits, - and _, and start with a letter or digit"
         );
     }
-    if name.is_empty() {
-        bail!("the project has no name; specify one with --project-name");
-    }
+    ensure!(!name.is_empty(), "the project has no name; specify one with --project-name");
     Ok((name, written))
 }
 

@@ -1,7 +1,7 @@
 //! Rewrites the short forms of a document as long ones. Malformed values are left for the schema to
 //! refuse.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Map, Value, json};
 
 use super::reader::Reader;
@@ -139,9 +139,7 @@ fn external(resource: &mut Value) -> Result<()> {
     let mut old = std::mem::replace(external, true.into());
     if let Some(name) = tree::take(&mut old, "name") {
         tree::set_default(resource, "name", name.clone());
-        if resource["name"] != name {
-            bail!("name and external.name differ; keep only name");
-        }
+        ensure!(resource["name"] == name, "name and external.name differ; keep only name");
     }
     match tree::fields(&old).find(|(key, _)| !key.starts_with("x-")) {
         Some((key, _)) => bail!("external: unknown key {key:?}"),

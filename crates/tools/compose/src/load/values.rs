@@ -1,7 +1,7 @@
 //! Parses the strings that stand for flags, durations, sizes, commands and hosts, by the rules of
 //! Compose's libraries.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use kontiki_apimachinery::duration::{format as format_duration, parse_nanos_with_units};
 use serde_json::Value;
 
@@ -109,9 +109,7 @@ pub fn words(command: &str) -> Result<(Vec<String>, Option<char>)> {
         }
         word.get_or_insert_default().push(c);
     }
-    if quote != Quote::None {
-        bail!("a quote in the command is not closed");
-    }
+    ensure!(quote == Quote::None, "a quote in the command is not closed");
     words.extend(word);
     Ok((words, None))
 }

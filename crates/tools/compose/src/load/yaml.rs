@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use base64::Engine as _;
 use serde_json::{Map, Value};
 use serde_saphyr::granit_parser::{self, Event, Parser, ScalarStyle, Tag};
@@ -193,9 +193,7 @@ impl<'a> Expansion<'a> {
             if key.chars().count() > MAX_KEY_CHARS {
                 bail!("line {line}: the key is longer than {MAX_KEY_CHARS} characters");
             }
-            if !seen.insert(key) {
-                bail!("line {line}: the key {key:?} is there twice");
-            }
+            ensure!(seen.insert(key), "line {line}: the key {key:?} is there twice");
             let is_plain =
                 *style == ScalarStyle::Plain && tag.as_deref().is_none_or(|tag| tag == "!!merge");
             if is_plain && key == "<<" {

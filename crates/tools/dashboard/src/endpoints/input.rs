@@ -1,7 +1,7 @@
 //! Checks what the page sends: queries, names, and pasted manifests. Manifests are only ever text:
 //! no tag, variable or reference in them is resolved.
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use axum::extract::{Query, Request};
 use http::Method;
 use kontiki_base::status::{Reason, Status};
@@ -29,9 +29,7 @@ pub fn read_query<T: DeserializeOwned>(request: &Request) -> Result<T, Status> {
 
 /// Names become part of URLs, where they must not select another path or add a parameter.
 pub fn check_name(what: &str, name: &str) -> Result<()> {
-    if name.is_empty() {
-        bail!("the {what} is missing");
-    }
+    ensure!(!name.is_empty(), "the {what} is missing");
     if name.len() > MAX_NAME_BYTES {
         bail!("the {what} is longer than {MAX_NAME_BYTES} bytes");
     }
@@ -63,9 +61,7 @@ pub fn parse_manifests(pasted: &str) -> Result<Manifests> {
     let mut manifests = Manifests::default();
     manifests.parse(pasted.as_bytes(), "the text", Limits::REQUEST)?;
     let objects = &manifests.objects;
-    if objects.is_empty() {
-        bail!("the text contains no objects");
-    }
+    ensure!(!objects.is_empty(), "the text contains no objects");
     if objects.len() > MAX_OBJECTS {
         return Err(too_large(format!("{MAX_OBJECTS} objects")));
     }

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use kontiki_base::cluster_id::generation;
 use kontiki_config::identity::{IDENTITY, Identity};
 use kontiki_config::{AgentConfig, GatewayConfig, ServerConfig};
@@ -99,9 +99,7 @@ pub async fn agent(draft: &Draft<AgentConfig>) -> Result<()> {
     }
     docker::check(&config.docker_host).await?;
     let has_nft = std::env::split_paths(SERVICE_PATH).any(|dir| dir.join("nft").exists());
-    if !has_nft {
-        bail!("the program nft is missing; install the package nftables");
-    }
+    ensure!(has_nft, "the program nft is missing; install the package nftables");
     Ok(())
 }
 

@@ -1,7 +1,7 @@
 //! Finds out whether a replica, a node or a gateway serves. Each probe returns a description, or an
 //! error that says what is missing.
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1;
 use kontiki_apimachinery::field_path::OrEmpty as _;
@@ -41,9 +41,7 @@ async fn check_readyz(config: &ClientConfig) -> Result<()> {
     // The client's own advice for a loopback address is about `kontiki up`.
     let response =
         response.map_err(|error| anyhow!("it does not answer: {}", error.root_cause()))?;
-    if response.code != 200 {
-        bail!("it has no contact with a leader yet");
-    }
+    ensure!(response.code == 200, "it has no contact with a leader yet");
     Ok(())
 }
 

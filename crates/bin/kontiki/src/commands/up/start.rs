@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use k8s_openapi::api::core::v1::Node;
 use kontiki_apiserver::authn::revocation::NODE_PREFIX;
 use kontiki_base::clock::SystemClock;
@@ -268,9 +268,7 @@ fn newest_generation(layout: &Layout, n_servers: u32) -> BTreeSet<u64> {
 }
 
 async fn status_if_ready(config: &ClientConfig) -> Result<GetStatusResponse> {
-    if !is_found(&ApiClient::new(config)?, "/readyz").await {
-        bail!("the replica is not ready");
-    }
+    ensure!(is_found(&ApiClient::new(config)?, "/readyz").await, "the replica is not ready");
     grpc::call(grpc::cluster(config).await?.get_status(GetStatusRequest {})).await
 }
 
@@ -297,9 +295,7 @@ async fn ensure_ready(client: &ApiClient, nodes: &[(String, u64)]) -> Result<()>
     for (name, since_ms) in nodes {
         // Nodes are read one by one, because lists do not include heartbeats.
         let node = client.get(&format!("/api/v1/nodes/{name}")).await?;
-        if !is_ready(&node.decode::<Node>()?, *since_ms) {
-            bail!("{name} is not ready");
-        }
+        ensure!(is_ready(&node.decode::<Node>()?, *since_ms), "{name} is not ready");
     }
     Ok(())
 }
