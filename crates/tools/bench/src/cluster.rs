@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use kontiki_local::layout::Layout;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -78,9 +78,7 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
 
 impl<'a> Cluster<'a> {
     async fn new(load: &'a BenchParams) -> Result<Self> {
-        let layout = load.processes.local.as_ref();
-        let layout = layout
-            .context("the cluster benchmark needs the --data-dir of a `kontiki up` cluster")?;
+        let layout = load.local_cluster("cluster")?;
         let replicas = Replicas::discover(&load.client).await?;
         ensure!(replicas.all().len() >= 3, "the cluster benchmark needs at least 3 replicas");
         let (scale, n_pods) = (load.scale, load.count);

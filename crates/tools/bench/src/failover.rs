@@ -48,10 +48,7 @@ struct Prober {
 }
 
 async fn run_bench(load: &BenchParams) -> Result<Results> {
-    let local = load.processes.local.clone();
-    let local =
-        local.context("the failover benchmark needs the --data-dir of a `kontiki up` cluster")?;
-    let cluster = Cluster::open(local)?;
+    let cluster = Cluster::open(load.local_cluster("failover")?.clone())?;
     let meter = load.processes.meter();
     let mut gaps = Vec::new();
     for _ in 0..load.count {

@@ -20,9 +20,7 @@ pub const BENCH: Bench =
 const PERIOD_S: f64 = 10.0;
 
 async fn run_bench(load: &BenchParams) -> Result<Results> {
-    let local = load.processes.local.as_ref();
-    let local =
-        local.context("the heartbeat benchmark needs the --data-dir of a `kontiki up` cluster")?;
+    let local = load.local_cluster("heartbeat")?;
     let settings: Settings = kontiki_config::load(&local.settings())?;
     let client_config = kontiki_client::kubeconfig::read(&local.kubeconfig())?;
     let replicas: Vec<Client> = settings

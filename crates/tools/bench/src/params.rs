@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use futures::future::{BoxFuture, LocalBoxFuture};
 use kontiki_client::https::Client;
+use kontiki_local::layout::Layout;
 
 use crate::load::{create_namespace, delete_namespace};
 use crate::progress::Progress;
@@ -168,6 +169,13 @@ pub struct BenchParams {
 }
 
 impl BenchParams {
+    /// The local cluster, for a benchmark that cannot run against any other.
+    pub(crate) fn local_cluster(&self, bench: &str) -> Result<&Layout> {
+        self.processes.local.as_ref().with_context(|| {
+            format!("the {bench} benchmark needs the --data-dir of a `kontiki up` cluster")
+        })
+    }
+
     /// The collection path of a core resource in the benchmark's namespace.
     pub(crate) fn path(&self, resource: &str) -> String {
         format!("/api/v1/namespaces/{}/{resource}", self.namespace)
