@@ -1,7 +1,7 @@
 //! Access to objects of any kind for client commands. Kinds are found by discovery under the names
 //! that users type, like in kubectl, so these commands work with any Kubernetes API server.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use serde_json::Value;
@@ -73,8 +73,7 @@ impl Resource {
 impl ObjectClient {
     /// Connects and runs discovery.
     pub async fn connect(kubeconfig: &KubeconfigArgs) -> Result<Self> {
-        let api = kubeconfig.api_client().await?;
-        Self::discover(Box::new(api), kubeconfig.namespace()?).await
+        Self::discover(Box::new(kubeconfig.api_client().await?), kubeconfig.namespace()?).await
     }
 
     /// Runs discovery over any transport.
@@ -146,9 +145,7 @@ impl ObjectClient {
     pub fn path_of(&self, object: &Value, namespace: &str) -> Result<String> {
         let resource = self.resource_of(object)?;
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
-        if name.is_empty() {
-            bail!("a {} without a name cannot be applied", resource.kind);
-        }
+        ensure!(!name.is_empty(), "a {} without a name cannot be applied", resource.kind);
         let own = object["metadata"]["namespace"].as_str();
         Ok(resource.path(own.unwrap_or(namespace), name))
     }
@@ -166,8 +163,7 @@ impl ObjectClient {
     pub async fn apply_at(&self, path: &str, object: &Value, query: &str) -> Result<Response> {
         let path = format!("{path}?fieldManager={}&force=true{query}", self.manager);
         let headers = [(CONTENT_TYPE, "application/apply-patch+yaml")];
-        let body = Bytes::from(object.to_string());
-        self.api.request("PATCH", &path, &headers, body).await
+        self.api.request("PATCH", &path, &headers, Bytes::from(object.to_string())).await
     }
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use kontiki_local::layout::Layout;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -78,9 +78,7 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
 
 impl<'a> Cluster<'a> {
     async fn new(load: &'a BenchParams) -> Result<Self> {
-        let layout = load.processes.local.as_ref();
-        let layout = layout
-            .context("the cluster benchmark needs the --data-dir of a `kontiki up` cluster")?;
+        let layout = load.local_cluster("cluster")?;
         let replicas = Replicas::discover(&load.client).await?;
         ensure!(replicas.all().len() >= 3, "the cluster benchmark needs at least 3 replicas");
         let (scale, n_pods) = (load.scale, load.count);
@@ -142,8 +140,7 @@ impl<'a> Cluster<'a> {
             record("memory per bound pod", per_pod);
         }
         let creating = self.create_network();
-        let name = "creating Services and NetworkPolicies";
-        progress.phase(name, creating).await?;
+        progress.phase("creating Services and NetworkPolicies", creating).await?;
         if self.load.skips_memory {
             self.connect_nodes(progress).await?;
         } else {
@@ -204,8 +201,9 @@ impl<'a> Cluster<'a> {
 
     fn memory(&self) -> memory::Sample {
         let resident = self.load.processes.resident();
-        let replicas = self.replicas.all().iter();
-        replicas
+        self.replicas
+            .all()
+            .iter()
             .filter_map(|replica| {
                 let name = replica.process_name();
                 let bytes = *resident.get(&name)?;

@@ -48,10 +48,7 @@ struct Prober {
 }
 
 async fn run_bench(load: &BenchParams) -> Result<Results> {
-    let local = load.processes.local.clone();
-    let local =
-        local.context("the failover benchmark needs the --data-dir of a `kontiki up` cluster")?;
-    let cluster = Cluster::open(local)?;
+    let cluster = Cluster::open(load.local_cluster("failover")?.clone())?;
     let meter = load.processes.meter();
     let mut gaps = Vec::new();
     for _ in 0..load.count {
@@ -59,8 +56,7 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
         gaps.push(cluster.kill_leader(&load.namespace).await?);
     }
     cluster.wait_until_healthy(&load.namespace).await?;
-    let results = meter.finish(load.count);
-    Ok(results.with("leader's SIGKILL to the next write", latency_stats(gaps)))
+    Ok(meter.finish(load.count).with("leader's SIGKILL to the next write", latency_stats(gaps)))
 }
 
 impl Cluster {

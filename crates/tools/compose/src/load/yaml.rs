@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use base64::Engine as _;
 use serde_json::{Map, Value};
 use serde_saphyr::granit_parser::{self, Event, Parser, ScalarStyle, Tag};
@@ -193,9 +193,7 @@ impl<'a> Expansion<'a> {
             if key.chars().count() > MAX_KEY_CHARS {
                 bail!("line {line}: the key is longer than {MAX_KEY_CHARS} characters");
             }
-            if !seen.insert(key) {
-                bail!("line {line}: the key {key:?} is there twice");
-            }
+            ensure!(seen.insert(key), "line {line}: the key {key:?} is there twice");
             let is_plain =
                 *style == ScalarStyle::Plain && tag.as_deref().is_none_or(|tag| tag == "!!merge");
             if is_plain && key == "<<" {
@@ -230,8 +228,7 @@ impl<'a> Expansion<'a> {
 
     /// The path of the current node, for messages.
     fn place(&self) -> String {
-        let keys = self.path.iter();
-        keys.fold(String::new(), |path, key| tree::join(&path, key))
+        self.path.iter().fold(String::new(), |path, key| tree::join(&path, key))
     }
 
     fn scalar(&self, text: &str, style: ScalarStyle, tag: Option<&str>) -> Result<Value> {
