@@ -18,6 +18,7 @@ use std::time::Duration;
 use axum::body::Bytes;
 use futures::future::{BoxFuture, join_all};
 use futures::{Stream, StreamExt as _};
+use kontiki_apimachinery::json::lenient::items;
 use kontiki_apimachinery::pod::PodPhase;
 use kontiki_apiserver::{Context, User};
 use kontiki_base::endpoint::check_endpoint;
@@ -168,7 +169,7 @@ struct IsReady(bool);
 fn is_ready(node: &Object) -> bool {
     let ready = node.project(|node| {
         let node = node.value();
-        let conditions = node["status"]["conditions"].as_array().map_or(&[][..], Vec::as_slice);
+        let conditions = items(&node["status"]["conditions"]);
         let ready = conditions.iter().any(|c| c["type"] == "Ready" && c["status"] == "True");
         Ok::<_, Infallible>(IsReady(ready))
     });

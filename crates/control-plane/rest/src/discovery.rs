@@ -13,6 +13,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use http::header::{CONTENT_TYPE, ETAG, HeaderValue, IF_NONE_MATCH, VARY};
 use http::{HeaderMap, StatusCode};
+use kontiki_apimachinery::json::lenient::items;
 use kontiki_apiserver::ApiServer;
 use kontiki_base::status::Status;
 use kontiki_kinds::{Kinds, discovery};
@@ -118,10 +119,9 @@ impl Discovery {
 pub fn paths(api: &ApiServer, kinds: &Kinds, headers: &HeaderMap) -> Result<Response, Status> {
     let groups = aggregated::extend_group_list(api, discovery::api_group_list(kinds));
     let mut paths: Vec<String> = PATHS.iter().map(|path| (*path).to_owned()).collect();
-    for group in groups["groups"].as_array().into_iter().flatten() {
-        let versions = group["versions"].as_array().into_iter().flatten();
+    for group in items(&groups["groups"]) {
         let names = std::iter::once(&group["name"])
-            .chain(versions.map(|version| &version["groupVersion"]))
+            .chain(items(&group["versions"]).iter().map(|version| &version["groupVersion"]))
             .filter_map(Value::as_str);
         paths.extend(names.map(|name| format!("/apis/{name}")));
     }

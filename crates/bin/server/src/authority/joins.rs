@@ -372,12 +372,7 @@ fn check_host(host: &str, service_ip: IpAddr) -> Result<(), String> {
 fn target(resource: &ResourceId, name: &str) -> Result<Target, Status> {
     let kind = by_resource(resource)
         .ok_or_else(|| Status::internal(format!("unknown resource {resource}")))?;
-    Ok(Target {
-        kind: kind.clone(),
-        namespace: NAMESPACE.into(),
-        name: name.into(),
-        subresource: None,
-    })
+    Ok(Target::object(kind, NAMESPACE, name))
 }
 
 fn bad_request(error: anyhow::Error) -> Status {

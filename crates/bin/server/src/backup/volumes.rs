@@ -72,12 +72,7 @@ impl VolumeBackups {
     /// Creates an object, unless it exists.
     async fn create(&self, resource: &ResourceId, namespace: &str, object: Value) -> Result<()> {
         let kind = kontiki_kinds::by_resource(resource).context("unknown resource")?;
-        let target = Target {
-            kind: kind.clone(),
-            namespace: namespace.into(),
-            name: String::new(),
-            subresource: None,
-        };
+        let target = Target::collection(kind, namespace);
         let (context, options) = (server_context(), WriteOptions::default());
         match self.api.create(&context, &target, object.into(), &options).await {
             Err(status) if status.reason != Reason::AlreadyExists => Err(anyhow!(status.message)),

@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use kontiki_apimachinery::json::lenient::{items, text};
 use kontiki_base::resources;
 use kontiki_cel::{
     Authorizer, Authz, Budget, Check, Decision, EvalError, Program, Type, Value as Cel, Variables,
@@ -33,9 +34,8 @@ struct Condition {
 impl Conditions {
     /// Compiles a `matchConditions` list.
     pub(super) fn new(conditions: &Value, environment: &kontiki_cel::Environment) -> Self {
-        let conditions = conditions.as_array().into_iter().flatten();
-        let compiled = conditions.map(|condition| {
-            let source = condition["expression"].as_str().unwrap_or_default();
+        let compiled = items(conditions).iter().map(|condition| {
+            let source = text(&condition["expression"]);
             let program = kontiki_cel::admission::compile_condition(source, environment);
             Condition {
                 source: source.to_owned(),

@@ -195,7 +195,7 @@ impl MatchCriteria {
             return Ok(true);
         }
         let kind = &request.target.kind;
-        if kind.group().is_empty() && kind.plural() == "namespaces" {
+        if kind.resource() == resources::NAMESPACES {
             let object = if request.target.subresource.is_none() {
                 new.or(request.old)
             } else {
@@ -243,8 +243,7 @@ pub(super) fn name_of<'a>(request: &'a Request<'_>, new: Option<&'a Value>) -> &
 
 /// The request's namespace. For a Namespace object that is its own name.
 pub(super) fn namespace_of<'a>(request: &'a Request<'_>, new: Option<&'a Value>) -> &'a str {
-    let kind = &request.target.kind;
-    if kind.group().is_empty() && kind.plural() == "namespaces" {
+    if request.target.kind.resource() == resources::NAMESPACES {
         name_of(request, new)
     } else {
         &request.target.namespace

@@ -178,9 +178,7 @@ fn handle_response(
         Err(CallError::Call(error)) => {
             tracing::warn!(webhook = hook.name, error, "failed calling webhook, failing closed");
             let name = &hook.name;
-            Err(Status::internal(format!(
-                "Internal error occurred: failed calling webhook {name:?}: {error}"
-            )))
+            Err(super::mutation::internal(format!("failed calling webhook {name:?}: {error}")))
         }
         Err(CallError::Request(status)) => Err(status),
     }

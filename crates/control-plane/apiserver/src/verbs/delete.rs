@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use crate::admission::{self, Request, RequestOptions};
 use crate::authz::content::Operation;
 use crate::authz::node::node_of;
-use crate::errors::{MODIFIED, conflict, not_found};
+use crate::errors::{MODIFIED, conflict};
 use crate::request::{
     Context, DeleteOptions, ListOptions, Page, Propagation, ResponseObject, Target, WriteResponse,
 };
@@ -196,7 +196,6 @@ impl ApiServer {
         match self.commit(context, target, ops).await? {
             OpResult::Done { .. } => Ok(Some(write_response(deleted(target, old), Vec::new()))),
             OpResult::Conflict { .. } | OpResult::Aborted => Ok(None),
-            OpResult::NotFound => Err(not_found(target)),
             refused => Err(op_error(&target.kind, &target.name, &refused)),
         }
     }
@@ -205,12 +204,8 @@ impl ApiServer {
 /// The response for a deletion that is not complete yet. Upstream only returns 202 if
 /// `orphanDependents` is false.
 fn pending(object: ResponseObject, options: &DeleteOptions) -> WriteResponse {
-    WriteResponse {
-        object,
-        created: false,
-        accepted: options.orphan_dependents == Some(false),
-        warnings: Vec::new(),
-    }
+    let accepted = options.orphan_dependents == Some(false);
+    WriteResponse { accepted, ..write_response(object, Vec::new()) }
 }
 
 /// Some kinds warn if the client does not say what happens to dependents.

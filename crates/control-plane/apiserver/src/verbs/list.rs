@@ -200,7 +200,7 @@ fn whole_list(view: View, target: &Target, token: Option<PageToken>) -> Page {
         items: Items::unread(Remainder {
             view,
             resource: target.kind.resource().clone(),
-            namespace: (!target.namespace.is_empty()).then(|| target.namespace.clone()),
+            namespace: namespace(target).map(str::to_owned),
             after: token.map(|token| (token.namespace, token.name)),
         }),
         ..Page::default()

@@ -49,8 +49,7 @@ impl ApiServer {
                 .create_by_update(context, target, &object, &manager, options, &mut warnings)
                 .await?
         {
-            let warnings = deduplicated(warnings);
-            return Ok(WriteResponse { created: true, ..write_response(created, warnings) });
+            return Ok(WriteResponse::created(created, deduplicated(warnings)));
         }
         let has_revision = !Meta::new(&object).resource_version().is_empty();
         // A status update with a revision is never retried, so it needs no copy of the object.
@@ -107,10 +106,7 @@ impl ApiServer {
         match created {
             // Someone else has just created it, so it can be updated.
             Err(status) if status.has_local_reason(Reason::AlreadyExists) => Ok(None),
-            created => {
-                let converted = self.convert_response(&target.kind, created?).await?;
-                Ok(Some(converted))
-            }
+            created => Ok(Some(self.convert_response(&target.kind, created?).await?)),
         }
     }
 

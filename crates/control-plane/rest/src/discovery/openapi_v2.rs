@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use http::HeaderMap;
-use kontiki_apimachinery::json::lenient::fields;
+use kontiki_apimachinery::json::lenient::{fields, items};
 use kontiki_apiserver::extensions::aggregation::OpenApiDocument;
 use kontiki_kinds::Kinds;
 use kontiki_kinds::discovery::group_versions;
@@ -138,8 +138,7 @@ fn path(source: &Value) -> Value {
 
 fn operation(source: &Value) -> Value {
     let mut operation = source.as_object().cloned().unwrap_or_default();
-    let mut parameters: Vec<Value> =
-        source["parameters"].as_array().into_iter().flatten().map(parameter).collect();
+    let mut parameters: Vec<Value> = items(&source["parameters"]).iter().map(parameter).collect();
     if let Some(body) = operation.remove("requestBody") {
         let consumes: Vec<&String> = fields(&body["content"]).map(|(name, _)| name).collect();
         operation.insert("consumes".into(), json!(consumes));

@@ -4,7 +4,7 @@
 //! Encoded by hand, because few of its messages are needed. Responses are omitted: no consumer of
 //! this format reads them.
 
-use kontiki_apimachinery::json::lenient::fields;
+use kontiki_apimachinery::json::lenient::{fields, items};
 use serde_json::Value;
 
 use super::OPERATIONS;
@@ -44,11 +44,7 @@ impl Message {
     }
 
     fn strings(self, field: u32, value: &Value) -> Self {
-        value
-            .as_array()
-            .into_iter()
-            .flatten()
-            .fold(self, |message, value| message.string(field, value))
+        items(value).iter().fold(self, |message, value| message.string(field, value))
     }
 
     fn boolean(mut self, field: u32, value: &Value) -> Self {
@@ -111,7 +107,7 @@ fn operation(source: &Value) -> Message {
 }
 
 fn parameters(message: Message, field: u32, parent: &Value) -> Message {
-    parent["parameters"].as_array().into_iter().flatten().fold(message, |message, source| {
+    items(&parent["parameters"]).iter().fold(message, |message, source| {
         let item = Message::default().message(1, &parameter(source));
         message.message(field, &item)
     })
