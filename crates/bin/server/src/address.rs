@@ -68,14 +68,12 @@ fn derive(listen: SocketAddr, detected: Ipv4Addr) -> SocketAddr {
 }
 
 pub(crate) fn is_loopback(endpoint: &str) -> bool {
-    let address = endpoint.parse::<SocketAddr>();
-    address.is_ok_and(|address| address.ip().is_loopback())
+    endpoint.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
 }
 
 /// Whether an endpoint has an IP address that this machine does not have.
 fn is_foreign(endpoint: &str) -> bool {
-    let address = endpoint.parse::<SocketAddr>();
-    address.is_ok_and(|address| UdpSocket::bind((address.ip(), 0)).is_err())
+    endpoint.parse::<SocketAddr>().is_ok_and(|address| UdpSocket::bind((address.ip(), 0)).is_err())
 }
 
 struct Tracker {
@@ -163,8 +161,7 @@ impl Tracker {
 
     /// Called if the recorded peer endpoint still reaches this replica.
     async fn keep_what_works(&self, recorded: &Member, peer: &mut String, api: &mut String) {
-        let mut initial_members = self.config.initial_members.iter();
-        let initial = initial_members.find(|member| member.id == recorded.id);
+        let initial = self.config.initial_members.iter().find(|member| member.id == recorded.id);
         let (old_peer, old_api) = (&recorded.peer_endpoint, &recorded.api_endpoint);
         let initial_peer = initial.map(|member| member.peer_endpoint.as_str());
         if self.peer.yields_to(old_peer, peer, initial_peer) {
@@ -200,8 +197,7 @@ impl Tracker {
 }
 
 async fn accepts_connections(endpoint: &str) -> bool {
-    let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(endpoint)).await;
-    matches!(connected, Ok(Ok(_)))
+    matches!(timeout(CONNECT_TIMEOUT, TcpStream::connect(endpoint)).await, Ok(Ok(_)))
 }
 
 #[cfg(test)]

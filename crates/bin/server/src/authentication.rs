@@ -39,8 +39,7 @@ impl Authentication {
                 let tree = serde_saphyr::from_str(text).map_err(files::yaml_error)?;
                 Ok(oidc.load(tree)?)
             };
-            let key = "authentication-config";
-            watched.push(WatchedFile::load(key, path, Box::new(apply))?);
+            watched.push(WatchedFile::load("authentication-config", path, Box::new(apply))?);
         }
         Ok(Self { tokens, oidc, files: watched })
     }

@@ -90,8 +90,7 @@ async fn run_replica(mut config: ServerConfig, build: BuildInfo) -> Result<()> {
     identity::bootstrap(&identity, &config, &consensus).await?;
     // On Raft's threads, so that busy request handlers do not look like a lost leader.
     let contact = raft.run(|| consensus.monitor_contact());
-    let listeners = ports.into_iter().map(listen::Port::listen);
-    let listeners = listeners.collect::<Result<_>>()?;
+    let listeners = ports.into_iter().map(listen::Port::listen).collect::<Result<_>>()?;
     let replica = Replica::start(
         config,
         build,

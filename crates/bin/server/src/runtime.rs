@@ -54,8 +54,8 @@ impl DedicatedRuntime {
             .thread_name(name)
             .on_thread_start(on_thread_start)
             .enable_all()
-            .build();
-        let runtime = runtime.with_context(|| format!("failed to start the {name} threads"))?;
+            .build()
+            .with_context(|| format!("failed to start the {name} threads"))?;
         Ok(Self(Some(runtime)))
     }
 

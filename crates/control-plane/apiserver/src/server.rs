@@ -154,8 +154,7 @@ impl ApiServer {
         target: Option<&Target>,
         page_size: Option<u64>,
     ) -> (Classification, Result<Option<Seat>, Status>) {
-        let seat = self.0.flow_control.acquire(&context.user, verb, path, target, page_size);
-        seat.await
+        self.0.flow_control.acquire(&context.user, verb, path, target, page_size).await
     }
 
     /// Sends a request to an extension, and returns the head of its response. The URI must be a

@@ -52,8 +52,7 @@ impl ApiServer {
             return Ok(object);
         }
         let mut converted = Box::pin(self.to_version_all(kind, vec![object])).await?;
-        let none = || Status::internal("the conversion returned no object");
-        converted.pop().ok_or_else(none)
+        converted.pop().ok_or_else(|| Status::internal("the conversion returned no object"))
     }
 
     /// Like `to_version`, for several objects.

@@ -146,8 +146,7 @@ impl CallInterceptor {
     ) -> Result<Option<Seat>, Status> {
         let target = attributes.target.as_ref();
         let (verb, method, page_size) = (attributes.verb, attributes.method, attributes.page_size);
-        let seating = self.api.acquire_seat(context, verb, method, target, page_size);
-        seating.await.1
+        self.api.acquire_seat(context, verb, method, target, page_size).await.1
     }
 
     /// Returns the served kinds. If the reference is unknown, catches up with the leader first: its

@@ -125,8 +125,7 @@ pub async fn create(
     let target = create_target(&kinds, request.r#ref)?;
     let options = write_options(request.options)?;
     let body = Body::from_json(&request.json)?;
-    let api = &interceptor.api;
-    let written = api.create(context, &target, body, &options).await?;
+    let written = interceptor.api.create(context, &target, body, &options).await?;
     context.audit.record_response(|| written.object.json());
     Ok(proto::CreateResponse {
         object: to_proto_result(&target, &written.object),
@@ -142,8 +141,7 @@ pub async fn update(
     let target = resolve_object(interceptor, context, request.r#ref).await?;
     let options = write_options(request.options)?;
     let body = Body::from_json(&request.json)?;
-    let api = &interceptor.api;
-    let written = api.update(context, &target, body, &options).await?;
+    let written = interceptor.api.update(context, &target, body, &options).await?;
     context.audit.record_response(|| written.object.json());
     Ok(proto::UpdateResponse {
         object: to_proto_result(&target, &written.object),
@@ -166,8 +164,7 @@ async fn patch(
     let target = resolve_object(interceptor, context, request.r#ref).await?;
     let options = write_options(request.options)?;
     let body = Body::from_json(&request.patch)?;
-    let api = &interceptor.api;
-    let written = api.patch(context, &target, format, body, &options).await?;
+    let written = interceptor.api.patch(context, &target, format, body, &options).await?;
     context.audit.record_response(|| written.object.json());
     Ok(proto::PatchResponse {
         object: to_proto_result(&target, &written.object),
@@ -187,8 +184,7 @@ async fn apply(
     }
     let format = PatchType::Apply { force: request.force };
     let body = Body::from_json(&request.json)?;
-    let api = &interceptor.api;
-    let written = api.patch(context, &target, format, body, &options).await?;
+    let written = interceptor.api.patch(context, &target, format, body, &options).await?;
     context.audit.record_response(|| written.object.json());
     Ok(proto::ApplyResponse {
         object: to_proto_result(&target, &written.object),

@@ -115,8 +115,7 @@ impl LogFile {
 
 fn open(path: &Path) -> Result<(File, u64)> {
     let open = || -> std::io::Result<(File, u64)> {
-        let mut options = OpenOptions::new();
-        let file = options.append(true).create(true).mode(0o600).open(path)?;
+        let file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
         let size_bytes = file.metadata()?.len();
         Ok((file, size_bytes))
     };

@@ -172,8 +172,7 @@ impl JoinService {
     async fn server(&self, request: JoinServer) -> Result<ServerIdentity, Status> {
         self.admit(&request.token, Role::Server).await?;
         check_peers(&self.consensus.members(), &request.peer_endpoint)?;
-        let id = self.consensus.next_replica_id().await;
-        let id = id.map_err(|error| {
+        let id = self.consensus.next_replica_id().await.map_err(|error| {
             let reason = format!("failed to assign an id to the replica: {error}");
             Status::new(Reason::ServiceUnavailable, reason)
         })?;
@@ -210,8 +209,7 @@ impl JoinService {
         });
         let (context, target, options) =
             (server_context(), target(SECRETS, "")?, WriteOptions::default());
-        let created = self.api.create(&context, &target, secret.into(), &options);
-        created.await?;
+        self.api.create(&context, &target, secret.into(), &options).await?;
         let info = TokenInfo { id: token.id.clone(), role, expires_unix_s };
         Ok((token.to_string(), info))
     }
@@ -223,8 +221,7 @@ impl JoinService {
             ..ListOptions::default()
         };
         let page = self.api.list(&server_context(), &target, &options).await?;
-        let tokens = page.items.iter().filter_map(|it| info(&it.value()));
-        Ok(tokens.collect())
+        Ok(page.items.iter().filter_map(|it| info(&it.value())).collect())
     }
 
     async fn remove_token(&self, id: &str) -> Result<(), Status> {
@@ -326,8 +323,7 @@ impl JoinAuthority for JoinService {
 /// Rejects a replica from another machine while a member advertises a loopback address, which it
 /// could not reach.
 fn check_peers(members: &[Member], joining: &str) -> Result<(), Status> {
-    let mut members = members.iter();
-    match members.find(|member| is_loopback(&member.peer_endpoint)) {
+    match members.iter().find(|member| is_loopback(&member.peer_endpoint)) {
         Some(member) if !is_loopback(joining) => Err(Status::bad_request(format!(
             "replica {} advertises the peer address {}, which another machine cannot reach; set listen, peer-listen, \
              advertise and advertise-peer on that replica to reachable addresses, and restart it",

@@ -54,8 +54,7 @@ pub async fn propose(
     let stored = snapshot.find(CONFIGURATION, "", NAME);
     let read_at = stored.map(|stored| stored.revision);
     let proposal = setting::proposal(NAME, read_at, Header::default(), next);
-    let results = consensus.propose(proposal, Lane::System).await;
-    let results = results.map_err(|error| {
+    let results = consensus.propose(proposal, Lane::System).await.map_err(|error| {
         let reason = format!("failed to store the rotation step: {error}");
         Status::new(Reason::ServiceUnavailable, reason)
     })?;

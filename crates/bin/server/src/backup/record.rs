@@ -89,8 +89,7 @@ impl Record {
         };
         let header = Header { uid, ..Header::default() };
         let proposal = crate::setting::proposal(&self.name, self.revision, header, self);
-        let results = consensus.propose(proposal, Lane::System);
-        Ok(results.await?.iter().all(OpResult::is_done))
+        Ok(consensus.propose(proposal, Lane::System).await?.iter().all(OpResult::is_done))
     }
 }
 

@@ -140,8 +140,8 @@ impl Schedule {
         keys: BTreeMap<String, String>,
     ) -> Result<Completed> {
         let unix_ms = self.clock.unix_ms();
-        let snapshot = consensus.save_snapshot(unix_ms, keys).await;
-        let snapshot = snapshot.context("cannot take a snapshot")?;
+        let snapshot =
+            consensus.save_snapshot(unix_ms, keys).await.context("cannot take a snapshot")?;
         let content = encode(snapshot, self.policy.recipients.clone());
         let size_bytes = self.policy.store.put(name, content).await?;
         let location = self.policy.store.location(name);
@@ -187,8 +187,9 @@ struct ChannelWriter(mpsc::Sender<Bytes>);
 
 impl Write for ChannelWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let sent = self.0.blocking_send(Bytes::copy_from_slice(bytes));
-        sent.map_err(|_| io::ErrorKind::BrokenPipe)?;
+        self.0
+            .blocking_send(Bytes::copy_from_slice(bytes))
+            .map_err(|_| io::ErrorKind::BrokenPipe)?;
         Ok(bytes.len())
     }
 

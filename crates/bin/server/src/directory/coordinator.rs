@@ -107,8 +107,7 @@ async fn write(consensus: &Consensus, term: Term, current: &Directory, next: &Di
         return false;
     }
     let serving = |directory: &Directory| -> Vec<ReplicaId> {
-        let serving = directory.replicas.iter().filter(|entry| entry.serving);
-        serving.map(|entry| entry.id).collect()
+        directory.replicas.iter().filter(|entry| entry.serving).map(|entry| entry.id).collect()
     };
     if serving(current) != serving(next) {
         tracing::info!(serving = ?serving(next), "the set of serving replicas has changed");

@@ -23,7 +23,6 @@ impl Plugin for ClaimResize {
                 request.server.store().snapshot().find(resources::STORAGE_CLASSES, "", name)?;
             class.typed::<Value>().ok()
         };
-        let checked = admit_resize(new, old, class_named);
-        checked.map_err(|denied| request.forbidden(new, &denied.0))
+        admit_resize(new, old, class_named).map_err(|denied| request.forbidden(new, &denied.0))
     }
 }

@@ -46,8 +46,7 @@ struct RuleAttributes<'a> {
 }
 
 fn names(list: Option<&Vec<String>>, expected: &str) -> bool {
-    let mut entries = list.into_iter().flatten();
-    entries.any(|entry| entry == "*" || entry == expected)
+    list.into_iter().flatten().any(|entry| entry == "*" || entry == expected)
 }
 
 impl Rule {
@@ -72,8 +71,7 @@ impl Rule {
     }
 
     fn has_resource(&self, attributes: &RuleAttributes<'_>) -> bool {
-        let mut resources = self.resources.iter().flatten();
-        resources.any(|entry| {
+        self.resources.iter().flatten().any(|entry| {
             let (resource, subresource) = entry.split_once('/').unwrap_or((entry, ""));
             let one_of = |expected: &str, found: &str| expected == "*" || expected == found;
             one_of(resource, attributes.resource) && one_of(subresource, attributes.subresource)
@@ -168,8 +166,7 @@ impl MatchCriteria {
                 namespace: namespace_of(request, new),
                 name: name_of(request, new),
             };
-            let mut rules = rules.iter();
-            rules.any(|rule| rule.matches(request.operation, &attributes))
+            rules.iter().any(|rule| rule.matches(request.operation, &attributes))
         };
         if matches(&target.kind) {
             return Some(target.kind.clone());

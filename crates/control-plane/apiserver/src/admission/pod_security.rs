@@ -97,8 +97,7 @@ fn is_ignored(subresource: Option<Subresource>) -> bool {
 fn has_policy(request: &Request<'_>, snapshot: &Snapshot) -> bool {
     let namespace = snapshot.find(resources::NAMESPACES, "", &request.target.namespace);
     namespace.is_some_and(|namespace| {
-        let mut labels = namespace.header.labels.iter();
-        labels.any(|(key, _)| key.starts_with(PREFIX))
+        namespace.header.labels.iter().any(|(key, _)| key.starts_with(PREFIX))
     })
 }
 
@@ -172,8 +171,7 @@ impl DecodedPod {
     }
 
     fn violations(&self, standard: Standard) -> Option<Violations> {
-        let checked = PodView { annotations: &self.annotations, spec: &self.spec };
-        evaluate(standard, &checked)
+        evaluate(standard, &PodView { annotations: &self.annotations, spec: &self.spec })
     }
 
     fn audit(&self, standard: Standard, effects: &mut Effects) {
@@ -199,8 +197,7 @@ fn would_violate(standard: Standard, violations: &Violations) -> String {
 fn is_significant(new: &Value, old: &Value) -> bool {
     let differs = |list: &str| {
         let (new, old) = (items(&new["spec"][list]), items(&old["spec"][list]));
-        let mut pairs = new.iter().zip(old);
-        new.len() != old.len() || pairs.any(|(new, old)| new["image"] != old["image"])
+        new.len() != old.len() || new.iter().zip(old).any(|(new, old)| new["image"] != old["image"])
     };
     let existing = items(&old["spec"]["ephemeralContainers"]);
     let is_new = |container: &Value| {

@@ -92,12 +92,10 @@ impl<T> Levels<T> {
             let has_name = |config: &Config| config.name == level.config.name;
             level.is_removed = !configs.iter().any(has_name);
         }
-        let indexes = configs.into_iter().map(|config| self.upsert(config));
-        let indexes = indexes.collect();
+        let indexes = configs.into_iter().map(|config| self.upsert(config)).collect();
         let limits =
             |level: &Level<T>| !level.is_removed && level.config.limit != LimitResponse::Exempt;
-        let shares = self.iter().map(|level| u64::from(level.config.shares));
-        let shares = shares.sum::<u64>().max(1);
+        let shares = self.iter().map(|level| u64::from(level.config.shares)).sum::<u64>().max(1);
         let (total, mut pool) = (self.total, 0);
         for level in &mut self.levels {
             if !limits(level) {

@@ -115,10 +115,9 @@ impl ApiServer {
             .header("host", "node")
             .body(Empty::<Bytes>::new())
             .map_err(|error| failed(&error))?;
-        let response = sender.send_request(request).await;
-        let response = response.map_err(|error| failed(&error))?;
-        let body = read_body(response.into_body(), SUMMARY_BYTES).await;
-        let body = body.map_err(|error| failed(&error))?;
+        let response = sender.send_request(request).await.map_err(|error| failed(&error))?;
+        let body =
+            read_body(response.into_body(), SUMMARY_BYTES).await.map_err(|error| failed(&error))?;
         serde_json::from_slice(&body).map_err(|error| failed(&error))
     }
 }

@@ -47,8 +47,7 @@ pub(crate) fn dedup_owners(object: &mut Value, when: &str) -> Option<String> {
     owners.retain(|owner| {
         let is_new = seen.insert(owner.to_string());
         if !is_new {
-            let uid = owner["uid"].as_str();
-            dropped.push(uid.unwrap_or_default().to_owned());
+            dropped.push(owner["uid"].as_str().unwrap_or_default().to_owned());
         }
         is_new
     });
@@ -67,8 +66,7 @@ pub(crate) fn strict_errors(kind: &Kind, object: &mut Value) -> Result<Vec<Strin
     if object["metadata"].is_null() {
         object["metadata"] = json!({});
     }
-    let unknown = unknown.iter();
-    Ok(unknown.map(|path| format!("{UNKNOWN_FIELD}\"{path}\"")).collect())
+    Ok(unknown.iter().map(|path| format!("{UNKNOWN_FIELD}\"{path}\"")).collect())
 }
 
 /// Prunes and defaults a custom object again after admission has changed it.

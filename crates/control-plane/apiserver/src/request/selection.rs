@@ -113,8 +113,7 @@ struct CustomFields<'a>(Vec<(&'a str, String)>);
 
 impl Lookup for CustomFields<'_> {
     fn lookup(&self, field: &str) -> Option<&str> {
-        let found = self.0.iter().find(|(name, _)| *name == field);
-        found.map(|(_, value)| value.as_str())
+        self.0.iter().find(|(name, _)| *name == field).map(|(_, value)| value.as_str())
     }
 }
 

@@ -126,8 +126,7 @@ impl ApiServer {
         on_node: NodeStreamRequest,
     ) -> Result<Tunnel, Status> {
         let NodeStreamRequest { node, request } = on_node;
-        let tunnel = &self.options().node_tunnel;
-        tunnel.open(&node, Some(limit_key(user)), request).await
+        self.options().node_tunnel.open(&node, Some(limit_key(user)), request).await
     }
 
     /// The GET that starts a WebSocket can also run a command, so it additionally needs the verb

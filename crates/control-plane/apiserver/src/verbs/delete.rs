@@ -210,9 +210,7 @@ fn pending(object: ResponseObject, options: &DeleteOptions) -> WriteResponse {
 
 /// Some kinds warn if the client does not say what happens to dependents.
 fn default_warning(target: &Target, options: &DeleteOptions) -> Option<String> {
-    let warning = target.kind.deletion_warning();
-    let warning = warning.filter(|_| options.propagation.is_none());
-    warning.map(str::to_owned)
+    target.kind.deletion_warning().filter(|_| options.propagation.is_none()).map(str::to_owned)
 }
 
 fn deleted(target: &Target, old: Value) -> ResponseObject {

@@ -266,8 +266,7 @@ fn candidates<'a>(
 ) -> Box<dyn Iterator<Item = Arc<Object>> + 'a> {
     let resource = target.kind.resource();
     let (namespace, after) = (namespace(target), token.map(position));
-    let indexed = selection.indexed_field();
-    let indexed = indexed.and_then(|field| view.by_index(resource, &field));
+    let indexed = selection.indexed_field().and_then(|field| view.by_index(resource, &field));
     match indexed {
         Some(objects) => Box::new(objects.into_iter().filter(move |object| {
             let (object_namespace, name) = (&*object.key.namespace, &*object.key.name);
@@ -286,8 +285,7 @@ fn count(view: &View, target: &Target, token: Option<&PageToken>) -> u64 {
         (Some(left), ..) => left,
         (None, None, None) => view.count(resource),
         (None, token, namespace) => {
-            let rest = view.list(resource, namespace, token.map(position));
-            rest.count() as u64
+            view.list(resource, namespace, token.map(position)).count() as u64
         }
     }
 }

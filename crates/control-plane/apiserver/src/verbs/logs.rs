@@ -37,8 +37,7 @@ impl ApiServer {
             options: LogOptions { container: Some(container), ..options },
         };
         let user = Some(limit_key(&context.user.name));
-        let tunnel = &self.options().node_tunnel;
-        tunnel.logs(node, user, request).await
+        self.options().node_tunnel.logs(node, user, request).await
     }
 }
 

@@ -233,9 +233,8 @@ impl ApiServer {
             ))
         };
         let unknown = kind.prune_applied(&mut config).map_err(|error| broken(&error))?;
-        let unknown = unknown.iter();
         let mut wrong: Vec<String> =
-            unknown.map(|path| format!(".{path}: field not declared in schema")).collect();
+            unknown.iter().map(|path| format!(".{path}: field not declared in schema")).collect();
         wrong.extend(duplicate_keys(Shape::new(kind.schema()), &config));
         match wrong.as_slice() {
             [] => {}

@@ -147,8 +147,7 @@ impl ApiServer {
         request.mutate_by_plugins(&mut scale, &mut effects).await?;
         decode_scale(target, &mut scale, FieldValidation::Ignore)?;
         let mut new = old.clone();
-        let applied = kind.apply_scale(&mut new, &scale);
-        applied.map_err(|errors| invalid_scale(target, &errors))?;
+        kind.apply_scale(&mut new, &scale).map_err(|errors| invalid_scale(target, &errors))?;
         match managed_fields {
             None => {}
             Some(Value::Null) => _ = metadata_mut(&mut new).remove("managedFields"),

@@ -61,8 +61,7 @@ pub(crate) fn field_manager(context: &Context, options: &WriteOptions) -> String
         return manager.to_owned();
     }
     let product = context.user_agent.split('/').next().unwrap_or_default();
-    let printable = product.chars().filter(|c| !c.is_control());
-    printable.take(MANAGER_BYTES).collect()
+    product.chars().filter(|c| !c.is_control()).take(MANAGER_BYTES).collect()
 }
 
 impl ApiServer {

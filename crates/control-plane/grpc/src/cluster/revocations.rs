@@ -190,8 +190,7 @@ async fn unconfirmed(consensus: &Consensus, revision: Revision) -> Vec<String> {
         }
         error => format!("replica {id} enforces the revocation once it has caught up ({error})"),
     };
-    let failures = confirm(consensus, revision).await;
-    failures.into_iter().map(describe).collect()
+    confirm(consensus, revision).await.into_iter().map(describe).collect()
 }
 
 /// Whether a reachable replica runs a release that neither enforces revocations nor reloads the key

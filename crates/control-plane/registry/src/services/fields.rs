@@ -292,8 +292,8 @@ fn fill_ports(new: &mut Value, allocator: &mut Allocator<'_>) -> Result<(), Stat
     for port in list.iter_mut() {
         let (number, protocol) = port_key(port);
         let (given, protocol) = (given.entry(number).or_default(), protocol.to_owned());
-        let shared = given.iter().find(|(other, _)| *other != protocol);
-        let shared = shared.map(|(_, node_port)| *node_port);
+        let shared =
+            given.iter().find(|(other, _)| *other != protocol).map(|(_, node_port)| *node_port);
         let chosen = match node_port(&port["nodePort"]).or(shared) {
             Some(chosen) => chosen,
             None => allocator.free_port()?,

@@ -82,8 +82,7 @@ pub fn media_type(headers: &HeaderMap) -> &str {
 
 /// Whether `Content-Type` is `application/grpc` or one of its subtypes.
 pub fn is_grpc(headers: &HeaderMap) -> bool {
-    let content_type = headers.get(CONTENT_TYPE);
-    content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+    headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
 /// Upstream's 415.

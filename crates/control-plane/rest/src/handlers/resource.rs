@@ -188,13 +188,8 @@ impl<'a> ResourceRequest<'a> {
                 Box::pin(self.watch(socket)).await.map(mark_long_running)
             }
             Method::GET if self.resource.is_collection() && self.query.flag("history") => {
-                Box::pin(history::of_collection(
-                    self.state,
-                    &self.context,
-                    self.target(),
-                    self.query,
-                ))
-                .await
+                let Self { state, context, query, .. } = self;
+                Box::pin(history::of_collection(state, context, self.target(), query)).await
             }
             Method::GET if self.resource.is_collection() => Box::pin(self.list()).await,
             Method::GET => self.get().await,
@@ -211,15 +206,13 @@ impl<'a> ResourceRequest<'a> {
 
     async fn get(&self) -> Result<Response, Status> {
         let options = query::get_options(self.query);
-        let (api, target) = (&self.state.api, self.target());
-        let result = api.get(&self.context, target, &options).await?;
+        let result = self.state.api.get(&self.context, self.target(), &options).await?;
         Ok(self.encode(StatusCode::OK, &result))
     }
 
     async fn list(&self) -> Result<Response, Status> {
         let options = query::list_options(self.query)?;
-        let (api, target) = (&self.state.api, self.target());
-        let page = api.list(&self.context, target, &options).await?;
+        let page = self.state.api.list(&self.context, self.target(), &options).await?;
         self.list_response(page).await
     }
 
@@ -238,9 +231,8 @@ impl<'a> ResourceRequest<'a> {
     async fn watch(&self, socket: Option<ReadOnlySocket>) -> Result<Response, Status> {
         let options = query::watch_options(self.query)?;
         if self.encoding.format.stream_type().is_none() {
-            return Err(accept::stream_not_acceptable(EndpointType::for_kind(
-                &self.transformer.kind,
-            )));
+            let endpoint = EndpointType::for_kind(&self.transformer.kind);
+            return Err(accept::stream_not_acceptable(endpoint));
         }
         let (api, context, target) = (&self.state.api, &self.context, self.target());
         let encoder = watch::EventEncoder {
@@ -266,8 +258,7 @@ impl<'a> ResourceRequest<'a> {
     async fn create(&self, request_body: axum::body::Body) -> Result<Response, Status> {
         let options = query::write_options(self.query, "CreateOptions")?;
         let body = self.decode(request_body).await?;
-        let (api, target) = (&self.state.api, self.target());
-        let written = api.create(&self.context, target, body, &options).await?;
+        let written = self.state.api.create(&self.context, self.target(), body, &options).await?;
         Ok(self.write_response(&written))
     }
 
@@ -295,8 +286,7 @@ impl<'a> ResourceRequest<'a> {
         }
         let bytes = body::read(&self.headers, request_body).await?;
         // Patches are never protobuf, so the decoder needs no type.
-        let (api_version, kind) = ("", "");
-        let body = format.decode(&bytes, ExpectedType { api_version, kind })?;
+        let body = format.decode(&bytes, ExpectedType { api_version: "", kind: "" })?;
         let api = &self.state.api;
         let written = api.patch(&self.context, self.target(), patch, body, &options).await?;
         Ok(self.write_response(&written))

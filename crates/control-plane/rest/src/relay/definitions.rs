@@ -40,8 +40,7 @@ impl Definitions {
     }
 
     pub fn kinds(&self) -> Kinds {
-        let kinds = self.kinds.read().unwrap_or_else(PoisonError::into_inner);
-        kinds.clone()
+        self.kinds.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Whether a feed from a replica is open and has caught up.

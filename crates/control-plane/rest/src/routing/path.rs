@@ -93,8 +93,7 @@ fn target(kinds: &Kinds, group: &str, version: &str, segments: &[&str]) -> Optio
 
 fn is_subresource_of(kinds: &Kinds, plural: &str, segment: &str) -> bool {
     Subresource::from_name(segment).is_some_and(|subresource| {
-        let kind = kinds.by_path("", "v1", plural);
-        kind.is_some_and(|kind| kind.has_subresource(subresource))
+        kinds.by_path("", "v1", plural).is_some_and(|kind| kind.has_subresource(subresource))
     })
 }
 

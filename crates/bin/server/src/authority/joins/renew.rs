@@ -99,7 +99,6 @@ impl JoinService {
         let patch = json!({ "metadata": { "annotations": { AUTHORITIES_ANNOTATION: ca_digest } } });
         let options = WriteOptions::default();
         let (context, patch) = (server_context(), patch.into());
-        let patched = self.api.patch(&context, &target, PatchType::Merge, patch, &options);
-        patched.await.map(|_| ())
+        self.api.patch(&context, &target, PatchType::Merge, patch, &options).await.map(|_| ())
     }
 }

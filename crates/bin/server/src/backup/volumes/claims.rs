@@ -87,8 +87,7 @@ impl LocalClaim {
     }
 
     pub(super) fn created_unix_ms(&self) -> u64 {
-        let created = self.claim.metadata.creation_timestamp.as_ref();
-        created.map_or(0, time::unix_ms)
+        self.claim.metadata.creation_timestamp.as_ref().map_or(0, time::unix_ms)
     }
 
     /// Fails for an annotation that would otherwise be ignored, such as a hook on the claim.

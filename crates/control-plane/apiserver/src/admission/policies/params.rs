@@ -23,8 +23,8 @@ pub(super) async fn collect(
     };
     let reference = &binding.param_ref;
     let served = request.server.kinds();
-    let param_kind = served.by_gvk(api_version, kind);
-    let param_kind = param_kind
+    let param_kind = served
+        .by_gvk(api_version, kind)
         .ok_or_else(|| format!("paramKind kind `{api_version}, Kind={kind}` not known"))?;
     let text = |field: &str| reference[field].as_str().unwrap_or_default();
     let namespace = match (param_kind.namespaced(), text("namespace")) {
@@ -61,9 +61,9 @@ pub(super) async fn collect(
     let mut params = Vec::with_capacity(found.len());
     for object in found {
         // Convert to the version that `paramKind` names, which may call a webhook.
-        let converted_param = request.server.to_version(param_kind, object).await;
-        let converted_param = converted_param.map_err(|error| error.message)?;
-        params.push(Some(Arc::new(converted_param.value())));
+        let param =
+            request.server.to_version(param_kind, object).await.map_err(|error| error.message)?;
+        params.push(Some(Arc::new(param.value())));
     }
     Ok(params)
 }

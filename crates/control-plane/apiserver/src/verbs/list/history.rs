@@ -66,9 +66,7 @@ impl History {
     }
 
     pub(crate) fn find(&self, resource: &ResourceId, revision: Revision) -> Option<View> {
-        let kept = self.0.lock();
-        let found = kept.iter().find(|it| it.is_of(resource, revision));
-        found.map(|it| it.view.clone())
+        self.0.lock().iter().find(|it| it.is_of(resource, revision)).map(|it| it.view.clone())
     }
 
     /// Drops the views whose continue tokens have expired.

@@ -89,8 +89,7 @@ impl Remainder {
             Some(last) => Some((&*last.key.namespace, &*last.key.name)),
             None => (self.after.as_ref()).map(|(namespace, name)| (&**namespace, &**name)),
         };
-        let rest = self.view.list(&self.resource, self.namespace.as_deref(), after);
-        rest.take(BATCH).collect()
+        self.view.list(&self.resource, self.namespace.as_deref(), after).take(BATCH).collect()
     }
 }
 
