@@ -81,9 +81,8 @@ async fn serve(rest: Router, api_request: ApiRequest) -> Result<Arc<Value>, Stri
     request.extensions_mut().insert(user);
     let Ok(response) = rest.oneshot(request).await;
     let is_success = response.status().is_success();
-    let body = to_bytes(response.into_body(), MAX_RESPONSE_BYTES)
-        .await
-        .map_err(|reason| reason.to_string())?;
+    let body = to_bytes(response.into_body(), MAX_RESPONSE_BYTES).await;
+    let body = body.map_err(|reason| reason.to_string())?;
     let value: Value = serde_json::from_slice(&body).map_err(|reason| reason.to_string())?;
     if is_success {
         Ok(Arc::new(value))

@@ -64,7 +64,6 @@ pub fn reject(status: &Status) -> Response {
 }
 
 fn close_after(mut response: Response) -> Response {
-    let headers = response.headers_mut();
-    headers.insert(CONNECTION, HeaderValue::from_static("close"));
+    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     response
 }

@@ -58,10 +58,8 @@ impl Source {
     pub async fn fetch(&self, scratch_dir: &Path) -> Result<LocalSnapshot> {
         let path = self.resolve().await?;
         let location = path.display().to_string();
-        let copy = self
-            .copy(&path, scratch_dir)
-            .await
-            .with_context(|| format!("cannot read {location}"))?;
+        let copy = self.copy(&path, scratch_dir).await;
+        let copy = copy.with_context(|| format!("cannot read {location}"))?;
         let unnamed = |file: &File| format!("/proc/self/fd/{}", file.as_raw_fd()).into();
         Ok(LocalSnapshot { location, path: copy.as_ref().map_or(path, unnamed), _copy: copy })
     }

@@ -19,6 +19,7 @@ use kontiki_base::status::Status;
 use kontiki_state::Snapshot;
 use serde_json::Value;
 
+use super::mutation::internal;
 use super::{Effects, Operation, Phase, Plugin, Request, matching};
 
 mod call;
@@ -178,7 +179,7 @@ fn handle_response(
         Err(CallError::Call(error)) => {
             tracing::warn!(webhook = hook.name, error, "failed calling webhook, failing closed");
             let name = &hook.name;
-            Err(super::mutation::internal(format!("failed calling webhook {name:?}: {error}")))
+            Err(internal(format!("failed calling webhook {name:?}: {error}")))
         }
         Err(CallError::Request(status)) => Err(status),
     }

@@ -59,11 +59,8 @@ impl Body {
     /// Strict decoding errors for duplicate fields: one per field for JSON, a single one for YAML.
     pub(crate) fn duplicate_errors(&self) -> Vec<String> {
         if self.repeated_keys.is_empty() {
-            return self
-                .duplicates
-                .iter()
-                .map(|path| format!("duplicate field \"{path}\""))
-                .collect();
+            let paths = self.duplicates.iter();
+            return paths.map(|path| format!("duplicate field \"{path}\"")).collect();
         }
         let lines: String = self.repeated_keys.iter().map(|line| format!("\n  {line}")).collect();
         vec![format!("{YAML_ERRORS}{lines}")]

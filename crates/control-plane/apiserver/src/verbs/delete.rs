@@ -46,7 +46,7 @@ impl ApiServer {
             let object = self.find_or_catch_up(context, target).await?;
             self.authorize_content(context, target, Operation::Delete(&object.value()))?;
         }
-        let written = self.delete_unchecked(context, target, options).await?;
+        let written = self.delete_if(context, target, options, None).await?;
         Ok(WriteResponse {
             object: self.convert_response(&target.kind, written.object).await?,
             ..written
@@ -68,7 +68,7 @@ impl ApiServer {
             let name = object.key.name.to_string();
             let namespace = object.key.namespace.to_string();
             let one = Target { name, namespace, ..target.clone() };
-            match self.delete_unchecked(context, &one, options).await {
+            match self.delete_if(context, &one, options, None).await {
                 Err(status) if status.reason == Reason::NotFound => {}
                 deleted => drop(deleted?),
             }
@@ -76,15 +76,6 @@ impl ApiServer {
         let mut page = self.convert_page(&target.kind, page).await?;
         page.warnings.extend(default_warning(target, options));
         Ok(page)
-    }
-
-    pub(crate) async fn delete_unchecked(
-        &self,
-        context: &Context,
-        target: &Target,
-        options: &DeleteOptions,
-    ) -> Result<WriteResponse, Status> {
-        self.delete_if(context, target, options, None).await
     }
 
     /// Deletes the object if `precheck` succeeds. It is called again in each attempt, and its

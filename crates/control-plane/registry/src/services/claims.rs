@@ -165,8 +165,8 @@ impl<'a> Allocator<'a> {
         } else if networks.is_empty() {
             format!("{family} is not configured on this cluster")
         } else {
-            let ranges =
-                networks.iter().map(|network| format!("{}/{}", network.address, network.prefix));
+            let ranges = networks.iter();
+            let ranges = ranges.map(|network| format!("{}/{}", network.address, network.prefix));
             let ranges = ranges.collect::<Vec<_>>().join(", ");
             format!(
                 "the provided IP ({ip}) is not in the valid range. The range of valid IPs is {ranges}"

@@ -115,9 +115,8 @@ fn serve_document(
     }
     let etag = format!("\"{hash}\"");
     let mut response = respond::with_etag(headers, &etag, "application/json", bytes);
-    let headers = response.headers_mut();
     if requested_hash.is_some() {
-        headers.insert(CACHE_CONTROL, HeaderValue::from_static("public, immutable"));
+        response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("public, immutable"));
     }
     response
 }

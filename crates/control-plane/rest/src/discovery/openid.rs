@@ -18,8 +18,7 @@ pub fn jwks(api: &ApiServer) -> Response {
 
 /// `/.well-known/openid-configuration`.
 pub fn configuration(api: &ApiServer) -> Response {
-    let configuration = api.options().issuer.configuration();
-    document("application/json", configuration.to_string())
+    document("application/json", api.options().issuer.configuration().to_string())
 }
 
 fn document(content_type: &'static str, text: String) -> Response {

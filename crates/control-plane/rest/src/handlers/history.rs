@@ -25,8 +25,7 @@ pub async fn overview(
         return Err(path::method_not_allowed());
     }
     let (namespace, options) = (query.text("namespace"), options(query)?);
-    let changes = state.api.recent_changes(context, namespace.as_deref(), &options);
-    let body = changes.await?.to_string();
+    let body = state.api.recent_changes(context, namespace.as_deref(), &options).await?.to_string();
     Ok(respond::with_body(StatusCode::OK, JSON, body.into()))
 }
 
@@ -49,8 +48,7 @@ fn options(query: &Query) -> Result<HistoryOptions, Status> {
     }
     let number = |name: &str| {
         let negative = |_| Status::bad_request(format!("{name}: must not be negative"));
-        let number = query.number(name)?.map(u64::try_from);
-        number.transpose().map_err(negative)
+        query.number(name)?.map(u64::try_from).transpose().map_err(negative)
     };
     Ok(HistoryOptions {
         revision: number("revision")?,

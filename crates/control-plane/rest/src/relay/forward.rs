@@ -40,14 +40,12 @@ pub async fn forward_request(
     let mut response = if is_read(&outgoing) {
         send_with_retries(replicas, &client, outgoing).await?
     } else {
-        let result = send(replicas, &client, outgoing).await?;
-        result.map_err(|error| disconnected(&error))?
+        send(replicas, &client, outgoing).await?.map_err(|error| disconnected(&error))?
     };
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         // The replica sends `Connection: close`, because its connection serves one request. The
         // client must not see that.
-        let headers = response.headers_mut();
-        headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("Upgrade"));
         reverse_proxy::splice(upgraded, hyper::upgrade::on(&mut response), ());
     } else {
         reverse_proxy::strip_hop_by_hop(response.headers_mut());

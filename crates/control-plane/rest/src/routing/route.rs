@@ -63,12 +63,10 @@ pub struct ParsedRequest {
 impl ParsedRequest {
     /// Errors become `Route::Invalid`, so that they are only reported after authentication.
     pub fn new(kinds: &Kinds, method: &Method, uri: &Uri) -> Self {
-        let parsed_query = Query::parse(uri.query()).and_then(|query| {
-            let timeout = query.timeout()?;
-            Ok((query, timeout))
-        });
+        let parsed_query =
+            Query::parse(uri.query()).and_then(|query| Ok((query.timeout()?, query)));
         let (query, timeout, route) = match parsed_query {
-            Ok((query, timeout)) => (query, timeout, route(kinds, uri.path())),
+            Ok((timeout, query)) => (query, timeout, route(kinds, uri.path())),
             Err(status) => (Query::default(), None, Route::Invalid(status)),
         };
         let is_long_running = match &route {
@@ -153,8 +151,7 @@ pub fn is_watch(resource: &Resource, query: &Query) -> bool {
 
 /// Whether the request is forwarded to a node or a pod.
 fn is_connect_request(resource: &Resource) -> bool {
-    let subresource = resource.target.subresource;
-    subresource.is_some_and(Subresource::is_connect)
+    resource.target.subresource.is_some_and(Subresource::is_connect)
 }
 
 fn is_long_running(resource: &Resource, query: &Query) -> bool {

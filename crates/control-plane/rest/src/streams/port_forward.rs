@@ -64,8 +64,7 @@ pub async fn serve(
     // Admission gets the ports if they are valid. Invalid ones are rejected later, in the same
     // order as upstream.
     let requested_ports = parse_ports(&parsed.query).unwrap_or_default();
-    let api = &state.api;
-    let on_node = api.port_forward(&context, target, verb, &requested_ports).await?;
+    let on_node = state.api.port_forward(&context, target, verb, &requested_ports).await?;
     let NodeRequest::PortForward(PodPort { pod_uid, .. }) = on_node.request else {
         return Err(Status::internal("expected a port-forward request for the node"));
     };

@@ -49,8 +49,7 @@ pub async fn serve(
 ) -> Result<Response, Status> {
     let verb = parsed.verb(request.method());
     let links = Links::new(target, request.uri(), request.headers());
-    let api = &state.api;
-    let backend = api.resolve_proxy(&context, target, verb, links.rest()).await?;
+    let backend = state.api.resolve_proxy(&context, target, verb, links.rest()).await?;
     if request.headers().contains_key(UPGRADE) {
         return forward_upgrade(state, &backend, &links, context, request).await;
     }
@@ -58,12 +57,11 @@ pub async fn serve(
     if links.rest().is_empty() && is_read {
         return Ok(redirect_with_slash(request.uri()));
     }
-    let is_agent = is_agent(&backend);
     let outgoing = upstream_request(request, &links)?;
     let response = send(state, &context, &backend, outgoing).await?;
     let is_redirect =
         response.status().is_redirection() && response.headers().contains_key(LOCATION);
-    if is_agent && is_redirect {
+    if is_agent(&backend) && is_redirect {
         return Ok(reverse_proxy::redirect_not_permitted());
     }
     Ok(client_response(response, &links))

@@ -82,7 +82,6 @@ impl ReadOnlySocket {
         let serve = move |_, io, buffered: Bytes| async move {
             read_only::run(io, &buffered, messages).await
         };
-        let (connection, requested) = (self.connection, self.requested);
-        upgrade::switch(connection, requested, self.protocol, context, serve)
+        upgrade::switch(self.connection, self.requested, self.protocol, context, serve)
     }
 }

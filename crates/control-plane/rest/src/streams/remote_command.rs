@@ -37,10 +37,8 @@ pub async fn serve(
     request: Request,
 ) -> Result<Response, Status> {
     let verb = parsed.verb(request.method());
-    let (api, options) = (&state.api, options(&parsed.query));
-    let on_node = api.remote_command(&context, target, verb, options).await?;
-    let response = switch(state, on_node, context, request).await;
-    Ok(response.unwrap_or_else(Rejection::into_response))
+    let on_node = state.api.remote_command(&context, target, verb, options(&parsed.query)).await?;
+    Ok(switch(state, on_node, context, request).await.unwrap_or_else(Rejection::into_response))
 }
 
 fn options(query: &Query) -> RemoteOptions {

@@ -73,8 +73,7 @@ pub fn switch<F: Future<Output = ()> + Send>(
 /// Determines the protocol that a request wants to switch to. Errors are the same as upstream's.
 pub fn parse(method: &Method, headers: &HeaderMap) -> Result<UpgradeRequest, Rejection> {
     let lists = |header, value: &str| {
-        let items = header_list(headers, &header);
-        items.iter().any(|item| item.eq_ignore_ascii_case(value))
+        header_list(headers, &header).iter().any(|item| item.eq_ignore_ascii_case(value))
     };
     if !lists(CONNECTION, "upgrade") {
         return Err(upgrade_required());
@@ -140,8 +139,7 @@ impl Rejection {
 
     fn bad_websocket() -> Self {
         let mut rejected = Self::text(StatusCode::BAD_REQUEST, "bad WebSocket handshake");
-        let headers = rejected.0.headers_mut();
-        headers.insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
+        rejected.0.headers_mut().insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
         rejected
     }
 }
@@ -183,16 +181,14 @@ pub fn spdy_protocol(
     );
     let mut rejected = Rejection::text(StatusCode::FORBIDDEN, &message);
     for name in supported {
-        let headers = rejected.0.headers_mut();
-        headers.append(ACCEPTED_PROTOCOLS, HeaderValue::from_static(name));
+        rejected.0.headers_mut().append(ACCEPTED_PROTOCOLS, HeaderValue::from_static(name));
     }
     Err(rejected)
 }
 
 /// Takes the connection out of a request. Fails if the protocol cannot be switched, as with HTTP/2.
 pub fn connection(request: &mut Request) -> Result<OnUpgrade, Rejection> {
-    let connection = request.extensions_mut().remove::<OnUpgrade>();
-    connection.ok_or_else(upgrade_required)
+    request.extensions_mut().remove::<OnUpgrade>().ok_or_else(upgrade_required)
 }
 
 fn to_websocket(accept: &str, protocol: &'static str) -> Response {
@@ -209,8 +205,7 @@ fn to_websocket(accept: &str, protocol: &'static str) -> Response {
 
 fn to_spdy(protocol: &'static str) -> Response {
     let mut response = switching("SPDY/3.1");
-    let headers = response.headers_mut();
-    headers.insert(STREAM_PROTOCOL, HeaderValue::from_static(protocol));
+    response.headers_mut().insert(STREAM_PROTOCOL, HeaderValue::from_static(protocol));
     response
 }
 

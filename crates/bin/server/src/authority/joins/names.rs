@@ -95,11 +95,11 @@ impl JoinService {
                 ..Record::default()
             };
             let proposal = Proposal::batch(vec![record.replacing(previous)]);
-            let results =
-                self.consensus.propose(proposal, Lane::System).await.map_err(|error| {
-                    let reason = format!("failed to record the join: {error}");
-                    Status::new(Reason::ServiceUnavailable, reason)
-                })?;
+            let results = self.consensus.propose(proposal, Lane::System).await;
+            let results = results.map_err(|error| {
+                let reason = format!("failed to record the join: {error}");
+                Status::new(Reason::ServiceUnavailable, reason)
+            })?;
             if results.iter().all(OpResult::is_done) {
                 return Ok(identity);
             }

@@ -16,10 +16,8 @@ pub(super) fn parse(hook: &Webhook, uid: &str, bytes: &[u8]) -> Result<WebhookRe
     let review: Value = serde_json::from_slice(bytes)
         .map_err(|error| format!("couldn't get version/kind; json parse error: {error}"))?;
     let is_v1 = hook.review_version.ends_with("/v1");
-    let response = review
-        .get("response")
-        .filter(|found| found.is_object())
-        .ok_or("webhook response was absent")?;
+    let response = review.get("response").filter(|found| found.is_object());
+    let response = response.ok_or("webhook response was absent")?;
     if is_v1 {
         check_v1(&review, response, uid)?;
     }
