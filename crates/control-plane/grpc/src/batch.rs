@@ -87,8 +87,8 @@ async fn transact(
     let mut targets = Vec::with_capacity(n_operations);
     for (idx, operation) in operations.into_iter().enumerate() {
         match write(&kinds, operation.operation) {
-            Ok((target, write)) => {
-                targets.push(target);
+            Ok(write) => {
+                targets.push(write.target().clone());
                 writes.push(write);
             }
             Err(status) => {
@@ -109,26 +109,21 @@ async fn transact(
     Ok(outcomes.into_iter().zip(targets).map(result).map(size_limiter()).collect())
 }
 
-fn write(kinds: &Kinds, operation: Option<Operation>) -> Result<(Target, Write), Status> {
+fn write(kinds: &Kinds, operation: Option<Operation>) -> Result<Write, Status> {
     match operation {
-        Some(Operation::Create(create)) => {
-            let (target, options) =
-                (create_target(kinds, create.r#ref)?, write_options(create.options)?);
-            let body = Body::from_json(&create.json)?;
-            let write = Write::Create { target: target.clone(), body, options };
-            Ok((target, write))
-        }
-        Some(Operation::Update(update)) => {
-            let (target, options) =
-                (object_target(kinds, update.r#ref)?, write_options(update.options)?);
-            let body = Body::from_json(&update.json)?;
-            let write = Write::Update { target: target.clone(), body, options };
-            Ok((target, write))
-        }
+        Some(Operation::Create(create)) => Ok(Write::Create {
+            target: create_target(kinds, create.r#ref)?,
+            options: write_options(create.options)?,
+            body: Body::from_json(&create.json)?,
+        }),
+        Some(Operation::Update(update)) => Ok(Write::Update {
+            target: object_target(kinds, update.r#ref)?,
+            options: write_options(update.options)?,
+            body: Body::from_json(&update.json)?,
+        }),
         Some(Operation::Delete(delete)) => {
             let (target, options) = object::parse_delete(kinds, delete)?;
-            let write = Write::Delete { target: target.clone(), options };
-            Ok((target, write))
+            Ok(Write::Delete { target, options })
         }
         None => Err(Status::bad_request("operation: Required value")),
     }

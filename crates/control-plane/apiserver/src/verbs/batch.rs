@@ -304,7 +304,7 @@ fn interpret_failure(
 }
 
 impl Operation {
-    fn target(&self) -> &Target {
+    pub fn target(&self) -> &Target {
         match self {
             Self::Create { target, .. }
             | Self::Update { target, .. }
