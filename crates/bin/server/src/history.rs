@@ -24,10 +24,8 @@ pub(crate) async fn expire(consensus: Consensus) {
         let before_unix_ms = now_ms.saturating_sub(RETENTION.as_millis() as u64);
         let is_leader = consensus.leadership().borrow().is_leader;
         // A cluster that has changes also has the format that this operation needs.
-        let is_due = || {
-            let snapshot = consensus.store().snapshot();
-            snapshot.changes().any(|it| it.unix_ms < before_unix_ms)
-        };
+        let is_due =
+            || consensus.store().snapshot().changes().any(|it| it.unix_ms < before_unix_ms);
         if is_leader && is_due() {
             let proposal = Proposal::batch(vec![Op::Expire { before_unix_ms }]);
             if let Err(error) = consensus.propose(proposal, Lane::System).await {

@@ -55,8 +55,7 @@ impl Port {
     /// Starts accepting connections. Fails if another process has started listening here since the
     /// address was bound.
     pub fn listen(self) -> Result<TcpListener> {
-        let listener = self.socket.listen(BACKLOG);
-        listener.with_context(|| taken(self.address))
+        self.socket.listen(BACKLOG).with_context(|| taken(self.address))
     }
 }
 

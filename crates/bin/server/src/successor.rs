@@ -53,8 +53,7 @@ async fn find(config: &ServerConfig, consensus: &Consensus) -> Option<Successor>
         .filter(|member| member.id != consensus.id())
         .map(|member| member.api_endpoint)
         .chain(config.join.iter().map(|join| join.endpoint.clone()));
-    let answers = join_all(endpoints.map(ask)).await;
-    answers.into_iter().flatten().next()
+    join_all(endpoints.map(ask)).await.into_iter().flatten().next()
 }
 
 #[cfg(test)]

@@ -32,8 +32,7 @@ impl ObjectResolver for SnapshotResolver<'_> {
     }
 
     fn grants(&self, namespace: &str) -> Vec<Arc<ReferenceGrant>> {
-        let grants = self.0.list(GRANTS, Some(namespace), None);
-        grants.filter_map(|grant| grant.typed().ok()).collect()
+        self.0.list(GRANTS, Some(namespace), None).filter_map(|grant| grant.typed().ok()).collect()
     }
 
     fn namespace_matches(&self, selector: &LabelSelector, namespace: &str) -> bool {

@@ -53,8 +53,7 @@ impl SelectorIndex {
             .map(|(key, value)| (Arc::clone(namespace), Some((key.into(), value.into()))))
             .min_by_key(|bucket: &Bucket| self.buckets.get(bucket).map_or(0, BTreeMap::len))
             .unwrap_or_else(|| (Arc::clone(namespace), None));
-        let selectors = self.buckets.entry(bucket.clone()).or_default();
-        selectors.insert(Arc::clone(name), selector);
+        self.buckets.entry(bucket.clone()).or_default().insert(Arc::clone(name), selector);
         self.bucket_by_name.insert((Arc::clone(namespace), Arc::clone(name)), bucket);
     }
 

@@ -150,8 +150,7 @@ impl DerefMut for LazyObject {
 
 fn equal_without_managed_fields(a: &Value, b: &Value) -> bool {
     fn others<'a>(object: &'a Value, name: &str) -> impl Iterator<Item = (&'a String, &'a Value)> {
-        let fields = object.as_object().into_iter().flatten();
-        fields.filter(move |(other, _)| *other != name)
+        object.as_object().into_iter().flatten().filter(move |(other, _)| *other != name)
     }
     others(&a["metadata"], MANAGED_FIELDS).eq(others(&b["metadata"], MANAGED_FIELDS))
         && others(a, "metadata").eq(others(b, "metadata"))

@@ -102,8 +102,7 @@ impl ClientCerts {
         let is_removed = |ca| !new.authorities.contains(ca);
         if old.authorities.iter().any(is_removed) {
             let now_unix_ms = SystemClock::shared().unix_ms();
-            let connections = self.connections();
-            connections.close_if(|cert| !self.verifies(&cert.der, now_unix_ms));
+            self.connections().close_if(|cert| !self.verifies(&cert.der, now_unix_ms));
         }
         Ok(())
     }

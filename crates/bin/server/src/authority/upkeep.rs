@@ -32,8 +32,7 @@ impl Authorities {
         let (changed, _subscription) = setting::watch(consensus, RESOURCE);
         loop {
             let snapshot = consensus.store().snapshot();
-            let connections = self.clients.connections();
-            connections.close_if(|cert| voiding_record(&snapshot, cert).is_some());
+            self.clients.connections().close_if(|cert| voiding_record(&snapshot, cert).is_some());
             let replaced = self.replace_revoked_admin(&snapshot);
             drop(snapshot);
             match replaced {
@@ -70,8 +69,7 @@ impl Authorities {
             // A session would otherwise outlive the certificate that opened it, and its other calls
             // would be refused.
             let now_unix_ms = clock.unix_ms();
-            let connections = self.clients.connections();
-            connections.close_if(|cert| !cert.is_current(now_unix_ms));
+            self.clients.connections().close_if(|cert| !cert.is_current(now_unix_ms));
 
             let is_leader = consensus.leadership().borrow().is_leader;
             if is_leader

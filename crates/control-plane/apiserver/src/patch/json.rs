@@ -89,8 +89,7 @@ fn rejection(idx: usize, error: Error) -> Status {
 pub(crate) fn unknown_fields(patch: &Value) -> Vec<String> {
     let ops = patch.as_array().into_iter().flatten().enumerate();
     let names = ops.flat_map(|(idx, op)| {
-        let names = op.as_object().into_iter().flat_map(Map::keys);
-        names.map(move |name| (idx, name.as_str()))
+        op.as_object().into_iter().flat_map(Map::keys).map(move |name| (idx, name.as_str()))
     });
     names
         .filter(|(_, name)| *name != "value" && !TEXT_FIELDS.contains(name))

@@ -35,8 +35,7 @@ impl ApiServer {
             return self.usage(target).await;
         }
         let mut statuses = self.component_statuses(target).await.into_iter();
-        let status = statuses.find(|object| *object.key.name == *target.name);
-        status.ok_or_else(|| not_found(target))
+        statuses.find(|object| *object.key.name == *target.name).ok_or_else(|| not_found(target))
     }
 
     /// The status of all components, sorted by name.

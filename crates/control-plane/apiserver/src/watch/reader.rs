@@ -149,8 +149,7 @@ impl WatchReader {
         &'a self,
         snapshot: &'a Snapshot,
     ) -> impl Iterator<Item = Arc<Object>> + Send + 'a {
-        let all = self.candidates(snapshot);
-        all.filter(|object| self.selection.matches(object))
+        self.candidates(snapshot).filter(|object| self.selection.matches(object))
     }
 
     /// The objects in the watch's namespace, or the one that it names, before selectors are

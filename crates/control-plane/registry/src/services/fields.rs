@@ -139,8 +139,7 @@ fn keep_node_ports(new: &mut Value, old: &Value) {
     let existing: HashMap<_, _> =
         ports(old).iter().rev().map(|port| (port_key(port), port)).collect();
     for port in list.iter_mut().filter(|port| requested_port(&port["nodePort"]).is_none()) {
-        let same = existing.get(&port_key(port));
-        let found = same.and_then(|other| node_port(&other["nodePort"]));
+        let found = existing.get(&port_key(port)).and_then(|other| node_port(&other["nodePort"]));
         if let Some(found) = found.filter(|found| !taken.contains(found)) {
             port["nodePort"] = json!(found);
         }

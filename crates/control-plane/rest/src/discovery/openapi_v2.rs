@@ -90,8 +90,7 @@ fn parse_aggregated(spec: &OpenApiDocument) -> Option<Value> {
     .inspect_err(|error| tracing::warn!(group = %spec.group, %error, "skipping a malformed OpenAPI document"))
     .ok()?;
     let prefix = format!("/apis/{}/{}/", spec.group, spec.version);
-    let paths = document["paths"].as_object_mut()?;
-    paths.retain(|path, _| path.starts_with(&prefix));
+    document["paths"].as_object_mut()?.retain(|path, _| path.starts_with(&prefix));
     Some(document)
 }
 

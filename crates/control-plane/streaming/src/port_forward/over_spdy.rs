@@ -85,8 +85,7 @@ impl<D: Dial> Session<D> {
         headers: &[(String, String)],
     ) -> Result<(), Disconnected> {
         let header = |name: &str| {
-            let found = headers.iter().find(|(key, _)| key == name);
-            found.map(|(_, value)| value.as_str())
+            headers.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
         };
         let kind = header("streamtype").filter(|kind| matches!(*kind, "error" | "data"));
         let port =

@@ -77,8 +77,7 @@ async fn to_client<W: AsyncWrite + Unpin>(
             control = control_rx.recv() => writer.send_control(control).await,
             message = message_rx.recv() => match message {
                 Some((channel, data)) => {
-                    let written = channels::write(&mut writer, is_base64, channel, &data).await;
-                    written.map(|()| true)
+                    channels::write(&mut writer, is_base64, channel, &data).await.map(|()| true)
                 }
                 None => writer.close(code::NORMAL).await.map(|()| false),
             },

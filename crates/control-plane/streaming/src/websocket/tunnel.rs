@@ -54,8 +54,7 @@ async fn wrap_in_messages<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
             control = control_rx.recv() => writer.send_control(control).await,
             read = inner.read(&mut buffer) => match read {
                 Ok(n_bytes) if n_bytes > 0 => {
-                    let written = writer.binary(&[&buffer[..n_bytes]]).await;
-                    written.map(|()| true)
+                    writer.binary(&[&buffer[..n_bytes]]).await.map(|()| true)
                 }
                 _ => writer.close(code::NORMAL).await.map(|()| false),
             },

@@ -41,8 +41,7 @@ impl ApiServer {
                 view.find(resource, namespace, name).into_iter().collect()
             } else {
                 let after = last.as_ref().map(|(permit, name)| (&**permit, &**name));
-                let left = view.list(resource, namespace, after);
-                left.take(CONVERTED_OBJECTS).collect()
+                view.list(resource, namespace, after).take(CONVERTED_OBJECTS).collect()
             };
             let is_last = single.is_some() || objects.len() < CONVERTED_OBJECTS;
             last = objects.last().map(|object| key_parts(object));

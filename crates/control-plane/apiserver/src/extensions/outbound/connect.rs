@@ -51,8 +51,7 @@ impl Client {
             })?;
             let stream = TlsConnector::from(config).connect(name, stream).await;
             let stream = stream.map_err(|error| Error::Unreachable(format!("tls: {error}")))?;
-            let opened = http1::handshake(TokioIo::new(stream)).await;
-            opened.map_err(|error| with_cause(&error))
+            http1::handshake(TokioIo::new(stream)).await.map_err(|error| with_cause(&error))
         };
         let opened = tokio::time::timeout(limits::OUTBOUND_CONNECT_TIMEOUT, opening).await;
         let (sender, connection) = opened.unwrap_or(Err(Error::Timeout))?;
