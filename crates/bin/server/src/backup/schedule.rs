@@ -140,8 +140,8 @@ impl Schedule {
         keys: BTreeMap<String, String>,
     ) -> Result<Completed> {
         let unix_ms = self.clock.unix_ms();
-        let snapshot = consensus.save_snapshot(unix_ms, keys).await;
-        let snapshot = snapshot.context("cannot take a snapshot")?;
+        let snapshot =
+            consensus.save_snapshot(unix_ms, keys).await.context("cannot take a snapshot")?;
         let content = encode(snapshot, self.policy.recipients.clone());
         let size_bytes = self.policy.store.put(name, content).await?;
         let location = self.policy.store.location(name);

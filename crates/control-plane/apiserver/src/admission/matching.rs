@@ -46,8 +46,7 @@ struct RuleAttributes<'a> {
 }
 
 fn names(list: Option<&Vec<String>>, expected: &str) -> bool {
-    let mut entries = list.into_iter().flatten();
-    entries.any(|entry| entry == "*" || entry == expected)
+    list.into_iter().flatten().any(|entry| entry == "*" || entry == expected)
 }
 
 impl Rule {
@@ -72,8 +71,7 @@ impl Rule {
     }
 
     fn has_resource(&self, attributes: &RuleAttributes<'_>) -> bool {
-        let mut resources = self.resources.iter().flatten();
-        resources.any(|entry| {
+        self.resources.iter().flatten().any(|entry| {
             let (resource, subresource) = entry.split_once('/').unwrap_or((entry, ""));
             let one_of = |expected: &str, found: &str| expected == "*" || expected == found;
             one_of(resource, attributes.resource) && one_of(subresource, attributes.subresource)
@@ -168,8 +166,7 @@ impl MatchCriteria {
                 namespace: namespace_of(request, new),
                 name: name_of(request, new),
             };
-            let mut rules = rules.iter();
-            rules.any(|rule| rule.matches(request.operation, &attributes))
+            rules.iter().any(|rule| rule.matches(request.operation, &attributes))
         };
         if matches(&target.kind) {
             return Some(target.kind.clone());
@@ -195,7 +192,7 @@ impl MatchCriteria {
             return Ok(true);
         }
         let kind = &request.target.kind;
-        if kind.group().is_empty() && kind.plural() == "namespaces" {
+        if kind.resource() == resources::NAMESPACES {
             let object = if request.target.subresource.is_none() {
                 new.or(request.old)
             } else {
@@ -243,8 +240,7 @@ pub(super) fn name_of<'a>(request: &'a Request<'_>, new: Option<&'a Value>) -> &
 
 /// The request's namespace. For a Namespace object that is its own name.
 pub(super) fn namespace_of<'a>(request: &'a Request<'_>, new: Option<&'a Value>) -> &'a str {
-    let kind = &request.target.kind;
-    if kind.group().is_empty() && kind.plural() == "namespaces" {
+    if request.target.kind.resource() == resources::NAMESPACES {
         name_of(request, new)
     } else {
         &request.target.namespace

@@ -62,8 +62,7 @@ impl Body {
             let paths = self.duplicates.iter();
             return paths.map(|path| format!("duplicate field \"{path}\"")).collect();
         }
-        let lines = self.repeated_keys.iter();
-        let lines: String = lines.map(|line| format!("\n  {line}")).collect();
+        let lines: String = self.repeated_keys.iter().map(|line| format!("\n  {line}")).collect();
         vec![format!("{YAML_ERRORS}{lines}")]
     }
 }

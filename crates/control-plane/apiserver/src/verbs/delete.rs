@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use crate::admission::{self, Request, RequestOptions};
 use crate::authz::content::Operation;
 use crate::authz::node::node_of;
-use crate::errors::{MODIFIED, conflict, not_found};
+use crate::errors::{MODIFIED, conflict};
 use crate::request::{
     Context, DeleteOptions, ListOptions, Page, Propagation, ResponseObject, Target, WriteResponse,
 };
@@ -46,7 +46,7 @@ impl ApiServer {
             let object = self.find_or_catch_up(context, target).await?;
             self.authorize_content(context, target, Operation::Delete(&object.value()))?;
         }
-        let written = self.delete_unchecked(context, target, options).await?;
+        let written = self.delete_if(context, target, options, None).await?;
         Ok(WriteResponse {
             object: self.convert_response(&target.kind, written.object).await?,
             ..written
@@ -68,7 +68,7 @@ impl ApiServer {
             let name = object.key.name.to_string();
             let namespace = object.key.namespace.to_string();
             let one = Target { name, namespace, ..target.clone() };
-            match self.delete_unchecked(context, &one, options).await {
+            match self.delete_if(context, &one, options, None).await {
                 Err(status) if status.reason == Reason::NotFound => {}
                 deleted => drop(deleted?),
             }
@@ -76,15 +76,6 @@ impl ApiServer {
         let mut page = self.convert_page(&target.kind, page).await?;
         page.warnings.extend(default_warning(target, options));
         Ok(page)
-    }
-
-    pub(crate) async fn delete_unchecked(
-        &self,
-        context: &Context,
-        target: &Target,
-        options: &DeleteOptions,
-    ) -> Result<WriteResponse, Status> {
-        self.delete_if(context, target, options, None).await
     }
 
     /// Deletes the object if `precheck` succeeds. It is called again in each attempt, and its
@@ -196,7 +187,6 @@ impl ApiServer {
         match self.commit(context, target, ops).await? {
             OpResult::Done { .. } => Ok(Some(write_response(deleted(target, old), Vec::new()))),
             OpResult::Conflict { .. } | OpResult::Aborted => Ok(None),
-            OpResult::NotFound => Err(not_found(target)),
             refused => Err(op_error(&target.kind, &target.name, &refused)),
         }
     }
@@ -205,19 +195,13 @@ impl ApiServer {
 /// The response for a deletion that is not complete yet. Upstream only returns 202 if
 /// `orphanDependents` is false.
 fn pending(object: ResponseObject, options: &DeleteOptions) -> WriteResponse {
-    WriteResponse {
-        object,
-        created: false,
-        accepted: options.orphan_dependents == Some(false),
-        warnings: Vec::new(),
-    }
+    let accepted = options.orphan_dependents == Some(false);
+    WriteResponse { accepted, ..write_response(object, Vec::new()) }
 }
 
 /// Some kinds warn if the client does not say what happens to dependents.
 fn default_warning(target: &Target, options: &DeleteOptions) -> Option<String> {
-    let warning = target.kind.deletion_warning();
-    let warning = warning.filter(|_| options.propagation.is_none());
-    warning.map(str::to_owned)
+    target.kind.deletion_warning().filter(|_| options.propagation.is_none()).map(str::to_owned)
 }
 
 fn deleted(target: &Target, old: Value) -> ResponseObject {
