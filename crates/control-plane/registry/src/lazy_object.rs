@@ -215,7 +215,7 @@ mod tests {
             Schema::Object(object) => object
                 .fields
                 .iter()
-                .filter(|(name, _)| &**name != "managedFields")
+                .filter(|(name, _)| name.as_ref() != "managedFields")
                 .filter(|_| depth == 0 || random.below(2) == 0)
                 .map(|(name, field)| (name.to_string(), sample(&field.schema, random, depth + 1)))
                 .collect(),
