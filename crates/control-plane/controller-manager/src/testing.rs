@@ -3,18 +3,33 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_base::clock::SystemClock;
+use kontiki_base::clock::Clock;
 use kontiki_base::random::SeededRandom;
 use kontiki_controllers::Settings;
+use tokio::time::Instant;
 
 use crate::{LeaderTerm, Options};
 
 pub const TERM: u64 = 3;
 pub const LEADER_TERM: LeaderTerm = LeaderTerm { term: TERM, since: Duration::ZERO };
 
+/// Reads tokio's paused clock, which only advances when all tasks are idle. The loops delay work
+/// that took long, so with the system's clock their behaviour would depend on the machine's load.
+struct PausedClock(Instant);
+
+impl Clock for PausedClock {
+    fn unix_ms(&self) -> u64 {
+        self.monotonic().as_millis() as u64
+    }
+
+    fn monotonic(&self) -> Duration {
+        self.0.elapsed()
+    }
+}
+
 pub fn options() -> Options {
     Options {
-        clock: SystemClock::shared(),
+        clock: Arc::new(PausedClock(Instant::now())),
         random: Arc::new(SeededRandom::new(5)),
         settings: Arc::new(Settings::default),
         heartbeats: Arc::new(|_| None),

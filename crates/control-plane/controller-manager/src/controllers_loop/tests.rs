@@ -126,24 +126,15 @@ impl LocalStore {
         let applied = self.store.apply(index, TERM, &Command::Batch { proposals });
         applied.results[0].iter().all(OpResult::is_done)
     }
-
-    /// Yields until the loops have proposed nothing for many turns.
-    async fn settle(&self) {
-        let mut last = usize::MAX;
-        loop {
-            for _ in 0..2_000 {
-                tokio::task::yield_now().await;
-            }
-            let now = self.num_proposals.load(Ordering::SeqCst);
-            if now == last {
-                return;
-            }
-            last = now;
-        }
-    }
 }
 
-#[tokio::test(flavor = "current_thread")]
+/// Lets the loops finish their work: the paused clock only advances while they are idle. This is
+/// longer than any cooldown, and far shorter than a controller's resync period.
+async fn settle() {
+    tokio::time::sleep(2 * MAX_COOLDOWN).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn deployment_results_in_bound_pods_with_few_proposals() {
     let backend = LocalStore::default();
     let controllers = Box::pin(run(backend.clone(), options(), LEADER_TERM));
@@ -151,7 +142,7 @@ async fn deployment_results_in_bound_pods_with_few_proposals() {
     let scheduler = crate::scheduler_loop::run(backend.clone(), options(), LEADER_TERM, loaded);
     let scheduler = Box::pin(scheduler);
     let scenario = async {
-        backend.settle().await;
+        settle().await;
         backend.create("nodes", json!({"metadata": {"name": "n1"}})).await;
         backend.make_ready("n1").await;
         // The pods are so large that neither their creates nor their bindings fit into one
@@ -168,7 +159,7 @@ async fn deployment_results_in_bound_pods_with_few_proposals() {
             }),
         )
         .await;
-        backend.settle().await;
+        settle().await;
         let snapshot = backend.store.snapshot();
         assert_eq!(snapshot.by_field(PODS, "spec.nodeName", "n1").len(), 100);
         let reasons: Vec<String> = snapshot
@@ -196,7 +187,7 @@ async fn deployment_results_in_bound_pods_with_few_proposals() {
     }
 }
 
-#[tokio::test(flavor = "current_thread")]
+#[tokio::test(start_paused = true)]
 async fn controllers_stop_at_their_reserve_of_the_quota_and_say_why() {
     const QUOTA_BYTES: usize = 1 << 20;
     let backend = LocalStore::default();
@@ -221,7 +212,7 @@ async fn controllers_stop_at_their_reserve_of_the_quota_and_say_why() {
     let options = Options { only: Some(&["replicaset-controller"]), ..options() };
     tokio::select! {
         ended = run(backend.clone(), options, LEADER_TERM) => panic!("controllers ended: {ended:?}"),
-        () = backend.settle() => {}
+        () = settle() => {}
     }
     let snapshot = backend.store.snapshot();
     let percent = snapshot.usage().object_bytes * 100 / QUOTA_BYTES;
@@ -232,7 +223,7 @@ async fn controllers_stop_at_their_reserve_of_the_quota_and_say_why() {
     }
 }
 
-#[tokio::test(flavor = "current_thread")]
+#[tokio::test(start_paused = true)]
 async fn new_leader_reconciles_during_its_relist() {
     let backend = LocalStore::default();
     backend.create("namespaces", json!({"metadata": {"name": "default"}})).await;
@@ -265,7 +256,7 @@ async fn new_leader_reconciles_during_its_relist() {
             tokio::task::yield_now().await;
         }
         assert!(has_orphan(), "the relist should still be in progress");
-        backend.settle().await;
+        settle().await;
         assert!(!has_orphan());
     };
     tokio::select! {
@@ -274,7 +265,7 @@ async fn new_leader_reconciles_during_its_relist() {
     }
 }
 
-#[tokio::test(flavor = "current_thread")]
+#[tokio::test(start_paused = true)]
 async fn ca_rotation_is_published_without_a_resync() {
     let backend = LocalStore::default();
     let shared = backend.clone();
@@ -293,7 +284,7 @@ async fn ca_rotation_is_published_without_a_resync() {
         service.unwrap().value()["metadata"]["annotations"][AUTHORITIES_ANNOTATION].clone()
     };
     let scenario = async {
-        backend.settle().await;
+        settle().await;
         assert_eq!(published(), Value::Null);
         let step = Op::Create {
             key: Key::new(CONFIGURATION, "", "authorities"),
@@ -302,7 +293,7 @@ async fn ca_rotation_is_published_without_a_resync() {
         };
         let proposed = backend.propose(Proposal::batch(vec![step]), Lane::System);
         assert!(proposed.await.unwrap()[0].is_done());
-        backend.settle().await;
+        settle().await;
         assert_eq!(published(), "digest");
     };
     tokio::select! {
@@ -311,7 +302,7 @@ async fn ca_rotation_is_published_without_a_resync() {
     }
 }
 
-#[tokio::test(flavor = "current_thread")]
+#[tokio::test(start_paused = true)]
 async fn crd_established_during_a_refresh_is_not_missed() {
     const CLASSES: &str = "gatewayclasses.gateway.networking.k8s.io";
     const ROUTES: &str = "httproutes.gateway.networking.k8s.io";
@@ -332,10 +323,10 @@ async fn crd_established_during_a_refresh_is_not_missed() {
         ..options()
     };
     let scenario = async {
-        backend.settle().await;
+        settle().await;
         is_due.store(1, Ordering::SeqCst);
         assert!(backend.establish(ROUTES));
-        backend.settle().await;
+        settle().await;
         let class = backend.store.snapshot().find(&ResourceId::new(CLASSES), "", "kontiki");
         assert!(class.is_some(), "the GatewayClass should be created");
     };
@@ -372,7 +363,7 @@ fn csi_calls_for_one_object_are_serialized() {
     assert_eq!(num_sent.load(Ordering::SeqCst), 3);
 }
 
-#[tokio::test(flavor = "current_thread")]
+#[tokio::test(start_paused = true)]
 async fn deposed_leader_is_fenced() {
     let backend = LocalStore::default();
     let leader_term = LeaderTerm { term: TERM - 1, ..LEADER_TERM };
@@ -411,7 +402,7 @@ fn previous_pod_state_is_mapped_after_the_loss_of_its_address() {
     assert!(!maps_to_same_keys(&pod("10.0.0.1"), &pod("")));
 }
 
-#[tokio::test(flavor = "current_thread")]
+#[tokio::test(start_paused = true)]
 async fn busy_loop_reaches_the_final_statuses() {
     const NUM_DEPLOYMENTS: usize = 80;
     let backend = LocalStore::default();

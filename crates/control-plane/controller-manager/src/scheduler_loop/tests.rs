@@ -4,14 +4,12 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use kontiki_base::clock::Clock;
 use kontiki_base::resources::{PODS, ResourceId};
 use kontiki_kinds::by_resource;
 use kontiki_registry::testing::create_op;
 use kontiki_replication::ReadError;
 use kontiki_state::{Command, Key, Op, Precondition, Revision, State, StatePosition, Store};
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
 use super::*;
 use crate::sweep::SLICE_SIZE;
@@ -193,22 +191,8 @@ fn bound(store: &Store) -> Vec<String> {
     pods.iter().map(|pod| pod.key.name.to_string()).collect()
 }
 
-/// Reads tokio's paused clock, which only advances when all tasks are idle.
-struct PausedClock(Instant);
-
-impl Clock for PausedClock {
-    fn unix_ms(&self) -> u64 {
-        self.monotonic().as_millis() as u64
-    }
-
-    fn monotonic(&self) -> Duration {
-        self.0.elapsed()
-    }
-}
-
 async fn run_scheduler<B: ReplicatedStore + Clone>(backend: B) {
-    let options = Options { clock: Arc::new(PausedClock(Instant::now())), ..options() };
-    let scheduling = run(backend, options, LEADER_TERM, oneshot::channel().0);
+    let scheduling = run(backend, options(), LEADER_TERM, oneshot::channel().0);
     let ended = tokio::time::timeout(Duration::from_secs(120), scheduling).await;
     assert!(ended.is_err(), "{ended:?}");
 }
