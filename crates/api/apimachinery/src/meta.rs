@@ -2,6 +2,7 @@
 //!
 //! Not here: assigning the uid and timestamps, which the API server does.
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Map, Value, json};
 
 mod validate;
@@ -121,6 +122,11 @@ impl<'a> Meta<'a> {
         let map = self.get(field).and_then(Value::as_object);
         map.into_iter().flatten().filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)))
     }
+}
+
+/// Like [`Meta::annotation`], for a typed object.
+pub fn annotation<'a>(metadata: &'a ObjectMeta, name: &str) -> Option<&'a str> {
+    metadata.annotations.as_ref()?.get(name).map(String::as_str)
 }
 
 /// The metadata of `object`, which is created if it is absent or not an object.

@@ -18,6 +18,7 @@ pub use self::local_path::{
     DIRECTORY_STATE, DirectoryState, LOCAL_PATH_CLASS, LocalVolumeError, PROVISIONED_BY,
     claim_reference, local_source, local_volume,
 };
+use crate::meta::annotation;
 use crate::pod::resources;
 use crate::quantity::Quantity;
 use crate::scheduling::node_terms_match;
@@ -66,11 +67,9 @@ pub fn pod_claim_names(pod: &Pod) -> Vec<String> {
 
 /// The storage class that a claim requests; empty if it has none.
 pub fn claim_class_name(claim: &PersistentVolumeClaim) -> &str {
-    let annotations = claim.metadata.annotations.as_ref();
-    let beta = annotations.and_then(|annotations| annotations.get(CLASS_ANNOTATION));
-    let spec = claim.spec.as_ref();
-    beta.or_else(|| spec.and_then(|spec| spec.storage_class_name.as_ref()))
-        .map_or("", String::as_str)
+    annotation(&claim.metadata, CLASS_ANNOTATION)
+        .or_else(|| claim.spec.as_ref()?.storage_class_name.as_deref())
+        .unwrap_or_default()
 }
 
 /// Whether the `allowedTopologies` of a class include a node with these labels.
@@ -87,8 +86,7 @@ pub fn class_allows_node(class: &StorageClass, labels: &BTreeMap<String, String>
 /// The time of the last provisioning failure of a claim, in Unix milliseconds, and the nodes that
 /// recently failed.
 pub fn failed_nodes(claim: &PersistentVolumeClaim) -> (u64, Vec<&str>) {
-    let annotations = claim.metadata.annotations.as_ref();
-    let value = annotations.and_then(|annotations| annotations.get(FAILED_NODES));
+    let value = annotation(&claim.metadata, FAILED_NODES);
     let mut words = value.into_iter().flat_map(|value| value.split(' '));
     let at_ms = words.next().and_then(time::parse).unwrap_or(0);
     (at_ms, words.collect())

@@ -2,7 +2,7 @@
 //! from there to all agents.
 
 use k8s_openapi::api::core::v1::Node;
-use kontiki_apimachinery::meta::POD_NETWORK_ANNOTATION;
+use kontiki_apimachinery::meta::{POD_NETWORK_ANNOTATION, annotation};
 use serde_json::{Map, Value};
 
 /// The value of the pod network annotation. Only agents interpret it.
@@ -10,8 +10,7 @@ pub(crate) struct Announcement(Option<String>);
 
 impl Announcement {
     pub(crate) fn of(sent: &Node) -> Self {
-        let annotations = sent.metadata.annotations.as_ref();
-        Self(annotations.and_then(|all| all.get(POD_NETWORK_ANNOTATION).cloned()))
+        Self(annotation(&sent.metadata, POD_NETWORK_ANNOTATION).map(str::to_owned))
     }
 
     /// Sets the annotation, or removes it: the peers of an agent that has been rolled back must

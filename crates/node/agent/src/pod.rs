@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume};
+use kontiki_apimachinery::meta::annotation;
 pub use kontiki_apimachinery::pod::sidecars::is_sidecar;
 
 /// Convenient access to the fields of a pod, all of which are optional in Kubernetes' types.
@@ -144,17 +145,14 @@ pub const MIRROR: &str = "kubernetes.io/config.mirror";
 /// Upstream's `SystemCriticalPriority`.
 const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
-pub(crate) fn annotation<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
-    Some(pod.metadata.annotations.as_ref()?.get(name)?)
-}
-
 /// The uid of the static pod that a mirror pod represents.
 pub fn static_pod_uid(pod: &Pod) -> Option<&str> {
-    annotation(pod, MIRROR)
+    annotation(&pod.metadata, MIRROR)
 }
 
 pub fn is_static(pod: &Pod) -> bool {
-    annotation(pod, SOURCE).is_some_and(|source| source != "api") && static_pod_uid(pod).is_none()
+    annotation(&pod.metadata, SOURCE).is_some_and(|source| source != "api")
+        && static_pod_uid(pod).is_none()
 }
 
 /// Upstream's `IsCriticalPodBasedOnPriority`.

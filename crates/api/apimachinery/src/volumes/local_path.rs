@@ -37,10 +37,9 @@ impl DirectoryState {
     pub const CREATED: &str = "Created";
 
     pub fn of(volume: &PersistentVolume) -> Self {
-        let annotations = volume.metadata.annotations.as_ref();
-        match annotations.and_then(|it| it.get(DIRECTORY_STATE)) {
-            Some(state) if state == Self::PENDING => Self::Pending,
-            Some(state) if state == Self::CREATED => Self::Created,
+        match crate::meta::annotation(&volume.metadata, DIRECTORY_STATE) {
+            Some(Self::PENDING) => Self::Pending,
+            Some(Self::CREATED) => Self::Created,
             _ => Self::Unknown,
         }
     }

@@ -8,7 +8,7 @@ use kontiki_apimachinery::pod::resources::is_hugepages;
 use kontiki_apimachinery::pod::totals::{Amounts, limits, parse_list, requests};
 use kontiki_apimachinery::quantity::{Format, Quantity};
 use kontiki_apimachinery::time;
-use kontiki_apimachinery::volumes::CLASS_ANNOTATION;
+use kontiki_apimachinery::volumes::claim_class_name;
 use kontiki_base::resources::ResourceId;
 
 use super::names::{self, STORAGE_CLASS, count_of};
@@ -138,9 +138,10 @@ pub(super) fn service_usage(service: &Service) -> Amounts {
 
 pub(super) fn claim_usage(claim: &PersistentVolumeClaim) -> Amounts {
     let mut usage = Amounts::new();
+    let class = claim_class_name(claim);
     let mut put = |name: &str, amount| {
         usage.insert(name.to_owned(), amount);
-        if let Some(class) = class_of(claim) {
+        if !class.is_empty() {
             usage.insert(format!("{class}{STORAGE_CLASS}{name}"), amount);
         }
     };
@@ -161,11 +162,4 @@ fn storage_of(claim: &PersistentVolumeClaim) -> Option<Quantity> {
     let requested = *requested.get(STORAGE)?;
     let larger = allocated.get(STORAGE).map_or(requested, |allocated| requested.max(*allocated));
     Some(larger.round_up())
-}
-
-fn class_of(claim: &PersistentVolumeClaim) -> Option<&str> {
-    let annotations = claim.metadata.annotations.as_ref();
-    let annotated = annotations.and_then(|annotations| annotations.get(CLASS_ANNOTATION));
-    let named = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref());
-    annotated.or(named).map(String::as_str).filter(|class| !class.is_empty())
 }

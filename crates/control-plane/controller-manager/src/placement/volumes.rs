@@ -1,6 +1,7 @@
 //! Writes the selected node to claims that wait for their first consumer, before the pod is bound.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kontiki_apimachinery::meta::annotation;
 use kontiki_apimachinery::volumes::{SELECTED_NODE, pod_claim_names};
 use kontiki_base::resources::PERSISTENT_VOLUME_CLAIMS;
 use kontiki_base::status::Status;
@@ -38,12 +39,11 @@ pub(super) async fn select_node(
         let Ok(decoded) = claim.typed::<PersistentVolumeClaim>() else {
             continue;
         };
-        let annotation = |name: &str| decoded.metadata.annotations.as_ref()?.get(name);
-        if annotation(COMPLETED).is_some() {
+        if annotation(&decoded.metadata, COMPLETED).is_some() {
             continue;
         }
         waits = true;
-        if annotation(SELECTED_NODE).is_some_and(|selected| selected == node) {
+        if annotation(&decoded.metadata, SELECTED_NODE).is_some_and(|selected| selected == node) {
             continue;
         }
         let mut object = claim.value();

@@ -29,11 +29,11 @@ impl Controller for ServiceAccountTokens {
         if secret.object.header.deleting || secret.type_.as_deref() != Some(SERVICE_ACCOUNT_TOKEN) {
             return Ok(plan);
         }
-        let annotation = |name: &str| secret.metadata.annotations.as_ref()?.get(name);
-        let account = annotation(SERVICE_ACCOUNT_NAME)
+        let account = annotation(&secret.metadata, SERVICE_ACCOUNT_NAME)
             .and_then(|name| view.snapshot.find(SERVICE_ACCOUNTS, &key.namespace, name));
         let is_same = account.is_some_and(|account| {
-            annotation(SERVICE_ACCOUNT_UID).is_none_or(|uid| *account.header.uid == **uid)
+            annotation(&secret.metadata, SERVICE_ACCOUNT_UID)
+                .is_none_or(|uid| *account.header.uid == *uid)
         });
         if !is_same {
             plan.delete(&secret.object);

@@ -3,6 +3,7 @@
 
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use kontiki_apimachinery::meta::annotation;
 use kontiki_apimachinery::pod::{HasPhase, PodPhase};
 use kontiki_apimachinery::time::unix_ms;
 use kontiki_registry::pod_header::constraints_digest;
@@ -12,7 +13,7 @@ use serde_json::json;
 
 use crate::Error;
 use crate::framework::plan::{Plan, array_mut, to_value};
-use crate::framework::view::{Stored, View, annotation, created_ms};
+use crate::framework::view::{Stored, View, created_ms};
 
 /// The maximum length of a `generateName` prefix, which leaves room for the suffix.
 const PREFIX_CHARS: usize = 58;

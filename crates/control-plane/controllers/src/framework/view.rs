@@ -242,10 +242,6 @@ pub fn controller_of(metadata: &ObjectMeta) -> Option<&OwnerReference> {
     metadata.owner_references.iter().flatten().find(|owner| owner.controller == Some(true))
 }
 
-pub fn annotation<'a>(metadata: &'a ObjectMeta, name: &str) -> Option<&'a str> {
-    metadata.annotations.as_ref()?.get(name).map(String::as_str)
-}
-
 /// The creation time in Unix milliseconds, or 0 if it is not set.
 pub fn created_ms(metadata: &ObjectMeta) -> u64 {
     metadata.creation_timestamp.as_ref().map_or(0, unix_ms)

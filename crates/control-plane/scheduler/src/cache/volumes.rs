@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::storage::v1::{
     CSIDriver, CSINode, CSINodeDriver, CSIStorageCapacity, StorageClass,
 };
+use kontiki_apimachinery::meta::annotation;
 use kontiki_apimachinery::quantity::Quantity;
 use kontiki_apimachinery::volumes::{
     SELECTED_NODE, claim_class_name, claim_volume_name, class_allows_node, failed_nodes,
@@ -68,7 +69,7 @@ pub struct UnboundClaim {
 impl UnboundClaim {
     /// The node that the scheduler has already selected for the claim, if any.
     pub fn selected_node(&self) -> Option<&str> {
-        self.claim.metadata.annotations.as_ref()?.get(SELECTED_NODE).map(String::as_str)
+        annotation(&self.claim.metadata, SELECTED_NODE)
     }
 
     /// Whether the claim's class provisions volumes dynamically.

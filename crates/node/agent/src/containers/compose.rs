@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container, Pod, Probe};
+use kontiki_apimachinery::meta::annotation;
 use kontiki_apimachinery::names::dns1123_label;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_runtime::compose::{
@@ -15,7 +16,7 @@ use kontiki_runtime::compose::{
 use kontiki_runtime::{ContainerSpec, Device, Fill, Image, Runtime, labels, node_container};
 
 use super::downward_api::PodAddresses;
-use crate::pod::{PodExt as _, annotation, is_read_only_volume};
+use crate::pod::{PodExt as _, is_read_only_volume};
 use crate::volumes::VolumeManager;
 use crate::volumes::fill::{STAGES, run};
 
@@ -39,7 +40,7 @@ pub enum Error {
 
 /// The options of a pod; `None` unless it belongs to a Compose project.
 fn parse(pod: &Pod) -> Result<Option<PodOptions>, Error> {
-    let Some(text) = annotation(pod, POD_ANNOTATION) else {
+    let Some(text) = annotation(&pod.metadata, POD_ANNOTATION) else {
         return Ok(None);
     };
     let options: PodOptions = serde_json::from_str(text)?;

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use hints::{Hints, Topology};
 use k8s_openapi::api::core::v1::{Node as NodeObject, Pod, Service as ServiceObject, ServicePort};
-use kontiki_apimachinery::meta::AUTHORITIES_ANNOTATION;
+use kontiki_apimachinery::meta::{AUTHORITIES_ANNOTATION, annotation};
 use kontiki_apimachinery::network_policy::Policy;
 use kontiki_apimachinery::scheduling::OWN_NODE_RESOURCE;
 use kontiki_apimachinery::{label_selector, network_policy};
@@ -256,7 +256,7 @@ impl<A: Address> Slices<A> {
 
 /// The names of a service of a Compose project.
 fn networks(object: &ServiceObject) -> Option<Box<Networks>> {
-    let text = object.metadata.annotations.as_ref()?.get(compose::NETWORKS_ANNOTATION)?;
+    let text = annotation(&object.metadata, compose::NETWORKS_ANNOTATION)?;
     let compose::Networks { names, links } = serde_json::from_str(text).ok()?;
     Some(Box::new(Networks { names, links }))
 }

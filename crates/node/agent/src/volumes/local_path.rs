@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use kontiki_apimachinery::meta::annotation;
 use kontiki_apimachinery::volumes::{DirectoryState, local_source};
 use kontiki_volume_backup::api::MOVING_TO;
 use serde_json::{Value, json};
@@ -57,7 +58,7 @@ pub(super) fn ensure(
 ) -> Result<(), Error> {
     let (node, path) = (&volumes.node, path(&volumes.node, handle));
     let name = volume.metadata.name.clone().unwrap_or_default();
-    if volume.metadata.annotations.as_ref().is_some_and(|it| it.contains_key(MOVING_TO)) {
+    if annotation(&volume.metadata, MOVING_TO).is_some() {
         return Err(Error::Moving(name));
     }
     if !path.try_exists().map_err(with_path(&path))? {

@@ -3,6 +3,7 @@
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_apimachinery::meta::annotation;
 use kontiki_apimachinery::volumes::claim_volume_name;
 use kontiki_client::typed::{is_warning, name_of, namespace_of};
 
@@ -60,8 +61,7 @@ pub async fn cause(reader: &Reader<'_>, claim: &PersistentVolumeClaim) -> Option
     let Some(class) = class else {
         return Some(Cause::new(format!("Claim {name} has no volume yet.")));
     };
-    let annotations = claim.metadata.annotations.as_ref();
-    let has_node = annotations.is_some_and(|it| it.contains_key(SELECTED_NODE));
+    let has_node = annotation(&claim.metadata, SELECTED_NODE).is_some();
     if class.volume_binding_mode.or_empty() == "WaitForFirstConsumer" && !has_node {
         return None;
     }

@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result, bail};
 use futures::future::select_ok;
 use k8s_openapi::api::core::v1::{self, Pod};
 use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_apimachinery::meta::annotation;
 use kontiki_apimachinery::pod::HasPhase as _;
 use kontiki_client::api::ApiClient;
 use kontiki_client::config::ClientConfig;
@@ -239,8 +240,7 @@ async fn evict_all(client: &ApiClient, node: &str) -> Result<()> {
 fn must_move(pod: &Pod) -> bool {
     let metadata = &pod.metadata;
     let is_daemon = metadata.owner_references.or_empty().iter().any(|it| it.kind == "DaemonSet");
-    let annotations = metadata.annotations.as_ref();
-    let is_static = annotations.is_some_and(|it| it.contains_key("kubernetes.io/config.mirror"));
+    let is_static = annotation(metadata, "kubernetes.io/config.mirror").is_some();
     let has_ended = pod.phase().is_terminal();
     // The agent has to confirm a deletion. Only finalizers can then delay it.
     let awaits_agent =

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use kontiki_apimachinery::meta::annotation;
 use kontiki_apimachinery::time;
 use kontiki_apimachinery::volumes::{
     DirectoryState, claim_class_name, claim_volume_name, is_reserved_for, local_source,
@@ -74,16 +75,14 @@ impl LocalClaim {
     /// it is deleted with its pod.
     pub(super) fn is_scheduled(&self) -> bool {
         let metadata = &self.claim.metadata;
-        let skip = metadata.annotations.as_ref().and_then(|it| it.get(SKIP));
         let mut owners = metadata.owner_references.iter().flatten();
-        skip.is_none_or(|value| value != "true") && !owners.any(|owner| owner.kind == "Pod")
+        annotation(metadata, SKIP) != Some("true") && !owners.any(|owner| owner.kind == "Pod")
     }
 
     /// Whether the directory has been created and is not being moved.
     pub(super) fn is_settled(&self) -> bool {
-        let annotations = self.volume.metadata.annotations.as_ref();
         DirectoryState::of(&self.volume) != DirectoryState::Pending
-            && !annotations.is_some_and(|it| it.contains_key(MOVING_TO))
+            && annotation(&self.volume.metadata, MOVING_TO).is_none()
     }
 
     pub(super) fn created_unix_ms(&self) -> u64 {

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, ForNode, ForZone};
+use kontiki_apimachinery::meta::annotation;
 use kontiki_apimachinery::quantity;
 
 use super::ZONE;
-use crate::framework::view::{Stored, View, annotation};
+use crate::framework::view::{Stored, View};
 
 const MODE: &str = "service.kubernetes.io/topology-mode";
 /// The deprecated annotation, which takes precedence.

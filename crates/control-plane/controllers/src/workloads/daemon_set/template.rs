@@ -8,11 +8,11 @@ use k8s_openapi::api::core::v1::{
     NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, PodTemplateSpec,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kontiki_apimachinery::meta::annotation;
 use kontiki_apimachinery::scheduling::add_daemon_set_tolerations;
 
 use super::Reconciler;
 use crate::framework::pods::{controller_ref, from_template, name_prefix};
-use crate::framework::view::annotation;
 
 /// The DaemonSet's annotation with the generation of its template.
 const GENERATION: &str = "deprecated.daemonset.template.generation";

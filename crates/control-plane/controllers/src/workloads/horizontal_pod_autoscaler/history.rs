@@ -7,11 +7,11 @@
 use k8s_openapi::api::autoscaling::v2::{
     HPAScalingRules, HorizontalPodAutoscaler, HorizontalPodAutoscalerBehavior,
 };
+use kontiki_apimachinery::meta::annotation;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::Error;
-use crate::framework::view::annotation;
 
 const ANNOTATION: &str = "autoscaling.kontiki.io/recent";
 /// The longest stabilization window or policy period that validation permits.

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
+use kontiki_apimachinery::meta::annotation;
 
 /// Annotation and label that carry a pod's index.
 pub const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 
 pub fn index_of(pod: &Pod) -> Option<i32> {
-    pod.metadata.annotations.as_ref()?.get(INDEX)?.parse().ok()
+    annotation(&pod.metadata, INDEX)?.parse().ok()
 }
 
 /// A set of indexes. It is kept as ranges, because a few bytes of a Job can name two billion

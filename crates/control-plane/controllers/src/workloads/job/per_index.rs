@@ -5,11 +5,12 @@
 //! Otherwise, the number could be lost in between.
 
 use k8s_openapi::api::core::v1::Pod;
+use kontiki_apimachinery::meta::annotation;
 
 use super::Reconciler;
 use super::indexes::{Indexes, index_of, parse, render};
 use super::status::is_ending;
-use crate::framework::view::{Stored, annotation};
+use crate::framework::view::Stored;
 
 /// Annotation with the failures of the index before this pod.
 const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";

@@ -1,18 +1,19 @@
 //! Executes the steps of a plan.
 
+use kontiki_apimachinery::meta::annotation;
 use kontiki_apimachinery::pod::PodPhase;
 use kontiki_base::trace;
 use kontiki_runtime::{ContainerSpec, Error as RuntimeError, labels};
 
 use super::Worker;
 use super::plan::Step;
-use crate::pod::{PodExt as _, annotation};
+use crate::pod::PodExt as _;
 
 impl Worker {
     /// Executes the steps of a plan. Until the pod runs, they belong to the trace of the request
     /// that created it.
     pub(super) async fn execute(&mut self, steps: Vec<Step>) -> Result<(), RuntimeError> {
-        let context = annotation(&self.pod, trace::ANNOTATION)
+        let context = annotation(&self.pod.metadata, trace::ANNOTATION)
             .filter(|_| !steps.is_empty())
             .filter(|_| self.last.phase.as_deref() == Some(PodPhase::Pending.as_str()));
         let (context, about) = (context.map(str::to_owned), self.full_name());
