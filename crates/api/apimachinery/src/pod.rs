@@ -15,4 +15,10 @@ pub mod restart;
 pub mod sidecars;
 pub mod totals;
 
+use k8s_openapi::api::core::v1::Pod;
 pub use phase::{HasPhase, PodPhase};
+
+/// The node that a pod is assigned to.
+pub fn node_name(pod: &Pod) -> Option<&str> {
+    pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
+}

@@ -112,11 +112,6 @@ pub fn is_pod_ready(pod: &Pod) -> bool {
     has_pod_condition(pod, "Ready")
 }
 
-/// Empty if the pod has not been scheduled.
-pub fn node_name(pod: &Pod) -> &str {
-    pod.spec.as_ref().map_or("", |it| it.node_name.or_empty())
-}
-
 pub fn containers(pod: &Pod) -> &[Container] {
     pod.spec.as_ref().map(|it| it.containers.as_slice()).unwrap_or_default()
 }

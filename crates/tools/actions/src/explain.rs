@@ -21,12 +21,13 @@ use anyhow::Result;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod, Service};
 use k8s_openapi::api::networking::v1::Ingress;
 use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_apimachinery::pod::node_name;
 use kontiki_base::status::Reason;
 use kontiki_client::error::with_reason;
 use kontiki_client::history::ObjectRef;
 use kontiki_client::objects::ObjectClient;
 use kontiki_client::pod_problems;
-use kontiki_client::typed::{Decode as _, is_pod_ready, name_of, namespace_of, node_name};
+use kontiki_client::typed::{Decode as _, is_pod_ready, name_of, namespace_of};
 pub use kontiki_scheduler::{NodeReport, Report};
 use serde_json::{Value, json};
 
@@ -84,7 +85,7 @@ impl Explanation {
 
     /// Whether there is a pod that has no node yet.
     pub fn is_unscheduled(&self) -> bool {
-        self.pod.as_ref().is_some_and(|pod| node_name(pod).is_empty())
+        self.pod.as_ref().is_some_and(|pod| node_name(pod).is_none())
     }
 
     /// The pod's scheduling state in one line.
@@ -152,7 +153,7 @@ fn not_found(object_ref: &ObjectRef) -> anyhow::Error {
 
 fn summary(pod: &Pod) -> String {
     let name = format!("{}/{}", namespace_of(pod), name_of(pod));
-    match node_name(pod) {
+    match node_name(pod).unwrap_or_default() {
         "" => {}
         node if is_pod_ready(pod) => return format!("{name} is on {node} and ready."),
         node => return format!("{name} is on {node}."),

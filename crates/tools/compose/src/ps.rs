@@ -3,12 +3,12 @@
 use anyhow::Result;
 use k8s_openapi::api::core::v1::{ContainerPort, ContainerStateTerminated, Service, ServicePort};
 use kontiki_apimachinery::field_path::OrEmpty as _;
-use kontiki_apimachinery::pod::HasPhase as _;
+use kontiki_apimachinery::pod::{HasPhase as _, node_name};
 use kontiki_base::clock::SystemClock;
 use kontiki_client::pod_problems::why_unscheduled;
 use kontiki_client::typed::{
-    Decode as _, age, external_address, last_terminated, name_of, node_name, running,
-    service_ports, service_type, terminated, waiting,
+    Decode as _, age, external_address, last_terminated, name_of, running, service_ports,
+    service_type, terminated, waiting,
 };
 use kontiki_io::output;
 use serde::Serialize;
@@ -58,7 +58,7 @@ pub async fn list(cluster: &Cluster, services: &[String], all: bool) -> Result<V
             service: replica.service.clone(),
             pod: name_of(&replica.pod).to_owned(),
             image: container.map_or("", |it| it.image.or_empty()).to_owned(),
-            node: node_name(&replica.pod).to_owned(),
+            node: node_name(&replica.pod).unwrap_or_default().to_owned(),
             state,
             status,
             ports: ports(declared, own),

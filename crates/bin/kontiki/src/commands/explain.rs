@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 
 use anyhow::Result;
 use kontiki_actions::explain::{Cause, Explanation, NodeReport, Report};
+use kontiki_apimachinery::pod::node_name;
 use kontiki_base::clock::SystemClock;
-use kontiki_client::typed::node_name;
 use kontiki_io::format::FormatArgs;
 use kontiki_io::output;
 use kontiki_io::style::{Style, write_stdout_line};
@@ -56,7 +56,7 @@ pub async fn run(args: Args) -> Result<()> {
     }
     match (&explanation.pod, report) {
         (Some(pod), Some(report)) if args.scores => {
-            print_scores(node_name(pod), &report);
+            print_scores(node_name(pod).unwrap_or_default(), &report);
         }
         (_, Some(report)) => print_rejections(&report),
         _ if args.scores => eprintln!("note: there is no unready pod to score; name a pod"),

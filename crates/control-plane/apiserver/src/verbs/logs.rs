@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
+use kontiki_apimachinery::pod::node_name;
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Subresource;
 
@@ -25,10 +26,9 @@ impl ApiServer {
         let pod_uid = pod.header.uid.to_string();
         let pod = pod.typed::<Pod>()?;
         let container = container_of(&pod, options.container.as_deref(), &target.name)?;
-        let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default();
-        if node.is_empty() {
+        let Some(node) = node_name(&pod) else {
             return Ok(Box::pin(futures::stream::empty()));
-        }
+        };
         check_started(&pod, &container, &target.name, options.previous)?;
         let request = LogRequest {
             namespace: target.namespace.clone(),

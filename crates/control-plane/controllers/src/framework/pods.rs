@@ -4,7 +4,7 @@
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kontiki_apimachinery::meta::annotation;
-use kontiki_apimachinery::pod::{HasPhase, PodPhase};
+use kontiki_apimachinery::pod::{HasPhase, PodPhase, node_name};
 use kontiki_apimachinery::time::unix_ms;
 use kontiki_registry::pod_header::constraints_digest;
 use kontiki_state::Object;
@@ -61,11 +61,6 @@ pub fn is_finished(pod: &Pod) -> bool {
 
 pub fn is_deleting(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
-}
-
-/// The node that a pod is assigned to.
-pub fn node_name(pod: &Pod) -> Option<&str> {
-    pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
 }
 
 pub fn is_bound(pod: &Pod) -> bool {

@@ -2,13 +2,14 @@
 //! no node or whose node is tainted as out of service, and finished pods above a threshold.
 
 use k8s_openapi::api::core::v1::{Node, Pod, PodCondition};
+use kontiki_apimachinery::pod::node_name;
 use kontiki_base::resources::{NODES, PODS};
 use serde_json::json;
 
 use crate::framework::nodes::is_out_of_service;
 use crate::framework::plan::Propagation;
 use crate::framework::pods::{
-    condition, header_node_name, header_phase, is_finished, mark_disrupted, node_name,
+    condition, header_node_name, header_phase, is_finished, mark_disrupted,
 };
 use crate::framework::prelude::*;
 

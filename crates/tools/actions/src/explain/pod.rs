@@ -4,9 +4,9 @@
 use k8s_openapi::api::core::v1::{Event, Node, PersistentVolumeClaim, Pod};
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::messages::PREEMPTION;
-use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
+use kontiki_apimachinery::pod::{HasPhase as _, PodPhase, node_name};
 use kontiki_client::typed::{
-    age, has_pod_condition, is_pod_ready, is_warning, namespace_of, node_name, pod_condition,
+    age, has_pod_condition, is_pod_ready, is_warning, namespace_of, pod_condition,
 };
 
 use super::reader::{Lookup, Reader, core, newest};
@@ -18,7 +18,7 @@ pub async fn causes(reader: &Reader<'_>, pod: &Pod) -> Vec<Cause> {
     if !is_deleted && (is_healthy(pod, reader.now_ms) || pod.phase() == PodPhase::Succeeded) {
         return Vec::new();
     }
-    let node_name = node_name(pod);
+    let node_name = node_name(pod).unwrap_or_default();
     if !node_name.is_empty()
         && pod.phase() != PodPhase::Failed
         && let Some(cause) = node_failure(reader, node_name).await

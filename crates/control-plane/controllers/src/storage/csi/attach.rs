@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use k8s_openapi::api::storage::v1::{
     CSIDriver, VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec,
 };
+use kontiki_apimachinery::pod::node_name;
 use kontiki_apimachinery::volumes::{
     attachment_name, claim_volume_name, is_attachment_name, is_reserved_for, pod_claim_names,
     unique_volume_name,
@@ -20,7 +21,7 @@ use kontiki_base::resources::{
 
 use super::{attachments_of, driver_of, volume_of_attachment, volumes_of_driver};
 use crate::framework::nodes::is_out_of_service;
-use crate::framework::pods::{is_finished, may_have_claims, node_name};
+use crate::framework::pods::{is_finished, may_have_claims};
 use crate::framework::prelude::*;
 
 /// After a node has been unreachable for this long, its volumes are considered unused (upstream's
