@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_client::json::{items, text};
+use kontiki_client::kubeconfig::shared::entry_of;
 use kontiki_io::files;
 use kontiki_local::sudo::Caller;
 use serde_json::{Value, json};
@@ -114,16 +115,12 @@ fn read(path: &Path) -> Result<Value> {
     config.with_context(|| format!("cannot use {}", path.display()))
 }
 
-fn entry<'a>(config: &'a Value, list: &str, name: &str) -> &'a Value {
-    items(&config[list]).iter().find(|it| it["name"] == name).unwrap_or(&Value::Null)
-}
-
 /// Whether the cluster `name` of a user's kubeconfig is the replica's. After a rotation of the
 /// authorities, only the address still matches. A loopback address does not count, because local
 /// clusters reuse those.
 fn is_own(all: &Value, name: &str, own: &Value) -> bool {
-    let theirs = &entry(all, "clusters", name)["cluster"];
-    let ours = &entry(own, "clusters", NAME)["cluster"];
+    let theirs = &entry_of(all, "clusters", name)["cluster"];
+    let ours = &entry_of(own, "clusters", NAME)["cluster"];
     let authorities = |cluster: &Value| {
         let pem = STANDARD.decode(text(&cluster["certificate-authority-data"]));
         digests(&String::from_utf8_lossy(&pem.unwrap_or_default()))
@@ -140,7 +137,7 @@ fn add(all: &mut Value, own: &Value) -> String {
     let is_usable = |name: &str| {
         let names = [name, name, &user_of(name)];
         let mut entries = LISTS.iter().zip(names);
-        is_own(all, name, own) || entries.all(|(list, name)| entry(all, list, name).is_null())
+        is_own(all, name, own) || entries.all(|(list, name)| entry_of(all, list, name).is_null())
     };
     let (mut name, mut number) = (NAME.to_owned(), 1);
     while !is_usable(&name) {
@@ -148,8 +145,8 @@ fn add(all: &mut Value, own: &Value) -> String {
         name = format!("{NAME}-{number}");
     }
     let user = user_of(&name);
-    let cluster = &entry(own, "clusters", NAME)["cluster"];
-    let mut context = entry(all, "contexts", &name).clone();
+    let cluster = &entry_of(own, "clusters", NAME)["cluster"];
+    let mut context = entry_of(all, "contexts", &name).clone();
     // An existing context may contain a namespace.
     if context.is_null() {
         context = json!({"name": name, "context": {"cluster": name, "user": user}});
@@ -157,7 +154,7 @@ fn add(all: &mut Value, own: &Value) -> String {
     let new = [
         json!({"name": name, "cluster": cluster}),
         context,
-        json!({"name": user, "user": entry(own, "users", &user_of(NAME))["user"]}),
+        json!({"name": user, "user": entry_of(own, "users", &user_of(NAME))["user"]}),
     ];
     for (list, new) in LISTS.into_iter().zip(new) {
         let mut entries = items(&all[list]).to_vec();

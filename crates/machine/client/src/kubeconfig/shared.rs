@@ -121,7 +121,8 @@ fn server<'a>(config: &'a Value, cluster: &str) -> Option<&'a str> {
     entry_of(config, "clusters", cluster)["cluster"]["server"].as_str()
 }
 
-fn entry_of<'a>(config: &'a Value, list: &str, name: &str) -> &'a Value {
+/// The entry `name` in a kubeconfig's list of clusters, contexts or users; null if there is none.
+pub fn entry_of<'a>(config: &'a Value, list: &str, name: &str) -> &'a Value {
     crate::json::items(&config[list]).iter().find(|it| it["name"] == name).unwrap_or(&Value::Null)
 }
 
