@@ -6,7 +6,8 @@ use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, 
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::ip;
-use kontiki_apimachinery::json::{decode, items_mut, object_mut};
+use kontiki_apimachinery::json::lenient::items;
+use kontiki_apimachinery::json::{decode, items_mut, object_mut, text};
 use kontiki_apimachinery::names::{dns1123_label, dns1123_subdomain, qualified_name};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::Value;
@@ -120,15 +121,14 @@ pub(crate) fn truncated_list(items: &[String], otherwise: &str) -> String {
     }
 }
 
+/// Reads the IPs from the JSON, so that a write decodes the subsets only once, for validation.
 fn warnings(endpoints: &Value, _: Option<&Value>) -> Vec<String> {
     let mut warnings = Vec::new();
-    // Validation reports subsets that do not decode.
-    let subsets = decode::<Vec<EndpointSubset>>(endpoints.get("subsets"));
-    for (i, subset) in subsets.iter().flatten().enumerate() {
-        for (list, addresses) in address_lists(subset) {
-            for (j, address) in addresses.iter().enumerate() {
+    for (i, subset) in items(&endpoints["subsets"]).iter().enumerate() {
+        for list in ["addresses", "notReadyAddresses"] {
+            for (j, address) in items(&subset[list]).iter().enumerate() {
                 let path = format!("subsets[{i}].{list}[{j}].ip");
-                warnings.extend(ip::warnings(&path, &address.ip));
+                warnings.extend(ip::warnings(&path, text(address, "/ip")));
             }
         }
     }
@@ -167,6 +167,15 @@ mod tests {
         let object = json!({"subsets": [{"addresses": addresses, "ports": [{"port": 80}]}]});
         assert_eq!(KIND.row(&object, 0)[1], "10.0.0.1:80,10.0.0.2:80,10.0.0.3:80 + 2 more...");
         assert_eq!(KIND.row(&json!({}), 0)[1], "<none>");
+    }
+
+    #[test]
+    fn non_standard_ips_get_warnings() {
+        let addresses = json!([{"ip": "10.0.0.1"}, {"ip": "::ffff:10.0.0.2"}]);
+        let object = json!({"subsets": [{"addresses": addresses, "notReadyAddresses": addresses}]});
+        let found = warnings(&object, None);
+        let paths: Vec<&str> = found.iter().filter_map(|it| it.split(':').next()).collect();
+        assert_eq!(paths, ["subsets[0].addresses[1].ip", "subsets[0].notReadyAddresses[1].ip"]);
     }
 
     #[test]
