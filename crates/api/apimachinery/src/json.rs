@@ -172,6 +172,38 @@ fn write_diff(lines: &mut String, path: String, old: &Value, new: &Value) {
     }
 }
 
+/// Applies a JSON merge patch (RFC 7386). Unlike the RFC, upstream's library also removes the null
+/// fields of objects in lists.
+pub fn merge_patch(current: &mut Value, patch: &Value) {
+    match (current, patch) {
+        (Value::Object(fields), Value::Object(patch)) => {
+            for (name, value) in patch {
+                if value.is_null() {
+                    fields.remove(name);
+                } else {
+                    merge_patch(fields.entry(name).or_insert(Value::Null), value);
+                }
+            }
+        }
+        (current, patch) => {
+            *current = patch.clone();
+            remove_nulls(current);
+        }
+    }
+}
+
+/// Removes the null fields of objects at any depth.
+pub fn remove_nulls(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|_, field| !field.is_null());
+            fields.values_mut().for_each(remove_nulls);
+        }
+        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
+        _ => {}
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

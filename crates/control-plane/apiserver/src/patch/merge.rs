@@ -1,5 +1,6 @@
 //! JSON merge patch (RFC 7386): null deletes, objects are merged, everything else replaces.
 
+use kontiki_apimachinery::json::merge_patch;
 use kontiki_base::status::Status;
 use serde_json::Value;
 
@@ -8,35 +9,8 @@ pub(crate) fn apply(document: &mut Value, patch: &Value) -> Result<(), Status> {
     if !patch.is_object() {
         return Err(Status::bad_request("Invalid JSON Patch"));
     }
-    merge(document, patch);
+    merge_patch(document, patch);
     Ok(())
-}
-
-fn merge(current: &mut Value, patch: &Value) {
-    match (current, patch) {
-        (Value::Object(fields), Value::Object(patch)) => {
-            for (name, value) in patch {
-                if value.is_null() {
-                    fields.remove(name);
-                } else {
-                    merge(fields.entry(name).or_insert(Value::Null), value);
-                }
-            }
-        }
-        (current, patch) => *current = without_nulls(patch),
-    }
-}
-
-/// Unlike the RFC, upstream's library also removes the null fields of objects in lists.
-fn without_nulls(value: &Value) -> Value {
-    match value {
-        Value::Object(fields) => {
-            let set = fields.iter().filter(|(_, value)| !value.is_null());
-            set.map(|(name, value)| (name.clone(), without_nulls(value))).collect()
-        }
-        Value::Array(items) => items.iter().map(without_nulls).collect(),
-        scalar => scalar.clone(),
-    }
 }
 
 #[cfg(test)]

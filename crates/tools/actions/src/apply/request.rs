@@ -1,6 +1,7 @@
 //! The one request that applies a manifest. `apply` sends it, and `plan` sends it as a dry run.
 
 use anyhow::Result;
+use kontiki_apimachinery::json::{merge_patch, remove_nulls};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::schema::Schema;
 use kontiki_client::json::text;
@@ -52,6 +53,7 @@ impl<'a> Request<'a> {
             warnings.extend(apply_warnings(&original, manifest, current));
             body = three_way::patch(&original, &body, current, schema).into();
         } else {
+            // A null removes a field in a patch, so a new object does not get it either.
             remove_nulls(&mut body);
             if let Some(metadata) = body["metadata"].as_object_mut() {
                 metadata.remove("resourceVersion");
@@ -94,7 +96,7 @@ impl<'a> Request<'a> {
             }
             return object;
         };
-        merge(&mut object, self.body);
+        merge_patch(&mut object, &self.body);
         object
     }
 
@@ -163,37 +165,6 @@ fn apply_warnings(original: &Value, manifest: &Value, current: &Value) -> Vec<St
         }
     }
     warnings
-}
-
-/// Applies a JSON merge patch.
-fn merge(target: &mut Value, patch: Value) {
-    match (target, patch) {
-        (Value::Object(fields), Value::Object(patch)) => {
-            for (name, value) in patch {
-                if value.is_null() {
-                    fields.remove(&name);
-                } else {
-                    merge(fields.entry(name).or_insert(Value::Null), value);
-                }
-            }
-        }
-        (target, patch) => {
-            *target = patch;
-            remove_nulls(target);
-        }
-    }
-}
-
-/// A null removes a field in a patch, so a new object does not get it either.
-pub(crate) fn remove_nulls(value: &mut Value) {
-    match value {
-        Value::Object(fields) => {
-            fields.retain(|_, field| !field.is_null());
-            fields.values_mut().for_each(remove_nulls);
-        }
-        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
-        _ => {}
-    }
 }
 
 #[cfg(test)]

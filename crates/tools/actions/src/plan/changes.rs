@@ -2,6 +2,7 @@
 //! defaults, admission and validation.
 
 use anyhow::Result;
+use kontiki_apimachinery::json::remove_nulls;
 use kontiki_base::resources::{ResourceId, SERVICES};
 use kontiki_base::status::Reason;
 use kontiki_client::diff::{Difference, between};
@@ -14,7 +15,7 @@ use serde_json::{Value, json};
 use super::lines::line_diff;
 use super::preceding::{PrecedingChanges, Verdict};
 use crate::apply::content;
-use crate::apply::request::{Request, remove_nulls};
+use crate::apply::request::Request;
 use crate::apply::target::Target;
 
 /// Shown for a value that a dry run only pretends to allocate.

@@ -1,6 +1,7 @@
 //! Reads and validates an `AuthenticationConfiguration` of `apiserver.config.k8s.io`, by
 //! Kubernetes' rules.
 
+use kontiki_apimachinery::json::remove_nulls;
 use kontiki_outbound::Trust;
 use serde::Deserialize;
 use serde_json::Value;
@@ -73,6 +74,7 @@ pub(super) fn parse(mut tree: Value) -> Result<Vec<Authenticator>, ConfigError> 
     if !tree.is_object() {
         return Err(invalid(KIND, "expected a YAML mapping"));
     }
+    // A key without a value means the same as an absent one. The parser has limited the depth.
     remove_nulls(&mut tree);
     let file = File::deserialize(tree).map_err(|error| invalid(KIND, error))?;
     if file.kind != KIND {
@@ -100,18 +102,6 @@ pub(super) fn parse(mut tree: Value) -> Result<Vec<Authenticator>, ConfigError> 
         );
     }
     Ok(found)
-}
-
-/// A key without a value means the same as an absent one. The parser has limited the depth.
-fn remove_nulls(tree: &mut Value) {
-    match tree {
-        Value::Object(fields) => {
-            fields.retain(|_, value| !value.is_null());
-            fields.values_mut().for_each(remove_nulls);
-        }
-        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
-        _ => {}
-    }
 }
 
 impl Jwt {
