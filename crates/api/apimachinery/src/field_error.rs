@@ -255,6 +255,14 @@ pub fn go_quote(text: &str) -> String {
     quoted
 }
 
+/// Invalid options are reported like objects of the group `meta.k8s.io`.
+pub fn reject_invalid_options(kind: &str, errors: &[FieldError]) -> Result<(), Status> {
+    match errors {
+        [] => Ok(()),
+        errors => Err(invalid_status("meta.k8s.io", kind, "", errors)),
+    }
+}
+
 /// The `Invalid` response (422) for one object (upstream's `errors.NewInvalid`).
 pub fn invalid_status(group: &str, kind: &str, name: &str, errors: &[FieldError]) -> Status {
     let mut total_bytes = 0;

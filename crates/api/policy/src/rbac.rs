@@ -8,6 +8,7 @@ mod cover;
 
 pub use cover::{covers, missing};
 use k8s_openapi::api::rbac::v1::PolicyRule;
+use kontiki_apimachinery::request_info::path_matches;
 
 /// The API group of roles and bindings.
 pub const GROUP: &str = "rbac.authorization.k8s.io";
@@ -35,7 +36,7 @@ pub fn allows(rule: &PolicyRule, request: &RequestAttributes<'_>) -> bool {
         return false;
     }
     match request.path {
-        Some(path) => list(&rule.non_resource_urls).iter().any(|url| url_covers(url, path)),
+        Some(path) => list(&rule.non_resource_urls).iter().any(|url| path_matches(url, path)),
         None => {
             has(list(&rule.api_groups), request.group)
                 && resource_matches(list(&rule.resources), request)
@@ -62,15 +63,6 @@ fn resource_matches(resources: &[String], request: &RequestAttributes<'_>) -> bo
 
 fn name_matches(names: &[String], name: &str) -> bool {
     names.is_empty() || names.iter().any(|pattern| pattern == name)
-}
-
-/// Whether a URL of a rule covers a path, or another rule's URL.
-fn url_covers(url: &str, path: &str) -> bool {
-    url == ALL
-        || url == path
-        || url
-            .strip_suffix('*')
-            .is_some_and(|prefix| path.starts_with(prefix.trim_end_matches('*')))
 }
 
 /// Whether a list contains `value` or the wildcard.

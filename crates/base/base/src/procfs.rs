@@ -39,7 +39,7 @@ impl TcpSocket {
 
 /// Parses `ADDRESS:PORT` in hexadecimal, where the address consists of 32-bit words in the
 /// machine's byte order.
-fn socket_address(text: &str) -> Option<SocketAddr> {
+pub fn socket_address(text: &str) -> Option<SocketAddr> {
     let (words, port) = text.split_once(':')?;
     let mut bytes = Vec::new();
     for start in (0..words.len()).step_by(8) {

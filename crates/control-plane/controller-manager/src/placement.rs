@@ -52,7 +52,7 @@ pub async fn place(scheduler: &mut Component, decision: &Decision) -> Placement 
         // Someone else has bound or deleted the pod.
         Reason::Conflict => Placement::default(),
         _ => Placement {
-            events: vec![event(&stored, true, "FailedScheduling", status.message)],
+            events: vec![EventRecord::new(&stored, true, "FailedScheduling", status.message)],
             is_rejected: true,
             ..Placement::default()
         },
@@ -64,16 +64,6 @@ fn find(scheduler: &Component, pod: &PodRef) -> Option<Arc<Object>> {
         .snapshot()
         .find(resources::PODS, &pod.namespace, &pod.name)
         .filter(|stored| stored.header.uid == pod.uid)
-}
-
-fn event(pod: &Object, warning: bool, reason: &str, message: String) -> EventRecord {
-    EventRecord {
-        involved: pod.key.clone(),
-        uid: pod.header.uid.clone(),
-        warning,
-        reason: reason.into(),
-        message,
-    }
 }
 
 async fn bind(scheduler: &mut Component, stored: &Object, node: &str) -> Result<Placement, Status> {
@@ -89,7 +79,7 @@ async fn bind(scheduler: &mut Component, stored: &Object, node: &str) -> Result<
         format!("Successfully assigned {}/{} to {node}", stored.key.namespace, stored.key.name);
     Ok(Placement {
         ops: scheduler.bind(stored, node).await?,
-        events: vec![event(stored, false, "Scheduled", message)],
+        events: vec![EventRecord::new(stored, false, "Scheduled", message)],
         ..Placement::default()
     })
 }
@@ -112,7 +102,12 @@ async fn unschedulable(
     if !is_reported {
         let condition = json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message});
         set_pod_condition(&mut new, condition, &scheduler.registry.timestamp());
-        placement.events.push(event(stored, true, "FailedScheduling", message.to_owned()));
+        placement.events.push(EventRecord::new(
+            stored,
+            true,
+            "FailedScheduling",
+            message.to_owned(),
+        ));
     }
     if let Some(node) = nominated {
         new["status"]["nominatedNodeName"] = node.into();
@@ -128,7 +123,7 @@ async fn unschedulable(
                 stored.header.uid,
                 nominated.unwrap_or_default()
             );
-            placement.events.push(event(&victim, false, "Preempted", message));
+            placement.events.push(EventRecord::new(&victim, false, "Preempted", message));
         }
     }
     Ok(placement)

@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::rbac::v1::PolicyRule;
+use kontiki_apimachinery::request_info::path_matches;
 
-use super::{ALL, list, url_covers};
+use super::{ALL, list};
 
 /// The maximum number of parts into which the rules of a role are split. Further rules must be
 /// covered as a whole.
@@ -77,7 +78,7 @@ fn covers_whole(owned: &PolicyRule, rule: &PolicyRule) -> bool {
         && within(list(&owned.resources), list(&rule.resources))
         && list(&rule.non_resource_urls)
             .iter()
-            .all(|path| list(&owned.non_resource_urls).iter().any(|url| url_covers(url, path)))
+            .all(|path| list(&owned.non_resource_urls).iter().any(|url| path_matches(url, path)))
         && (names.is_empty()
             || (!requested_names.is_empty()
                 && requested_names.iter().all(|name| names.contains(name))))
@@ -115,7 +116,7 @@ fn covers_part(owned: &PolicyRule, part: &Part<'_>) -> bool {
     match *part {
         Part::Url { verb, url } => {
             has(&owned.verbs, verb)
-                && list(&owned.non_resource_urls).iter().any(|held| url_covers(held, url))
+                && list(&owned.non_resource_urls).iter().any(|held| path_matches(held, url))
         }
         Part::Resource { verb, group, resource, name } => {
             let any = resource.split_once('/').map(|(_, subresource)| format!("*/{subresource}"));

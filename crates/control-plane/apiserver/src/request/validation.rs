@@ -1,7 +1,7 @@
 //! Validates the options of writes and deletions (upstream's `meta/v1/validation`), for both REST
 //! and gRPC.
 
-use kontiki_apimachinery::field_error::{FieldError, invalid_status};
+use kontiki_apimachinery::field_error::{FieldError, reject_invalid_options};
 use kontiki_base::status::Status;
 use serde::Deserialize;
 use serde_json::Value;
@@ -37,7 +37,7 @@ impl WriteOptions {
             let error = FieldError::not_supported("fieldValidation", field_validation, &supported);
             errors.push(error);
         }
-        reject_invalid(kind, &errors)?;
+        reject_invalid_options(kind, &errors)?;
         Ok(Self {
             dry_run: !dry_run.is_empty(),
             field_manager,
@@ -103,7 +103,7 @@ impl DeleteOptions {
                 supported
             }
         };
-        reject_invalid("DeleteOptions", &errors)?;
+        reject_invalid_options("DeleteOptions", &errors)?;
         let preconditions = sent.preconditions.unwrap_or_default();
         Ok(Self {
             grace_period_seconds: sent.grace_period_seconds,
@@ -122,14 +122,6 @@ fn dry_run_error<T: AsRef<str>>(sent: &[T]) -> Option<FieldError> {
     let sent: Vec<&str> = sent.iter().map(AsRef::as_ref).collect();
     let is_known = sent.iter().all(|value| *value == "All");
     (!is_known).then(|| FieldError::not_supported("dryRun", sent, &["All"]))
-}
-
-/// Invalid options are reported like objects of the group `meta.k8s.io`.
-fn reject_invalid(kind: &str, errors: &[FieldError]) -> Result<(), Status> {
-    match errors {
-        [] => Ok(()),
-        errors => Err(invalid_status("meta.k8s.io", kind, "", errors)),
-    }
 }
 
 #[cfg(test)]

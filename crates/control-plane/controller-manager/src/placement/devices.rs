@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use kontiki_apimachinery::devices::{CLAIMS, FINALIZER, MAX_CONSUMERS};
 use kontiki_apimachinery::meta::add_finalizer;
+use kontiki_controllers::EventRecord;
 use kontiki_kinds::resource::resource_claim;
 use kontiki_registry::Component;
 use kontiki_scheduler::{ClaimUpdate, PodRef};
@@ -121,7 +122,7 @@ pub async fn add_extended_claim(
         Ok(ops) => placement.ops = ops,
         Err(status) => {
             *placement = Placement {
-                events: vec![super::event(&stored, true, "FailedScheduling", status.message)],
+                events: vec![EventRecord::new(&stored, true, "FailedScheduling", status.message)],
                 is_rejected: true,
                 ..Placement::default()
             };

@@ -70,6 +70,13 @@ pub struct EventRecord {
     pub message: String,
 }
 
+impl EventRecord {
+    pub fn new(involved: &Object, warning: bool, reason: &str, message: String) -> Self {
+        let (key, uid) = (involved.key.clone(), involved.header.uid.clone());
+        Self { involved: key, uid, warning, reason: reason.into(), message }
+    }
+}
+
 impl Write {
     pub(crate) fn resource(&self) -> &ResourceId {
         match self {
@@ -101,7 +108,7 @@ impl CreateReport {
     /// reason.
     pub fn new<O>(owner: &Stored<O>, success: &str, failure_prefix: &str) -> Self {
         Self {
-            event: new_event(&owner.object, false, "SuccessfulCreate", success.into()),
+            event: EventRecord::new(&owner.object, false, "SuccessfulCreate", success.into()),
             failure_prefix: failure_prefix.into(),
             sets_condition: false,
             cancels_owner_update: false,
@@ -288,7 +295,7 @@ impl Plan {
     }
 
     fn record(&mut self, involved: &Object, warning: bool, reason: &str, message: String) {
-        self.events.push(new_event(involved, warning, reason, message));
+        self.events.push(EventRecord::new(involved, warning, reason, message));
     }
 
     /// Requeues the key after `ms`, unless an earlier requeue is already planned.
@@ -296,11 +303,6 @@ impl Plan {
         let after = Duration::from_millis(ms.max(1));
         self.requeue_after = Some(self.requeue_after.map_or(after, |other| other.min(after)));
     }
-}
-
-fn new_event(involved: &Object, warning: bool, reason: &str, message: String) -> EventRecord {
-    let (key, uid) = (involved.key.clone(), involved.header.uid.clone());
-    EventRecord { involved: key, uid, warning, reason: reason.into(), message }
 }
 
 /// Borrows a value as a list, replacing any other value with an empty list.

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use kontiki_apimachinery::duration;
-use kontiki_apimachinery::field_error::{FieldError, invalid_status};
+use kontiki_apimachinery::field_error::{FieldError, reject_invalid_options};
 use kontiki_apiserver::{
     DeleteOptions, GetOptions, ListOptions, LogOptions, RevisionMatch, WatchOptions, WriteOptions,
 };
@@ -16,6 +16,8 @@ use serde_json::json;
 
 use crate::routing::urlencoded;
 
+/// Upstream's name for the options of both a list and a watch.
+const OPTIONS_KIND: &str = "ListOptions";
 const MATCH: &str = "resourceVersionMatch";
 const MATCH_AND_CONTINUE: &str = "resourceVersionMatch is forbidden when continue is provided";
 
@@ -124,7 +126,7 @@ pub fn list_options(query: &Query) -> Result<ListOptions, Status> {
         let rule = "sendInitialEvents is forbidden for list";
         errors.push(FieldError::forbidden("sendInitialEvents", rule));
     }
-    check_list_errors(&errors)?;
+    reject_invalid_options(OPTIONS_KIND, &errors)?;
     Ok(options)
 }
 
@@ -158,16 +160,8 @@ pub fn watch_options(query: &Query) -> Result<WatchOptions, Status> {
             errors.push(FieldError::forbidden(MATCH, MATCH_AND_CONTINUE));
         }
     }
-    check_list_errors(&errors)?;
+    reject_invalid_options(OPTIONS_KIND, &errors)?;
     Ok(options)
-}
-
-/// Reports errors for `ListOptions`, which is also upstream's name for the options of a watch.
-fn check_list_errors(errors: &[FieldError]) -> Result<(), Status> {
-    match errors {
-        [] => Ok(()),
-        errors => Err(invalid_status("meta.k8s.io", "ListOptions", "", errors)),
-    }
 }
 
 /// `kind` is upstream's name for the options: `CreateOptions`, `UpdateOptions` or `PatchOptions`.

@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::{BufRead as _, BufReader, ErrorKind};
 use std::net::IpAddr;
 
+use kontiki_base::procfs::socket_address;
 use nix::ifaddrs::getifaddrs;
 
 use super::sweep::ip_of;
@@ -76,8 +77,8 @@ fn read(protocol: Protocol, family: &str) -> Vec<Socket<IpAddr>> {
         let (local, state) = (fields.nth(1), fields.nth(1));
         match (protocol, state) {
             (Protocol::Tcp, Some(TCP_LISTEN)) | (Protocol::Udp, Some(UDP_UNCONNECTED)) => {
-                let address = local.and_then(parse_address);
-                sockets.extend(address.map(|(ip, port)| (ip, protocol, port)));
+                let address = local.and_then(socket_address);
+                sockets.extend(address.map(|it| (it.ip(), protocol, it.port())));
             }
             // The kernel lists listeners first. There may be very many connections after them.
             (Protocol::Tcp, _) => break,
@@ -85,19 +86,6 @@ fn read(protocol: Protocol, family: &str) -> Vec<Socket<IpAddr>> {
         }
     }
     sockets
-}
-
-/// Parses `0100007F:0016`. An address is written as words of 32 bits in the machine's byte order.
-fn parse_address(text: &str) -> Option<(IpAddr, u16)> {
-    let (ip, port) = text.split_once(':')?;
-    let mut bytes = Vec::new();
-    for start in (0..ip.len()).step_by(8) {
-        let word = u32::from_str_radix(ip.get(start..start + 8)?, 16).ok()?;
-        bytes.extend(word.to_ne_bytes());
-    }
-    let ipv4 = <[u8; 4]>::try_from(&*bytes).map(IpAddr::from);
-    let ip = ipv4.or_else(|_| <[u8; 16]>::try_from(&*bytes).map(IpAddr::from));
-    Some((ip.ok()?.to_canonical(), u16::from_str_radix(port, 16).ok()?))
 }
 
 #[cfg(test)]

@@ -53,7 +53,7 @@ pub(super) fn open(
     // Creates the empty watermark.
     LogStore::open(&scratch)?.close();
     remove(&scratch.log())?;
-    copy_files(&dir.log(), &scratch.log()).map_err(io_error(&scratch.log()))?;
+    copy_files(&dir.log(), &scratch.log()).map_err(Error::io(&scratch.log()))?;
     let log = match LogStore::open(&scratch) {
         Err(error) if is_damage(&error) => {
             remove(&scratch.log())?;
@@ -78,11 +78,7 @@ fn copy_files(from: &Path, to: &Path) -> std::io::Result<()> {
 
 fn remove(path: &Path) -> Result<(), Error> {
     match fs::remove_dir_all(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(io_error(path)(error)),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io(path)(error)),
         _ => Ok(()),
     }
-}
-
-fn io_error(path: &Path) -> impl FnOnce(std::io::Error) -> Error + '_ {
-    move |error| Error::Io { path: path.to_owned(), error }
 }
