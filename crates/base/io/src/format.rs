@@ -38,7 +38,7 @@ impl FormatArgs {
     }
 }
 
-fn to_yaml(document: &Value) -> Result<String> {
+pub fn to_yaml(document: &Value) -> Result<String> {
     // Each value stays on the line of its key, where scripts look for it.
     let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
     Ok(serde_saphyr::to_string_with_options(document, options)?)

@@ -58,7 +58,8 @@ fn default_projection(source: &mut Fields) {
     }
 }
 
-fn default_downward_item(item: &mut Fields) {
+/// Also applies to the `valueFrom` of an environment variable.
+pub(super) fn default_downward_item(item: &mut Fields) {
     if let Some(reference) = child_mut(item, "fieldRef") {
         default_if_empty(reference, "apiVersion", "v1");
     }

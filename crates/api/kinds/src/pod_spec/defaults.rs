@@ -103,12 +103,7 @@ fn default_env(variable: &mut Fields) {
     let Some(source) = child_mut(variable, "valueFrom") else {
         return;
     };
-    if let Some(reference) = child_mut(source, "fieldRef") {
-        default_if_empty(reference, "apiVersion", "v1");
-    }
-    if let Some(reference) = child_mut(source, "resourceFieldRef") {
-        default_if_null(reference, "divisor", "0");
-    }
+    default_volumes::default_downward_item(source);
     if let Some(reference) = child_mut(source, "fileKeyRef") {
         default_if_null(reference, "optional", false);
     }

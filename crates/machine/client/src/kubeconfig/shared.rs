@@ -132,10 +132,7 @@ pub(super) fn read(path: &Path) -> Result<Value> {
 }
 
 pub(super) fn write(path: &Path, config: &Value) -> Result<()> {
-    // Each value stays on the line of its key, where scripts look for it.
-    let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
-    let text = serde_saphyr::to_string_with_options(config, options)?;
-    files::write_private(path, text.as_bytes())
+    files::write_private(path, kontiki_io::format::to_yaml(config)?.as_bytes())
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use http::uri::PathAndQuery;
 use k8s_openapi::api::core::v1::Pod;
-use kontiki_apimachinery::names::qualified_name;
+use kontiki_apimachinery::pod::resources;
 use kontiki_apimachinery::quantity::{Format, Quantity};
 use kontiki_base::task::{TaskKind, spawn};
 use parking_lot::Mutex;
@@ -225,7 +225,7 @@ impl DevicePlugins {
         if !versions.iter().any(|version| version == VERSION) {
             return Err(Error::UnsupportedVersion(versions.join(", ")));
         }
-        if !is_extended_resource(name) {
+        if !resources::is_extended(name) {
             return Err(Error::InvalidName(name.to_owned()));
         }
         let plugin = Plugin::connect(name, socket).await?;
@@ -338,13 +338,4 @@ impl Plugin {
         let lists = client.server_streaming(request, path, ProstCodec::default());
         Ok(lists.await?.into_inner())
     }
-}
-
-/// Upstream's `IsExtendedResourceName`. The name must also be valid with the prefix that quotas
-/// give it.
-fn is_extended_resource(name: &str) -> bool {
-    let is_native = !name.contains('/') || name.contains("kubernetes.io/");
-    !is_native
-        && !name.starts_with("requests.")
-        && qualified_name(&format!("requests.{name}")).is_empty()
 }
