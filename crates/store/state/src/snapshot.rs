@@ -22,6 +22,8 @@ pub struct Snapshot {
     /// The history, by object and revision.
     pub(crate) changes: OrdMap<(Key, Revision), Arc<Change>>,
     pub(crate) revision: Revision,
+    /// Events up to and including this revision were deleted by a `Compact` command. A watch from
+    /// before gets a 410.
     pub(crate) compacted: Revision,
     pub(crate) index: LogIndex,
     pub(crate) term: Term,
@@ -35,12 +37,6 @@ impl Snapshot {
     /// The revision of the last write.
     pub fn revision(&self) -> Revision {
         self.revision
-    }
-
-    /// Events up to and including this revision were deleted by a `Compact` command. A watch from
-    /// before gets a 410.
-    pub fn compacted(&self) -> Revision {
-        self.compacted
     }
 
     /// The last applied log index.
