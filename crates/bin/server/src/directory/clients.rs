@@ -62,12 +62,26 @@ pub async fn announce(consensus: Consensus, connections: OpenConnections, addres
         let started = Instant::now();
         let clients = connections.clients_of(address.into(), MAX_CLIENTS);
         if clients != sent || started >= repeat_at {
-            let payload = Bytes::from(serde_json::to_vec(&clients).unwrap_or_default());
-            let others = consensus.members().into_iter().filter(|it| it.id != consensus.id());
-            let calls = others.map(|it| consensus.call(it.id, METHOD, payload.clone()));
-            let _ = timeout(CALL_TIMEOUT, join_all(calls)).await;
+            send(&consensus, &clients).await;
             (sent, repeat_at) = (clients, started + REPEAT_PERIOD);
         }
         sleep_until(started + PERIOD).await;
     }
+}
+
+/// Sends the clients of an address that this replica has just released. The successor may have
+/// started since the last list was sent.
+pub async fn announce_last(
+    consensus: Consensus,
+    connections: OpenConnections,
+    address: SocketAddrV4,
+) {
+    send(&consensus, &connections.clients_of(address.into(), MAX_CLIENTS)).await;
+}
+
+async fn send(consensus: &Consensus, clients: &[SocketAddr]) {
+    let payload = Bytes::from(serde_json::to_vec(clients).unwrap_or_default());
+    let others = consensus.members().into_iter().filter(|it| it.id != consensus.id());
+    let calls = others.map(|it| consensus.call(it.id, METHOD, payload.clone()));
+    let _ = timeout(CALL_TIMEOUT, join_all(calls)).await;
 }

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::clients::{HolderClients, announce};
+use super::clients::{HolderClients, announce, announce_last};
 use super::neighbours::{Neighbours, Usage};
 use super::reporter::{Candidacy, Reporter, for_pods};
 use super::{Directory, SharedAddress, Ticker};
@@ -228,5 +228,7 @@ impl Holder {
                 tracing::warn!(%error, "failed to release the virtual IP; it will expire")
             }
         }
+        let last = announce_last(self.consensus.clone(), self.connections.clone(), held.address);
+        spawn(TaskKind::Housekeeping, last);
     }
 }
