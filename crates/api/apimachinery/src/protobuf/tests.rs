@@ -298,20 +298,9 @@ fn kubectl_requests_decode_to_their_json() {
         "token-request"
     } {
         let mut printed: Value = serde_json::from_str(text).unwrap();
-        drop_nulls(&mut printed);
+        crate::json::remove_nulls(&mut printed);
         assert_eq!(decode(bytes, pod()).unwrap(), printed, "{name}");
         assert_eq!(decode(&encode(&printed).unwrap(), pod()).unwrap(), printed, "{name}");
-    }
-}
-
-fn drop_nulls(value: &mut Value) {
-    match value {
-        Value::Object(fields) => {
-            fields.retain(|_, value| !value.is_null());
-            fields.values_mut().for_each(drop_nulls);
-        }
-        Value::Array(items) => items.iter_mut().for_each(drop_nulls),
-        _ => {}
     }
 }
 
