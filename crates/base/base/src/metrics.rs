@@ -227,6 +227,28 @@ families! {
         "Seats that a priority level never lends.",
     flow_upper Metric::gauge "apiserver_flowcontrol_upper_limit_seats" ["priority_level"]
         "Most seats that a priority level may use, including borrowed ones.",
+    proxy_requests Metric::counter "kontiki_proxy_requests_total" ["kind", "namespace", "name", "code"]
+        "Requests that a node's proxy has answered, by their Ingress or route and their status code.",
+    proxy_request_duration Histogram::request "kontiki_proxy_request_duration_seconds" ["kind", "namespace", "name"]
+        "Time from a request's headers to the end of its response.",
+    proxy_errors Metric::counter "kontiki_proxy_errors_total" ["kind", "namespace", "name", "cause"]
+        "Responses with a status code of 500 or more, and failed TCP and UDP sessions, by their cause.",
+    proxy_connections Metric::gauge "kontiki_proxy_connections" ["protocol"]
+        "Client connections and UDP sessions that are open.",
+    proxy_connections_refused Metric::counter "kontiki_proxy_connections_refused_total" ["reason"]
+        "Client connections that were closed before their first request.",
+    proxy_access_log_dropped Metric::counter "kontiki_proxy_access_log_dropped_total" []
+        "Lines that were dropped because the access log did not keep up.",
+    dns_responses Metric::counter "kontiki_dns_responses_total" ["source", "rcode"]
+        "Responses of a node's DNS server, by where the answer came from and its response code.",
+    dns_forward_duration Histogram::latency "kontiki_dns_forward_duration_seconds" []
+        "Time until a forwarded query was answered or given up.",
+    dns_refused Metric::counter "kontiki_dns_refused_total" ["reason"]
+        "Queries and connections that a node's DNS server turned away because of a limit.",
+    held_addresses Metric::gauge "kontiki_held_addresses" ["family"]
+        "Addresses of the pool that this node holds.",
+    certificate_orders Metric::counter "kontiki_certificate_orders_total" ["result"]
+        "Attempts to obtain a certificate for an Ingress or a Gateway.",
 }
 
 macro_rules! catalog {

@@ -175,6 +175,12 @@ known_resources! {
     GATEWAY_CLASSES = "gatewayclasses.gateway.networking.k8s.io";
     GATEWAYS = "gateways.gateway.networking.k8s.io";
     HTTP_ROUTES = "httproutes.gateway.networking.k8s.io";
+    GRPC_ROUTES = "grpcroutes.gateway.networking.k8s.io";
+    TLS_ROUTES = "tlsroutes.gateway.networking.k8s.io";
+    TCP_ROUTES = "tcproutes.gateway.networking.k8s.io";
+    UDP_ROUTES = "udproutes.gateway.networking.k8s.io";
+    LISTENER_SETS = "listenersets.gateway.networking.k8s.io";
+    BACKEND_TLS_POLICIES = "backendtlspolicies.gateway.networking.k8s.io";
     REFERENCE_GRANTS = "referencegrants.gateway.networking.k8s.io";
     INGRESS_CLASSES = "ingressclasses.networking.k8s.io";
     INGRESSES = "ingresses.networking.k8s.io";
@@ -217,6 +223,8 @@ known_resources! {
     INGRESS_ROUTES = "routes.ingress";
     /// Never stored: the routing table's certificates in an agent's assignments.
     INGRESS_CERTIFICATES = "certificates.ingress";
+    /// Never stored: the cluster-wide settings in an agent's assignments.
+    NODE_SETTINGS = "settings.kontiki";
 }
 
 /// All resources of the core group, in discovery order. A test compares them with the kinds.
