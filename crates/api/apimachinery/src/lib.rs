@@ -5,13 +5,14 @@
 //! - Objects of any kind: [`meta`], [`json`], [`schema`], [`protobuf`], [`size`].
 //! - Validation: [`field_error`], [`field_path`], [`names`], [`conditions`], [`messages`].
 //! - Rules that several components share: [`pod`], [`scheduling`], [`volumes`], [`network_policy`],
-//!   [`request_info`], [`devices`], [`certificates`], [`version`].
+//!   [`request_info`], [`devices`], [`certificates`], [`cluster_settings`], [`version`].
 //!
 //! Not here: defaulting and validation of individual kinds (`kontiki-kinds`), I/O, clocks, the
 //! store.
 
 pub mod certificates;
 pub mod cluster_network;
+pub mod cluster_settings;
 pub mod conditions;
 pub mod decoders;
 pub mod devices;

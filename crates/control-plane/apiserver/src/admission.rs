@@ -28,6 +28,7 @@ mod certificates;
 mod chain;
 mod claim_resize;
 mod clients;
+mod cluster_settings;
 mod components;
 mod expressions;
 mod external_ips;

@@ -5,9 +5,9 @@ use kontiki_registry::LazyObject;
 use serde_json::Value;
 
 use super::{
-    Effects, Operation, Phase, Plugin, Request, certificates, claim_resize, external_ips,
-    limit_ranger, network_limits, pod_security, pod_topology_labels, policies, resource_quota,
-    route_warnings, service_account, storage_in_use, trace_context, webhooks,
+    Effects, Operation, Phase, Plugin, Request, certificates, claim_resize, cluster_settings,
+    external_ips, limit_ranger, network_limits, pod_security, pod_topology_labels, policies,
+    resource_quota, route_warnings, service_account, storage_in_use, trace_context, webhooks,
 };
 use crate::request::{Context, Target, WriteOptions};
 use crate::server::ApiServer;
@@ -18,6 +18,7 @@ use crate::server::ApiServer;
 static PLUGINS: &[(&str, &dyn Plugin)] = &[
     ("TraceContext", &trace_context::TraceContext),
     ("NetworkLimits", &network_limits::NetworkLimits),
+    ("ClusterSettings", &cluster_settings::ValidateClusterSettings),
     ("RouteWarnings", &route_warnings::RouteWarnings),
     ("PolicyParamAccess", &policies::ParamAccess),
     ("LimitRanger", &limit_ranger::LimitRanger),

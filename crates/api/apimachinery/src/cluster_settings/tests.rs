@@ -1,0 +1,68 @@
+//! Tests of the parsers of the cluster-wide settings.
+
+use super::*;
+
+fn parse(key: &str, text: &str) -> Result<ClusterSettings, String> {
+    let data = BTreeMap::from([(key.to_owned(), text.to_owned())]);
+    match ClusterSettings::parse(&data) {
+        (settings, errors) if errors.is_empty() => Ok(settings),
+        (settings, errors) => {
+            assert_eq!(settings, ClusterSettings::default());
+            Err(errors[0].1.to_string())
+        }
+    }
+}
+
+#[test]
+fn pool_gives_out_its_ranges_in_order_by_family() {
+    let text = "10.0.0.9, 10.0.0.4/31 # office\nfd00::/64 10.0.0.1 - 10.0.0.2";
+    let pool = parse("address-pool", text).unwrap().address_pool;
+    let first = |is_ipv6, n| pool.addresses(is_ipv6).take(n).map(|it| it.to_string());
+    let expected = ["10.0.0.9", "10.0.0.4", "10.0.0.5", "10.0.0.1", "10.0.0.2"];
+    assert_eq!(first(false, 9).collect::<Vec<_>>(), expected);
+    assert_eq!(first(true, 2).collect::<Vec<_>>(), ["fd00::", "fd00::1"]);
+    assert!(pool.contains("fd00::ffff".parse().unwrap()));
+    assert!(!pool.contains("10.0.0.3".parse().unwrap()));
+    assert!(!pool.has_one_address(false) && !pool.has_one_address(true));
+    let single = parse("address-pool", "10.0.0.9 10.0.0.9/32").unwrap().address_pool;
+    assert!(single.has_one_address(false) && !single.has_one_address(true));
+}
+
+#[test]
+fn file_with_a_bom_and_crlf_reads_like_a_clean_one() {
+    let clean = parse("dns-hosts", "10.0.0.1 nas.home nas\nfd00::1 nas.home").unwrap();
+    let saved = "\u{feff}# hosts\r\n10.0.0.1\tNAS.home. nas\r\n\r\nfd00::1 nas.home\r\n";
+    assert_eq!(parse("dns-hosts", saved).unwrap(), clean);
+    assert_eq!(clean.dns_hosts["nas.home"].len(), 2);
+}
+
+#[test]
+fn stub_servers_default_to_port_53() {
+    let settings = parse("dns-stub-domains", "corp 10.0.0.1, [fd00::1]:5353").unwrap();
+    let servers = settings.dns_stub_domains["corp"].iter().map(ToString::to_string);
+    assert_eq!(servers.collect::<Vec<_>>(), ["10.0.0.1:53", "[fd00::1]:5353"]);
+}
+
+#[test]
+fn invalid_value_keeps_the_default_and_names_the_cause() {
+    for (key, text, expected) in [
+        ("adress-pool", "10.0.0.1", "unknown key: expected one of access-log,"),
+        ("address-pool", "10.0.0.9-10.0.0.1", "a range FIRST-LAST"),
+        ("address-pool", "10.0.0.1-fd00::1", "a range FIRST-LAST"),
+        ("address-pool", "10.0.0.100/24", "begins at its first address"),
+        ("address-pool", "127.0.0.2", "neither loopback nor link-local"),
+        ("certificate-issuer", "http://ca.test/dir", "the https:// URL"),
+        ("acme-email", "a@b.test,c@d.test", "one e-mail address"),
+        ("acme-ca-bundle", "-----BEGIN PRIVATE KEY-----", "\"...\": expected certificates"),
+        ("disable", "ingress traefik", "\"traefik\": expected load-balancer"),
+        ("dns-hosts", "nas.home 10.0.0.1", "\"nas.home\": expected an IP address"),
+        ("dns-stub-domains", "corp", "a domain and the addresses"),
+        ("reserved-hosts", "shop.test Blue", "the name of a namespace"),
+        ("node-monitor-grace-period", "5s", "from 15s to 1h"),
+        ("default-unreachable-toleration-seconds", "-1", "a number of seconds"),
+        ("access-log", "yes", "true or false"),
+    ] {
+        let error = parse(key, text).unwrap_err();
+        assert!(error.contains(expected), "{key}: {error}");
+    }
+}

@@ -1,0 +1,29 @@
+//! Reads the cluster-wide settings from a snapshot.
+
+use std::convert::Infallible;
+use std::sync::{Arc, LazyLock};
+
+use k8s_openapi::api::core::v1::ConfigMap;
+use kontiki_apimachinery::cluster_settings::{ClusterSettings, NAME, NAMESPACE};
+use kontiki_base::resources::CONFIG_MAPS;
+use kontiki_state::{Key, Object, Snapshot};
+
+static DEFAULTS: LazyLock<Arc<ClusterSettings>> = LazyLock::new(Arc::default);
+
+/// The settings, which are parsed once for each revision of their ConfigMap.
+pub fn cluster_settings(snapshot: &Snapshot) -> Arc<ClusterSettings> {
+    let Some(object) = snapshot.find(CONFIG_MAPS, NAMESPACE, NAME) else {
+        return Arc::clone(&DEFAULTS);
+    };
+    let Ok(settings) = object.project(|object: &Object| {
+        // A ConfigMap that cannot be decoded has no usable key.
+        let data = object.typed::<ConfigMap>().ok().and_then(|it| it.data.clone());
+        Ok::<_, Infallible>(ClusterSettings::parse(&data.unwrap_or_default()).0)
+    });
+    settings
+}
+
+/// Whether a key is that of the settings' ConfigMap.
+pub fn is_cluster_settings(key: &Key) -> bool {
+    key.resource == *CONFIG_MAPS && &*key.namespace == NAMESPACE && &*key.name == NAME
+}
