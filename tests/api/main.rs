@@ -3,5 +3,6 @@
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod client;
+mod headers;
 mod hostile;
 mod server;

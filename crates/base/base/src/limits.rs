@@ -11,6 +11,16 @@ const MIB: usize = 1024 * KIB;
 pub const OBJECT_BYTES: usize = 1536 * KIB;
 /// Largest request body, in bytes (kube-apiserver's `MaxRequestBodyBytes`).
 pub const REQUEST_BYTES: usize = 3 * MIB;
+/// Headers of a request to the API. Impersonation takes one for each group, and Active Directory
+/// allows a user 1,015 groups. hyper allocates 64 bytes for each possible header whenever it parses
+/// an HTTP/1 request, so a higher limit would slow down all of them.
+pub const REQUEST_HEADERS: usize = 2048;
+/// Headers of a response from a replica, a pod or an extension. Each warning is a header. At this
+/// limit, hyper's two arrays of headers still come from jemalloc's per-thread cache.
+pub const RESPONSE_HEADERS: usize = 1024;
+/// Bytes of the URL and the headers of such a request or response. An HTTP/1 connection also
+/// buffers this much of a body.
+pub const HEADER_BYTES: usize = 512 * KIB;
 /// Once a log entry has this size in bytes, no further proposals are added to it.
 pub const ENTRY_SOFT_BYTES: usize = MIB;
 /// Largest single proposal, in bytes: a transaction of a few objects.
@@ -124,6 +134,8 @@ pub const OUTBOUND_IDLE_CONNECTIONS: usize = 64;
 /// Longest wait for a connection to an extension, its TLS handshake included.
 pub const OUTBOUND_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
+// A `HeaderMap` with 6,554 or more names can panic if many of their hashes collide.
+const _: () = assert!(REQUEST_HEADERS < 6000 && RESPONSE_HEADERS < 6000);
 const _: () = assert!(OBJECT_BYTES < WEBHOOK_REPLY_BYTES);
 const _: () = assert!(OBJECT_BYTES < REQUEST_BYTES);
 const _: () = assert!(REQUEST_BYTES < PROPOSAL_BYTES);

@@ -21,7 +21,9 @@ use kontiki_apiserver::ApiServer;
 use kontiki_apiserver::authn::revocation::{CHANGES_PATH, TrackedIo};
 use kontiki_apiserver::authn::{PeerCert, user_of_cert};
 use kontiki_apiserver::watch::relay::GatewayContinuesWatch;
-use kontiki_base::limits::{GATEWAY_STREAM_BYTES, HANDSHAKE_TIMEOUT, RPC_MESSAGE_BYTES};
+use kontiki_base::limits::{
+    GATEWAY_STREAM_BYTES, HANDSHAKE_TIMEOUT, HEADER_BYTES, REQUEST_HEADERS, RPC_MESSAGE_BYTES,
+};
 use kontiki_base::status::{Reason, Status};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_proto::api as proto;
@@ -154,6 +156,8 @@ async fn serve(io: TrackedIo<DuplexStream>, api: ApiServer, rest: Router, client
         .keep_alive(false)
         .timer(TokioTimer::new())
         .header_read_timeout(HANDSHAKE_TIMEOUT)
+        .max_headers(REQUEST_HEADERS)
+        .max_buf_size(HEADER_BYTES)
         .serve_connection(TokioIo::new(io), service)
         .with_upgrades();
     if let Err(error) = connection.await {
@@ -236,5 +240,28 @@ impl GatewayService for Service {
             ca_pem: identity.ca_pem,
             server_endpoints: identity.server_endpoints,
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_apiserver::testing;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn forwarded_request_may_have_as_many_headers_as_a_direct_one() {
+        let rest = Router::new()
+            .fallback(|headers: http::HeaderMap| async move { headers.len().to_string() });
+        let header = format!("impersonate-group: {}\r\n", "g".repeat(200));
+        let request = format!("GET / HTTP/1.1\r\n{}\r\n", header.repeat(REQUEST_HEADERS));
+        let (mut gateway_io, replica_io) = tokio::io::duplex(HEADER_BYTES);
+        gateway_io.write_all(request.as_bytes()).await.unwrap();
+        let client = Client { cert: None, peer: None, takes_over: false };
+        serve(TrackedIo::new(replica_io), testing::server().await, rest, client).await;
+        let mut response = String::new();
+        gateway_io.read_to_string(&mut response).await.unwrap();
+        assert!(response.ends_with(&format!("\r\n\r\n{REQUEST_HEADERS}")), "{response}");
     }
 }

@@ -28,8 +28,8 @@ use kontiki_apiserver::authn::PeerCert;
 use kontiki_apiserver::authn::revocation::TrackedIo;
 use kontiki_base::guarded_io::GuardedIo;
 use kontiki_base::limits::{
-    CONNECTION_WINDOW_BYTES, HANDSHAKE_TIMEOUT, STREAM_WINDOW_BYTES, STREAMS_PER_CONNECTION,
-    TUNNEL_FRAME_BYTES,
+    CONNECTION_WINDOW_BYTES, HANDSHAKE_TIMEOUT, HEADER_BYTES, REQUEST_HEADERS, STREAM_WINDOW_BYTES,
+    STREAMS_PER_CONNECTION, TUNNEL_FRAME_BYTES,
 };
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_failover::SessionActivity;
@@ -168,12 +168,18 @@ fn is_connection_error(error: &std::io::Error) -> bool {
 
 fn http_builder() -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(IDLE_TIMEOUT)
+        .max_headers(REQUEST_HEADERS)
+        .max_buf_size(HEADER_BYTES);
     builder
         .http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+        .max_header_list_size(HEADER_BYTES as u32)
         .max_concurrent_streams(STREAMS_PER_CONNECTION)
         .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
         .max_send_buf_size(STREAM_SEND_BYTES)

@@ -17,8 +17,6 @@ const AUTHENTICATION: &str = "authentication.k8s.io";
 const ANONYMOUS: &str = "system:anonymous";
 const AUTHENTICATED: &str = "system:authenticated";
 const UNAUTHENTICATED: &str = "system:unauthenticated";
-/// Maximum number of groups and extra values in one request. Each one costs an authorization check.
-const MAX_VALUES: usize = 256;
 
 /// The user that a request wants to impersonate.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -31,10 +29,11 @@ pub struct Impersonation {
 
 impl Impersonation {
     /// Parses HTTP headers or gRPC metadata. Returns `None` if there are no impersonation headers.
+    /// Each value costs an authorization check; `limits::REQUEST_HEADERS` limits their number.
     pub fn read<'a>(
         fields: impl Iterator<Item = (&'a str, &'a [u8])>,
     ) -> Result<Option<Self>, Status> {
-        let (mut parsed, mut n_values) = (Self::default(), 0);
+        let mut parsed = Self::default();
         for (name, value) in fields {
             let prefix = name.get(..PREFIX.len());
             if !prefix.is_some_and(|prefix| prefix.eq_ignore_ascii_case(PREFIX)) {
@@ -55,11 +54,6 @@ impl Impersonation {
                     };
                     parsed.extra.entry(unescaped(key)).or_default().push(value.to_owned());
                 }
-            }
-            n_values += 1;
-            if n_values > MAX_VALUES {
-                let message = format!("more than {MAX_VALUES} values to impersonate");
-                return Err(Status::bad_request(message));
             }
         }
         match parsed {
@@ -145,8 +139,6 @@ mod tests {
         assert_eq!((found.user.as_str(), found.groups.len()), ("jane", 2));
         assert_eq!(found.extra["example.com/scopes"], ["s"]);
         assert!(read(&[("impersonate-group", "a")]).is_err());
-        let many = vec![("impersonate-group", "a"); MAX_VALUES + 1];
-        assert!(read(&many).is_err());
         let not_utf8: &[u8] = &[0xff];
         assert!(Impersonation::read([("impersonate-user", not_utf8)].into_iter()).is_err());
     }

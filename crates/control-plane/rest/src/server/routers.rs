@@ -3,9 +3,12 @@
 use axum::Router;
 use axum::extract::Request;
 use axum::middleware::from_fn;
+use http::StatusCode;
 use kontiki_apiserver::authn::revocation::OpenConnections;
+use kontiki_base::limits::REQUEST_HEADERS;
 
 use crate::encoding::codec;
+use crate::encoding::respond::{self, Response};
 use crate::handlers::layers;
 
 /// The APIs that are served on one port: REST, and optionally gRPC.
@@ -13,12 +16,14 @@ use crate::handlers::layers;
 pub struct Routers {
     rest: Router,
     grpc: Option<Router>,
+    too_many_headers: Router,
     pub(crate) connections: OpenConnections,
 }
 
 impl From<Router> for Routers {
     fn from(rest: Router) -> Self {
-        Self { rest, grpc: None, connections: OpenConnections::default() }
+        let too_many_headers = Router::new().fallback(reject_too_many_headers);
+        Self { rest, grpc: None, too_many_headers, connections: OpenConnections::default() }
     }
 }
 
@@ -38,9 +43,18 @@ impl Routers {
 
     /// Selects the router by `Content-Type`, regardless of the path.
     pub(crate) fn select(&self, request: &Request) -> &Router {
+        // hyper limits only the size of HTTP/2 headers, not their number.
+        if request.headers().len() > REQUEST_HEADERS {
+            return &self.too_many_headers;
+        }
         match &self.grpc {
             Some(grpc) if codec::is_grpc(request.headers()) => grpc,
             _ => &self.rest,
         }
     }
+}
+
+async fn reject_too_many_headers() -> Response {
+    let message = format!("the request has more than {REQUEST_HEADERS} headers\n");
+    respond::text(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, message)
 }
