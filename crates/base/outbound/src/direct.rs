@@ -10,7 +10,7 @@ use http::header::{HOST, HeaderValue, PROXY_AUTHORIZATION, USER_AGENT};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{self, SendRequest};
+use hyper::client::conn::http1::SendRequest;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::SocksV5;
 use hyper_util::rt::TokioIo;
@@ -24,7 +24,7 @@ use tower::ServiceExt as _;
 use url::{Position, Url};
 
 use crate::proxy::Proxy;
-use crate::{Error, Proxies, Trust, with_cause};
+use crate::{Error, Proxies, Trust, http1_builder, with_cause};
 
 /// The default port of SOCKS. The `url` crate knows the default ports of the other schemes.
 const SOCKS_PORT: u16 = 1080;
@@ -152,7 +152,7 @@ async fn secure(stream: Box<dyn Io>, url: &Url, trust: &Trust) -> Result<Box<dyn
 }
 
 async fn handshake(stream: Box<dyn Io>) -> Result<SendRequest<Full<Bytes>>, Error> {
-    let opened = http1::handshake(TokioIo::new(stream)).await;
+    let opened = http1_builder().handshake(TokioIo::new(stream)).await;
     let (sender, connection) = opened.map_err(|error| with_cause(&error))?;
     spawn(TaskKind::Connection, async move {
         // The request reports the errors of its connection.

@@ -17,6 +17,8 @@ use std::fmt;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use kontiki_base::limits::{HEADER_BYTES, RESPONSE_HEADERS};
 
 pub use self::insecure::insecure_client_config;
 pub use self::proxy::Proxies;
@@ -61,6 +63,18 @@ impl std::error::Error for Error {}
 /// The value of an environment variable, unless it is blank.
 pub fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|it| !it.trim().is_empty())
+}
+
+/// The settings of outgoing HTTP/1 connections. Like Go's client, they tolerate folded header lines
+/// and a space before a header's colon. hyper removes both, so neither is forwarded.
+pub fn http1_builder() -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder
+        .max_headers(RESPONSE_HEADERS)
+        .max_buf_size(HEADER_BYTES)
+        .allow_obsolete_multiline_headers_in_responses(true)
+        .allow_spaces_after_header_name_in_responses(true);
+    builder
 }
 
 /// Converts an error, and includes its source in the message.

@@ -8,9 +8,9 @@ use http::header::{
     CONNECTION, HeaderMap, HeaderName, HeaderValue, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
 };
 use hyper::body::Incoming;
-use hyper::client::conn::http1;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use kontiki_apiserver::extensions::outbound::http1_builder;
 use kontiki_base::task::{TaskKind, spawn};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 
@@ -51,7 +51,7 @@ pub async fn send_http1(
     request: http::Request<Body>,
     task: TaskKind,
 ) -> hyper::Result<http::Response<Incoming>> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(io)).await?;
+    let (mut sender, connection) = http1_builder().handshake(TokioIo::new(io)).await?;
     spawn(task, async move {
         // Errors also surface when the response or its body is read.
         let _ = connection.with_upgrades().await;
@@ -82,4 +82,40 @@ pub fn splice(client: Option<OnUpgrade>, server: OnUpgrade, guard: impl Send + '
             }
         }
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_base::limits::RESPONSE_HEADERS;
+    use tokio::io::AsyncReadExt as _;
+
+    use super::*;
+
+    /// The headers that are read from a server that responds with these header lines.
+    async fn receive(lines: &str) -> hyper::Result<HeaderMap> {
+        let response = format!("HTTP/1.1 204 No Content\r\n{lines}\r\n");
+        let (client, mut server) = tokio::io::duplex(1 << 20);
+        let respond = async {
+            server.read_u8().await.unwrap();
+            server.write_all(response.as_bytes()).await.unwrap();
+        };
+        let request = send_http1(client, http::Request::new(Body::empty()), TaskKind::Connection);
+        let (response, ()) = tokio::join!(request, respond);
+        Ok(response?.into_parts().0.headers)
+    }
+
+    #[tokio::test]
+    async fn responses_may_have_many_headers() {
+        let warning = "warning: 299 - \"unknown field\"\r\n";
+        let headers = receive(&warning.repeat(RESPONSE_HEADERS)).await.unwrap();
+        assert_eq!(headers.len(), RESPONSE_HEADERS);
+        assert!(receive(&warning.repeat(RESPONSE_HEADERS + 1)).await.unwrap_err().is_parse());
+    }
+
+    #[tokio::test]
+    async fn obsolete_header_syntax_is_normalized() {
+        let headers = receive("folded: a\r\n b\r\nspaced : c\r\n").await.unwrap();
+        assert_eq!(headers["folded"], "a b");
+        assert_eq!(headers["spaced"], "c");
+    }
 }

@@ -34,7 +34,7 @@ mod through_nodes;
 
 pub use dial::{Address, Dialer, Direct, Io};
 pub(crate) use guard::is_forbidden;
-pub use kontiki_outbound::{Error, Identity, Trust, read_body};
+pub use kontiki_outbound::{Error, Identity, Trust, http1_builder, read_body};
 pub(crate) use peer::parse_ca_bundle;
 pub use peer::{Destination, Peer};
 use pool::Pool;

@@ -22,6 +22,8 @@ use tokio_rustls::TlsAcceptor;
 use super::*;
 
 const POLICIES: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies";
+/// The warnings in each response of the echo server: more headers than hyper accepts by default.
+const ECHO_WARNINGS: usize = 150;
 
 /// A policy that validates new ConfigMaps.
 fn policy(validation: Value) -> Value {
@@ -145,7 +147,10 @@ async fn echo_request(
         "kind": "APIResourceList", "method": request.method().as_str(), "path": request.uri().to_string(), "user": user,
         "resources": [{"name": "nodes", "singularName": "", "namespaced": false, "kind": "NodeMetrics", "verbs": ["get"]}],
     });
-    let response = http::Response::builder().header("content-type", JSON);
+    let mut response = http::Response::builder().header("content-type", JSON);
+    for idx in 0..ECHO_WARNINGS {
+        response = response.header("warning", format!("299 - \"{idx}\""));
+    }
     response.body(body.to_string().into())
 }
 
@@ -186,6 +191,7 @@ async fn requests_are_proxied_to_aggregated_servers_as_the_user() {
     assert_eq!(response.json()["path"], path);
     assert_eq!(response.json()["method"], "GET");
     assert_eq!(response.json()["user"], "kubernetes-admin");
+    assert_eq!(response.headers.get_all("warning").iter().count(), ECHO_WARNINGS);
     let rejected = client.call(as_jane("GET", path)).await;
     assert_eq!(rejected.code, 403);
     assert_eq!(

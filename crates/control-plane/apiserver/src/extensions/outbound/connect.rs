@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use http::{Request, Response};
 use hyper::body::{Body as _, Incoming};
-use hyper::client::conn::http1::{self, SendRequest};
+use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
 use kontiki_base::limits;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_outbound::with_cause;
+use kontiki_outbound::{http1_builder, with_cause};
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
@@ -51,7 +51,8 @@ impl Client {
             })?;
             let stream = TlsConnector::from(config).connect(name, stream).await;
             let stream = stream.map_err(|error| Error::Unreachable(format!("tls: {error}")))?;
-            http1::handshake(TokioIo::new(stream)).await.map_err(|error| with_cause(&error))
+            let handshake = http1_builder().handshake(TokioIo::new(stream));
+            handshake.await.map_err(|error| with_cause(&error))
         };
         let opened = tokio::time::timeout(limits::OUTBOUND_CONNECT_TIMEOUT, opening).await;
         let (sender, connection) = opened.unwrap_or(Err(Error::Timeout))?;
