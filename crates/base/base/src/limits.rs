@@ -76,9 +76,9 @@ pub const CERTIFIED_CONNECTIONS: usize = SESSIONS + TUNNELS;
 pub const RESERVED_FILES: usize = 2 * KIB;
 /// Concurrent HTTP/2 streams of one connection.
 pub const STREAMS_PER_CONNECTION: u32 = 256;
-/// Flow-control window of an HTTP/2 connection, in bytes. h2 also closes a connection if small
-/// unread frames add up to half of this, counting each as 256 bytes. With the protocol's default of
-/// 64 KiB, 128 heartbeats that arrive while the processor is busy would be enough.
+/// Flow-control window of an agent's HTTP/2 connection, in bytes. h2 also closes a connection if
+/// small unread frames add up to half of this, counting each as 256 bytes. With the protocol's
+/// default of 64 KiB, 128 messages that arrive while the processor is busy would be enough.
 pub const CONNECTION_WINDOW_BYTES: u32 = MIB as u32;
 /// Flow-control window of one HTTP/2 stream, in bytes.
 pub const STREAM_WINDOW_BYTES: u32 = 512 * KIB as u32;

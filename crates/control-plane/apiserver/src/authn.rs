@@ -188,6 +188,7 @@ mod tests {
         let ann = user_of_cert(&cert, crate::testing::NOW_UNIX_MS).unwrap();
         assert_eq!(ann.name, "ann");
         assert_eq!(ann.groups, ["dev"]);
+        assert!(cert.is_in("dev") && !cert.is_in("ann"));
         assert_eq!(user_of_cert(&cert, 0), None);
         let PeerCert(malformed) = PeerCert::new(Bytes::from_static(b"x"));
         assert_eq!(user_of_cert(&malformed, crate::testing::NOW_UNIX_MS), None);

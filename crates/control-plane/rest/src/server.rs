@@ -24,12 +24,13 @@ use futures::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
+use kontiki_apimachinery::certificates::GATEWAYS;
 use kontiki_apiserver::authn::PeerCert;
 use kontiki_apiserver::authn::revocation::TrackedIo;
 use kontiki_base::guarded_io::GuardedIo;
 use kontiki_base::limits::{
-    CONNECTION_WINDOW_BYTES, HANDSHAKE_TIMEOUT, HEADER_BYTES, REQUEST_HEADERS, STREAM_WINDOW_BYTES,
-    STREAMS_PER_CONNECTION, TUNNEL_FRAME_BYTES,
+    HANDSHAKE_TIMEOUT, HEADER_BYTES, REQUEST_HEADERS, STREAM_WINDOW_BYTES, STREAMS_PER_CONNECTION,
+    TUNNEL_FRAME_BYTES,
 };
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_failover::SessionActivity;
@@ -64,6 +65,14 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How many streams a client may reset before they are accepted (protection against rapid reset,
 /// CVE-2023-44487).
 const MAX_PENDING_RESETS: usize = 64;
+/// The same for a gateway: four times its streams, which Go's server allows every client.
+const MAX_PENDING_GATEWAY_RESETS: usize = 4 * STREAMS_PER_CONNECTION as usize;
+/// How many protocol errors on single streams a connection may have in its lifetime (protection
+/// against reset floods, CVE-2019-9514).
+const MAX_STREAM_ERRORS: usize = 1024;
+/// Bytes of unread request bodies on one HTTP/2 connection; kube-apiserver allows 25 MiB. Requests
+/// that wait in flow control or for a pod must leave room for the bodies of the others.
+const CONNECTION_WINDOW_BYTES: u32 = 64 * STREAM_WINDOW_BYTES;
 /// The send buffer of one HTTP/2 stream.
 const STREAM_SEND_BYTES: usize = 256 * 1024;
 
@@ -81,6 +90,7 @@ pub struct ListenerState {
 struct Shared {
     acceptor: TlsAcceptor,
     builder: Builder<TokioExecutor>,
+    gateway_builder: Builder<TokioExecutor>,
     routers: Routers,
     state: ListenerState,
     /// True while the process is unavailable or shutting down.
@@ -114,8 +124,15 @@ async fn accept(
     let mut unavailable = state.unavailable.clone();
     let (drain, draining) = watch::channel(*unavailable.borrow_and_update());
     let (stop, stopping) = watch::channel(false);
-    let shared =
-        Arc::new(Shared { acceptor, builder: http_builder(), routers, state, draining, stopping });
+    let shared = Arc::new(Shared {
+        acceptor,
+        builder: http_builder(),
+        gateway_builder: gateway_http_builder(),
+        routers,
+        state,
+        draining,
+        stopping,
+    });
     // Each connection holds a receiver, so the sender also detects when all of them have ended.
     let (abort, aborted) = watch::channel(());
     loop {
@@ -182,10 +199,24 @@ fn http_builder() -> Builder<TokioExecutor> {
         .max_header_list_size(HEADER_BYTES as u32)
         .max_concurrent_streams(STREAMS_PER_CONNECTION)
         .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
+        .max_local_error_reset_streams(MAX_STREAM_ERRORS)
         .max_send_buf_size(STREAM_SEND_BYTES)
         .max_frame_size(TUNNEL_FRAME_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .initial_stream_window_size(STREAM_WINDOW_BYTES);
+    builder
+}
+
+/// The settings for a gateway, whose connection carries the requests of many clients. None of them
+/// may stall or close it: all streams can fill their windows, or be cancelled, at once. Stream
+/// errors are not limited, because h2 also counts frames that arrive after a stream's reset.
+fn gateway_http_builder() -> Builder<TokioExecutor> {
+    let mut builder = http_builder();
+    builder
+        .http2()
+        .initial_connection_window_size(STREAMS_PER_CONNECTION * STREAM_WINDOW_BYTES)
+        .max_pending_accept_reset_streams(MAX_PENDING_GATEWAY_RESETS)
+        .max_local_error_reset_streams(None);
     builder
 }
 
@@ -222,6 +253,7 @@ async fn serve_connection(
     if let Some(cert) = &cert {
         stream.get_mut().0.track(&routers.connections, cert.clone());
     }
+    let builder = shared.builder_for(cert.as_ref());
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice());
     let activity = SessionActivity::default();
     let io = GuardedIo::new(CoalescingWriter::new(stream, is_http2, activity.clone()));
@@ -244,7 +276,7 @@ async fn serve_connection(
             .oneshot(request)
             .map_ok(|response| end_on_shutdown(response, draining))
     });
-    let connection = shared.builder.serve_connection_with_upgrades(TokioIo::new(io), service);
+    let connection = builder.serve_connection_with_upgrades(TokioIo::new(io), service);
     let mut connection = std::pin::pin!(connection);
     let result = tokio::select! {
     result = &mut connection => result,
@@ -259,6 +291,13 @@ async fn serve_connection(
 }
 
 impl Shared {
+    fn builder_for(&self, cert: Option<&PeerCert>) -> &Builder<TokioExecutor> {
+        match cert {
+            Some(PeerCert(cert)) if cert.is_in(GATEWAYS) => &self.gateway_builder,
+            _ => &self.builder,
+        }
+    }
+
     /// Completes when a connection that is opened now should stop accepting requests.
     async fn close_signal(&self) {
         let (mut draining, mut stopping) = (self.draining.clone(), self.stopping.clone());

@@ -63,6 +63,11 @@ impl ClientCert {
         Some(&self.subject.as_ref()?.user.name)
     }
 
+    /// Whether the subject is a member of a group.
+    pub fn is_in(&self, group: &str) -> bool {
+        self.subject.as_ref().is_some_and(|subject| subject.user.is_in(group))
+    }
+
     /// The [`key_fingerprint`] of the certificate's key.
     pub fn key_fingerprint(&self) -> Option<&str> {
         Some(&self.subject.as_ref()?.issuance.key)

@@ -132,6 +132,9 @@ fn configure(endpoint: Endpoint) -> Endpoint {
         .connect_timeout(CONNECT_TIMEOUT)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        // h2 counts each frame that arrives late for a cancelled stream, and by default closes the
+        // connection of all clients after 1,024 of them.
+        .http2_max_local_error_reset_streams(None)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)

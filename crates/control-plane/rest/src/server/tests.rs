@@ -12,6 +12,8 @@ use super::*;
 use crate::server::graceful_shutdown::LongRunning;
 use crate::tls::{ClientCerts, ServerCert, server_config};
 
+mod shared_connections;
+
 struct Pki {
     ca: rcgen::Certificate,
     issuer: rcgen::Issuer<'static, rcgen::KeyPair>,
