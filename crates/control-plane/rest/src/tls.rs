@@ -16,7 +16,7 @@ use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::server::{ClientHello, ResolvesServerCert, StoresServerSessions, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use rustls::{
     DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
@@ -204,6 +204,32 @@ pub(crate) async fn linger(stream: impl AsyncRead + Unpin) {
     let _ = tokio::time::timeout(LINGER, tokio::io::copy(&mut unread, &mut sink)).await;
 }
 
+/// Lets no TLS session be resumed, because rustls would not verify its client certificate again,
+/// whose CA may have been retired since. client-go never resumes sessions.
+///
+/// A TLS 1.3 client still gets a ticket, which carries the ACK of its last handshake message.
+/// Otherwise Nagle's algorithm could hold back its first request until a delayed ACK.
+#[derive(Debug)]
+struct NoResumption;
+
+impl StoresServerSessions for NoResumption {
+    fn put(&self, _: Vec<u8>, _: Vec<u8>) -> bool {
+        true
+    }
+
+    fn get(&self, _: &[u8]) -> Option<Vec<u8>> {
+        None
+    }
+
+    fn take(&self, _: &[u8]) -> Option<Vec<u8>> {
+        None
+    }
+
+    fn can_cache(&self) -> bool {
+        false
+    }
+}
+
 /// The rustls configuration of the public port.
 pub fn server_config(cert: Arc<ServerCert>, clients: ClientCerts) -> Result<ServerConfig, Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -212,6 +238,8 @@ pub fn server_config(cert: Arc<ServerCert>, clients: ClientCerts) -> Result<Serv
         .with_client_cert_verifier(Arc::new(clients))
         .with_cert_resolver(cert);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    config.session_storage = Arc::new(NoResumption);
+    config.send_tls13_tickets = 1;
     Ok(config)
 }
 

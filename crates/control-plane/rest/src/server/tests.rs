@@ -57,6 +57,7 @@ impl Pki {
 struct TestServer {
     pki: Pki,
     cert: Arc<ServerCert>,
+    clients: ClientCerts,
     address: SocketAddr,
     unavailable: watch::Sender<bool>,
     stop: tokio::sync::oneshot::Sender<()>,
@@ -68,7 +69,8 @@ async fn start_server() -> TestServer {
     let pki = Pki::new();
     let (cert, key) = pki.issue("localhost");
     let cert = ServerCert::from_pem(&cert.pem(), &key.serialize_pem()).unwrap();
-    let tls = server_config(cert.clone(), ClientCerts::from_pem(&pki.ca.pem()).unwrap()).unwrap();
+    let clients = ClientCerts::from_pem(&pki.ca.pem()).unwrap();
+    let tls = server_config(cert.clone(), clients.clone()).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let router = Router::new().fallback(|request: axum::extract::Request| async move {
@@ -85,7 +87,7 @@ async fn start_server() -> TestServer {
         let shutdown = Box::pin(async { drop(stopped.await) });
         serve(listener, Arc::new(tls), router.into(), state, shutdown).await;
     });
-    TestServer { pki, cert, address, unavailable, stop, server }
+    TestServer { pki, cert, clients, address, unavailable, stop, server }
 }
 
 async fn connect(
@@ -131,6 +133,18 @@ async fn requests_carry_the_client_certificate_and_failed_handshakes_are_isolate
     test_server.stop.send(()).unwrap();
     test_server.server.await.unwrap();
     assert!(TcpStream::connect(test_server.address).await.is_err());
+}
+
+#[tokio::test]
+async fn certificate_of_a_retired_ca_cannot_resume_its_session() {
+    let test_server = start_server().await;
+    let connector = test_server.pki.connector(Some(test_server.pki.issue("client")));
+    assert_ne!(get(&test_server, &connector).await.2, "0");
+    test_server.clients.renew(&Pki::new().ca.pem()).unwrap();
+    let mut rejected = connect(&test_server, &connector).await.unwrap();
+    assert_eq!(rejected.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Full));
+    let error = rejected.read_u8().await.unwrap_err();
+    assert!(error.to_string().contains("alert"), "{error}");
 }
 
 #[tokio::test]
