@@ -87,6 +87,9 @@ pub const STREAM_WINDOW_BYTES: u32 = 512 * KIB as u32;
 pub const REQUESTS_IN_FLIGHT: u32 = 1024;
 /// Longest wait for a TLS handshake and for request headers.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a TCP connection may be silent before the kernel probes the peer, and the interval of
+/// these probes. HTTP/1 has no pings, so nothing else ends a quiet stream whose peer is gone.
+pub const TCP_KEEP_ALIVE: Duration = Duration::from_secs(30);
 /// Agent sessions on one replica.
 pub const SESSIONS: usize = 120_000;
 /// Messages queued for one agent.

@@ -9,7 +9,9 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result};
+use kontiki_base::limits::TCP_KEEP_ALIVE;
 use kontiki_config::ServerConfig;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpSocket};
 
 const BACKLOG: u32 = 1024;
@@ -37,6 +39,10 @@ impl Port {
                 if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
             socket.set_reuseaddr(true)?;
             socket.set_reuseport(shared)?;
+            // Accepted connections inherit this setting.
+            let probes =
+                TcpKeepalive::new().with_time(TCP_KEEP_ALIVE).with_interval(TCP_KEEP_ALIVE);
+            SockRef::from(&socket).set_tcp_keepalive(&probes)?;
             socket.bind(address)?;
             Ok(socket)
         };
@@ -77,5 +83,15 @@ mod tests {
         let _listener = port.listen().unwrap();
         assert!(TcpStream::connect(address).await.is_ok());
         assert!(Port::bind(address, false).is_err());
+    }
+
+    #[tokio::test]
+    async fn accepted_connections_probe_silent_clients() {
+        let listener = Port::bind(([127, 0, 0, 1], 0).into(), false).unwrap().listen().unwrap();
+        let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (accepted, _) = listener.accept().await.unwrap();
+        let socket = SockRef::from(&accepted);
+        assert!(socket.keepalive().unwrap());
+        assert_eq!(socket.tcp_keepalive_time().unwrap(), TCP_KEEP_ALIVE);
     }
 }

@@ -2,10 +2,12 @@
 //! route to the pod network could connect through the nodes.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use kontiki_base::limits::TCP_KEEP_ALIVE;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
@@ -34,12 +36,32 @@ pub struct Direct;
 
 impl Dialer for Direct {
     fn dial(&self, address: &Address) -> BoxFuture<'static, io::Result<Box<dyn Io>>> {
-        let to = (address.ip, address.port);
+        let to = SocketAddr::new(address.ip, address.port);
         Box::pin(async move {
-            let stream = TcpStream::connect(to).await?;
-            stream.set_nodelay(true)?;
-            let stream: Box<dyn Io> = Box::new(stream);
+            let stream: Box<dyn Io> = Box::new(connect(to).await?);
             Ok(stream)
         })
+    }
+}
+
+async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    let probes = TcpKeepalive::new().with_time(TCP_KEEP_ALIVE).with_interval(TCP_KEEP_ALIVE);
+    SockRef::from(&stream).set_tcp_keepalive(&probes)?;
+    Ok(stream)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn connections_probe_silent_servers() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let stream = connect(listener.local_addr().unwrap()).await.unwrap();
+        let socket = SockRef::from(&stream);
+        assert!(socket.keepalive().unwrap());
+        assert_eq!(socket.tcp_keepalive_time().unwrap(), TCP_KEEP_ALIVE);
     }
 }
