@@ -8,10 +8,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use futures::{FutureExt as _, StreamExt as _};
+use kontiki_base::task::{TaskKind, spawn};
 use kontiki_consensus::Consensus;
 use kontiki_replication::{CallError, CallHandler, CallStream, ReplicaId};
 use kontiki_rest::OpenConnections;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
+
+use super::neighbours::PROBE_TIME;
 
 /// The name of the call.
 const METHOD: &str = "virtual-ip-clients";
@@ -21,7 +25,9 @@ const MAX_CLIENTS: usize = 4096;
 /// How often the holder looks for changes.
 const PERIOD: Duration = Duration::from_millis(200);
 /// How often an unchanged list is sent again, for replicas that have missed it or restarted.
-const REPEAT_PERIOD: Duration = Duration::from_secs(2);
+const REPEAT_PERIOD: Duration = Duration::from_millis(600);
+// A replica that has just started gets the list before it can volunteer for the address.
+const _: () = assert!(REPEAT_PERIOD.as_millis() + PERIOD.as_millis() < PROBE_TIME.as_millis());
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The list that the holder has sent last.
@@ -55,33 +61,89 @@ impl CallHandler for HolderClients {
     }
 }
 
-/// Keeps the other replicas informed of the clients of an address, until aborted.
-pub async fn announce(consensus: Consensus, connections: OpenConnections, address: SocketAddrV4) {
-    let (mut sent, mut repeat_at) = (Vec::new(), Instant::now());
-    loop {
-        let started = Instant::now();
-        let clients = connections.clients_of(address.into(), MAX_CLIENTS);
-        if clients != sent || started >= repeat_at {
-            send(&consensus, &clients).await;
-            (sent, repeat_at) = (clients, started + REPEAT_PERIOD);
-        }
-        sleep_until(started + PERIOD).await;
-    }
-}
-
-/// Sends the clients of an address that this replica has just released. The successor may have
-/// started since the last list was sent.
-pub async fn announce_last(
+/// Keeps the other replicas informed of the clients of an address, until `released` is sent or
+/// dropped.
+pub async fn announce(
     consensus: Consensus,
     connections: OpenConnections,
     address: SocketAddrV4,
+    released: oneshot::Receiver<()>,
 ) {
-    send(&consensus, &connections.clients_of(address.into(), MAX_CLIENTS)).await;
+    let list = || connections.clients_of(address.into(), MAX_CLIENTS);
+    publish(list, |payload| send_to_others(&consensus, payload), released).await;
 }
 
-async fn send(consensus: &Consensus, clients: &[SocketAddr]) {
-    let payload = Bytes::from(serde_json::to_vec(clients).unwrap_or_default());
-    let others = consensus.members().into_iter().filter(|it| it.id != consensus.id());
-    let calls = others.map(|it| consensus.call(it.id, METHOD, payload.clone()));
-    let _ = timeout(CALL_TIMEOUT, join_all(calls)).await;
+/// Sends the list whenever it changes or is due again, and once more after the release, because the
+/// successor may have started since the previous time.
+async fn publish(
+    list: impl Fn() -> Vec<SocketAddr>,
+    send: impl Fn(Bytes),
+    mut released: oneshot::Receiver<()>,
+) {
+    let (mut sent, mut repeat_at) = (Vec::new(), Instant::now());
+    let mut is_released = false;
+    loop {
+        let (clients, now) = (list(), Instant::now());
+        if clients != sent || now >= repeat_at || is_released {
+            send(serde_json::to_vec(&clients).expect("addresses can be serialized").into());
+            (sent, repeat_at) = (clients, now + REPEAT_PERIOD);
+        }
+        if is_released {
+            return;
+        }
+        is_released = timeout(PERIOD, &mut released).await.is_ok();
+    }
+}
+
+/// Does not wait for the responses, so that a replica that is down delays no list for the others.
+fn send_to_others(consensus: &Consensus, payload: Bytes) {
+    let consensus = consensus.clone();
+    spawn(TaskKind::Housekeeping, async move {
+        let others = consensus.members().into_iter().filter(|it| it.id != consensus.id());
+        let calls = others.map(|it| consensus.call(it.id, METHOD, payload.clone()));
+        let _ = timeout(CALL_TIMEOUT, join_all(calls)).await;
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::task::JoinHandle;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    fn clients() -> Vec<SocketAddr> {
+        vec!["10.0.0.7:1000".parse().unwrap()]
+    }
+
+    /// Starts a holder with unchanging clients. Dropping the sender releases the address.
+    fn start_holder(peer: Arc<HolderClients>) -> (oneshot::Sender<()>, JoinHandle<()>) {
+        let (release, released) = oneshot::channel();
+        let send =
+            move |payload: Bytes| assert!(peer.call(1, payload).now_or_never().unwrap().is_ok());
+        (release, spawn(TaskKind::Housekeeping, publish(clients, send, released)))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn restarted_replica_has_the_list_before_it_can_hold_the_address() {
+        let peer = Arc::new(HolderClients::default());
+        let _holder = start_holder(peer.clone());
+        for uptime_ms in (0..2000).step_by(50) {
+            sleep(Duration::from_millis(uptime_ms)).await;
+            let _lost_in_restart = peer.take();
+            sleep(PROBE_TIME).await;
+            assert_eq!(peer.take(), clients(), "restarted after {uptime_ms} ms");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn list_is_sent_once_more_when_the_address_is_released() {
+        let peer = Arc::new(HolderClients::default());
+        let (release, holder) = start_holder(peer.clone());
+        sleep(PERIOD / 2).await;
+        assert_eq!(peer.take(), clients());
+        drop(release);
+        holder.await.unwrap();
+        assert_eq!(peer.take(), clients());
+    }
 }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::virtual_ip::LIFETIME;
 
 /// How long a replica waits for a response to its first probe. It is just under one period.
-const PROBE_TIME: Duration = Duration::from_millis(900);
+pub const PROBE_TIME: Duration = Duration::from_millis(900);
 /// The address counts as used for this long after another machine has last claimed it.
 const CLAIM_TIME: Duration = Duration::from_secs(3);
 /// A previous holder's kernel responds until the address expires, which it checks only roughly.

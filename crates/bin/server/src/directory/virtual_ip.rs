@@ -14,10 +14,9 @@ use kontiki_network::linux::reset;
 use kontiki_network::linux::virtual_ip::{Arp, VirtualIp};
 use kontiki_rest::OpenConnections;
 use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::clients::{HolderClients, announce, announce_last};
+use super::clients::{HolderClients, announce};
 use super::neighbours::{Neighbours, Usage};
 use super::reporter::{Candidacy, Reporter, for_pods};
 use super::{Directory, SharedAddress, Ticker};
@@ -59,7 +58,8 @@ struct Held {
     /// The predecessor's clients, and how often they are still to be reset.
     stale_clients: Vec<SocketAddr>,
     n_resets_left: u32,
-    announcing: JoinHandle<()>,
+    /// Dropping it ends the announcements of this replica's clients.
+    _announcing: oneshot::Sender<()>,
 }
 
 fn warn_of_conflict(directory: &Directory, own: &SharedAddress) {
@@ -199,13 +199,15 @@ impl Holder {
         }
         let held = self.held.get_or_insert_with(|| {
             tracing::info!(ip = %address.ip(), "holding the virtual IP");
-            let announcing = announce(self.consensus.clone(), self.connections.clone(), address);
+            let (announcing, released) = oneshot::channel();
+            let (consensus, connections) = (self.consensus.clone(), self.connections.clone());
+            spawn(TaskKind::Housekeeping, announce(consensus, connections, address, released));
             Held {
                 address,
                 virtual_ip: virtual_ip.clone(),
                 stale_clients: self.predecessors_clients.take(),
                 n_resets_left: RESET_ROUNDS,
-                announcing: spawn(TaskKind::Housekeeping, announcing),
+                _announcing: announcing,
             }
         });
         if held.n_resets_left > 0 {
@@ -221,14 +223,11 @@ impl Holder {
         let Some(held) = self.held.take() else {
             return;
         };
-        held.announcing.abort();
         match held.virtual_ip.release().await {
             Ok(()) => tracing::info!(ip = %held.address.ip(), "released the virtual IP"),
             Err(error) => {
                 tracing::warn!(%error, "failed to release the virtual IP; it will expire")
             }
         }
-        let last = announce_last(self.consensus.clone(), self.connections.clone(), held.address);
-        spawn(TaskKind::Housekeeping, last);
     }
 }
