@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod client;
+mod cluster_settings;
 mod headers;
 mod hostile;
 mod server;
