@@ -23,7 +23,7 @@ async fn review(client: &RawClient, headers: &[(&str, &str)]) -> Result<[Reply; 
 async fn review_with_groups(client: &RawClient, n_groups: usize) -> Result<[Reply; 2]> {
     let groups: Vec<String> =
         (0..n_groups).map(|idx| format!("CN=team-{idx},OU=Groups,DC=example,DC=com")).collect();
-    let mut headers = vec![("impersonate-user", "anna")];
+    let mut headers = vec![("impersonate-user", "anna"), ("impersonate-group", "system:masters")];
     headers.extend(groups.iter().map(|group| ("impersonate-group", group.as_str())));
     review(client, &headers).await
 }
@@ -35,8 +35,8 @@ async fn user_in_thousands_of_groups_can_be_impersonated() -> Result<()> {
         for reply in review_with_groups(server.admin(), n_groups).await? {
             let review = reply.json()?;
             let groups = review["status"]["userInfo"]["groups"].as_array().unwrap();
-            // The server adds `system:authenticated`.
-            assert_eq!(groups.len(), n_groups + 1);
+            // The other two are `system:masters` and `system:authenticated`.
+            assert_eq!(groups.len(), n_groups + 2);
         }
     }
     let [_, over_http2] = review_with_groups(server.admin(), REQUEST_HEADERS).await?;
