@@ -44,7 +44,10 @@ impl ServerCertVerifier for AcceptAnyCertificate {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
+        let mut schemes = self.0.signature_verification_algorithms.supported_schemes();
+        // Go accepts P-521 keys. ring cannot verify their signatures, which does not matter here.
+        schemes.push(SignatureScheme::ECDSA_NISTP521_SHA512);
+        schemes
     }
 }
 
@@ -57,4 +60,54 @@ pub fn insecure_client_config() -> Result<ClientConfig, Error> {
         .dangerous()
         .with_custom_certificate_verifier(verifier);
     Ok(builder.with_no_client_auth())
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::sign::{CertifiedKey, Signer, SigningKey, SingleCertAndKey};
+    use rustls::{ServerConfig, SignatureAlgorithm};
+    use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+    use super::*;
+
+    /// Negotiates like a P-521 key. Its signatures are not real.
+    #[derive(Debug)]
+    struct P521Key;
+
+    impl SigningKey for P521Key {
+        fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
+            if offered.contains(&self.scheme()) { Some(Box::new(Self)) } else { None }
+        }
+
+        fn algorithm(&self) -> SignatureAlgorithm {
+            SignatureAlgorithm::ECDSA
+        }
+    }
+
+    impl Signer for P521Key {
+        fn sign(&self, _: &[u8]) -> Result<Vec<u8>, Error> {
+            Ok(vec![1; 132])
+        }
+
+        fn scheme(&self) -> SignatureScheme {
+            SignatureScheme::ECDSA_NISTP521_SHA512
+        }
+    }
+
+    #[tokio::test]
+    async fn server_may_have_a_p521_key() {
+        let key = CertifiedKey::new(vec![CertificateDer::from(vec![1_u8])], Arc::new(P521Key));
+        let server = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
+        let connector = TlsConnector::from(Arc::new(insecure_client_config().unwrap()));
+        let (client_io, server_io) = tokio::io::duplex(64 * 1024);
+        let (connected, accepted) = tokio::join!(
+            connector.connect(ServerName::try_from("pod").unwrap(), client_io),
+            TlsAcceptor::from(Arc::new(server)).accept(server_io),
+        );
+        assert!(connected.is_ok() && accepted.is_ok(), "{:?}", accepted.err());
+    }
 }
