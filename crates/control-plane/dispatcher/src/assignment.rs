@@ -5,6 +5,7 @@
 pub(crate) mod feed;
 pub(crate) mod ingress;
 pub(crate) mod network_policies;
+pub(crate) mod node_settings;
 pub(crate) mod old_agents;
 pub(crate) mod patches;
 mod probed;

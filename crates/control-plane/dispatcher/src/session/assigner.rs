@@ -17,6 +17,7 @@ use tokio::sync::{Notify, broadcast, watch};
 
 use crate::assignment::feed::reader::{Outdated, Reader};
 use crate::assignment::network_policies::{Policies, SentPolicies};
+use crate::assignment::node_settings::{self, SentSettings};
 use crate::assignment::patches::Patcher;
 use crate::assignment::{
     self, PART_BYTES, PodChanges, SentObjects, ingress, is_pod_update, old_agents, waker,
@@ -35,13 +36,15 @@ pub(super) struct Assigner {
     writer: NodeWriter,
     is_old_agent: bool,
     pods_changed: Arc<Notify>,
-    /// Notified for the node's volumes, and for the objects that its pods refer to.
+    /// Notified for the node's volumes, the objects that its pods refer to, and the settings.
     others_changed: Arc<Notify>,
     /// Subscriptions to the pods and volumes of the node.
     _subscriptions: [Subscription; 2],
-    /// Subscriptions to the objects that the node's pods refer to, including missing ones.
+    /// Subscriptions to the settings and to the objects that the node's pods refer to, including
+    /// missing ones.
     watches: BTreeMap<Key, Subscription>,
     sent: SentObjects,
+    sent_settings: SentSettings,
     policies: watch::Receiver<Arc<Policies>>,
     sent_policies: SentPolicies,
     /// Whether a pod was sent while a new policy had yet to be resolved. The policy may isolate
@@ -106,6 +109,7 @@ impl Assigner {
             _subscriptions: subscriptions,
             watches: BTreeMap::new(),
             sent: SentObjects::default(),
+            sent_settings: SentSettings::default(),
             policies: replica.policies.clone(),
             sent_policies: SentPolicies::default(),
             awaits_policies: false,
@@ -287,6 +291,7 @@ impl Assigner {
     /// complete assignment.
     fn begin_complete(&mut self) {
         self.sent = SentObjects::default();
+        self.sent_settings = SentSettings::default();
         self.sent_policies = SentPolicies::default();
         self.patcher = self.patcher.take().map(|_| Patcher::default());
         let changes = self.diff_everything();
@@ -326,7 +331,12 @@ impl Assigner {
             && (self.awaits_policies || !pods.updates.is_empty());
         let mut changes = self.sent_policies.diff(&policies, self.sent.pods(), snapshot.revision());
         changes.extend(self.sent.diff_node(snapshot, &self.node));
-        let (others, referenced) = self.sent.diff_others(snapshot, &self.node);
+        let (others, mut referenced) = self.sent.diff_others(snapshot, &self.node);
+        // A node without a pod network has no DNS and no proxy either.
+        if self.reader.is_some() {
+            changes.extend(self.sent_settings.diff(snapshot));
+            referenced.insert(node_settings::key());
+        }
         changes.extend(pods.removals.into_iter().chain(others).chain(pods.updates));
         self.subscribe_to(referenced, snapshot);
         changes
