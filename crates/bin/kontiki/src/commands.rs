@@ -30,6 +30,7 @@ pub mod sample;
 pub mod server;
 pub mod snapshot;
 pub mod token;
+pub mod traffic;
 pub mod undo;
 pub mod up;
 pub mod version;
@@ -71,6 +72,9 @@ enum Command {
     Gateway(kontiki_daemon::gateway::Args),
     /// Run one node
     Agent(agent::Args),
+    /// The process that serves a node's DNS and proxy
+    #[command(hide = true)]
+    Traffic(traffic::Args),
     /// Explain why a workload, pod, Service, Ingress, claim or node does not work
     Explain(explain::Args),
     /// Show what applying manifests would change, and where new pods would be scheduled
@@ -150,6 +154,7 @@ impl Cli {
             Command::Server(args) => block_on(server::run(args)),
             Command::Gateway(args) => block_on(gateway::run(args)),
             Command::Agent(args) => block_on(agent::run(args)),
+            Command::Traffic(args) => traffic::run(&args),
             Command::Explain(args) => block_on(explain::run(args)),
             Command::Plan(args) => block_on(plan::run(args)),
             Command::Apply(args) => block_on(apply::run(args)),

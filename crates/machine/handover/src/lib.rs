@@ -4,6 +4,9 @@
 //! A socket that stays open queues connections and datagrams while no agent runs, so clients wait
 //! instead of being refused. The sockets pass through `exec` as with systemd's socket activation.
 //! They belong to the process, so this state is global.
+//!
+//! The sockets of DNS and of the proxy are served by the traffic process. They are handed over too,
+//! because the previous or the next binary may be of a release whose agent serves them itself.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -18,13 +21,13 @@ use kontiki_base::task::{TaskKind, spawn};
 use listenfd::ListenFd;
 use nix::fcntl::{FcntlArg, fcntl};
 use parking_lot::Mutex;
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 /// How long inherited sockets wait to be claimed after [`set_serving`].
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long open connections and queries may delay a handover. New clients wait meanwhile.
+/// How long open connections may delay a handover. New clients wait meanwhile.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time for a task that has just accepted a client to report that it is busy.
 const ACCEPT_GRACE: Duration = Duration::from_millis(20);
@@ -69,13 +72,18 @@ pub fn claim_listener(is_wanted: impl Fn(SocketAddr) -> bool) -> Option<TcpListe
     TcpListener::from_std(listener).ok()
 }
 
-/// The same for a UDP socket.
-pub fn claim_datagrams(is_wanted: impl Fn(SocketAddr) -> bool) -> Option<UdpSocket> {
-    let mut inherited = STATE.inherited_datagrams.lock();
-    let idx = inherited.iter().position(|it| it.local_addr().is_ok_and(&is_wanted))?;
-    let socket = inherited.swap_remove(idx);
-    socket.set_nonblocking(true).ok()?;
-    UdpSocket::from_std(socket).ok()
+/// Takes the inherited sockets that belong to the traffic process: UDP sockets, the listeners at
+/// their addresses, and listeners at the wildcard address.
+pub fn claim_traffic_sockets() -> Vec<OwnedFd> {
+    let datagrams = std::mem::take(&mut *STATE.inherited_datagrams.lock());
+    let addresses: Vec<SocketAddr> = datagrams.iter().flat_map(|it| it.local_addr()).collect();
+    let is_wanted = |it: SocketAddr| it.ip().is_unspecified() || addresses.contains(&it);
+    let mut listeners = STATE.inherited_listeners.lock();
+    listeners
+        .extract_if(.., |it| it.local_addr().is_ok_and(is_wanted))
+        .map(OwnedFd::from)
+        .chain(datagrams.into_iter().map(OwnedFd::from))
+        .collect()
 }
 
 /// Records that the node's network is configured. Inherited sockets that nothing claims soon
@@ -95,7 +103,7 @@ pub fn is_serving() -> bool {
     STATE.is_serving.load(Ordering::Relaxed)
 }
 
-/// Whether this process listens at this port on the wildcard address.
+/// Whether this node listens at this port on the wildcard address.
 pub fn listens_at(port: u16) -> bool {
     let is_wanted = |it: SocketAddr| it.ip().is_unspecified() && it.port() == port;
     let is_listener = |socket: &OwnedFd| {
@@ -132,18 +140,6 @@ pub struct Busy {
     _receiver: watch::Receiver<()>,
 }
 
-/// Waits for the next client, or forever once a handover has begun, because the next binary serves
-/// new clients.
-pub async fn next_client<T>(client: impl Future<Output = io::Result<T>>) -> io::Result<(T, Busy)> {
-    let mut is_draining = STATE.is_draining.subscribe();
-    let draining = async move { drop(is_draining.wait_for(|it| *it).await) };
-    tokio::select! {
-        biased;
-        () = draining => pending().await,
-        client = client => Ok((client?, Busy { _receiver: STATE.busy.subscribe() })),
-    }
-}
-
 /// A listener that is part of a handover.
 pub struct Listener {
     socket: TcpListener,
@@ -158,9 +154,18 @@ impl From<TcpListener> for Listener {
 }
 
 impl Listener {
+    /// Waits for the next client, or forever once a handover has begun, because the next binary
+    /// serves new clients.
     pub async fn accept(&self) -> io::Result<(TcpStream, Busy)> {
-        let ((stream, _), busy) = next_client(self.socket.accept()).await?;
-        Ok((stream, busy))
+        let mut is_draining = STATE.is_draining.subscribe();
+        let draining = async move { drop(is_draining.wait_for(|it| *it).await) };
+        tokio::select! {
+            biased;
+            () = draining => pending().await,
+            client = self.socket.accept() => {
+                Ok((client?.0, Busy { _receiver: STATE.busy.subscribe() }))
+            }
+        }
     }
 }
 
@@ -233,5 +238,19 @@ mod tests {
         let (_, peer) = claimed.accept().await.unwrap();
         assert_eq!(peer, client.local_addr().unwrap());
         assert!(claim_listener(|it| it == address).is_none());
+    }
+
+    #[test]
+    fn traffic_process_gets_the_sockets_of_dns_and_of_the_proxy() {
+        let bind = |address: &str| std::net::TcpListener::bind(address).unwrap();
+        let [dns, proxy, health_check] = ["127.0.0.7:0", "0.0.0.0:0", "127.0.0.7:0"].map(bind);
+        let [dns_at, proxy_at] = [&dns, &proxy].map(|it| it.local_addr().unwrap());
+        STATE.inherited_datagrams.lock().push(std::net::UdpSocket::bind(dns_at).unwrap());
+        STATE.inherited_listeners.lock().extend([dns, proxy, health_check]);
+        let claimed: Vec<SocketAddr> = claim_traffic_sockets()
+            .into_iter()
+            .map(|it| std::net::TcpListener::from(it).local_addr().unwrap())
+            .collect();
+        assert_eq!(claimed, [dns_at, proxy_at, dns_at]);
     }
 }

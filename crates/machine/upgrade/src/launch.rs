@@ -87,7 +87,8 @@ pub async fn launch(data_dir: &Path) -> Result<(), Error> {
         // The supervisor has the service's process id, so killing it must kill this child too.
         Some(Role::Trial) => nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)
             .map_err(|errno| Error::Restart(errno.into()))?,
-        Some(Role::Permanent | Role::Rehearsal) => {}
+        Some(Role::Permanent) => reap_children(),
+        Some(Role::Rehearsal) => {}
     }
     kontiki_handover::inherit();
     Ok(())

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kontiki_apimachinery::network_policy;
 use kontiki_apimachinery::scheduling::OWN_NODE_RESOURCE;
-use kontiki_base::resources::{self, ResourceId};
+use kontiki_base::resources::{self, NODE_SETTINGS, ResourceId};
 use kontiki_feed::{ChangedObjects, CompactSlice};
 use kontiki_routes::{CERTIFICATES, ROUTES};
 use parking_lot::Mutex;
@@ -34,6 +34,8 @@ pub struct ObjectCache {
     slices: Mutex<BTreeMap<(String, String), Arc<CompactSlice>>>,
     /// Accumulates until `take_network_delta` is called.
     delta: Mutex<NetworkDelta>,
+    /// Accumulates until `take_traffic_delta` is called.
+    traffic_delta: Mutex<TrafficDelta>,
     /// Accumulates until `take_pod_warnings` is called.
     pod_warnings: Mutex<Vec<PodWarning>>,
 }
@@ -44,9 +46,28 @@ pub struct NetworkDelta {
     pub complete: bool,
     pub services: BTreeSet<(String, String)>,
     pub slices: BTreeSet<(String, String)>,
+    /// Nodes, or the cluster's settings.
     pub nodes: bool,
     /// NetworkPolicies, or the pods that they isolate.
     pub isolation: bool,
+}
+
+/// The changes that concern the traffic process.
+#[derive(Debug, Default)]
+pub struct TrafficDelta {
+    /// A complete assignment has replaced all objects.
+    pub complete: bool,
+    /// Namespaces and names by resource. A Service also counts as changed if its slices have.
+    pub objects: BTreeMap<ResourceId, BTreeSet<(String, String)>>,
+}
+
+impl TrafficDelta {
+    fn add(&mut self, resource: &ResourceId, namespace: &str, name: &str) {
+        if !self.complete && !name.is_empty() {
+            let names = self.objects.entry(resource.clone()).or_default();
+            names.insert((namespace.to_owned(), name.to_owned()));
+        }
+    }
 }
 
 #[derive(Clone)]
@@ -64,7 +85,27 @@ pub struct ChangedResources {
     pub config: bool,
     pub services: bool,
     pub nodes: bool,
+    /// Routes, certificates, or the cluster's settings.
     pub routes: bool,
+}
+
+impl ChangedResources {
+    fn add(&mut self, resource: &ResourceId) {
+        match resource {
+            resources::PODS => self.pods = true,
+            resources::CONFIG_MAPS
+            | resources::SECRETS
+            | resources::PERSISTENT_VOLUMES
+            | resources::PERSISTENT_VOLUME_CLAIMS => {
+                self.config = true;
+            }
+            resources::SERVICES | network_policy::RESOURCE => self.services = true,
+            resources::NODES | OWN_NODE_RESOURCE => self.nodes = true,
+            ROUTES | CERTIFICATES => self.routes = true,
+            NODE_SETTINGS => (self.nodes, self.routes) = (true, true),
+            _ => {}
+        }
+    }
 }
 
 impl ObjectCache {
@@ -74,6 +115,7 @@ impl ObjectCache {
         let mut objects = self.objects.lock();
         let mut slices = self.slices.lock();
         let mut delta = self.delta.lock();
+        let mut traffic = self.traffic_delta.lock();
         let mut replaced = BTreeMap::new();
         if complete {
             replaced = std::mem::take(&mut *objects);
@@ -81,6 +123,7 @@ impl ObjectCache {
             replaced.retain(|_, stored| stored.pod.is_some());
             *delta =
                 NetworkDelta { complete, nodes: true, isolation: true, ..NetworkDelta::default() };
+            *traffic = TrafficDelta { complete, ..TrafficDelta::default() };
             changed = ChangedResources {
                 pods: true,
                 config: true,
@@ -92,6 +135,9 @@ impl ObjectCache {
         changed.services |= !changes.slices.is_empty();
         for (name, slice) in changes.slices {
             delta.slices.insert(name.clone());
+            for version in slices.get(&name).into_iter().chain(&slice) {
+                traffic.add(resources::SERVICES, &name.0, &version.header.service);
+            }
             match slice {
                 Some(slice) => slices.insert(name, slice),
                 None => slices.remove(&name),
@@ -102,23 +148,14 @@ impl ObjectCache {
             let name = || (change.namespace.clone(), change.name.clone());
             match &resource {
                 resources::SERVICES => drop(delta.services.insert(name())),
-                resources::NODES | OWN_NODE_RESOURCE => delta.nodes = true,
+                resources::NODES | OWN_NODE_RESOURCE | NODE_SETTINGS => delta.nodes = true,
                 resources::PODS | network_policy::RESOURCE => delta.isolation = true,
                 _ => {}
             }
-            match &resource {
-                resources::PODS => changed.pods = true,
-                resources::CONFIG_MAPS
-                | resources::SECRETS
-                | resources::PERSISTENT_VOLUMES
-                | resources::PERSISTENT_VOLUME_CLAIMS => {
-                    changed.config = true;
-                }
-                resources::SERVICES | network_policy::RESOURCE => changed.services = true,
-                resources::NODES | OWN_NODE_RESOURCE => changed.nodes = true,
-                ROUTES | CERTIFICATES => changed.routes = true,
-                _ => {}
+            if matches!(&resource, resources::SERVICES | ROUTES | CERTIFICATES | NODE_SETTINGS) {
+                traffic.add(&resource, &change.namespace, &change.name);
             }
+            changed.add(&resource);
             let is_pod = resource == resources::PODS && !change.object_json.is_empty();
             let pod = is_pod.then(|| {
                 let key = (resource.clone(), change.namespace.clone(), change.name.clone());
@@ -224,24 +261,44 @@ impl ObjectCache {
         std::mem::take(&mut *self.delta.lock())
     }
 
+    /// Returns the changes for the traffic process since the last call.
+    pub fn take_traffic_delta(&self) -> TrafficDelta {
+        std::mem::take(&mut *self.traffic_delta.lock())
+    }
+
     pub fn get<T: DeserializeOwned>(
         &self,
         resource: &ResourceId,
         ns: &str,
         name: &str,
     ) -> Option<T> {
+        parse(&self.json(resource, ns, name)?)
+    }
+
+    pub fn json(&self, resource: &ResourceId, ns: &str, name: &str) -> Option<Bytes> {
         let key = (resource.clone(), ns.to_owned(), name.to_owned());
-        let json = self.objects.lock().get(&key)?.json.clone();
-        parse(&json)
+        Some(self.objects.lock().get(&key)?.json.clone())
     }
 
     pub fn slice(&self, name: &(String, String)) -> Option<Arc<CompactSlice>> {
         self.slices.lock().get(name).cloned()
     }
 
-    /// All EndpointSlices, by namespace and name.
-    pub fn slices(&self) -> BTreeMap<(String, String), Arc<CompactSlice>> {
-        self.slices.lock().clone()
+    /// The EndpointSlices of some Services of a namespace, by Service.
+    pub fn slices_of<'a>(
+        &self,
+        ns: &str,
+        services: &BTreeSet<&'a str>,
+    ) -> BTreeMap<&'a str, Vec<Arc<CompactSlice>>> {
+        let mut found: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+        let slices = self.slices.lock();
+        let following = slices.range((ns.to_owned(), String::new())..);
+        for (_, slice) in following.take_while(|(name, _)| name.0 == ns) {
+            if let Some(&service) = services.get(slice.header.service.as_str()) {
+                found.entry(service).or_default().push(Arc::clone(slice));
+            }
+        }
+        found
     }
 
     /// The data of a Secret as text.
@@ -324,7 +381,7 @@ mod tests {
             let changes = ChangedObjects { objects: Vec::new(), slices };
             assert!(cache.apply_assignment(complete, changes).services);
             assert_eq!(cache.take_network_delta().slices, BTreeSet::from([key(name)]));
-            assert_eq!(Vec::from_iter(cache.slices().into_keys()), expected);
+            assert_eq!(Vec::from_iter(cache.slices.lock().keys().cloned()), expected);
         }
     }
 }

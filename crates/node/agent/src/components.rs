@@ -23,7 +23,6 @@ use crate::events::EventRecorder;
 use crate::http_api::{HttpApi, StatsSampler};
 use crate::images::pulled::PullRecords;
 use crate::images::{ImageManager, PullTracker};
-use crate::ingress::Ingress;
 use crate::network::NetworkManager;
 use crate::node::NodeInfo;
 use crate::node_pressure::NodePressure;
@@ -36,6 +35,7 @@ use crate::session::SessionDeps;
 use crate::session::api_client::ApiClient;
 use crate::session::outbox::Outbox;
 use crate::streams::StreamServer;
+use crate::traffic::Traffic;
 use crate::volumes::VolumeManager;
 use crate::volumes::backup::BackupJobs;
 use crate::volumes::tokens::TokenManager;
@@ -67,7 +67,7 @@ pub struct Components {
     pub images: Arc<ImageManager>,
     pub pressure: Arc<NodePressure>,
     pub sampler: Arc<StatsSampler>,
-    pub ingress: Arc<Ingress>,
+    pub traffic: Arc<Traffic>,
     pub status: Arc<StatusReporter>,
     pub streams: Arc<StreamServer>,
     pub workers: Arc<WorkerDeps>,
@@ -80,8 +80,7 @@ impl Components {
             NetworkConfig::Linux { backend, mtu, plugins, localhost } => {
                 let network = Linux::new(&node.cluster_id, &node.name, *mtu, plugins.clone())
                     .with_backend(*backend)
-                    .with_data_dir(&node.data_dir)
-                    .with_resolv_conf(node.resolv_conf.clone());
+                    .with_data_dir(&node.data_dir);
                 Arc::new(if *localhost { network.with_localhost() } else { network })
             }
             NetworkConfig::Hollow => Arc::new(Hollow::with(hollow::pods(node.ip()))),
@@ -108,7 +107,7 @@ impl Components {
         let devices = Arc::new(DraDrivers::default());
         let pressure = Arc::new(NodePressure::default());
         let sampler = Arc::new(StatsSampler::default());
-        let ingress = Arc::new(Ingress::default());
+        let traffic = Arc::new(Traffic::new(Arc::clone(&cache)));
         let device_plugins = Arc::new(DevicePlugins::new(&node, &kubelet_dir));
         let csi = Arc::new(CsiDrivers::below(kubelet_dir));
         let is_shutting_down = watch::Sender::new(false);
@@ -129,6 +128,7 @@ impl Components {
             Arc::clone(&cache),
             Arc::clone(&events),
             Arc::clone(&pod_network),
+            Arc::clone(&traffic),
         ));
         let images = Arc::new(wire! {
             ImageManager: node, runtime, cache, events;
@@ -140,11 +140,12 @@ impl Components {
         });
         let backups =
             Arc::new(wire! { BackupJobs: node, runtime, cache; busy: Default::default() });
-        let http_api =
-            Arc::new(wire! { HttpApi: node, runtime, cache, pressure, sampler, volumes, backups });
+        let http_api = Arc::new(
+            wire! { HttpApi: node, runtime, cache, pressure, sampler, volumes, backups, traffic },
+        );
         let streams = Arc::new(wire! { StreamServer: node, runtime, cache, pod_network, http_api });
         let status = Arc::new(wire! {
-            StatusReporter: node, runtime, outbox, pressure, csi, device_plugins, ingress, network, is_shutting_down;
+            StatusReporter: node, runtime, outbox, pressure, csi, device_plugins, traffic, network, is_shutting_down;
             reachability: watch::Sender::new(None), assignments_stall: watch::Sender::new(None)
         });
         let workers = Arc::new(wire! {
@@ -166,7 +167,7 @@ impl Components {
             images,
             pressure,
             sampler,
-            ingress,
+            traffic,
             status,
             streams,
             workers,
@@ -192,7 +193,7 @@ impl Components {
     }
 
     pub fn session_deps(&self) -> SessionDeps {
-        wire! { SessionDeps: self => node, cache, outbox, tokens, api_client, network, ingress, status, streams }
+        wire! { SessionDeps: self => node, cache, outbox, tokens, api_client, network, traffic, status, streams }
     }
 }
 

@@ -11,6 +11,7 @@ use kontiki_network::linux::cni::Cni;
 use kontiki_pki::Identity;
 use kontiki_runtime::Runtime;
 use kontiki_scheme::kind::Kind;
+use kontiki_traffic::{IngressConfig, Launcher};
 
 use crate::hollow;
 
@@ -46,7 +47,9 @@ pub struct AgentConfig {
     pub resolv_conf: Option<PathBuf>,
     pub credential_sources: crate::CredentialSources,
     /// The proxy for Ingresses and Gateways. `None` disables it.
-    pub ingress: Option<crate::IngressConfig>,
+    pub ingress: Option<IngressConfig>,
+    /// How to start the process that serves DNS and the proxy. `None` for a hollow node.
+    pub traffic: Option<Launcher>,
     pub version: String,
     /// State shared by the hollow nodes of this process. `None` for a real node.
     pub host: Option<Arc<hollow::Host>>,
@@ -75,14 +78,6 @@ pub enum NetworkConfig {
     },
     /// Only allocates addresses, for hollow nodes and tests.
     Hollow,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct IngressPorts {
-    /// Serves what Ingresses and Gateways declare for port 80.
-    pub http: u16,
-    /// Serves what they declare for port 443.
-    pub https: u16,
 }
 
 /// An eviction threshold: a quantity or a percentage.

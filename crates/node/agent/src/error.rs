@@ -15,6 +15,8 @@ pub enum Error {
     OtherCluster { node_cluster: String, server_cluster: String },
     #[error("invalid TLS identity: {0}")]
     Tls(String),
+    #[error("cannot start the traffic process: {0}")]
+    Traffic(std::io::Error),
     #[error("failed to clean up the node: {0}")]
     Cleanup(String),
 }

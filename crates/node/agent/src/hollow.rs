@@ -114,6 +114,7 @@ pub fn config(
         node_interface: None,
         labels: BTreeMap::from([("kontiki.io/hollow".to_owned(), "true".to_owned())]),
         ingress: None,
+        traffic: None,
         capacity: Some(Capacity {
             cpu_milli: 32_000,
             memory_bytes: 128 << 30,

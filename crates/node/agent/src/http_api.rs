@@ -24,6 +24,7 @@ use crate::node::NodeInfo;
 use crate::node_pressure::NodePressure;
 pub use crate::stats::StatsSampler;
 use crate::stats::{metrics, summary};
+use crate::traffic::Traffic;
 use crate::volumes::backup::BackupJobs;
 use crate::volumes::{VolumeManager, local_path};
 
@@ -38,6 +39,7 @@ pub struct HttpApi {
     pub sampler: Arc<StatsSampler>,
     pub volumes: Arc<VolumeManager>,
     pub backups: Arc<BackupJobs>,
+    pub traffic: Arc<Traffic>,
 }
 
 impl HttpApi {
@@ -58,7 +60,7 @@ impl HttpApi {
             return respond(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n");
         }
         if let Some(path) = path.strip_prefix("/logs").filter(|_| self.node.writes_files) {
-            return logs::serve(path).await;
+            return logs::serve(path, &self.node.data_dir).await;
         }
         let (content_type, body) = match path.as_str() {
             "/healthz" | "/healthz/ping" => (TEXT, "ok".to_owned()),
@@ -80,7 +82,8 @@ impl HttpApi {
                     .await
                     .unwrap_or_default();
                 let volumes = metrics::volumes(&volumes, self.node.now_ms());
-                (PROMETHEUS, METRICS.render() + &volumes)
+                let traffic = self.traffic.metrics().await.unwrap_or_default();
+                (PROMETHEUS, METRICS.render() + &volumes + &traffic)
             }
             "/stats/summary" | "/metrics/resource" | "/metrics/cadvisor" => {
                 let mut usage = self.sampler.take(&self.node, &*self.runtime).await;

@@ -1,11 +1,11 @@
 //! The agent, which makes a machine a node. It opens one stream to any server, learns which pods
 //! belong on this node, and makes the container engine and the network match.
 //!
-//! The agent listens only on behalf of pods: for DNS, for health checks of load balancers, for
-//! Ingresses and Gateways (ports 80 and 443 by default), and for Service ports on 127.0.0.1. On
-//! disk it keeps the cluster's id and members, the record of pulled images, CNI results, prepared
-//! devices, and volumes. Everything else about running pods is in the labels of their containers.
-//! It never stops a container because the control plane is unreachable.
+//! The agent listens only on behalf of pods: for health checks of load balancers, and for Service
+//! ports on 127.0.0.1. DNS, Ingresses and Gateways are served by its traffic process. On disk it
+//! keeps the cluster's id and members, the record of pulled images, CNI results, prepared devices,
+//! and volumes. Everything else about running pods is in the labels of their containers. It never
+//! stops a container because the control plane is unreachable.
 //!
 //! `components` builds the parts and connects them. The store, consensus and scheduling are not in
 //! this crate.
@@ -23,7 +23,6 @@ mod files;
 pub mod hollow;
 mod http_api;
 mod images;
-mod ingress;
 mod kubelet_dir;
 mod machine;
 mod network;
@@ -41,19 +40,17 @@ mod streams;
 mod task;
 #[cfg(test)]
 mod testing;
+mod traffic;
 mod volumes;
 
 use std::path::Path;
 use std::sync::Arc;
 
-pub use config::{
-    AgentConfig, Capacity, IngressPorts, NetworkConfig, StaticPodConfig, Threshold, Thresholds,
-};
+pub use config::{AgentConfig, Capacity, NetworkConfig, StaticPodConfig, Threshold, Thresholds};
 pub use error::Error;
 use futures::future::{BoxFuture, LocalBoxFuture};
 pub use images::credentials::machine::CredentialSources;
 pub use images::credentials::provider::config::{CredentialProvider, Error as ProviderConfigError};
-pub use ingress::{CertificateFiles, IngressConfig};
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::SystemRandom;
 use kontiki_base::task::{TaskKind, spawn};
@@ -70,7 +67,8 @@ use crate::task::AbortOnDrop;
 pub struct Agent;
 
 impl Agent {
-    /// Runs until `shutdown` becomes true. Containers keep running afterwards.
+    /// Runs until `shutdown` becomes true. Containers and the traffic process keep running
+    /// afterwards.
     pub fn run(
         config: AgentConfig,
         shutdown: watch::Receiver<bool>,
@@ -78,7 +76,8 @@ impl Agent {
         Self::run_with_halt(config, shutdown, Box::pin(std::future::pending()))
     }
 
-    /// Like `run`, but when `halt` completes, it stops all containers gracefully and returns.
+    /// Like `run`, but when `halt` completes, it stops all containers gracefully, then the traffic
+    /// process, and returns.
     pub fn run_with_halt(
         config: AgentConfig,
         shutdown: watch::Receiver<bool>,
@@ -102,6 +101,7 @@ impl Agent {
         let node =
             node_info(&config, cluster_id, SystemClock::shared(), Arc::new(SystemRandom)).await?;
         let agent = Components::from_config(&config, node);
+        let supervisor = agent.traffic.start(&config, &agent.node.cluster_id).await?;
         agent.network.pod_network.prepare().await;
         let pods = PodManager::new(Arc::clone(&agent.workers));
         let network_changed = Arc::new(Notify::new());
@@ -124,12 +124,6 @@ impl Agent {
             AbortOnDrop(spawn(TaskKind::Agent, agent.workers.cgroups.clone().run())),
         ];
         let _host_tasks = watch_host(&config, &agent, &pods);
-        let ingress = Arc::clone(&agent.ingress).run(
-            Arc::clone(&agent.cache),
-            config.ingress.clone(),
-            shutdown.clone(),
-        );
-        let ingress = spawn(TaskKind::Network, ingress);
         let exit = shutdown::wait(
             shutdown,
             &agent.node,
@@ -144,19 +138,17 @@ impl Agent {
             tracing::info!("the node is being stopped; stopping its pods");
             pods.halt().await;
         };
-        tokio::select! {
-            ended = sessions => ended?,
-            () = exit => {}
-            // The proxy has no backends left on this node, so the agent does not wait for it.
-            () = halted => ingress.abort(),
-        }
-        // Let the proxy finish its requests. This cannot be an error: a panic would have ended the
-        // process.
-        drop(ingress.await);
+        let is_node_stopping = tokio::select! {
+            ended = sessions => ended.map(|()| false)?,
+            is_machine_stopping = exit => is_machine_stopping,
+            () = halted => true,
+        };
+        agent.traffic.leave(supervisor, is_node_stopping).await;
         Ok(())
     }
 
-    /// Removes all containers, network interfaces, firewall rules and directories of this node.
+    /// Removes all containers, the traffic process, network interfaces, firewall rules and
+    /// directories of this node.
     pub fn cleanup(config: &AgentConfig, grace: Grace) -> LocalBoxFuture<'_, Result<(), Error>> {
         Box::pin(Self::remove_node(config, grace))
     }
@@ -171,7 +163,8 @@ impl Agent {
             node_info(config, cluster_id, SystemClock::shared(), Arc::new(SystemRandom)).await?;
         let agent = Components::from_config(config, node);
         let engine = pods::remove_everything(&agent.workers, grace).await;
-        // Clean up the network even if the engine does not answer.
+        // The rest is cleaned up even if the engine does not answer.
+        kontiki_traffic::remove(&config.data_dir, &agent.node.cluster_id, &config.node_name).await;
         let network = agent.network.pod_network.cleanup().await;
         engine.map_err(|error| Error::Cleanup(error.to_string()))?;
         network.map_err(|error| Error::Cleanup(error.to_string()))

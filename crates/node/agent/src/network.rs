@@ -9,13 +9,15 @@ mod scaling_tests;
 pub(crate) mod services;
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use ipnet::IpNet;
 use kontiki_apimachinery::meta::POD_NETWORK_ANNOTATION;
 use kontiki_network::{Error, NodeNetwork, PodNetwork, Result, Warning};
+use kontiki_traffic::{DnsConfig, Report};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -26,6 +28,7 @@ use crate::network::announcements::Announcements;
 use crate::network::services::Slices;
 use crate::network::services::nodes::Nodes;
 use crate::node::{ClusterSettings, NodeInfo};
+use crate::traffic::Traffic;
 
 /// Changes that arrive within this time are applied together.
 const DEBOUNCE: Duration = Duration::from_millis(20);
@@ -49,6 +52,9 @@ pub struct NetworkManager {
     /// Why pods cannot be connected to the network; `None` if they can, or if that is unknown.
     pub error: watch::Sender<Option<String>>,
     events: Arc<EventRecorder>,
+    traffic: Arc<Traffic>,
+    /// The server to which the cluster's DNS address leads.
+    dns_server: Mutex<Option<SocketAddrV4>>,
     settings: Mutex<ClusterSettings>,
     announcements: Announcements,
     nodes: Mutex<Nodes>,
@@ -65,12 +71,15 @@ impl NetworkManager {
         cache: Arc<ObjectCache>,
         events: Arc<EventRecorder>,
         pod_network: Arc<dyn PodNetwork>,
+        traffic: Arc<Traffic>,
     ) -> Self {
         Self {
             node,
             cache,
             pod_network,
             events,
+            traffic,
+            dns_server: Mutex::default(),
             error: watch::Sender::new(None),
             settings: Mutex::default(),
             announcements: Announcements::default(),
@@ -113,6 +122,25 @@ impl NetworkManager {
         self.pod_network.apply_policies(services::policies(&self.cache)).await
     }
 
+    /// Has the traffic process serve the DNS of a network, and tells the pod network where.
+    async fn start_dns(&self, network: &NodeNetwork) -> Result<()> {
+        let listen_ip = self.pod_network.own_address(network);
+        let ipv4 = [network.cluster_cidr, network.service_cidr].map(IpNet::from);
+        let ipv6 = network.ipv6.iter().flat_map(|it| [it.cluster_cidr, it.service_cidr]);
+        let config = DnsConfig {
+            listen_ip,
+            service_ip: network.dns_ip,
+            domain: network.domain.clone(),
+            networks: ipv6.map(IpNet::from).chain(ipv4).collect(),
+        };
+        let server = self.traffic.start_dns(config).await;
+        let server = server
+            .map_err(|reason| Error::Kernel { what: format!("DNS at {listen_ip}"), reason })?;
+        *self.dns_server.lock() = server;
+        self.pod_network.set_dns_server(server);
+        Ok(())
+    }
+
     /// Records whether pods can be connected, for the node's `Ready` condition.
     fn set_error(&self, error: Option<&Error>) {
         let message = error.map(|error| {
@@ -130,13 +158,14 @@ impl NetworkManager {
 struct NetworkSyncer {
     network: Arc<NetworkManager>,
     changed: Arc<Notify>,
+    traffic_reports: watch::Receiver<Report>,
     configured: Option<NodeNetwork>,
     slices: Slices<Ipv4Addr>,
     ipv6_slices: Slices<Ipv6Addr>,
     /// Whether the last update succeeded.
     is_synced: bool,
-    /// Whether nodes have changed since the start of the last configuration.
-    have_nodes_changed: bool,
+    /// Whether nodes or the DNS server may have changed since the start of the last configuration.
+    needs_configuration: bool,
     /// When the first complete assignment arrived.
     assigned: Option<Instant>,
     checked: Instant,
@@ -157,13 +186,14 @@ pub async fn follow(network: Arc<NetworkManager>, changed: Arc<Notify>) {
 impl NetworkSyncer {
     fn new(network: Arc<NetworkManager>, changed: Arc<Notify>) -> Self {
         Self {
+            traffic_reports: network.traffic.report.subscribe(),
             network,
             changed,
             configured: None,
             slices: Slices::default(),
             ipv6_slices: Slices::default(),
             is_synced: true,
-            have_nodes_changed: false,
+            needs_configuration: false,
             assigned: None,
             checked: Instant::now(),
             polled: Instant::now(),
@@ -183,6 +213,10 @@ impl NetworkSyncer {
             () = self.changed.notified() => true,
             () = self.network.refreshed.notified() => {
                 self.is_synced = false;
+                true
+            }
+            Ok(()) = self.traffic_reports.changed() => {
+                self.needs_configuration = true;
                 true
             }
             () = sleep_until(self.polled + POLL_PERIOD) => false,
@@ -253,7 +287,7 @@ impl NetworkSyncer {
         // The first configuration replaces the rules of the previous agent, so Services and
         // policies must be known by then.
         let served = self.serve(delta).await;
-        let is_due = std::mem::take(&mut self.have_nodes_changed) || !self.is_synced;
+        let is_due = std::mem::take(&mut self.needs_configuration) || !self.is_synced;
         let configured =
             if is_due && self.assigned.is_some() { self.configure().await } else { Ok(()) };
         served.and(configured)
@@ -264,7 +298,7 @@ impl NetworkSyncer {
         if delta.complete && self.assigned.is_none() {
             self.assigned = Some(Instant::now());
         }
-        self.have_nodes_changed |= delta.nodes;
+        self.needs_configuration |= delta.nodes;
         // The network remembers policies that it cannot apply yet, and applies them with the next
         // ones.
         let isolated = if delta.isolation { self.network.apply_policies().await } else { Ok(()) };
@@ -300,14 +334,24 @@ impl NetworkSyncer {
         let Some(desired) = services::network(&self.network) else {
             return Ok(());
         };
-        if self.is_synced && self.configured.as_ref() == Some(&desired) {
+        let network = Arc::clone(&self.network);
+        let has_same_dns = *network.dns_server.lock() == network.traffic.dns_server();
+        if self.is_synced && has_same_dns && self.configured.as_ref() == Some(&desired) {
             return Ok(());
         }
-        let pod_network = Arc::clone(&self.network.pod_network);
-        let configuration = pod_network.configure(desired.clone());
-        let outcome = self.serve_during(configuration).await;
+        let is_first = self.configured.is_none();
+        let configuration = async {
+            // The first configuration replaces the previous agent's rule for DNS. Later ones go on
+            // without a new address, because they also connect the other nodes.
+            let dns = network.start_dns(&desired).await;
+            if dns.is_ok() || !is_first {
+                network.pod_network.configure(desired.clone()).await?;
+            }
+            dns
+        };
+        let outcome = self.serve_during(Box::pin(configuration)).await;
         // A node whose pods are connected remains ready even if a later change fails.
-        if outcome.is_ok() || self.configured.is_none() {
+        if outcome.is_ok() || is_first {
             self.network.set_error(outcome.as_ref().err());
         }
         outcome?;
@@ -360,7 +404,7 @@ mod tests {
             Ok::<(), Error>(())
         };
         syncer.serve_during(Box::pin(slow)).await.unwrap();
-        assert!(syncer.have_nodes_changed, "nodes are left for later");
+        assert!(syncer.needs_configuration, "nodes are left for later");
     }
 
     #[tokio::test]

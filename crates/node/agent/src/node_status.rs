@@ -21,12 +21,12 @@ use tokio::time::timeout;
 use crate::config::{AgentConfig, Capacity};
 use crate::csi::CsiDrivers;
 use crate::devices::plugins::{DeviceCounts, DevicePlugins};
-use crate::ingress::{Ingress, IngressCondition};
 use crate::network::NetworkManager;
 use crate::node::NodeInfo;
 use crate::node_pressure::NodePressure;
 use crate::reachability::Reachability;
 use crate::session::outbox::Outbox;
+use crate::traffic::{IngressCondition, Traffic};
 use crate::{machine, node_pressure};
 
 /// Interval between health checks.
@@ -49,7 +49,7 @@ pub struct StatusReporter {
     pub pressure: Arc<NodePressure>,
     pub csi: Arc<CsiDrivers>,
     pub device_plugins: Arc<DevicePlugins>,
-    pub ingress: Arc<Ingress>,
+    pub traffic: Arc<Traffic>,
     pub network: Arc<NetworkManager>,
     pub is_shutting_down: watch::Sender<bool>,
     pub reachability: watch::Sender<Option<Reachability>>,
@@ -87,7 +87,7 @@ impl StatusReporter {
             } else {
                 BTreeSet::new()
             },
-            ingress: self.ingress.condition(),
+            ingress: self.traffic.ingress_condition(),
             ip: self.node.ip(),
             ipv6: self.network.node_ipv6(),
             reachability: self.reachability.borrow().clone(),
@@ -110,10 +110,14 @@ impl StatusReporter {
         let mut network = self.network.error.subscribe();
         let mut addresses = self.node.addresses.subscribe();
         let mut reachability = self.reachability.subscribe();
+        let mut traffic = self.traffic.report.subscribe();
+        if last.ingress != self.traffic.ingress_condition() {
+            traffic.mark_changed();
+        }
         for n_checks in 1_u64.. {
             tokio::select! {
                 () = tokio::time::sleep(PERIOD) => {}
-                () = self.ingress.reported.notified() => {}
+                Ok(()) = traffic.changed() => {}
                 () = self.csi.changed.notified() => {}
                 () = self.device_plugins.changed.notified() => {}
                 Ok(()) = shutdown.changed() => {}
@@ -185,7 +189,7 @@ impl StatusReporter {
                 "osImage": or_default(&health.info.os_image, "Linux"),
                 "systemUUID": if hollow { self.node.name.clone() } else { machine::machine_id() },
             },
-            "conditions": conditions(health, self.ingress.condition(), now_ms),
+            "conditions": conditions(health, self.traffic.ingress_condition(), now_ms),
             "daemonEndpoints": { "kubeletEndpoint": { "Port": 0 } },
             "declaredFeatures": DECLARED_FEATURES,
             "images": health.images.iter().map(image).collect::<Vec<_>>(),

@@ -35,7 +35,6 @@ use self::stall::StallDetector;
 use crate::cache::{ChangedResources, ObjectCache};
 use crate::config::AgentConfig;
 use crate::error::Error;
-use crate::ingress::Ingress;
 use crate::network::{NetworkManager, services};
 use crate::node::{ClusterSettings, NodeInfo};
 use crate::node_status::StatusReporter;
@@ -44,6 +43,7 @@ use crate::session::api_client::ApiClient;
 use crate::session::outbox::Outbox;
 use crate::streams::StreamServer;
 use crate::task::{AbortOnDrop, stopped};
+use crate::traffic::Traffic;
 use crate::volumes::tokens::TokenManager;
 
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
@@ -150,7 +150,7 @@ pub struct SessionDeps {
     pub tokens: Arc<TokenManager>,
     pub api_client: Arc<ApiClient>,
     pub network: Arc<NetworkManager>,
-    pub ingress: Arc<Ingress>,
+    pub traffic: Arc<Traffic>,
     pub status: Arc<StatusReporter>,
     pub streams: Arc<StreamServer>,
 }
@@ -305,7 +305,7 @@ impl SessionRunner<'_> {
             self.network_changed.notify_one();
         }
         if changed.services || changed.routes {
-            self.deps.ingress.changed.notify_one();
+            self.deps.traffic.changed.notify_one();
         }
         if complete {
             self.after_complete();

@@ -6,9 +6,6 @@ use std::hash::Hash;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
-use simple_dns::TYPE;
-use simple_dns::rdata::{A, AAAA, RData};
-
 /// An IP address of one family. Types that are generic over the family default to IPv4.
 pub trait Address:
     Copy + Ord + Hash + Debug + Display + FromStr + Into<IpAddr> + Send + Sync + 'static
@@ -24,16 +21,14 @@ pub trait Address:
     const FAMILY: u8;
     /// The conntrack attribute types of the source and destination addresses.
     const TRACKED: (u16, u16);
-    const RECORD: TYPE;
 
     fn number(self) -> u128;
     fn from_number(number: u128) -> Self;
     fn from_bytes(bytes: &[u8]) -> Option<Self>;
     /// `None` if the address is of the other family.
     fn from_ip(address: IpAddr) -> Option<Self>;
-    fn record(self) -> RData<'static>;
 
-    /// The address with dashes, for use in DNS labels and chain names.
+    /// The address with dashes, for use in chain names.
     fn dashed(self) -> String {
         self.to_string().replace(['.', ':'], "-")
     }
@@ -46,7 +41,6 @@ impl Address for Ipv4Addr {
     const LOOPBACK: &'static str = "127.0.0.0/8";
     const FAMILY: u8 = nix::libc::AF_INET as u8;
     const TRACKED: (u16, u16) = (1, 2);
-    const RECORD: TYPE = TYPE::A;
 
     fn number(self) -> u128 {
         u32::from(self).into()
@@ -66,10 +60,6 @@ impl Address for Ipv4Addr {
             IpAddr::V6(_) => None,
         }
     }
-
-    fn record(self) -> RData<'static> {
-        RData::A(A { address: self.into() })
-    }
 }
 
 impl Address for Ipv6Addr {
@@ -79,7 +69,6 @@ impl Address for Ipv6Addr {
     const LOOPBACK: &'static str = "::1";
     const FAMILY: u8 = nix::libc::AF_INET6 as u8;
     const TRACKED: (u16, u16) = (3, 4);
-    const RECORD: TYPE = TYPE::AAAA;
 
     fn number(self) -> u128 {
         self.into()
@@ -98,10 +87,6 @@ impl Address for Ipv6Addr {
             IpAddr::V4(_) => None,
             IpAddr::V6(address) => Some(address),
         }
-    }
-
-    fn record(self) -> RData<'static> {
-        RData::AAAA(AAAA { address: self.into() })
     }
 }
 

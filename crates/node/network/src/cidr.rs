@@ -62,6 +62,12 @@ impl From<Ipv6Net> for Cidr<Ipv6Addr> {
     }
 }
 
+impl<A> From<Cidr<A>> for IpNet {
+    fn from(cidr: Cidr<A>) -> Self {
+        cidr.0
+    }
+}
+
 impl<A> fmt::Display for Cidr<A> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(formatter)

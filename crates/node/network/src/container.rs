@@ -21,7 +21,8 @@ pub fn set_root(root: PathBuf) {
     ROOT.get_or_init(|| root);
 }
 
-pub(crate) fn root() -> Option<&'static Path> {
+/// The container's own files; `None` unless this process runs in a node container.
+pub fn root() -> Option<&'static Path> {
     ROOT.get().map(PathBuf::as_path)
 }
 

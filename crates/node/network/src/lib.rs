@@ -1,5 +1,5 @@
 //! The network of a node: addresses of pods, their links to the node's bridge, routes to other
-//! nodes, services in the kernel, and DNS.
+//! nodes, and services in the kernel.
 //!
 //! Each pod has a /32 and sends everything to the bridge's address, even for pods on the same node.
 //! So the kernel routes and translates all pod traffic, and nothing depends on bridge netfilter.
@@ -14,7 +14,6 @@
 mod address;
 mod cidr;
 pub mod container;
-mod dns;
 mod health;
 pub mod hollow;
 mod ipam;
@@ -27,7 +26,7 @@ mod services;
 mod warning;
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::ops::RangeInclusive;
 
 pub use address::{Address, SocketAddress};
@@ -36,7 +35,7 @@ use futures::future::BoxFuture;
 pub use isolation::{Isolation, NamedPorts};
 pub use paths::{Announcement, Backend, Obstacle, Path, PublicKey, VxlanEnd, WireGuardEnd};
 pub use services::catalog::Change;
-pub use services::{Endpoint, Host, Networks, Port, Protocol, Service, ServiceName, Target};
+pub use services::{Endpoint, Port, Protocol, Service, ServiceName, Target, budget};
 use tokio::net::TcpStream;
 pub use warning::Warning;
 
@@ -159,6 +158,13 @@ pub struct PodAttachment {
 pub trait PodNetwork: Send + Sync + 'static {
     /// Sets up the bridge, routes and rules. It is idempotent, and called again after every change.
     fn configure(&self, network: NodeNetwork) -> BoxFuture<'_, Result<()>>;
+    /// The address at which pods reach this node, and at which its DNS server has to listen.
+    fn own_address(&self, network: &NodeNetwork) -> Ipv4Addr {
+        network.node_ip
+    }
+    /// Sets the server to which the cluster's DNS address leads when the rules are next updated.
+    /// Without one, that address is an ordinary cluster IP.
+    fn set_dns_server(&self, _server: Option<SocketAddrV4>) {}
     /// Allocates an address for a pod, or returns its existing one. `None` if CNI plugins choose
     /// the address in `attach`.
     fn allocate(&self, pod_uid: &str) -> Result<Option<Ipv4Addr>>;
@@ -178,8 +184,8 @@ pub trait PodNetwork: Send + Sync + 'static {
     fn attach<'a>(&'a self, port: &'a PodAttachment) -> BoxFuture<'a, Result<Ipv4Addr>>;
     /// Connects to a port on the loopback interface of the pod that a process belongs to.
     fn dial_within(&self, pid: u32, port: u16) -> BoxFuture<'_, Result<TcpStream>>;
-    /// Applies changes of Services to the kernel's rules and to DNS, for both address families.
-    /// With `complete`, all other Services are removed.
+    /// Applies changes of Services to the kernel's rules, for both address families. With
+    /// `complete`, all other Services are removed.
     fn apply_services(
         &self,
         complete: bool,

@@ -14,6 +14,7 @@ mod guard;
 pub mod host;
 mod links;
 mod listeners;
+pub mod marker;
 mod mesh;
 mod mtu;
 mod namespace;
@@ -30,8 +31,8 @@ pub mod virtual_ip;
 mod wireguard;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, Ipv6Addr};
-use std::path::{Path, PathBuf};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
+use std::path::Path;
 use std::sync::{Arc, Once};
 
 use futures::FutureExt as _;
@@ -53,7 +54,7 @@ use crate::ipam::Ipam;
 use crate::localhost::Localhost;
 use crate::{
     Announcement, Backend, Change, Cidr, Error, HostPort, Isolation, NodeNetwork, PodAttachment,
-    PodNetwork, Result, Warning, dns, node_hash, short_hash,
+    PodNetwork, Result, Warning, node_hash, short_hash,
 };
 
 #[derive(Debug, Clone)]
@@ -83,8 +84,7 @@ pub struct Linux {
     /// By pod uid.
     host_ports: Mutex<BTreeMap<String, Vec<HostPort>>>,
     listeners: Mutex<Listeners>,
-    dns: tokio::sync::Mutex<Option<dns::Server>>,
-    resolv_conf: PathBuf,
+    dns_server: Mutex<Option<SocketAddrV4>>,
     checks: tokio::sync::Mutex<HealthChecks>,
     /// `None` unless the ports of Services are opened at 127.0.0.1.
     localhost: Option<Mutex<Localhost>>,
@@ -104,7 +104,7 @@ impl Linux {
             bridge: format!("ktk{hash}"),
             vxlan: format!("ktv{hash}"),
             wireguard: format!("ktw{hash}"),
-            table: format!("kontiki_{hash}"),
+            table: table_name(&hash),
             hash,
         };
         Self {
@@ -122,8 +122,7 @@ impl Linux {
             policies: Mutex::default(),
             host_ports: Mutex::default(),
             listeners: Mutex::default(),
-            dns: tokio::sync::Mutex::default(),
-            resolv_conf: crate::resolv_conf::default_path(),
+            dns_server: Mutex::default(),
             checks: tokio::sync::Mutex::default(),
             localhost: None,
         }
@@ -145,23 +144,9 @@ impl Linux {
         Self { localhost: Some(Mutex::default()), ..self }
     }
 
-    /// Takes the resolvers for external names from another file than the machine's.
-    pub fn with_resolv_conf(mut self, path: Option<PathBuf>) -> Self {
-        self.resolv_conf = path.unwrap_or(self.resolv_conf);
-        self
-    }
-
     fn host_link(&self, pod_uid: &str) -> String {
         let hash = short_hash(&format!("{}/{pod_uid}", self.names.hash), 11);
         format!("ktp{hash}")
-    }
-
-    /// The address at which pods reach this node.
-    fn own_address(&self, network: &NodeNetwork) -> Ipv4Addr {
-        match self.plugins {
-            Some(_) => network.node_ip,
-            None => Ipam::gateway(network.pod_cidr),
-        }
     }
 
     async fn configure_inner(&self, mut network: NodeNetwork) -> Result<()> {
@@ -175,12 +160,6 @@ impl Linux {
         self.connect_machine(&network).await?;
         let ipv6 = network.ipv6.as_ref().map(|ipv6| ipv6.pod_cidr);
         self.ipam.lock().set_cidr(network.pod_cidr, ipv6);
-        // Changes of peers do not affect DNS.
-        let alone = |network: &NodeNetwork| NodeNetwork { peers: Vec::new(), ..network.clone() };
-        let served = self.network.lock().as_ref().map(alone);
-        if served != Some(alone(&network)) {
-            self.start_dns(self.own_address(&network), &network).await?;
-        }
         *self.network.lock() = Some(network);
         self.update_rules().await?;
         kontiki_handover::set_serving();
@@ -191,7 +170,7 @@ impl Linux {
         }
     }
 
-    /// Sets up everything but Services, DNS and NetworkPolicies.
+    /// Sets up everything but Services and NetworkPolicies.
     async fn connect_machine(&self, network: &NodeNetwork) -> Result<()> {
         let (uplinks, fingerprint) = inspect_machine(network).await?;
         *self.machine.lock() = Some((uplinks.clone(), fingerprint));
@@ -241,25 +220,6 @@ impl Linux {
             bridge_index,
         };
         self.mesh.connect(node, problems).await
-    }
-
-    /// Starts or replaces the DNS server, with the current domain and prefixes.
-    async fn start_dns(&self, gateway: Ipv4Addr, network: &NodeNetwork) -> Result<()> {
-        let failed = |error: &dyn std::fmt::Display| kernel(format!("DNS at {gateway}"), error);
-        let mut dns = self.dns.lock().await;
-        let ipv4 = dns::names::Family {
-            own: [network.cluster_cidr, network.service_cidr],
-            catalog: Arc::clone(&self.ipv4.catalog),
-        };
-        let ipv6 = network.ipv6.as_ref().map(|ipv6| dns::names::Family {
-            own: [ipv6.cluster_cidr, ipv6.service_cidr],
-            catalog: Arc::clone(&self.ipv6.catalog),
-        });
-        let zone = dns::names::Zone::new(&network.domain, network.dns_ip, ipv4, ipv6)
-            .map_err(|error| failed(&error))?;
-        let server = dns::Server::start(gateway, zone, network.dns_ip, &self.resolv_conf);
-        *dns = Some(server.await.map_err(|error| failed(&error))?);
-        Ok(())
     }
 
     /// Opens the host ports of a connected pod, unless CNI plugins have done that.
@@ -343,6 +303,17 @@ impl Linux {
 impl PodNetwork for Linux {
     fn configure(&self, network: NodeNetwork) -> BoxFuture<'_, Result<()>> {
         self.configure_inner(network).boxed()
+    }
+
+    fn own_address(&self, network: &NodeNetwork) -> Ipv4Addr {
+        match self.plugins {
+            Some(_) => network.node_ip,
+            None => Ipam::gateway(network.pod_cidr),
+        }
+    }
+
+    fn set_dns_server(&self, server: Option<SocketAddrV4>) {
+        *self.dns_server.lock() = server;
     }
 
     fn allocate(&self, pod_uid: &str) -> Result<Option<Ipv4Addr>> {
@@ -470,6 +441,10 @@ impl PodNetwork for Linux {
         }
         .boxed()
     }
+}
+
+fn table_name(hash: &str) -> String {
+    format!("kontiki_{hash}")
 }
 
 async fn inspect_machine(network: &NodeNetwork) -> Result<(Uplinks, Fingerprint)> {

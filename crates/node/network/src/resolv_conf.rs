@@ -79,7 +79,7 @@ impl ResolvConf {
     }
 
     /// The servers' socket addresses, without those on links that do not exist.
-    pub(crate) fn socket_addresses(&self) -> impl Iterator<Item = SocketAddr> {
+    pub fn socket_addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.servers.iter().filter_map(|server| {
             match (server_ip(server)?, server.split_once('%')) {
                 (IpAddr::V6(ip), Some((_, link))) => {

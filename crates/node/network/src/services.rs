@@ -1,12 +1,13 @@
 //! The services that a node implements.
 //!
-//! `catalog` contains all services, for both rules and DNS. `frame` is the part of the nftables
-//! rules that all services share, `rules` translates a service into elements of its maps, and
-//! `table` computes the smallest `nft` transaction from the current to the desired state.
-//! `ownership` settles conflicts over external addresses, and `flows` finds the tracked flows that
-//! contradict the rules. All of this is pure; `linux` applies it.
+//! `catalog` contains all services. `frame` is the part of the nftables rules that all services
+//! share, `rules` translates a service into elements of its maps, and `table` computes the smallest
+//! `nft` transaction from the current to the desired state. `ownership` settles conflicts over
+//! external addresses, and `flows` finds the tracked flows that contradict the rules. All of this
+//! is pure; `linux` applies it.
 
 mod affinity;
+pub mod budget;
 pub mod catalog;
 pub mod flows;
 pub mod frame;
@@ -16,7 +17,7 @@ pub mod rules;
 pub mod slots;
 pub mod table;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -31,7 +32,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// The lowercase name, as nftables and SRV records spell it.
+    /// The lowercase name, as nftables spells it.
     pub const fn as_str(self) -> &'static str {
         match self {
             Protocol::Tcp => "tcp",
@@ -53,7 +54,7 @@ impl fmt::Display for ServiceName {
     }
 }
 
-/// The addresses or the name that a service's DNS name resolves to.
+/// The cluster IP of a service, or the reason why it has none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target<A = Ipv4Addr> {
     /// A virtual address that is translated to one of the endpoints.
@@ -77,24 +78,6 @@ pub struct Endpoint<A = Ipv4Addr> {
     pub near: bool,
 }
 
-/// A ready endpoint, for DNS.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Host<A = Ipv4Addr> {
-    pub ip: A,
-    /// The endpoint's `hostname`.
-    pub name: Option<Box<str>>,
-}
-
-impl<A: Address> Host<A> {
-    /// The name below the service's: its own, or its address with dashes.
-    pub fn label(&self) -> String {
-        match &self.name {
-            Some(name) => name.to_string(),
-            None => self.ip.dashed(),
-        }
-    }
-}
-
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Port<A = Ipv4Addr> {
     /// Name; empty for the only port of a service that names none.
@@ -103,15 +86,6 @@ pub struct Port<A = Ipv4Addr> {
     pub port: u16,
     pub node_port: Option<u16>,
     pub endpoints: Vec<Endpoint<A>>,
-}
-
-/// The names of a service of a Compose project.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Networks {
-    /// The service's names on each network that it is attached to, in lower case.
-    pub names: BTreeMap<String, BTreeSet<String>>,
-    /// Names that only this service can resolve, and the names that they stand for.
-    pub links: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -135,9 +109,6 @@ pub struct Service<A = Ipv4Addr> {
     /// `externalTrafficPolicy: Local`.
     pub external_local: bool,
     pub ports: Vec<Port<A>>,
-    /// Ready endpoints, sorted by address.
-    pub hosts: Vec<Host<A>>,
-    pub networks: Option<Box<Networks>>,
 }
 
 impl<A: Address> Service<A> {
@@ -151,12 +122,6 @@ impl<A: Address> Service<A> {
         let granted = self.ingress_ports.as_ref();
         !self.ingress_ips.is_empty()
             && granted.is_none_or(|all| all.contains(&(port.protocol, port.port)))
-    }
-
-    /// The first ready endpoint with an address.
-    pub fn host_at(&self, ip: A) -> Option<&Host<A>> {
-        let idx = self.hosts.partition_point(|host| host.ip < ip);
-        self.hosts.get(idx).filter(|host| host.ip == ip)
     }
 }
 
@@ -205,8 +170,6 @@ impl<A> Service<A> {
                 node_port: None,
                 endpoints,
             }],
-            hosts: Vec::new(),
-            networks: None,
         }
     }
 }

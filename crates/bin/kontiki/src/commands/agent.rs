@@ -86,7 +86,8 @@ pub struct Args {
     /// Log filter
     #[arg(long)]
     log: Option<String>,
-    /// Remove this node's containers, network interfaces and firewall rules instead of running it
+    /// Remove this node's containers, traffic process, network interfaces and firewall rules
+    /// instead of running it
     #[arg(long)]
     cleanup: bool,
     /// With --cleanup: also remove the pause image
@@ -99,7 +100,8 @@ pub struct Args {
     kubeconfig: KubeconfigArgs,
 }
 
-/// Runs until SIGTERM, after which containers keep running, or SIGUSR1, which stops them first.
+/// Runs until SIGTERM, after which containers and the traffic process keep running, or SIGUSR1,
+/// which stops them first.
 pub async fn run(args: Args) -> Result<()> {
     daemon::init()?;
     if args.hollow.is_none() {
@@ -267,6 +269,7 @@ fn node(config: &AgentConfig) -> Result<Node> {
         unsafe_sysctls: config.allowed_unsafe_sysctls.clone(),
         resolv_conf: config.resolv_conf.clone(),
         ingress: ingress::config(config)?,
+        traffic: Some(super::traffic::launcher(config)),
         version: VERSION.to_owned(),
         host: None,
     })

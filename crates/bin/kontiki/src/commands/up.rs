@@ -135,6 +135,9 @@ pub async fn run(args: Args) -> Result<()> {
         // started are stopped.
         for process in started.iter().rev() {
             process.stop().await?;
+            if process.is_node() {
+                kontiki_traffic::stop(&layout.data(&process.name)).await;
+            }
         }
         return Err(error);
     }

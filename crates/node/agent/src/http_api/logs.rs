@@ -1,4 +1,5 @@
-//! `GET /logs/`: serves the machine's log directory, like a kubelet.
+//! `GET /logs/`: serves the machine's log directory, like a kubelet, and below `access-log/` the
+//! access log of the node's proxy.
 //!
 //! Pods can write there through a `hostPath`, so symbolic links are not followed: they could expose
 //! any file.
@@ -9,6 +10,7 @@ use std::path::Path;
 
 use http::StatusCode;
 use http::header::{CONTENT_LENGTH, HeaderValue};
+use kontiki_traffic::ACCESS_LOG_DIR;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
@@ -22,11 +24,12 @@ const MAX_ENTRIES: usize = 10_000;
 const PATH_ESCAPES: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
-pub(super) async fn serve(path: &str) -> HttpResponse {
+pub(super) async fn serve(path: &str, data_dir: &Path) -> HttpResponse {
     let relative = decoded(path.trim_matches('/'));
-    let found = tokio::task::spawn_blocking(move || open(Path::new(LOG_DIR), &relative)).await;
-    match found {
-        Ok(Ok(Entry::Directory(page))) => respond(StatusCode::OK, HTML, page),
+    let (wanted, access_log) = (relative.clone(), data_dir.join(ACCESS_LOG_DIR));
+    match tokio::task::spawn_blocking(move || find(Path::new(LOG_DIR), &access_log, &wanted)).await
+    {
+        Ok(Ok(Entry::Directory(names))) => respond(StatusCode::OK, HTML, page(&relative, &names)),
         Ok(Ok(Entry::File(file, n_bytes))) => {
             // If the file grows meanwhile, serve only its original length.
             let content = tokio::fs::File::from_std(file).take(n_bytes);
@@ -43,8 +46,24 @@ pub(super) async fn serve(path: &str) -> HttpResponse {
 }
 
 enum Entry {
-    Directory(String),
+    Directory(Vec<String>),
     File(File, u64),
+}
+
+/// Opens a path as if the access log's folder, if there is one, were mounted in `root`.
+fn find(root: &Path, access_log: &Path, relative: &str) -> nix::Result<Entry> {
+    if !access_log.exists() {
+        return open(root, relative);
+    }
+    let (first, rest) = relative.split_once('/').unwrap_or((relative, ""));
+    if first == ACCESS_LOG_DIR {
+        return open(access_log, rest);
+    }
+    let mut entry = open(root, relative)?;
+    if let ("", Entry::Directory(names)) = (relative, &mut entry) {
+        names.insert(0, format!("{ACCESS_LOG_DIR}/"));
+    }
+    Ok(entry)
 }
 
 fn open(root: &Path, relative: &str) -> nix::Result<Entry> {
@@ -74,7 +93,7 @@ fn open(root: &Path, relative: &str) -> nix::Result<Entry> {
         })
         .collect();
     names.sort();
-    Ok(Entry::Directory(page(relative, &names)))
+    Ok(Entry::Directory(names))
 }
 
 /// A directory listing like that of Go's file server. Links are absolute, because the URL may lack
@@ -116,14 +135,15 @@ mod tests {
         std::fs::write(root.join("pods/<b>.log"), "line").unwrap();
         std::os::unix::fs::symlink("/etc/shadow", root.join("innocent.log")).unwrap();
         std::os::unix::fs::symlink("/etc", root.join("etc")).unwrap();
-        let Ok(Entry::Directory(page)) = open(&root, "") else {
-            panic!("a folder");
-        };
-        assert!(page.contains("<a href=\"/logs/pods/\">pods/</a>"), "{page}");
-        let Ok(Entry::Directory(page)) = open(&root, "pods") else {
-            panic!("a folder");
-        };
-        assert!(page.contains("<a href=\"/logs/pods/%3Cb%3E.log\">&lt;b&gt;.log</a>"), "{page}");
+        for (dir, link) in [
+            ("", "<a href=\"/logs/pods/\">pods/</a>"),
+            ("pods", "<a href=\"/logs/pods/%3Cb%3E.log\">&lt;b&gt;.log</a>"),
+        ] {
+            let Ok(Entry::Directory(names)) = open(&root, dir) else {
+                panic!("a folder");
+            };
+            assert!(page(dir, &names).contains(link), "{names:?}");
+        }
         let Ok(Entry::File(mut file, 4)) = open(&root, "pods/<b>.log") else {
             panic!("a file");
         };
@@ -136,5 +156,21 @@ mod tests {
         {
             assert!(open(&root, unsafe_path).is_err(), "{unsafe_path}");
         }
+    }
+
+    #[test]
+    fn access_log_is_served_and_nothing_else_of_the_data_directory() {
+        let (root, data_dir) = (TempDir::new(), TempDir::new());
+        let access_log = data_dir.join(ACCESS_LOG_DIR);
+        std::fs::create_dir(&access_log).unwrap();
+        std::fs::write(access_log.join("access.log"), "line").unwrap();
+        std::fs::write(data_dir.join("node.key"), "key").unwrap();
+        let get = |path: &str| find(&root, &access_log, path);
+        assert!(matches!(get(""), Ok(Entry::Directory(names)) if names == ["access-log/"]));
+        assert!(
+            matches!(get("access-log"), Ok(Entry::Directory(names)) if names == ["access.log"])
+        );
+        assert!(matches!(get("access-log/access.log"), Ok(Entry::File(_, 4))));
+        assert!(get("access-log/../node.key").is_err());
     }
 }

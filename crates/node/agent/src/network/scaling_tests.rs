@@ -9,14 +9,15 @@ use kontiki_base::resources::{ENDPOINT_SLICES, NETWORK_POLICIES, PODS, SERVICES}
 use kontiki_network::linux::Linux;
 use kontiki_proto::node::AssignmentChange;
 use kontiki_routes::{ROUTES, ingress};
+use kontiki_traffic::{ProxyConfig, Source as _, State};
 use nix::sched::{CloneFlags, unshare};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
-use crate::ingress::ProxyConfig;
 use crate::testing::{agent_in, change};
+use crate::traffic::AssignedState;
 
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 244, 1, 1);
 
@@ -142,13 +143,14 @@ async fn reach_through(proxy: kontiki_ingress::Proxy, backend: &TcpListener) {
 }
 
 /// Applies the changes together with a neighbour's Service and Ingress, and connects through both.
-/// Returns the bytes that the agent has allocated: in total, and at most at a time.
+/// Returns the bytes that the agent and its traffic process have allocated: in total, and at most
+/// at a time.
 fn apply(mut changes: Vec<AssignmentChange>) -> [u64; 2] {
     unshare(CloneFlags::CLONE_NEWNET).unwrap();
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build().unwrap();
     let _context = runtime.enter();
-    let linux = Linux::new("c", "n1", 1500, None).with_resolv_conf(Some("".into()));
+    let linux = Linux::new("c", "n1", 1500, None);
     let ip =
         |line: &str| assert!(Command::new("ip").args(line.split(' ')).status().unwrap().success());
     ip("link set lo up");
@@ -172,13 +174,16 @@ fn apply(mut changes: Vec<AssignmentChange>) -> [u64; 2] {
     changes.push(routes("neighbour", &json!({}), &json!([rule])));
     let agent = agent_in(None);
     let (cache, events) = (Arc::clone(&agent.cache), Arc::clone(&agent.events));
-    let network = NetworkManager::new(Arc::clone(&agent.node), cache, events, Arc::new(linux));
+    let (node, traffic) = (Arc::clone(&agent.node), Arc::clone(&agent.traffic));
+    let network = NetworkManager::new(node, cache, events, Arc::new(linux), traffic);
     let mut syncer = NetworkSyncer::new(Arc::new(network), Arc::default());
     let proxy = kontiki_ingress::Proxy::default();
     agent.cache.apply(true, changes);
     let allocated = allocation_counter::measure(|| {
         runtime.block_on(syncer.serve(agent.cache.take_network_delta())).unwrap();
-        ProxyConfig::default().update_proxy(&agent.cache, &proxy);
+        let mut state = State::default();
+        state.apply(AssignedState::new(Arc::clone(&agent.cache)).take_update(true));
+        ProxyConfig::default().update(&state, &proxy);
     });
     assert_eq!(syncer.network.pod_network.warnings(), []);
     runtime.block_on(async {

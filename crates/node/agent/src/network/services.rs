@@ -4,7 +4,6 @@
 //! depend on the number of Services. Each address family is tracked separately, and ignores
 //! addresses of the other one.
 
-pub(crate) mod budget;
 mod hints;
 pub(super) mod nodes;
 
@@ -15,17 +14,16 @@ use std::time::Duration;
 
 use hints::{Hints, Topology};
 use k8s_openapi::api::core::v1::{Node as NodeObject, Pod, Service as ServiceObject, ServicePort};
-use kontiki_apimachinery::meta::{AUTHORITIES_ANNOTATION, annotation};
+use kontiki_apimachinery::meta::AUTHORITIES_ANNOTATION;
 use kontiki_apimachinery::network_policy::Policy;
 use kontiki_apimachinery::scheduling::OWN_NODE_RESOURCE;
 use kontiki_apimachinery::{label_selector, network_policy};
 use kontiki_base::resources;
 use kontiki_feed::{CompactSlice, SET_ASIDE_FIELD};
 use kontiki_network::{
-    Address, Change, Endpoint, Host, Ipv6Config, Isolation, NamedPorts, Networks, NodeNetwork,
-    Peer, Port, Protocol, Service, ServiceName, Target, Warning,
+    Address, Change, Endpoint, Ipv6Config, Isolation, NamedPorts, NodeNetwork, Peer, Port,
+    Protocol, Service, ServiceName, Target, Warning, budget,
 };
-use kontiki_runtime::compose;
 use serde_json::Value;
 
 use crate::cache::{NetworkDelta, ObjectCache, parse};
@@ -73,8 +71,6 @@ struct Slice<A> {
 #[derive(Debug)]
 struct SliceEndpoint<A> {
     endpoint: Endpoint<A>,
-    /// Its `hostname`.
-    name: Option<Box<str>>,
     hints: Hints,
 }
 
@@ -108,7 +104,7 @@ impl<A: Address> Slices<A> {
         let change = |name: ServiceName| {
             let object =
                 cache.get::<ServiceObject>(resources::SERVICES, &name.namespace, &name.name);
-            let mut service = object.as_ref().and_then(|it| self.service(&name, it));
+            let mut service = object.as_ref().and_then(|it| convert_service::<A>(&name, it));
             let is_limited = service.as_mut().is_some_and(|it| self.add_endpoints(it));
             self.warnings.remove(&name);
             if is_limited {
@@ -186,79 +182,61 @@ impl<A: Address> Slices<A> {
         }
         is_limited
     }
-
-    /// A Service whose ports have no endpoints yet.
-    fn service(&self, name: &ServiceName, object: &ServiceObject) -> Option<Service<A>> {
-        let spec = object.spec.as_ref()?;
-        let target = match spec.cluster_ip.as_deref() {
-            _ if spec.type_.as_deref() == Some("ExternalName") => {
-                Target::External(spec.external_name.clone()?)
-            }
-            Some("None") => Target::Headless,
-            first => {
-                let all = spec.cluster_ips.iter().flatten().map(String::as_str);
-                let mut own = first.into_iter().chain(all);
-                Target::Virtual(own.find_map(|ip| ip.parse().ok())?)
-            }
-        };
-        let affinity = (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| {
-            let config = spec.session_affinity_config.as_ref();
-            let seconds = config.and_then(|config| config.client_ip.as_ref()?.timeout_seconds);
-            seconds.map_or(DEFAULT_AFFINITY, |seconds| Duration::from_secs(seconds.max(1) as u64))
-        });
-        let status = object.status.as_ref();
-        let balancer = status.and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
-        let local = |policy: &Option<String>| policy.as_deref() == Some("Local");
-        let slices = self.by_service.get(name);
-        let slices: Vec<&Slice<A>> = slices.into_iter().flat_map(BTreeMap::values).collect();
-        let ready =
-            slices.iter().flat_map(|slice| &slice.endpoints).filter(|served| served.endpoint.ready);
-        let hosts: BTreeSet<Host<A>> = ready
-            .map(|served| Host { ip: served.endpoint.ip, name: served.name.clone() })
-            .collect();
-        let ports = spec.ports.iter().flatten();
-        Some(Service {
-            name: name.clone(),
-            target,
-            // A load balancer in `Proxy` mode terminates connections, so its address never arrives
-            // here.
-            ingress_ips: balancer
-                .into_iter()
-                .flatten()
-                .filter(|ingress| ingress.ip_mode.as_deref() != Some("Proxy"))
-                .filter_map(|ingress| ingress.ip.as_deref()?.parse().ok())
-                .collect(),
-            ingress_ports: balancer
-                .into_iter()
-                .flatten()
-                .filter_map(|ingress| ingress.ports.as_deref().filter(|all| !all.is_empty()))
-                .map(|all| {
-                    let granted = all.iter();
-                    granted
-                        .filter_map(|it| {
-                            protocol(Some(&it.protocol)).zip(port_number(Some(it.port)))
-                        })
-                        .collect::<BTreeSet<_>>()
-                })
-                .reduce(|one, other| &one & &other),
-            ingress_sources: parsed(&spec.load_balancer_source_ranges),
-            external_ips: parsed(&spec.external_ips),
-            health_check_port: port_number(spec.health_check_node_port),
-            affinity,
-            internal_local: local(&spec.internal_traffic_policy),
-            external_local: local(&spec.external_traffic_policy),
-            ports: ports.filter_map(port).collect(),
-            hosts: hosts.into_iter().collect(),
-            networks: networks(object),
-        })
-    }
 }
 
-/// The names of a service of a Compose project.
-fn networks(object: &ServiceObject) -> Option<Box<Networks>> {
-    let text = annotation(&object.metadata, compose::NETWORKS_ANNOTATION)?;
-    let compose::Networks { names, links } = serde_json::from_str(text).ok()?;
-    Some(Box::new(Networks { names, links }))
+/// A Service whose ports have no endpoints yet.
+fn convert_service<A: Address>(name: &ServiceName, object: &ServiceObject) -> Option<Service<A>> {
+    let spec = object.spec.as_ref()?;
+    let target = match spec.cluster_ip.as_deref() {
+        _ if spec.type_.as_deref() == Some("ExternalName") => {
+            Target::External(spec.external_name.clone()?)
+        }
+        Some("None") => Target::Headless,
+        first => {
+            let all = spec.cluster_ips.iter().flatten().map(String::as_str);
+            let mut own = first.into_iter().chain(all);
+            Target::Virtual(own.find_map(|ip| ip.parse().ok())?)
+        }
+    };
+    let affinity = (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| {
+        let config = spec.session_affinity_config.as_ref();
+        let seconds = config.and_then(|config| config.client_ip.as_ref()?.timeout_seconds);
+        seconds.map_or(DEFAULT_AFFINITY, |seconds| Duration::from_secs(seconds.max(1) as u64))
+    });
+    let status = object.status.as_ref();
+    let balancer = status.and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+    let local = |policy: &Option<String>| policy.as_deref() == Some("Local");
+    let ports = spec.ports.iter().flatten();
+    Some(Service {
+        name: name.clone(),
+        target,
+        // A load balancer in `Proxy` mode terminates connections, so its address never arrives
+        // here.
+        ingress_ips: balancer
+            .into_iter()
+            .flatten()
+            .filter(|ingress| ingress.ip_mode.as_deref() != Some("Proxy"))
+            .filter_map(|ingress| ingress.ip.as_deref()?.parse().ok())
+            .collect(),
+        ingress_ports: balancer
+            .into_iter()
+            .flatten()
+            .filter_map(|ingress| ingress.ports.as_deref().filter(|all| !all.is_empty()))
+            .map(|all| {
+                let granted = all.iter();
+                granted
+                    .filter_map(|it| protocol(Some(&it.protocol)).zip(port_number(Some(it.port))))
+                    .collect::<BTreeSet<_>>()
+            })
+            .reduce(|one, other| &one & &other),
+        ingress_sources: parsed(&spec.load_balancer_source_ranges),
+        external_ips: parsed(&spec.external_ips),
+        health_check_port: port_number(spec.health_check_node_port),
+        affinity,
+        internal_local: local(&spec.internal_traffic_policy),
+        external_local: local(&spec.external_traffic_policy),
+        ports: ports.filter_map(port).collect(),
+    })
 }
 
 fn port<A: Address>(port: &ServicePort) -> Option<Port<A>> {
@@ -327,7 +305,6 @@ fn convert_slice<A: Address>(slice: &CompactSlice, topology: &Topology) -> Slice
                 local: endpoint.node_name == topology.node,
                 near: true,
             },
-            name: (!endpoint.hostname.is_empty()).then(|| endpoint.hostname.as_str().into()),
             hints: Hints::new(endpoint, topology),
         });
     }

@@ -2,7 +2,7 @@
 //!
 //! Unlike an eviction, a halt fails no pod: the next agent continues each pod according to its
 //! restart policy. The running agent stops the containers with their hooks, sidecars last, and
-//! while it still serves DNS. The cleanup that follows gives any remaining container its stop
+//! while the node still serves DNS. The cleanup that follows gives any remaining container its stop
 //! signal and grace period.
 
 use std::sync::Arc;

@@ -23,7 +23,8 @@ const POLL: Duration = Duration::from_millis(100);
 /// last statuses to be committed.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns when the agent can exit: it was asked to stop, and has nothing left to do.
+/// Returns when the agent can exit: it was asked to stop, and has nothing left to do. The result
+/// says whether the machine is shutting down.
 pub async fn wait(
     mut shutdown: watch::Receiver<bool>,
     node: &NodeInfo,
@@ -31,10 +32,11 @@ pub async fn wait(
     is_shutting_down: &watch::Sender<bool>,
     pods: &PodManager,
     grace_s: u64,
-) {
+) -> bool {
     stopped(&mut shutdown).await;
-    if grace_s == 0 || !node.writes_files || !is_system_stopping().await {
-        return;
+    let is_machine_stopping = node.writes_files && is_system_stopping().await;
+    if grace_s == 0 || !is_machine_stopping {
+        return is_machine_stopping;
     }
     tracing::info!("the machine is shutting down; terminating its pods");
     is_shutting_down.send_replace(true);
@@ -45,6 +47,7 @@ pub async fn wait(
     while (pods.is_evicting() || !outbox.is_empty()) && Instant::now() < deadline {
         tokio::time::sleep(POLL).await;
     }
+    true
 }
 
 async fn terminate(pods: &PodManager, grace_s: u64, critical: bool) {

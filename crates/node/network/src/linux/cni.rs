@@ -4,7 +4,7 @@
 //! The result of each ADD is recorded together with its configuration, so that DEL gets the same
 //! input even after a restart of the agent or a change of the configuration. The pod's network
 //! namespace is kept until then, because plugins need it to clean up the host. Plugins implement
-//! host ports; Services, DNS and NetworkPolicies remain in this crate.
+//! host ports; Services and NetworkPolicies remain in this crate.
 
 mod netns;
 mod request;

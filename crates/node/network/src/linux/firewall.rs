@@ -12,8 +12,8 @@ use super::netlink::{self, Attributes};
 use crate::{Result, container};
 
 /// `NFNL_SUBSYS_NFTABLES` with `NFT_MSG_GETTABLE`.
-const GET_TABLES: u16 = 0xa01;
-const TABLE_NAME: u16 = 1;
+pub(super) const GET_TABLES: u16 = 0xa01;
+pub(super) const TABLE_NAME: u16 = 1;
 const TABLE_HANDLE: u16 = 4;
 /// `NFPROTO_INET`.
 pub const INET: u8 = 1;

@@ -17,7 +17,7 @@ use crate::services::ownership::Socket;
 const TCP_LISTEN: &str = "0A";
 const UDP_UNCONNECTED: &str = "07";
 /// The control plane decides whether a Service or the Ingress proxy gets these ports. The proxy
-/// listens in either case.
+/// listens in either case. Its sockets are known here, because the agent holds duplicates of them.
 const PROXY_PORTS: [u16; 2] = [80, 443];
 
 /// The machine's listening sockets at the ports in `wanted`.

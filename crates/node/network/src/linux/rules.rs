@@ -9,7 +9,7 @@ use crate::ipam::Ipam;
 use crate::isolation::{self, Addresses};
 use crate::services::frame::Frame;
 use crate::services::ownership::Machine;
-use crate::{Ipv6Config, NodeNetwork, Protocol, Result, SocketAddress, localhost};
+use crate::{Ipv6Config, NodeNetwork, PodNetwork as _, Protocol, Result, SocketAddress, localhost};
 
 impl Linux {
     pub(super) async fn update_rules(&self) -> Result<()> {
@@ -39,13 +39,8 @@ impl Linux {
     }
 
     async fn update_ipv4(&self, network: &NodeNetwork, machine: &Machine) -> Result<()> {
-        let dns = self
-            .dns
-            .lock()
-            .await
-            .as_ref()
-            .map(|dns| SocketAddress { ip: *dns.address.ip(), port: dns.address.port() });
-        let ip = self.own_address(network);
+        let dns_server = *self.dns_server.lock();
+        let dns_server = dns_server.map(|it| SocketAddress { ip: *it.ip(), port: it.port() });
         let frame = Frame {
             table: self.names.table.clone(),
             bridge: self.names.bridge.clone(),
@@ -53,7 +48,7 @@ impl Linux {
             n_pods: self.n_pods(network),
             cluster_cidr: network.cluster_cidr,
             service_cidr: network.service_cidr,
-            dns: Some((network.dns_ip, dns.unwrap_or(SocketAddress { ip, port: 53 }))),
+            dns: dns_server.map(|server| (network.dns_ip, server)),
         };
         let isolation = || {
             let ipam = self.ipam.lock();

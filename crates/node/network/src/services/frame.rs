@@ -6,6 +6,9 @@ use std::net::Ipv4Addr;
 use super::pick::{MARK, MARK_INVERSE, MASQUERADED, PICKED};
 use crate::{Address, Cidr, SocketAddress};
 
+/// The name of an empty chain, which the tables of releases without a traffic process lack.
+pub const MARKER_CHAIN: &str = "traffic_process";
+
 /// The parameters of the fixed part.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame<A = Ipv4Addr> {
@@ -16,7 +19,7 @@ pub struct Frame<A = Ipv4Addr> {
     pub n_pods: u64,
     pub cluster_cidr: Cidr<A>,
     pub service_cidr: Cidr<A>,
-    /// The cluster's DNS address and this node's DNS server, if the family has them.
+    /// The cluster's DNS address and this node's DNS server, if one serves this family.
     pub dns: Option<(A, SocketAddress<A>)>,
 }
 
@@ -30,7 +33,8 @@ impl<A: Address> Frame<A> {
     pub fn text(&self) -> String {
         let parts =
             [self.maps(), self.lookups(), self.translation(), self.refusals(), self.isolation()];
-        format!("table {} {} {{\n{}}}\n", A::NFT_FAMILY, self.table, parts.concat())
+        let (family, table, body) = (A::NFT_FAMILY, &self.table, parts.concat());
+        format!("table {family} {table} {{\n{body}  chain {MARKER_CHAIN} {{\n  }}\n}}\n")
     }
 
     /// The sets and maps. All are empty, except for `hairpin`.

@@ -5,11 +5,11 @@
 //! deleted.
 
 use std::fs::File;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, TcpListener, UdpSocket};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use kontiki_network::linux::Linux;
+use kontiki_network::linux::{Linux, marker};
 use kontiki_network::{
     Address, Change, Endpoint, HostPort, Ipv6Config, NodeNetwork, PodAttachment, PodNetwork as _,
     Port, Protocol, Service, ServiceName, Target,
@@ -18,6 +18,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 use tokio::runtime::Runtime;
 
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 244, 1, 1);
+const DNS_SERVER: SocketAddrV4 = SocketAddrV4::new(GATEWAY, 4053);
 const PORT: u16 = 7000;
 const HOST_PORT: u16 = 53;
 /// Datagrams are repeated at this interval, this many times.
@@ -66,7 +67,8 @@ struct Agent {
 
 impl Agent {
     fn start() -> Self {
-        let network = Linux::new("a-cluster", "node", 1500, None).with_resolv_conf(Some("".into()));
+        let network = Linux::new("a-cluster", "node", 1500, None);
+        network.set_dns_server(Some(DNS_SERVER));
         let executor = Runtime::new().unwrap();
         let configuring = network.configure(NodeNetwork {
             pod_cidr: "10.244.1.0/24".parse().unwrap(),
@@ -142,7 +144,6 @@ fn service<A: Address>(ip: A, pod: A) -> Change<A> {
         external_ips: Vec::new(),
         health_check_port: None,
         affinity: None,
-        networks: None,
         internal_local: false,
         external_local: false,
         ports: vec![Port {
@@ -152,13 +153,11 @@ fn service<A: Address>(ip: A, pod: A) -> Change<A> {
             node_port: None,
             endpoints: vec![endpoint],
         }],
-        hosts: Vec::new(),
     };
     (name, Some(service))
 }
 
-/// Sends `message` until `receiver` gets a datagram that starts with its first two bytes, as a DNS
-/// response does.
+/// Sends `message` until `receiver` gets a datagram that starts with its first two bytes.
 #[track_caller]
 fn assert_arrives(
     message: &[u8],
@@ -197,11 +196,8 @@ fn udp_flows_follow_their_service_in_both_families_and_across_restarts() {
                 assert_arrives(message, &client[family], (front, PORT), &server[family]);
             }
         };
-        let resolves = |id: u8| {
-            let header = [0, id, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0];
-            let query = [&header[..], b"\x07cluster\x05local\0\0\x06\0\x01"].concat();
-            assert_arrives(&query, &client[0], ([10, 96, 0, 10], 53), &client[0]);
-        };
+        let dns = UdpSocket::bind(DNS_SERVER).unwrap();
+        let resolves = |id: u8| assert_arrives(&[0, id], &client[0], ([10, 96, 0, 10], 53), &dns);
         agent.serve_from(3);
         reaches(b"1.", first);
         agent.serve_from(4);
@@ -213,6 +209,18 @@ fn udp_flows_follow_their_service_in_both_families_and_across_restarts() {
         agent.serve_from(3);
         reaches(b"3.", first);
         resolves(2);
+    });
+}
+
+#[test]
+fn table_of_an_earlier_release_is_recognized() {
+    in_new_namespace(|| {
+        let is_earlier = || marker::is_table_of_earlier_release("a-cluster", "node");
+        assert!(!is_earlier(), "there is no table");
+        let _agent = Agent::start();
+        assert!(!is_earlier());
+        crate::must("nft", &format!("delete chain ip {} traffic_process", crate::table()));
+        assert!(is_earlier());
     });
 }
 

@@ -26,6 +26,7 @@ const SERVER_FILES: &[&str] = &[
 ];
 /// The same for a node.
 const AGENT_FILES: &[&str] = &[
+    "access-log",
     "checkpoints",
     "cluster-id",
     "cni",
@@ -37,6 +38,7 @@ const AGENT_FILES: &[&str] = &[
     "pulled-images",
     "seccomp",
     "static-pods",
+    "traffic",
     "volume-claims",
 ];
 /// The files that all roles create. If several roles share a directory, these files are removed

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
-use kontiki_agent::{CertificateFiles, IngressConfig, IngressPorts};
 use kontiki_config::AgentConfig;
 use kontiki_routes::policy::parse_network;
+use kontiki_traffic::{CertificateFiles, IngressConfig, IngressPorts};
 
 #[derive(Debug, clap::Args)]
 pub struct IngressArgs {

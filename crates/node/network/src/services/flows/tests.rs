@@ -150,6 +150,13 @@ fn dns_flows_move_between_the_node_and_the_endpoints_of_kube_dns() {
 }
 
 #[test]
+fn dns_flows_leave_a_server_that_is_turned_off() {
+    let on = translation(&[], None);
+    let off = Translation { fronts: BTreeMap::new(), ..translation(&[], None) };
+    assert!(outdates(&on, &off, flow(Udp, "10.96.0.10:53", "10.244.1.1:4053")));
+}
+
+#[test]
 fn sweeps_after_a_restart_find_what_has_changed_meanwhile() {
     let now = translation(&[service(Udp, &[1])], None);
     let udp = |destination, endpoint| flow(Udp, destination, endpoint);

@@ -10,6 +10,7 @@ use tokio::net::{TcpStream, UdpSocket};
 use super::exchange::Transport;
 use super::message::{self, Message, Section, flag, kind};
 use super::{listen, wire};
+use crate::socket::SpareSockets;
 
 pub fn name(text: &str) -> Vec<u8> {
     message::encode_name(text.split('.').map(str::as_bytes))
@@ -82,6 +83,13 @@ pub async fn ask(server: SocketAddrV4, query: &Message, transport: Transport) ->
     Message::parse(bytes).unwrap()
 }
 
+/// The first IPv4 address of a name.
+pub async fn resolve(server: SocketAddrV4, text: &str) -> Option<Ipv4Addr> {
+    let response = ask(server, &query(text, kind::A), Transport::Udp).await;
+    let record = response.records().find(|record| record.kind == kind::A)?;
+    Some(<[u8; 4]>::try_from(&response.bytes()[record.data]).unwrap().into())
+}
+
 /// A resolver on loopback, which runs until its test ends.
 pub struct MockResolver {
     pub address: SocketAddr,
@@ -94,7 +102,9 @@ impl MockResolver {
     pub async fn start(
         respond: impl Fn(&Message) -> Option<Message> + Send + Sync + 'static,
     ) -> Self {
-        let (socket, listener) = listen(Ipv4Addr::LOCALHOST).await.unwrap();
+        let [udp, tcp] = listen(Ipv4Addr::LOCALHOST, None, &mut SpareSockets::default()).unwrap();
+        let socket = UdpSocket::from_std(udp.to_udp_socket().unwrap()).unwrap();
+        let listener = tcp.to_listener().unwrap();
         let resolver = Self { address: socket.local_addr().unwrap(), queries: Arc::default() };
         let queries = Arc::clone(&resolver.queries);
         let over_udp = Arc::new(move |query: &Message| {

@@ -1,4 +1,4 @@
-//! One of the machine's resolvers, and its health.
+//! One of the resolvers to which queries are forwarded, and its health.
 //!
 //! A query can fail because of its name alone, and the order of resolvers matters if only the first
 //! knows internal names. So a failed query only starts a health check, and only that check demotes

@@ -11,7 +11,7 @@ pub const HEADER_BYTES: usize = 12;
 pub const PAYLOAD_BYTES: u16 = 4096;
 /// The largest datagram for a client without EDNS (RFC 1035).
 const PLAIN_BYTES: u16 = 512;
-const NAME_BYTES: usize = 255;
+pub const NAME_BYTES: usize = 255;
 /// The maximum number of compression pointers in a name: one for each label that a name can have.
 const MAX_POINTERS: usize = 127;
 /// The type, class, TTL and length between a record's name and its data.
@@ -42,12 +42,19 @@ pub mod rcode {
 
 /// Record types.
 pub mod kind {
+    pub const A: u16 = 1;
     pub const NS: u16 = 2;
+    pub const CNAME: u16 = 5;
     pub const SOA: u16 = 6;
+    pub const PTR: u16 = 12;
     pub const HINFO: u16 = 13;
+    pub const TXT: u16 = 16;
+    pub const AAAA: u16 = 28;
+    pub const SRV: u16 = 33;
     pub const OPT: u16 = 41;
     pub const IXFR: u16 = 251;
     pub const AXFR: u16 = 252;
+    pub const ANY: u16 = 255;
 }
 
 pub const CLASS_IN: u16 = 1;
@@ -88,11 +95,7 @@ impl Message {
     pub fn parse(mut bytes: Vec<u8>) -> Option<Self> {
         let question_end = match word(bytes.get(..HEADER_BYTES)?, 4)? {
             0 => HEADER_BYTES,
-            1 => {
-                let (name, end) = read_name(&bytes, HEADER_BYTES)?;
-                // The first name has nothing to point to.
-                (end == HEADER_BYTES + name.len()).then_some(end + 4)?
-            }
+            1 => first_name_end(&bytes)? + 4,
             _ => return None,
         };
         let mut end = question_end;
@@ -126,9 +129,17 @@ impl Message {
         query
     }
 
+    /// The header and the question, with room for the records of a usual response.
+    pub fn without_records(&self) -> Self {
+        let mut bytes = Vec::with_capacity(PLAIN_BYTES.into());
+        bytes.extend_from_slice(&self.bytes[..self.question_end]);
+        bytes[count_offset(Section::Answer)..HEADER_BYTES].fill(0);
+        Self { bytes, question_end: self.question_end }
+    }
+
     /// A response to this query without any records.
     pub fn empty_response(&self, code: u16) -> Self {
-        let mut response = self.cut(self.question_end, [0; 3]);
+        let mut response = self.without_records();
         response.finish_response(self, 0, code);
         response
     }
@@ -316,14 +327,28 @@ impl Message {
     /// Appends an OPT record. `ttl` holds the upper bits of the response code, the version and the
     /// flags.
     pub fn push_opt(&mut self, payload: u16, ttl: u32, options: &[u8]) {
-        self.bytes.push(0);
-        self.bytes.extend(kind::OPT.to_be_bytes());
-        self.bytes.extend(payload.to_be_bytes());
+        self.push_record(Section::Additional, &[0], (kind::OPT, payload), ttl, options);
+    }
+
+    /// Appends a record, and returns the offset of its data, which has at most 65,535 bytes.
+    /// Records must be added in the order of their sections.
+    pub fn push_record(
+        &mut self,
+        section: Section,
+        owner: &[u8],
+        (kind, class): (u16, u16),
+        ttl: u32,
+        data: &[u8],
+    ) -> usize {
+        self.bytes.extend(owner);
+        self.bytes.extend(kind.to_be_bytes());
+        self.bytes.extend(class.to_be_bytes());
         self.bytes.extend(ttl.to_be_bytes());
-        self.bytes.extend((options.len() as u16).to_be_bytes());
-        self.bytes.extend(options);
-        let at = count_offset(Section::Additional);
+        self.bytes.extend((data.len() as u16).to_be_bytes());
+        self.bytes.extend(data);
+        let at = count_offset(section);
         self.set_word(at, self.word(at).saturating_add(1));
+        self.bytes.len() - data.len()
     }
 
     fn name_range(&self) -> Range<usize> {
@@ -390,6 +415,19 @@ fn record_at(bytes: &[u8], start: usize, section: Section) -> Option<RecordView>
     })
 }
 
+/// The offset behind the first name of a message, which has nothing to point to.
+fn first_name_end(bytes: &[u8]) -> Option<usize> {
+    let mut at = HEADER_BYTES;
+    while at < HEADER_BYTES + NAME_BYTES {
+        match *bytes.get(at)? {
+            0 => return Some(at + 1),
+            length @ 1..64 => at += 1 + usize::from(length),
+            _ => return None,
+        }
+    }
+    None
+}
+
 /// The uncompressed name at an offset, and the offset behind it.
 fn read_name(bytes: &[u8], mut at: usize) -> Option<(Vec<u8>, usize)> {
     let (mut name, mut end, mut n_pointers) = (Vec::new(), None, 0);
@@ -425,6 +463,13 @@ pub fn labels(mut name: &[u8]) -> impl Iterator<Item = &[u8]> {
         name = rest;
         Some(label)
     })
+}
+
+/// An uncompressed name and each of its parents, the longest first.
+pub fn suffixes(name: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let parent_at =
+        move |&at: &usize| Some(at + 1 + usize::from(*name.get(at).filter(|it| **it > 0)?));
+    std::iter::successors(Some(0), parent_at).filter_map(move |at| name.get(at..))
 }
 
 /// The wire format of a name whose labels have at most 63 bytes.

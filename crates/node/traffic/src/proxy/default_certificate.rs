@@ -7,13 +7,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kontiki_ingress::{CertificateError, Proxy};
+use serde::{Deserialize, Serialize};
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// The most bytes that are read from a file.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// A certificate chain and its private key, in PEM format. Both may be in one file.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct CertificateFiles {
     pub chain: PathBuf,
     pub key: PathBuf,
@@ -33,21 +34,25 @@ impl CertificateFiles {
         self.load_into(&Proxy::default())
     }
 
-    /// Reloads the files periodically. While they are invalid, for example when only one of the two
-    /// has been renewed, the last valid certificate stays in use.
-    pub(super) async fn follow(self, proxy: Proxy) {
-        let mut was_valid = true;
-        loop {
-            let (files, proxy) = (self.clone(), proxy.clone());
-            let Ok(loaded) = tokio::task::spawn_blocking(move || files.load_into(&proxy)).await
-            else {
-                return;
-            };
-            if was_valid && let Err(error) = &loaded {
-                tracing::warn!(%error, "failed to reload the default certificate for Ingresses");
+    /// Loads the files at once, and returns the task that reloads them periodically. While they are
+    /// invalid, for example when only one of the two has been renewed, the last valid certificate
+    /// stays in use.
+    pub(super) fn follow(self, proxy: Proxy) -> impl Future<Output = ()> {
+        let mut loaded = self.load_into(&proxy);
+        async move {
+            let mut was_valid = true;
+            loop {
+                if was_valid && let Err(error) = &loaded {
+                    tracing::warn!(%error, "failed to load the default certificate for Ingresses");
+                }
+                was_valid = loaded.is_ok();
+                tokio::time::sleep(RELOAD_INTERVAL).await;
+                let (files, proxy) = (self.clone(), proxy.clone());
+                match tokio::task::spawn_blocking(move || files.load_into(&proxy)).await {
+                    Ok(reloaded) => loaded = reloaded,
+                    Err(_) => return,
+                }
             }
-            was_valid = loaded.is_ok();
-            tokio::time::sleep(RELOAD_INTERVAL).await;
         }
     }
 

@@ -1,10 +1,16 @@
-//! Takes the resolvers to which queries are forwarded from a `resolv.conf`.
+//! Takes the resolvers to which queries are forwarded from a `resolv.conf`, and from the setting
+//! `dns-stub-domains`.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
+use kontiki_network::resolv_conf::ResolvConf;
+
+use super::DnsConfig;
+use super::message::suffixes;
 use super::upstream::{Settings, Source};
-use crate::resolv_conf::ResolvConf;
+use super::wire::{Name, parse_name};
 
 /// The maximum number of resolvers, as in CoreDNS. libc stops at three, but a fourth helps if those
 /// three fail.
@@ -48,6 +54,30 @@ fn settings(config: &ResolvConf, own: Ipv4Addr) -> Settings {
         }
     }
     Settings { servers, prefers_tcp: config.options.iter().any(|option| option == "use-vc") }
+}
+
+/// The resolvers of each stub domain that can take effect.
+pub fn stubs(
+    domains: &BTreeMap<String, Vec<SocketAddr>>,
+    config: &DnsConfig,
+) -> Vec<(Name, Settings)> {
+    let apex = parse_name(&config.domain.to_ascii_lowercase());
+    let is_outside = |name: &Name| suffixes(name).all(|it| Some(it) != apex.as_deref());
+    let mut stubs = Vec::new();
+    for (domain, servers) in domains {
+        let mut servers = servers.clone();
+        servers.retain(|server| server.ip() != IpAddr::V4(config.service_ip));
+        match parse_name(domain).filter(is_outside) {
+            Some(name) if !servers.is_empty() => {
+                stubs.push((name, Settings { servers, prefers_tcp: false }));
+            }
+            _ => tracing::warn!(
+                domain,
+                "ignoring a stub domain: expected a name outside of the cluster's domain, and another server than the cluster's"
+            ),
+        }
+    }
+    stubs
 }
 
 #[cfg(test)]

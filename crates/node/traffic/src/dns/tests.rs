@@ -1,48 +1,75 @@
 //! Tests of the DNS server over loopback.
 
-use std::net::Ipv6Addr;
-use std::sync::Arc;
+use std::net::{IpAddr, Ipv6Addr};
+use std::path::Path;
 
+use kontiki_apimachinery::cluster_settings::ClusterSettings;
+use kontiki_base::metrics::FAMILIES;
 use parking_lot::RwLock;
 use simple_dns::rdata::RData;
-use simple_dns::{CLASS, Name, Packet, PacketFlag, QCLASS, RCODE};
+use simple_dns::{CLASS, Name, Packet, PacketFlag, QCLASS, RCODE, TYPE};
+use tokio::net::{TcpStream, UdpSocket};
 
-use super::names::Family;
+use super::datagrams::CLIENT_SHARE;
+use super::exchange::Transport;
+use super::message::{Message, rcode};
+use super::wire::{Received, Reply};
 use super::*;
-use crate::services::catalog::Catalog;
-use crate::services::{Endpoint, Host, Networks, Service, Target};
+use crate::service::{Catalog, Networks, Service};
 
 const HOME: Ipv4Addr = Ipv4Addr::LOCALHOST;
-const DNS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
+const CLUSTER_IP: &[&str] = &["10.96.0.7"];
+const HEADLESS: &[&str] = &[];
 
-pub(super) fn service(name: &str, target: Target, n_hosts: u8) -> Service {
-    let ips: Vec<Ipv4Addr> = (1..=n_hosts).map(|n| Ipv4Addr::new(10, 244, 1, n)).collect();
-    let endpoint = |ip: &Ipv4Addr| Endpoint::for_test(*ip, 8080);
-    Service {
-        hosts: ips
-            .iter()
-            .map(|ip| Host { ip: *ip, name: (ip.octets()[3] == 1).then(|| "db-0".into()) })
-            .collect(),
-        ..Service::for_test("shop", name, target, 80, ips.iter().map(endpoint).collect())
+/// A Service whose first endpoint has the hostname `db-0`.
+fn service(name: &str, cluster_ips: &[&str], n_hosts: u8) -> Service {
+    let ips: Vec<String> = (1..=n_hosts).map(|n| format!("10.244.1.{n}")).collect();
+    let ips: Vec<&str> = ips.iter().map(String::as_str).collect();
+    let mut service = Service::for_test(name, cluster_ips, &ips, 8080);
+    if let Some(first) = service.slices[0].ready.first_mut() {
+        first.name = Some("db-0".into());
+    }
+    service
+}
+
+pub(super) fn alias(name: &str, target: &str) -> Service {
+    Service { external_name: Some(target.into()), ..service(name, HEADLESS, 0) }
+}
+
+pub(super) fn config() -> DnsConfig {
+    let networks = ["10.244.0.0/16", "10.96.0.0/16", "fd00::/56", "fd00:1::/112"];
+    DnsConfig {
+        listen_ip: HOME,
+        service_ip: Ipv4Addr::new(10, 96, 0, 10),
+        domain: "cluster.local".into(),
+        networks: networks.iter().map(|text| text.parse().unwrap()).collect(),
     }
 }
 
-async fn server(services: Vec<Service>) -> Server {
-    with_ipv6(services, None).await
-}
-
-async fn with_ipv6(services: Vec<Service>, second: Option<Family<Ipv6Addr>>) -> Server {
-    let (zone, no_resolvers) = (zone(services, second), Path::new(""));
-    Server::start(HOME, zone, DNS, no_resolvers).await.unwrap()
-}
-
-pub(super) fn zone(services: Vec<Service>, second: Option<Family<Ipv6Addr>>) -> Zone {
+pub(super) fn catalog(services: Vec<Service>) -> Arc<RwLock<Catalog>> {
     let mut catalog = Catalog::default();
-    catalog.apply(services.into_iter().map(|it| (it.name.clone(), Some(it))));
-    let own = ["10.244.0.0/16", "10.96.0.0/16"].map(|text| text.parse().unwrap());
-    let catalog = Arc::new(RwLock::new(catalog));
-    let first = Family { own, catalog };
-    Zone::new("cluster.local", DNS, first, second).unwrap()
+    for service in services {
+        catalog.insert(service);
+    }
+    Arc::new(RwLock::new(catalog))
+}
+
+pub(super) fn start(responder: Responder) -> Server {
+    Server::start(HOME, None, &mut SpareSockets::default(), responder, &TaskTracker::new()).unwrap()
+}
+
+fn responder(services: Vec<Service>, settings: &ClusterSettings) -> Responder {
+    let no_resolvers = Path::new("");
+    Responder::new(&config(), settings, catalog(services), no_resolvers).unwrap()
+}
+
+fn server(services: Vec<Service>) -> Server {
+    start(responder(services, &ClusterSettings::default()))
+}
+
+fn reverse(digits: &str) -> String {
+    let digits: Vec<String> = digits.chars().rev().map(String::from).collect();
+    format!("{}.ip6.arpa", digits.join("."))
 }
 
 fn question(name: &str, kind: TYPE) -> Vec<u8> {
@@ -84,15 +111,13 @@ fn answer_text(answer: &[u8]) -> String {
 
 #[tokio::test]
 async fn names_follow_the_specification() {
-    let virtual_ip = Target::Virtual(Ipv4Addr::new(10, 96, 0, 7));
-    let external = Target::External("web.shop.svc.cluster.local".into());
     let services = vec![
-        service("web", virtual_ip, 2),
-        service("db", Target::Headless, 2),
-        service("none", Target::Headless, 0),
-        service("other", external, 0),
+        service("web", CLUSTER_IP, 2),
+        service("db", HEADLESS, 2),
+        service("none", HEADLESS, 0),
+        alias("other", "web.shop.svc.cluster.local"),
     ];
-    let server = server(services).await;
+    let server = server(services);
     for (name, kind, expected) in [
         ("web.shop.svc.cluster.local", TYPE::A, "10.96.0.7"),
         ("WEB.shop.svc.Cluster.Local.", TYPE::A, "10.96.0.7"),
@@ -125,36 +150,18 @@ async fn names_follow_the_specification() {
 
 #[tokio::test]
 async fn dual_stack_names_have_a_and_aaaa_records() {
-    let hosts = |n: u16| Host { ip: Ipv6Addr::new(0xfd00, 0, 0, 1, 0, 0, 0, n), name: None };
-    let second = |name: &str, target, n_hosts: u16| Service {
-        ports: Vec::new(),
-        hosts: (1..=n_hosts).map(hosts).collect(),
-        ..Service::for_test("shop", name, target, 80, Vec::new())
-    };
-    let ip: Ipv6Addr = "fd00:1::7".parse().unwrap();
-    let services = [
-        second("web", Target::Virtual(ip), 1),
-        second("only", Target::Virtual(ip), 0),
-        second("db", Target::Headless, 2),
-    ];
-    let mut catalog = Catalog::default();
-    catalog.apply(services.map(|it| (it.name.clone(), Some(it))));
-    let family = Family {
-        own: ["fd00::/56", "fd00:1::/112"].map(|text| text.parse().unwrap()),
-        catalog: Arc::new(RwLock::new(catalog)),
-    };
-    let virtual_ip = Target::Virtual(Ipv4Addr::new(10, 96, 0, 7));
-    let first = vec![service("web", virtual_ip, 2), service("db", Target::Headless, 1)];
-    let server = with_ipv6(first, Some(family)).await;
-    let reverse = |digits: &str| {
-        let digits: Vec<String> = digits.chars().rev().map(String::from).collect();
-        format!("{}.ip6.arpa", digits.join("."))
-    };
+    let endpoints = ["10.244.1.1", "fd00:0:0:1::1", "fd00:0:0:1::2"];
+    let server = server(vec![
+        Service::for_test("web", &["10.96.0.7", "fd00:1::7"], &endpoints, 8080),
+        Service::for_test("only", &["fd00:1::7"], &[], 8080),
+        Service::for_test("db", HEADLESS, &endpoints, 8080),
+    ]);
     let web = reverse("fd000001000000000000000000000007");
     let nobody = reverse("fd000001000000000000000000000008");
     for (name, kind, expected) in [
         ("web.shop.svc.cluster.local", TYPE::A, "10.96.0.7"),
         ("web.shop.svc.cluster.local", TYPE::AAAA, "fd00:1::7"),
+        ("web.shop.svc.cluster.local", TYPE::SRV, "web.shop.svc.cluster.local:80"),
         ("only.shop.svc.cluster.local", TYPE::A, "NoError"),
         ("only.shop.svc.cluster.local", TYPE::AAAA, "fd00:1::7"),
         ("db.shop.svc.cluster.local", TYPE::AAAA, "fd00:0:0:1::1 fd00:0:0:1::2"),
@@ -171,8 +178,8 @@ async fn dual_stack_names_have_a_and_aaaa_records() {
 
 #[tokio::test]
 async fn long_answers_are_truncated_over_udp_and_complete_over_tcp() {
-    let services = vec![service("db", Target::Headless, 200)];
-    let server = server(services).await;
+    let services = vec![service("db", HEADLESS, 200)];
+    let server = server(services);
     let name = "db.shop.svc.cluster.local";
     let cut = ask(&server, name, TYPE::A).await;
     let cut = Packet::parse(&cut).unwrap();
@@ -186,7 +193,7 @@ async fn long_answers_are_truncated_over_udp_and_complete_over_tcp() {
 
 #[tokio::test]
 async fn malformed_queries_get_an_error_or_no_response() {
-    let server = server(Vec::new()).await;
+    let server = server(Vec::new());
     let socket = UdpSocket::bind((HOME, 0)).await.unwrap();
     let mut two = question("web.shop.svc.cluster.local", TYPE::A);
     let second = two[12..].to_vec();
@@ -207,7 +214,7 @@ async fn malformed_queries_get_an_error_or_no_response() {
 
 #[tokio::test]
 async fn cluster_names_handle_any_type_class_and_edns_version() {
-    let server = server(vec![service("db", Target::Headless, 1)]).await;
+    let server = server(vec![service("db", HEADLESS, 1)]);
     assert_ne!(server.address.port(), 53);
     let name = "db.shop.svc.cluster.local";
     let with_opt = |ttl| {
@@ -234,7 +241,8 @@ async fn cluster_names_handle_any_type_class_and_edns_version() {
 #[test]
 fn damaged_messages_are_rejected_or_stay_well_formed() {
     let mail = b"\0\x01\x02mx\xc0\x0c";
-    let response = mock::ResponseBuilder::new(&mock::query("a.test", 15), 0)
+    let query = mock::query("a.test", 15);
+    let response = mock::ResponseBuilder::new(&query, 0)
         .record(message::Section::Answer, 15, 60, mail)
         .record(message::Section::Authority, 16, 60, &[0; 600])
         .opt(0, &[0, 10, 0, 0])
@@ -248,7 +256,10 @@ fn damaged_messages_are_rejected_or_stay_well_formed() {
             let Some(mut damaged) = Message::parse(bytes) else {
                 continue;
             };
-            Reply::default().append(&damaged);
+            let mut reply = Reply::new(&query, 0);
+            reply.append(&damaged);
+            let appended = reply.finish();
+            assert_eq!(Message::parse(appended.bytes().to_vec()), Some(appended));
             damaged.age(1);
             let short = damaged.fit(512);
             assert!(short.bytes().len() <= 512);
@@ -264,7 +275,7 @@ async fn compose_names_resolve_on_shared_networks_only() {
             names: [(network.into(), names.iter().map(|it| it.to_string()).collect())].into(),
             links: [(format!("{object}-link"), "my_db".into())].into(),
         })),
-        ..service(object, Target::Headless, n_hosts)
+        ..service(object, HEADLESS, n_hosts)
     };
     let server = server(vec![
         attached("web", 1, "blog_default", &["web"]),
@@ -272,9 +283,8 @@ async fn compose_names_resolve_on_shared_networks_only() {
         attached("wiki-web", 1, "wiki_default", &["web"]),
         attached("wiki-db", 2, "wiki_default", &["db"]),
         attached("wiki-cache", 0, "wiki_default", &["cache"]),
-        service("cache", Target::Virtual(Ipv4Addr::new(10, 96, 0, 7)), 1),
-    ])
-    .await;
+        service("cache", CLUSTER_IP, 1),
+    ]);
     for (name, client, expected) in [
         ("My_DB", "web", "10.244.1.1"),
         ("db.example.com", "web", "10.244.1.1"),
@@ -294,4 +304,70 @@ async fn compose_names_resolve_on_shared_networks_only() {
     // An empty answer would not end the client's search.
     let answer = ask(&server, "db.web.shop.compose.cluster.local", TYPE::AAAA).await;
     assert_eq!(answer_text(&answer), "10-244-1-1.shop.pod.cluster.local");
+}
+
+#[tokio::test]
+async fn srv_answer_names_the_addresses_of_its_targets() {
+    let server = server(vec![service("db", HEADLESS, 1)]);
+    let answer = ask(&server, "_http._tcp.db.shop.svc.cluster.local", TYPE::SRV).await;
+    let packet = Packet::parse(&answer).unwrap();
+    let [record] = &packet.additional_records[..] else {
+        panic!("{packet:?}");
+    };
+    assert_eq!(record.name.to_string(), "db-0.db.shop.svc.cluster.local");
+    assert!(matches!(&record.rdata, RData::A(a) if a.address.to_be_bytes() == [10, 244, 1, 1]));
+}
+
+#[tokio::test]
+async fn host_entries_have_addresses_and_reverse_names() {
+    let addresses = ["192.0.2.7", "2001:db8::7"].map(|ip| ip.parse::<IpAddr>().unwrap());
+    let dns_hosts = [("nas.example.test".to_owned(), addresses.to_vec())].into();
+    let settings = ClusterSettings { dns_hosts, ..ClusterSettings::default() };
+    let server = start(responder(vec![alias("files", "NAS.example.test.")], &settings));
+    let ipv6 = reverse("20010db8000000000000000000000007");
+    for (name, kind, expected) in [
+        ("Nas.example.test", TYPE::A, "192.0.2.7"),
+        ("nas.example.test", TYPE::AAAA, "2001:db8::7"),
+        ("nas.example.test", TYPE::MX, "NoError"),
+        ("www.nas.example.test", TYPE::A, "ServerFailure"),
+        ("7.2.0.192.in-addr.arpa", TYPE::PTR, "nas.example.test"),
+        (&ipv6, TYPE::PTR, "nas.example.test"),
+        ("files.shop.svc.cluster.local", TYPE::A, "192.0.2.7 NAS.example.test"),
+    ] {
+        assert_eq!(answer_text(&ask(&server, name, kind).await), expected, "{name} {kind:?}");
+    }
+    assert!(FAMILIES.dns_responses.with_labels(&["hosts", "NOERROR"]).get() >= 5);
+}
+
+#[tokio::test]
+async fn client_that_floods_gets_only_its_share_and_others_are_answered() {
+    let server = server(vec![service("web", CLUSTER_IP, 1)]);
+    let query = question("web.shop.svc.cluster.local", TYPE::A);
+    // The server runs on this thread, so all of these queries wait for one round.
+    let flooder = std::net::UdpSocket::bind((Ipv4Addr::new(127, 0, 0, 2), 0)).unwrap();
+    for _ in 0..4 * CLIENT_SHARE {
+        flooder.send_to(&query, server.address).unwrap();
+    }
+    let answer = ask(&server, "web.shop.svc.cluster.local", TYPE::A).await;
+    assert_eq!(answer_text(&answer), "10.96.0.7");
+    let n_dropped = FAMILIES.dns_refused.with_labels(&["datagrams"]).get();
+    assert!((1..=3 * CLIENT_SHARE as u64).contains(&n_dropped), "{n_dropped}");
+}
+
+#[test]
+fn cluster_name_is_answered_with_few_allocations() {
+    let responder = responder(vec![service("web", CLUSTER_IP, 1)], &ClusterSettings::default());
+    for name in ["web.shop.svc.cluster.local", "example.com.shop.svc.cluster.local"] {
+        let query = question(name, TYPE::A);
+        let answer = || {
+            let Some(Received::Request(request)) = Received::read(&query) else {
+                panic!("the query is valid");
+            };
+            responder.answer_locally(&request).unwrap();
+        };
+        // The first answer also creates its series of the metrics.
+        answer();
+        let n_allocations = allocation_counter::measure(answer).count_total;
+        assert!(n_allocations <= 5, "{name}: {n_allocations}");
+    }
 }

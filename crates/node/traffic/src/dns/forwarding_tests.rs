@@ -2,18 +2,22 @@
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
+use kontiki_apimachinery::cluster_settings::ClusterSettings;
 use parking_lot::Mutex;
 use simple_dns::Packet;
 use simple_dns::rdata::RData;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::exchange::Transport::{Tcp, Udp};
 use super::message::Section::{Additional, Answer};
+use super::message::{Message, flag, rcode};
 use super::mock::{MockResolver, ResponseBuilder, ask, query};
-use super::tests::{service, zone};
+use super::tests::{alias, catalog, config, start};
 use super::upstream::Settings;
 use super::*;
-use crate::Target;
 
 const AUTHENTIC_DATA: u16 = 0x0020;
 const DNSSEC_OK: u32 = 0x8000;
@@ -21,16 +25,22 @@ const DNSSEC_OK: u32 = 0x8000;
 const OPTION: [u8; 6] = [0xfd, 0xe9, 0, 2, 7, 7];
 
 /// A server whose resolvers can be replaced. Its Service `mail` is an alias of `mail.example.test`.
-async fn forwarder(resolvers: &[&MockResolver]) -> (Server, Arc<Mutex<Settings>>) {
+fn forwarder(resolvers: &[&MockResolver]) -> (Server, Arc<Mutex<Settings>>) {
+    forwarder_with(resolvers, &ClusterSettings::default())
+}
+
+fn forwarder_with(
+    resolvers: &[&MockResolver],
+    cluster: &ClusterSettings,
+) -> (Server, Arc<Mutex<Settings>>) {
     let settings = Arc::new(Mutex::new(Settings {
         servers: resolvers.iter().map(|it| it.address).collect(),
         prefers_tcp: false,
     }));
     let current = Arc::clone(&settings);
     let source = Box::new(move || Some(current.lock().clone()));
-    let alias = service("mail", Target::External("mail.example.test".into()), 0);
-    let server = Server::with_source(Ipv4Addr::LOCALHOST, zone(vec![alias], None), source);
-    (server.await.unwrap(), settings)
+    let catalog = catalog(vec![alias("mail", "mail.example.test")]);
+    (start(Responder::with_source(&config(), cluster, catalog, source).unwrap()), settings)
 }
 
 /// A response whose only record holds `mark`.
@@ -79,7 +89,7 @@ async fn queries_and_responses_are_relayed_unchanged() {
         Some(response.opt((1 << 24) | DNSSEC_OK, &OPTION).build())
     };
     let resolver = MockResolver::start(respond).await;
-    let (server, _) = forwarder(&[&resolver]).await;
+    let (server, _) = forwarder(&[&resolver]);
     let flags = AUTHENTIC_DATA | flag::CHECKING_DISABLED;
     let plain = |kind| Message::query(&mock::name("MiXed.test"), kind, flags);
     let queries = [1, 44, 52, 255, 65_280].map(plain);
@@ -99,7 +109,7 @@ async fn queries_and_responses_are_relayed_unchanged() {
 #[tokio::test]
 async fn cache_tells_flags_and_options_apart() {
     let resolver = MockResolver::start(|query| marked(query, 1, 60)).await;
-    let (server, _) = forwarder(&[&resolver]).await;
+    let (server, _) = forwarder(&[&resolver]);
     let variants = |name: &str, payload: u16| {
         let with_flags = |flags| Message::query(&mock::name(name), 1, flags);
         let with_opt = |ttl, options: &[u8]| {
@@ -142,7 +152,7 @@ async fn long_responses_are_cut_for_udp_and_whole_over_tcp() {
         Some(response.opt(0, &OPTION).build())
     };
     let resolver = MockResolver::start(respond).await;
-    let (server, _) = forwarder(&[&resolver]).await;
+    let (server, _) = forwarder(&[&resolver]);
     for (name, transport, is_truncated, n_records) in [
         ("long.test", Udp, true, 5),
         ("long.test", Tcp, false, 100),
@@ -167,7 +177,7 @@ async fn alias_leads_to_external_records_of_any_type() {
         Some(response.build())
     };
     let resolver = MockResolver::start(respond).await;
-    let (server, _) = forwarder(&[&resolver]).await;
+    let (server, _) = forwarder(&[&resolver]);
     let query = query("mail.shop.svc.cluster.local", 255);
     let response = ask(server.address, &query, Udp).await;
     assert!(response.answers(&query) && !response.has_flag(AUTHENTIC_DATA));
@@ -182,13 +192,41 @@ async fn alias_leads_to_external_records_of_any_type() {
 }
 
 #[tokio::test]
+async fn longest_stub_domain_gets_the_query_unless_the_cluster_knows_the_name() {
+    let machine = MockResolver::start(|query| marked(query, 1, 60)).await;
+    let outer = MockResolver::start(|query| marked(query, 2, 60)).await;
+    let inner = MockResolver::start(|query| marked(query, 3, 60)).await;
+    let stubs = [
+        ("example.test", &outer),
+        ("lab.example.test", &inner),
+        ("local", &outer),
+        ("shop.svc.cluster.local", &outer),
+    ];
+    let stubs = stubs.map(|(domain, resolver)| (domain.to_owned(), vec![resolver.address]));
+    let settings = ClusterSettings { dns_stub_domains: stubs.into(), ..ClusterSettings::default() };
+    let (server, _) = forwarder_with(&[&machine], &settings);
+    for (name, expected) in [
+        ("example.test", Some(2)),
+        ("www.Example.test", Some(2)),
+        ("a.b.lab.example.test", Some(3)),
+        ("otherexample.test", Some(1)),
+        ("printer.local", Some(2)),
+        ("mail.shop.svc.cluster.local", Some(2)),
+        ("none.shop.svc.cluster.local", None),
+    ] {
+        let address = mock::resolve(server.address, name).await;
+        assert_eq!(address.map(|it| it.octets()[0]), expected, "{name}");
+    }
+}
+
+#[tokio::test]
 async fn refusal_is_relayed_only_if_no_resolver_does_better() {
     let refuse = |query: &Message| Some(ResponseBuilder::new(query, rcode::REFUSED).build());
     let first = MockResolver::start(refuse).await;
     let second = MockResolver::start(move |query| {
         if query.name() == mock::name("known.test") { marked(query, 2, 0) } else { refuse(query) }
     });
-    let (server, _) = forwarder(&[&first, &second.await]).await;
+    let (server, _) = forwarder(&[&first, &second.await]);
     assert_eq!(mark(&server, "known.test").await, Some(2));
     let response = ask(server.address, &query("other.test", 1), Udp).await;
     assert_eq!(response.rcode(), rcode::REFUSED);
@@ -201,7 +239,7 @@ async fn dead_resolver_is_avoided_and_taken_back() {
     let flaky = move |query: &Message| marked(query, 1, 0).filter(|_| is_up.load(Ordering::SeqCst));
     let first = MockResolver::start(flaky).await;
     let second = MockResolver::start(|query| marked(query, 2, 0)).await;
-    let (server, _) = forwarder(&[&first, &second]).await;
+    let (server, _) = forwarder(&[&first, &second]);
     until_passed_over(&server, &first.queries).await;
     switch.store(true, Ordering::SeqCst);
     let is_back = async || mark(&server, "a.test").await == Some(1);
@@ -212,7 +250,7 @@ async fn dead_resolver_is_avoided_and_taken_back() {
 async fn new_resolvers_replace_the_old_ones_and_their_cache() {
     let old = MockResolver::start(|query| marked(query, 1, 60)).await;
     let new = MockResolver::start(|query| marked(query, 2, 0)).await;
-    let (server, settings) = forwarder(&[&old]).await;
+    let (server, settings) = forwarder(&[&old]);
     assert_eq!(mark(&server, "cached.test").await, Some(1));
     settings.lock().servers = vec![new.address];
     let mut number = 0;
@@ -235,7 +273,7 @@ async fn query_that_comes_back_is_not_forwarded_again() {
     };
     let first = MockResolver::start(send_back).await;
     let second = MockResolver::start(|query| marked(query, 2, 0)).await;
-    let (server, _) = forwarder(&[&first, &second]).await;
+    let (server, _) = forwarder(&[&first, &second]);
     own.set(server.address).unwrap();
     until_passed_over(&server, &first.queries).await;
     // A datagram that comes back just after its query has been answered starts a second round.
@@ -245,7 +283,7 @@ async fn query_that_comes_back_is_not_forwarded_again() {
 #[tokio::test]
 async fn slow_query_holds_up_no_other_on_its_connection() {
     let resolver = MockResolver::start(|_| None).await;
-    let (server, _) = forwarder(&[&resolver]).await;
+    let (server, _) = forwarder(&[&resolver]);
     let queries = [query("slow.test", 1), query("cluster.local", 6)];
     let mut stream = TcpStream::connect(server.address).await.unwrap();
     for query in &queries {

@@ -1,26 +1,31 @@
-//! Forwards queries for names outside of the cluster to the resolvers of the machine.
+//! Forwards queries for names outside of the cluster to the servers of their stub domain, or
+//! else to the resolvers of the machine.
 //!
 //! Identical queries share one exchange. That also ends every forwarding loop: a query that comes
 //! back waits for itself, until the next resolver answers or its time is up.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use kontiki_base::random::{Random as _, SystemRandom};
 use parking_lot::Mutex;
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::cache::Cache;
 use super::exchange::{Transport, exchange};
-use super::message::{Message, rcode};
+use super::message::{Message, rcode, suffixes};
+use super::metrics::{self, Limit, Origin};
 use super::resolver::{Health, Resolver};
+use super::shares::Shares;
+use super::wire::Name;
 
-/// The maximum number of queries that wait for a resolver.
-const MAX_QUERIES: usize = 1024;
+/// The maximum number of queries that wait for a resolver, of all clients together.
+const MAX_QUERIES: usize = 4096;
 /// The time after which the next resolver is asked too.
 const NEXT_RESOLVER_DELAY: Duration = Duration::from_secs(2);
 /// The time for all resolvers together. A client of libc waits for 5 s, and should get the failure
@@ -40,14 +45,16 @@ pub struct Settings {
 /// Reads the current settings. `None` keeps the previous ones.
 pub type Source = Box<dyn FnMut() -> Option<Settings> + Send>;
 
-/// The identity of a query, and the transport of its client.
+/// The id of a pool with the identity of a query, and the transport of the query's client.
 type Key = (Box<[u8]>, Transport);
 /// The outcome of an exchange, for all queries that wait for it.
 type Pending = OnceCell<Option<Message>>;
 
 pub struct Upstream {
     loader: Mutex<Loader>,
-    slots: Semaphore,
+    stubs: HashMap<Name, Arc<Pool>>,
+    cache: Mutex<Cache>,
+    shares: Shares,
     pending: Mutex<HashMap<Key, Weak<Pending>>>,
 }
 
@@ -57,43 +64,71 @@ struct Loader {
     pool: Arc<Pool>,
 }
 
-/// The resolvers of one version of the settings. They have their own cache, because other
-/// resolvers, such as those of a VPN, know other names.
+/// The resolvers of a stub domain, or of one version of the machine's settings.
 #[derive(Default)]
 struct Pool {
+    /// Part of the cache's keys, because other resolvers, such as those of a VPN, know other names.
+    id: u64,
     settings: Settings,
     resolvers: Vec<Arc<Resolver>>,
-    cache: Mutex<Cache>,
 }
 
 impl Upstream {
-    pub fn new(source: Source) -> Self {
+    pub fn new(source: Source, stubs: Vec<(Name, Settings)>) -> Self {
+        let pool = |settings: Settings| Arc::new(Pool::default().with(settings));
         Self {
             loader: Mutex::new(Loader { source, loaded: None, pool: Arc::default() }),
-            slots: Semaphore::new(MAX_QUERIES),
+            stubs: stubs.into_iter().map(|(domain, settings)| (domain, pool(settings))).collect(),
+            cache: Mutex::default(),
+            shares: Shares::new(MAX_QUERIES),
             pending: Mutex::default(),
         }
     }
 
     /// The response to a query, from the cache or from a resolver. `None` if none of them answers.
-    pub async fn ask(&self, query: &Message, transport: Transport) -> Option<Message> {
-        let pool = self.loader.lock().current();
+    pub async fn ask(
+        &self,
+        query: &Message,
+        transport: Transport,
+        client: IpAddr,
+    ) -> (Origin, Option<Message>) {
+        let (origin, pool) = self.pool_for(query.name());
         if pool.resolvers.iter().any(|it| it.catch_probe(query)) {
-            return Some(query.empty_response(rcode::REFUSED));
+            return (origin, Some(query.empty_response(rcode::REFUSED)));
         }
-        let identity = query.identity();
-        let cached = pool.cache.lock().get(&identity);
-        let mut response = match cached {
-            Some(response) => response,
-            None => self.fetch(&pool, query, (identity, transport)).await?,
+        let key = [&pool.id.to_be_bytes()[..], &query.identity()[..]].concat().into_boxed_slice();
+        let cached = self.cache.lock().get(&key);
+        let (origin, mut response) = match cached {
+            Some(response) => (Origin::Cache, Some(response)),
+            None => (origin, self.fetch(&pool, query, (key, transport), client).await),
         };
-        response.address_to(query);
-        Some(response)
+        if let Some(response) = &mut response {
+            response.address_to(query);
+        }
+        (origin, response)
+    }
+
+    /// The resolvers of the longest stub domain that contains a name, or else those of the machine.
+    fn pool_for(&self, name: &[u8]) -> (Origin, Arc<Pool>) {
+        let name = name.to_ascii_lowercase();
+        match suffixes(&name).find_map(|suffix| self.stubs.get(suffix)) {
+            Some(pool) => (Origin::Stub, Arc::clone(pool)),
+            None => (Origin::Upstream, self.loader.lock().current()),
+        }
     }
 
     /// Asks the resolvers, or waits for an identical query that is doing so.
-    async fn fetch(&self, pool: &Pool, query: &Message, key: Key) -> Option<Message> {
-        let _slot = self.slots.try_acquire().ok()?;
+    async fn fetch(
+        &self,
+        pool: &Pool,
+        query: &Message,
+        key: Key,
+        client: IpAddr,
+    ) -> Option<Message> {
+        let Some(_share) = self.shares.acquire(client) else {
+            metrics::count_refusal(Limit::ForwardedQueries);
+            return None;
+        };
         let shared = {
             let mut pending = self.pending.lock();
             // A query that is cancelled leaves its entry behind.
@@ -105,9 +140,11 @@ impl Upstream {
             shared
         };
         let lead = || async {
+            let started = Instant::now();
             let response = pool.ask(query, key.1).await;
+            metrics::observe_forwarding(started.elapsed());
             if let Some(response) = &response {
-                pool.cache.lock().put(&key.0, response);
+                self.cache.lock().put(&key.0, response);
             }
             self.pending.lock().remove(&key);
             response
@@ -137,9 +174,9 @@ impl Pool {
             known.map_or_else(|| Arc::new(Resolver::new(*address)), Arc::clone)
         };
         Self {
+            id: SystemRandom.bits(),
             resolvers: settings.servers.iter().map(resolver).collect(),
             settings,
-            cache: Mutex::default(),
         }
     }
 

@@ -1,0 +1,201 @@
+//! The agent's side of the traffic process, which serves the node's DNS and its proxy for Ingresses
+//! and Gateways. The agent supplies it with the assigned objects, and reports its status.
+
+mod services;
+mod source;
+
+use std::net::SocketAddrV4;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use kontiki_base::task::{TaskKind, spawn};
+use kontiki_network::resolv_conf;
+use kontiki_traffic::{DnsConfig, IngressStatus, Launcher, Options, Report, Supervisor};
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
+
+pub use self::source::AssignedState;
+use crate::cache::ObjectCache;
+use crate::config::AgentConfig;
+use crate::error::Error;
+use crate::task::AbortOnDrop;
+
+/// How long the agent's start waits for the first status, so that the node's condition does not
+/// change with each restart.
+const FIRST_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the configuration of the network waits for the DNS server.
+const DNS_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Connects the supervisor of the process with the rest of the agent.
+pub struct Traffic {
+    /// Notified when routes, certificates, settings, Services or endpoints change.
+    pub changed: Arc<Notify>,
+    pub report: watch::Sender<Report>,
+    state: Arc<AssignedState>,
+    /// Unset on a hollow node, which has no process.
+    started: OnceLock<(Options, Launcher)>,
+}
+
+/// The node condition that reports whether the proxy accepts requests.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IngressCondition {
+    pub is_true: bool,
+    pub reason: &'static str,
+    pub message: String,
+}
+
+impl Traffic {
+    pub fn new(cache: Arc<ObjectCache>) -> Self {
+        Self {
+            changed: Arc::default(),
+            report: watch::Sender::new(Report::default()),
+            state: Arc::new(AssignedState::new(cache)),
+            started: OnceLock::new(),
+        }
+    }
+
+    /// Adopts or starts the process, and returns the task that supervises it.
+    pub async fn start(
+        &self,
+        config: &AgentConfig,
+        cluster_id: &str,
+    ) -> Result<Option<AbortOnDrop>, Error> {
+        let Some(launcher) = config.traffic.clone() else {
+            return Ok(None);
+        };
+        let options = Options {
+            data_dir: config.data_dir.clone(),
+            cluster_id: cluster_id.to_owned(),
+            node_name: config.node_name.clone(),
+            resolv_conf: config.resolv_conf.clone().unwrap_or_else(resolv_conf::default_path),
+            ingress: config.ingress.clone(),
+        };
+        self.started.get_or_init(|| (options.clone(), launcher.clone()));
+        let (state, changed) = (Arc::clone(&self.state), Arc::clone(&self.changed));
+        let supervisor = Supervisor::new(options, launcher, state, changed, self.report.clone())
+            .map_err(Error::Traffic)?;
+        let task = AbortOnDrop(spawn(TaskKind::Network, supervisor.run()));
+        self.wait_for(FIRST_STATUS_TIMEOUT, |report| report.ingress.is_some()).await;
+        Ok(Some(task))
+    }
+
+    /// Ends the supervision when the agent exits. The process keeps serving unless the node stops.
+    pub async fn leave(&self, supervisor: Option<AbortOnDrop>, is_node_stopping: bool) {
+        let (Some(mut supervisor), Some((options, launcher))) = (supervisor, self.started.get())
+        else {
+            return;
+        };
+        supervisor.0.abort();
+        drop((&mut supervisor.0).await);
+        let Options { data_dir, cluster_id, node_name, .. } = options;
+        if is_node_stopping {
+            kontiki_traffic::remove(data_dir, cluster_id, node_name).await;
+        } else if *launcher == Launcher::Thread {
+            // A thread ends with the agent anyway, so let it finish its requests.
+            kontiki_traffic::stop(data_dir).await;
+        }
+    }
+
+    /// Configures the DNS server, and waits for its address. `None` if the node has no such server.
+    pub async fn start_dns(&self, config: DnsConfig) -> Result<Option<SocketAddrV4>, String> {
+        let ip = config.listen_ip;
+        self.state.set_dns(config);
+        self.changed.notify_one();
+        if self.started.get().is_none() || self.state.is_dns_disabled() {
+            return Ok(None);
+        }
+        let address = |report: &Report| report.dns.filter(|address| *address.ip() == ip);
+        let is_settled = |report: &Report| address(report).is_some() || report.dns_error.is_some();
+        let report = self.wait_for(DNS_TIMEOUT, is_settled).await;
+        address(&report).map(Some).ok_or_else(|| {
+            let reason = report.error.or(report.dns_error);
+            reason.unwrap_or_else(|| "the traffic process has not started its server".to_owned())
+        })
+    }
+
+    /// The address to which the cluster's DNS address should lead now.
+    pub fn dns_server(&self) -> Option<SocketAddrV4> {
+        let address = self.report.borrow().dns;
+        address.filter(|_| !self.state.is_dns_disabled())
+    }
+
+    /// Returns the report once a condition holds, the process fails, or the time is up.
+    async fn wait_for(&self, limit: Duration, holds: impl Fn(&Report) -> bool) -> Report {
+        let mut reports = self.report.subscribe();
+        let waiting = reports.wait_for(move |report| holds(report) || report.error.is_some());
+        drop(timeout(limit, waiting).await);
+        self.report.borrow().clone()
+    }
+
+    /// `None` if this node has no proxy.
+    pub fn ingress_condition(&self) -> Option<IngressCondition> {
+        let (options, _) = self.started.get()?;
+        options.ingress.is_some().then(|| ingress_condition(&self.report.borrow()))
+    }
+
+    /// The metrics of the process. Those of a thread are among the agent's own.
+    pub async fn metrics(&self) -> Option<String> {
+        let (options, _) = self.started.get().filter(|(_, it)| *it != Launcher::Thread)?;
+        kontiki_traffic::metrics(&options.data_dir).await
+    }
+}
+
+fn ingress_condition(report: &Report) -> IngressCondition {
+    let down = |reason: &'static str, message: &str| IngressCondition {
+        is_true: false,
+        reason,
+        message: message.to_owned(),
+    };
+    let IngressStatus { is_disabled, ports } = match (&report.error, &report.ingress) {
+        (Some(error), _) => return down("ProxyNotRunning", error),
+        (None, None) => return down("ProxyNotRunning", "the traffic process is starting"),
+        (None, Some(status)) => status,
+    };
+    if *is_disabled {
+        return down("Disabled", "the proxy is turned off in kube-system/kontiki-settings");
+    }
+    if ports.is_empty() {
+        return down("NothingToServe", "there are no Ingresses or routes");
+    }
+    let failures: Vec<String> = ports
+        .iter()
+        .filter_map(|it| Some(format!("port {}: {}", it.socket.address.port(), it.error.as_ref()?)))
+        .collect();
+    if !failures.is_empty() {
+        return down("PortTaken", &failures.join("; "));
+    }
+    let numbers: Vec<String> =
+        ports.iter().map(|it| it.socket.address.port().to_string()).collect();
+    let message = format!("listening on ports {}", numbers.join(" and "));
+    IngressCondition { is_true: true, reason: "Listening", message }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_traffic::{PortStatus, Protocol, SocketKey};
+
+    use super::*;
+
+    #[test]
+    fn condition_is_true_only_while_a_process_has_all_ports() {
+        let with_ports = |error: Option<&str>| {
+            let ports = [(80, None), (443, error)].map(|(port, error)| PortStatus {
+                socket: SocketKey::wildcard(Protocol::Tcp, port),
+                error: error.map(str::to_owned),
+            });
+            let status = IngressStatus { is_disabled: false, ports: ports.into() };
+            Report { ingress: Some(status), ..Report::default() }
+        };
+        let idle = Report { ingress: Some(IngressStatus::default()), ..Report::default() };
+        let failing = Report { error: Some("it exits".into()), ..with_ports(None) };
+        for (report, reason, message) in [
+            (with_ports(None), "Listening", "listening on ports 80 and 443"),
+            (with_ports(Some("in use")), "PortTaken", "port 443: in use"),
+            (idle, "NothingToServe", "there are no Ingresses or routes"),
+            (failing, "ProxyNotRunning", "it exits"),
+        ] {
+            let (is_true, message) = (reason == "Listening", message.to_owned());
+            assert_eq!(ingress_condition(&report), IngressCondition { is_true, reason, message });
+        }
+    }
+}

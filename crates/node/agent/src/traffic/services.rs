@@ -1,0 +1,100 @@
+//! Translates Services and their EndpointSlices for the traffic process.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Service as ServiceObject;
+use kontiki_apimachinery::meta::annotation;
+use kontiki_base::resources::SERVICES;
+use kontiki_feed::CompactSlice;
+use kontiki_runtime::compose;
+use kontiki_traffic::{Change, Host, Kind, Name, Networks, Service, ServicePort, Slice};
+
+use crate::cache::ObjectCache;
+
+/// The current state of some Services.
+pub fn changes(cache: &ObjectCache, names: &BTreeSet<Name>) -> Vec<Change> {
+    let mut by_namespace: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (namespace, name) in names {
+        by_namespace.entry(namespace.as_str()).or_default().insert(name.as_str());
+    }
+    let mut changes = Vec::new();
+    for (namespace, services) in by_namespace {
+        let mut slices = cache.slices_of(namespace, &services);
+        for service in services {
+            let slices = slices.remove(service).unwrap_or_default();
+            let object = cache.get::<ServiceObject>(SERVICES, namespace, service);
+            let name = (namespace.to_owned(), service.to_owned());
+            changes.push(match object.and_then(|it| convert(&name, &it, &slices)) {
+                Some(converted) => Change::service(&converted),
+                None => Change::removal(Kind::Service, name),
+            });
+        }
+    }
+    changes
+}
+
+/// `None` for a Service that has no address yet.
+fn convert(name: &Name, object: &ServiceObject, slices: &[Arc<CompactSlice>]) -> Option<Service> {
+    let spec = object.spec.as_ref()?;
+    let (mut cluster_ips, mut external_name) = (BTreeSet::<IpAddr>::new(), None);
+    if spec.type_.as_deref() == Some("ExternalName") {
+        external_name = Some(spec.external_name.clone()?);
+    } else if spec.cluster_ip.as_deref() != Some("None") {
+        let texts = spec.cluster_ip.iter().chain(spec.cluster_ips.iter().flatten());
+        cluster_ips.extend(texts.filter_map(|text| text.parse::<IpAddr>().ok()));
+        if cluster_ips.is_empty() {
+            return None;
+        }
+    }
+    let ports = spec.ports.iter().flatten().filter_map(|port| {
+        Some(ServicePort {
+            name: port.name.clone().unwrap_or_default(),
+            protocol: protocol(port.protocol.as_deref().unwrap_or_default()),
+            port: u16::try_from(port.port).ok()?,
+            app_protocol: port.app_protocol.clone(),
+        })
+    });
+    Some(Service {
+        namespace: name.0.clone(),
+        name: name.1.clone(),
+        cluster_ips: cluster_ips.into_iter().collect(),
+        external_name,
+        ports: ports.collect(),
+        slices: slices.iter().map(|slice| convert_slice(slice)).collect(),
+        networks: networks(object),
+    })
+}
+
+fn convert_slice(slice: &CompactSlice) -> Slice {
+    let ports = slice.header.ports.iter().filter_map(|port| {
+        Some(ServicePort {
+            name: port.name.clone(),
+            protocol: protocol(&port.protocol),
+            port: u16::try_from(port.port?).ok()?,
+            app_protocol: None,
+        })
+    });
+    let (mut ready, mut serving) = (Vec::new(), Vec::new());
+    for (&(ip, _), endpoint) in &slice.endpoints {
+        if endpoint.ready {
+            let name = (!endpoint.hostname.is_empty()).then(|| endpoint.hostname.as_str().into());
+            ready.push(Host { ip, name });
+        } else if endpoint.serving {
+            serving.push(ip);
+        }
+    }
+    Slice { ports: ports.collect(), ready: ready.into(), serving: serving.into() }
+}
+
+fn protocol(name: &str) -> String {
+    if name.is_empty() { "tcp".to_owned() } else { name.to_ascii_lowercase() }
+}
+
+/// The names of a service of a Compose project.
+fn networks(object: &ServiceObject) -> Option<Box<Networks>> {
+    let text = annotation(&object.metadata, compose::NETWORKS_ANNOTATION)?;
+    let compose::Networks { names, links } = serde_json::from_str(text).ok()?;
+    Some(Box::new(Networks { names, links }))
+}

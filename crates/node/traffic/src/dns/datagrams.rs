@@ -1,0 +1,181 @@
+//! Serves DNS over UDP, in rounds: a round reads the socket until it is empty, and then sends its
+//! responses together.
+//!
+//! All pods share the socket's queue, and the kernel drops whatever arrives when that is full. So
+//! each client gets only a share of a round. Dropping its further queries costs less than sending
+//! them does, and the queue stays short. A client that waits for its responses loses nothing unless
+//! it has more than its share outstanding, however many queries it sends per second.
+
+use std::collections::HashMap;
+use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
+use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
+use std::os::fd::AsRawFd as _;
+use std::sync::Arc;
+
+use kontiki_base::task::{TaskKind, spawn};
+use nix::sys::socket::{MsgFlags, MultiHeaders, SockaddrIn, recvmmsg};
+use rustix::net::{MMsgHdr, SendAncillaryBuffer, SendFlags, SocketAddrAny, sendmmsg, sockopt};
+use tokio::net::unix::pipe;
+use tokio_util::task::TaskTracker;
+
+use super::exchange::Transport;
+use super::message::{Message, PAYLOAD_BYTES};
+use super::metrics::{self, Limit, Origin};
+use super::responder::Responder;
+use super::wire::{Received, Request};
+use crate::socket::Socket;
+
+/// The datagrams of one system call.
+const BATCH: usize = 16;
+const MAX_BATCHES_PER_ROUND: usize = 512;
+/// The queries of one client in a round. That is twice what a socket of the default size can queue.
+pub(super) const CLIENT_SHARE: usize = 512;
+/// A query counts once more for each such part of its response, before that is truncated.
+const BYTES_PER_QUERY: usize = 1024;
+/// The size of the socket's queues. About 10,000 queries fit.
+const QUEUE_BYTES: usize = 4 << 20;
+const SLOT_BYTES: usize = PAYLOAD_BYTES as usize;
+
+pub struct Server {
+    /// A duplicate of the socket, only to wait for datagrams. tokio's own UDP sockets also wait for
+    /// room to write, so each datagram that leaves would wake the thread.
+    readiness: pipe::Receiver,
+    round: Round,
+}
+
+struct Round {
+    socket: Arc<UdpSocket>,
+    responder: Arc<Responder>,
+    tasks: TaskTracker,
+    /// How much of its share each client has used.
+    used: HashMap<Ipv4Addr, usize>,
+    responses: Vec<(SocketAddrV4, Message)>,
+}
+
+impl Server {
+    pub fn new(socket: &Socket, responder: Arc<Responder>, tasks: TaskTracker) -> io::Result<Self> {
+        // Without CAP_NET_ADMIN, the machine's limits apply.
+        sockopt::set_socket_recv_buffer_size_force(socket, QUEUE_BYTES)
+            .or_else(|_| sockopt::set_socket_recv_buffer_size(socket, QUEUE_BYTES))?;
+        sockopt::set_socket_send_buffer_size_force(socket, QUEUE_BYTES)
+            .or_else(|_| sockopt::set_socket_send_buffer_size(socket, QUEUE_BYTES))?;
+        let readiness = pipe::Receiver::from_owned_fd_unchecked(socket.to_udp_socket()?.into())?;
+        let socket = Arc::new(socket.to_udp_socket()?);
+        Ok(Self {
+            readiness,
+            round: Round { socket, responder, tasks, used: HashMap::new(), responses: Vec::new() },
+        })
+    }
+
+    /// Cancelling this loses no query, because it only waits between rounds.
+    pub async fn serve(self) {
+        let Self { readiness, mut round } = self;
+        let mut buffer = vec![0; BATCH * SLOT_BYTES];
+        while readiness.readable().await.is_ok() {
+            if readiness.try_io(|| round.run(&mut buffer)).is_ok() {
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+}
+
+impl Round {
+    /// Fails with `WouldBlock` if the socket is empty afterwards.
+    fn run(&mut self, buffer: &mut [u8]) -> io::Result<()> {
+        let is_empty = (0..MAX_BATCHES_PER_ROUND).any(|_| self.receive(buffer) < BATCH);
+        send_all(&self.socket, &self.responses);
+        self.responses.clear();
+        self.used.clear();
+        if is_empty { Err(ErrorKind::WouldBlock.into()) } else { Ok(()) }
+    }
+
+    /// Handles one batch, and returns its size.
+    fn receive(&mut self, buffer: &mut [u8]) -> usize {
+        let received = receive_batch(&self.socket, buffer);
+        for (&(length, client), slot) in received.iter().zip(buffer.chunks(SLOT_BYTES)) {
+            let used = self.used.get(client.ip()).copied().unwrap_or(0);
+            if used >= CLIENT_SHARE {
+                metrics::count_refusal(Limit::Datagrams);
+                continue;
+            }
+            let n_bytes = self.handle(&slot[..length], client);
+            self.used.insert(*client.ip(), used + 1 + n_bytes / BYTES_PER_QUERY);
+        }
+        received.len()
+    }
+
+    /// Returns the size of the whole response, if there is one already.
+    fn handle(&mut self, datagram: &[u8], client: SocketAddrV4) -> usize {
+        let (response, max_bytes) = match Received::read(datagram) {
+            None => return 0,
+            Some(Received::Rejected(response)) => {
+                (metrics::count_response(Origin::Invalid, response), SLOT_BYTES)
+            }
+            Some(Received::Request(request)) => match self.responder.answer_locally(&request) {
+                Some(response) => (response, request.message.max_datagram()),
+                None => {
+                    self.resolve(request, client);
+                    return 0;
+                }
+            },
+        };
+        let n_bytes = response.bytes().len();
+        self.responses.push((client, response.fit(max_bytes)));
+        n_bytes
+    }
+
+    /// `Upstream` limits how many of these tasks wait.
+    fn resolve(&self, request: Request, client: SocketAddrV4) {
+        let (socket, responder) = (Arc::clone(&self.socket), Arc::clone(&self.responder));
+        let resolving = async move {
+            let response = responder.resolve(&request, Transport::Udp, (*client.ip()).into()).await;
+            let response = response.fit(request.message.max_datagram());
+            if let Err(error) = socket.send_to(response.bytes(), client) {
+                tracing::debug!(%error, %client, "failed to send a DNS response");
+            }
+        };
+        drop(spawn(TaskKind::Request, self.tasks.track_future(resolving)));
+    }
+}
+
+/// Reads datagrams into the slots of `buffer`, and returns their lengths and senders. A result of
+/// fewer than [`BATCH`] means that the socket is empty.
+fn receive_batch(socket: &UdpSocket, buffer: &mut [u8]) -> Vec<(usize, SocketAddrV4)> {
+    let mut headers = MultiHeaders::<SockaddrIn>::preallocate(BATCH, None);
+    let mut slots: Vec<[IoSliceMut<'_>; 1]> =
+        buffer.chunks_mut(SLOT_BYTES).map(|slot| [IoSliceMut::new(slot)]).collect();
+    let flags = MsgFlags::MSG_DONTWAIT;
+    // The socket is not connected, so it gets no errors from the network.
+    let Ok(batch) = recvmmsg(socket.as_raw_fd(), &mut headers, slots.iter_mut(), flags, None)
+    else {
+        return Vec::new();
+    };
+    batch
+        .map_while(|datagram| Some((datagram.bytes, SocketAddrV4::from(datagram.address?))))
+        .collect()
+}
+
+fn send_all(socket: &UdpSocket, responses: &[(SocketAddrV4, Message)]) {
+    let parts: Vec<(SocketAddrAny, [IoSlice<'_>; 1])> = responses
+        .iter()
+        .map(|(client, response)| (SocketAddrAny::from(*client), [IoSlice::new(response.bytes())]))
+        .collect();
+    let mut controls: Vec<SendAncillaryBuffer<'_, '_, '_>> =
+        parts.iter().map(|_| SendAncillaryBuffer::default()).collect();
+    let mut headers: Vec<MMsgHdr<'_>> = parts
+        .iter()
+        .zip(&mut controls)
+        .map(|((client, bytes), control)| MMsgHdr::new_with_addr(client, bytes, control))
+        .collect();
+    let mut n_done = 0;
+    while n_done < headers.len() {
+        match sendmmsg(socket, &mut headers[n_done..], SendFlags::DONTWAIT) {
+            Ok(n_sent) => n_done += n_sent.max(1),
+            // An error is about the first datagram only.
+            Err(error) => {
+                tracing::debug!(%error, client = %responses[n_done].0, "failed to send a DNS response");
+                n_done += 1;
+            }
+        }
+    }
+}

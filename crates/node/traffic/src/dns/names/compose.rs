@@ -1,0 +1,54 @@
+//! The names that the services of Compose projects know each other by.
+//!
+//! Docker answers a container from the networks that it is attached to. Here, the pods of the
+//! Service `web` have `web.NAMESPACE.compose` in their search list, so the queried name identifies
+//! the client's Service. Names may contain dots and underscores.
+
+use super::{Answer, Lookup, dashed};
+use crate::dns::message::kind;
+use crate::service::{Catalog, Service};
+
+impl Lookup<'_> {
+    /// Looks up a name for the pods of the Service `client`.
+    pub(super) fn compose_name(&self, labels: &[&str], client: &str, namespace: &str) -> Answer {
+        let Some((last, inner)) = labels.split_last() else {
+            return Answer::NoData;
+        };
+        let peers = peers(self.catalog, &labels.join("."), client, namespace);
+        if peers.is_empty() {
+            // The namespace's other Services keep their short names, but another project's `db`
+            // never stands in for a missing one.
+            let plain = self.catalog.get(namespace, last).filter(|it| it.networks.is_none());
+            return plain.map_or(Answer::NoName, |service| self.service(service, inner));
+        }
+        let ips = || peers.iter().flat_map(|peer| peer.hosts()).map(|host| host.ip);
+        match (self.addresses(ips()), ips().next()) {
+            // After an empty answer, glibc would go on to ask external resolvers for `db`, which
+            // may be slow or know another host of that name. A CNAME to a name without an IPv6
+            // address ends glibc's search.
+            (Answer::NoData, Some(ip)) if self.wanted == kind::AAAA => {
+                Answer::Alias(self.zone.below(&format!("{}.{namespace}.pod", dashed(ip))))
+            }
+            (answer, _) => answer,
+        }
+    }
+}
+
+/// The Services that have a name on one of the client's networks. The name may have the network's
+/// name as a suffix.
+fn peers<'a>(catalog: &'a Catalog, name: &str, client: &str, namespace: &str) -> Vec<&'a Service> {
+    let client = catalog.get(namespace, client);
+    let Some(own) = client.and_then(|client| client.networks.as_ref()) else {
+        return Vec::new();
+    };
+    let name = own.links.get(name).map_or(name, String::as_str);
+    let has_name = |service: &&Service| {
+        service.networks.iter().flat_map(|it| &it.names).any(|(network, names)| {
+            let short =
+                name.strip_suffix(network.as_str()).and_then(|short| short.strip_suffix('.'));
+            own.names.contains_key(network)
+                && (names.contains(name) || short.is_some_and(|short| names.contains(short)))
+        })
+    };
+    catalog.in_namespace(namespace).map(|service| &**service).filter(has_name).collect()
+}

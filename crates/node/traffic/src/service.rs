@@ -1,0 +1,189 @@
+//! Services with their endpoints, as DNS and the proxy need them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+/// A Service that has neither cluster IPs nor an external name is headless.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Service {
+    pub namespace: String,
+    pub name: String,
+    pub cluster_ips: Box<[IpAddr]>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub external_name: Option<String>,
+    pub ports: Box<[ServicePort]>,
+    pub slices: Box<[Slice]>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub networks: Option<Box<Networks>>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ServicePort {
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub name: String,
+    /// In lower case, as SRV records spell it.
+    pub protocol: String,
+    pub port: u16,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub app_protocol: Option<String>,
+}
+
+/// An EndpointSlice.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Slice {
+    pub ports: Box<[ServicePort]>,
+    pub ready: Box<[Host]>,
+    /// The endpoints that are not ready but still serve, because they terminate.
+    pub serving: Box<[IpAddr]>,
+}
+
+/// A ready endpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Host {
+    pub ip: IpAddr,
+    /// The endpoint's `hostname`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<Box<str>>,
+}
+
+/// The names of a service of a Compose project.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Networks {
+    /// The service's names on each network that it is attached to, in lower case.
+    pub names: BTreeMap<String, BTreeSet<String>>,
+    /// Names that only this service can resolve, and the names that they stand for.
+    pub links: BTreeMap<String, String>,
+}
+
+impl Service {
+    pub(crate) fn is_headless(&self) -> bool {
+        self.cluster_ips.is_empty() && self.external_name.is_none()
+    }
+
+    /// The ready endpoints. One that is moving to another slice may appear twice.
+    pub(crate) fn hosts(&self) -> impl Iterator<Item = &Host> {
+        self.slices.iter().flat_map(|slice| slice.ready.iter())
+    }
+
+    /// The endpoints to which reverse lookups lead.
+    pub(crate) fn hosts_with_pointers(&self) -> impl Iterator<Item = &Host> {
+        self.hosts().filter(move |host| self.is_headless() || host.name.is_some())
+    }
+}
+
+/// All Services, by name and by the addresses that have reverse names.
+#[derive(Debug, Default)]
+pub(crate) struct Catalog {
+    by_namespace: BTreeMap<String, BTreeMap<String, Arc<Service>>>,
+    /// The number tells apart the Services of one address.
+    by_ip: BTreeMap<(IpAddr, usize), Arc<Service>>,
+}
+
+impl Catalog {
+    /// Adds or replaces a Service. Returns whether that has changed anything.
+    pub fn insert(&mut self, service: Service) -> bool {
+        if self.get(&service.namespace, &service.name).is_some_and(|old| **old == service) {
+            return false;
+        }
+        self.remove(&service.namespace, &service.name);
+        let service = Arc::new(service);
+        self.by_ip.extend(index_keys(&service).map(|key| (key, Arc::clone(&service))));
+        let in_namespace = self.by_namespace.entry(service.namespace.clone()).or_default();
+        in_namespace.insert(service.name.clone(), service);
+        true
+    }
+
+    /// Returns whether the Service existed.
+    pub fn remove(&mut self, namespace: &str, name: &str) -> bool {
+        let Some(in_namespace) = self.by_namespace.get_mut(namespace) else {
+            return false;
+        };
+        let Some(service) = in_namespace.remove(name) else {
+            return false;
+        };
+        if in_namespace.is_empty() {
+            self.by_namespace.remove(namespace);
+        }
+        for key in index_keys(&service) {
+            self.by_ip.remove(&key);
+        }
+        true
+    }
+
+    pub fn get(&self, namespace: &str, name: &str) -> Option<&Arc<Service>> {
+        self.by_namespace.get(namespace)?.get(name)
+    }
+
+    pub fn in_namespace<'a>(
+        &'a self,
+        namespace: &str,
+    ) -> impl Iterator<Item = &'a Arc<Service>> + use<'a> {
+        self.by_namespace.get(namespace).into_iter().flat_map(BTreeMap::values)
+    }
+
+    /// The Services in which an address has a reverse name.
+    pub fn at(&self, ip: IpAddr) -> impl Iterator<Item = &Arc<Service>> {
+        self.by_ip.range((ip, 0)..=(ip, usize::MAX)).map(|(_, service)| service)
+    }
+
+    pub fn all(&self) -> impl Iterator<Item = &Arc<Service>> {
+        self.by_namespace.values().flat_map(BTreeMap::values)
+    }
+}
+
+fn index_keys(service: &Arc<Service>) -> impl Iterator<Item = (IpAddr, usize)> {
+    let id = Arc::as_ptr(service).addr();
+    let hosts = service.hosts_with_pointers().map(|host| host.ip);
+    service.cluster_ips.iter().copied().chain(hosts).map(move |ip| (ip, id))
+}
+
+#[cfg(test)]
+impl Service {
+    /// A Service in the namespace `shop`, whose port `http` leads from 80 to `target_port`.
+    pub(crate) fn for_test(
+        name: &str,
+        cluster_ips: &[&str],
+        endpoints: &[&str],
+        target_port: u16,
+    ) -> Self {
+        let ports = |port: u16| -> Box<[ServicePort]> {
+            let (name, protocol) = ("http".into(), "tcp".into());
+            Box::from([ServicePort { name, protocol, port, app_protocol: None }])
+        };
+        let ready = endpoints.iter().map(|ip| Host { ip: ip.parse().unwrap(), name: None });
+        let slice = Slice { ports: ports(target_port), ready: ready.collect(), ..Slice::default() };
+        Self {
+            namespace: "shop".into(),
+            name: name.into(),
+            cluster_ips: cluster_ips.iter().map(|ip| ip.parse::<IpAddr>().unwrap()).collect(),
+            ports: ports(80),
+            slices: Box::from([slice]),
+            ..Self::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replaced_and_removed_services_leave_the_indexes() {
+        let mut catalog = Catalog::default();
+        let db = |endpoint: &str| Service::for_test("db", &[], &[endpoint], 5432);
+        let n_at = |catalog: &Catalog, ip: &str| catalog.at(ip.parse().unwrap()).count();
+        assert!(catalog.insert(db("10.244.1.2")));
+        assert!(!catalog.insert(db("10.244.1.2")));
+        assert!(catalog.insert(db("10.244.1.3")));
+        assert_eq!([n_at(&catalog, "10.244.1.2"), n_at(&catalog, "10.244.1.3")], [0, 1]);
+        assert!(catalog.remove("shop", "db"));
+        assert!(catalog.by_ip.is_empty() && catalog.by_namespace.is_empty());
+    }
+}

@@ -1,0 +1,355 @@
+//! The agent's side: it adopts or starts the traffic process, sends it the state, and restarts it
+//! when it ends or hangs.
+//!
+//! ```text
+//!  adopt the newest generation, or start one ─▶ follow it ──it ends──▶ adopt or start again
+//!                                                  │ it has another binary or other options
+//!                                                  ▼
+//!                     start the next generation; once that serves, the others drain
+//! ```
+//!
+//! A process is neither changed nor replaced before the agent has a complete state.
+
+pub(crate) mod launcher;
+pub(crate) mod requests;
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::io::{self, ErrorKind};
+use std::net::SocketAddrV4;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use kontiki_base::backoff::Backoff;
+use kontiki_base::random::{Random as _, SystemRandom};
+use kontiki_handover::Registration;
+use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use nix::unistd::Pid;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+
+use self::launcher::{Launcher, Placement};
+use crate::Options;
+use crate::connection::{Connection, Frame, PEER_TIMEOUT};
+use crate::directory::Directory;
+use crate::protocol::{Hello, IngressStatus, Message, Status, VERSION};
+use crate::socket::Socket;
+use crate::state::Update;
+
+/// A process that leaves this many pings in a row unanswered is killed.
+const MAX_MISSED_PINGS: u32 = 5;
+const PING_PERIOD: Duration = Duration::from_secs(3);
+/// The pause before a restart, from the second failure in a row on.
+const RESTART: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
+/// A process that has run for this long ends a row of failures.
+const STABLE_PERIOD: Duration = Duration::from_secs(5);
+/// After this many failures in a row, clients are refused instead of waiting for the next process.
+const MAX_FAILURES_WITH_SOCKETS: u32 = 6;
+/// How many replaced processes may finish their connections. Older ones are stopped.
+const MAX_DRAINING: usize = 4;
+
+/// The state that a process should serve.
+pub trait Source: Send + Sync + 'static {
+    /// Whether the whole state is known. Once it is, it stays so.
+    fn is_complete(&self) -> bool;
+    /// The changes since the last call. The update is complete if that is asked for, or if the
+    /// source does not know its changes.
+    fn take_update(&self, is_complete: bool) -> Update;
+}
+
+/// What the agent knows about the process. It stays as it is during a restart.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Report {
+    /// `None` until a process has answered.
+    pub ingress: Option<IngressStatus>,
+    /// The address of the DNS server, once it has this agent's state.
+    pub dns: Option<SocketAddrV4>,
+    /// Why there is no DNS server although there should be one.
+    pub dns_error: Option<String>,
+    /// Why no process runs, if a restart has not helped.
+    pub error: Option<String>,
+}
+
+pub struct Supervisor {
+    directory: Directory,
+    launcher: Launcher,
+    /// The options in JSON.
+    options: Vec<u8>,
+    fingerprint: String,
+    source: Arc<dyn Source>,
+    changed: Arc<Notify>,
+    report: watch::Sender<Report>,
+    /// Duplicates of the process's sockets, at which clients wait while it is restarted.
+    sockets: Vec<Socket>,
+    /// These pass the sockets to the next binary in an upgrade.
+    registrations: Vec<Registration>,
+    /// The processes that may be children of this one, also from before an `exec`.
+    children: BTreeSet<Pid>,
+}
+
+/// The connection to the serving process.
+struct Session {
+    generation: u64,
+    connection: Connection,
+    /// Whether the process has this agent's binary and options.
+    is_current: bool,
+    /// The id of the last complete update; `None` before the first.
+    update_id: Option<u64>,
+    has_applied: bool,
+    /// The process was started without a state, so its status means nothing before it has one.
+    starts_empty: bool,
+}
+
+impl Supervisor {
+    /// `changed` is notified whenever the source may have changed.
+    pub fn new(
+        mut options: Options,
+        launcher: Launcher,
+        source: Arc<dyn Source>,
+        changed: Arc<Notify>,
+        report: watch::Sender<Report>,
+    ) -> io::Result<Self> {
+        options.make_paths_absolute();
+        let json = serde_json::to_string(&options)?;
+        let mut supervisor = Self {
+            directory: Directory::of(&options.data_dir),
+            fingerprint: format!("{VERSION} {} {json}", launcher.fingerprint()?),
+            launcher,
+            options: json.into_bytes(),
+            source,
+            changed,
+            report,
+            sockets: Vec::new(),
+            registrations: Vec::new(),
+            children: BTreeSet::new(),
+        };
+        let inherited = kontiki_handover::claim_traffic_sockets();
+        supervisor.hold(inherited.into_iter().flat_map(Socket::from_fd).collect());
+        Ok(supervisor)
+    }
+
+    /// Never ends. When the future is dropped, the process keeps running.
+    pub fn run(mut self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (mut backoff, mut n_failures) = (RESTART, 0);
+            loop {
+                let started = Instant::now();
+                let Err(error) = self.supervise().await;
+                tracing::warn!(%error, "lost the traffic process; starting it again");
+                self.reap();
+                if started.elapsed() >= STABLE_PERIOD && error.kind() != ErrorKind::TimedOut {
+                    (backoff, n_failures) = (RESTART, 0);
+                }
+                n_failures += 1;
+                if n_failures > MAX_FAILURES_WITH_SOCKETS {
+                    self.hold(Vec::new());
+                }
+                if n_failures > 1 {
+                    let reason = format!("the traffic process keeps failing: {error}");
+                    self.report.send_modify(|report| report.error = Some(reason));
+                    sleep(backoff.next_delay(&SystemRandom)).await;
+                }
+            }
+        })
+    }
+
+    async fn supervise(&mut self) -> io::Result<Infallible> {
+        let mut session = match self.adopt().await {
+            Some(session) => session,
+            None => self.start().await?,
+        };
+        loop {
+            let followed = self.follow(&mut session).await;
+            followed.inspect_err(|error| kill_if_hung(session.connection.peer, error))?;
+            tracing::info!("replacing the traffic process, whose binary or options have changed");
+            session = self.start().await?;
+        }
+    }
+
+    /// Finds the newest process that serves. One that drains closes the connection.
+    async fn adopt(&mut self) -> Option<Session> {
+        for generation in self.directory.generations() {
+            if let Ok(connection) = self.directory.connect(generation).await
+                && let Ok(session) = self.greet(generation, connection, false).await
+            {
+                return Some(session);
+            }
+        }
+        None
+    }
+
+    async fn start(&mut self) -> io::Result<Session> {
+        if self.launcher.needs_scope() {
+            match self.launch(Placement::Scope).await {
+                Ok(session) => return Ok(session),
+                Err(error) => tracing::warn!(
+                    %error,
+                    "systemd-run failed, so systemd will end DNS and the proxy together with the agent"
+                ),
+            }
+        }
+        self.launch(Placement::Inherited).await
+    }
+
+    async fn launch(&mut self, placement: Placement) -> io::Result<Session> {
+        let generation = self.directory.generations().first().map_or(1, |newest| newest + 1);
+        let listener = self.directory.listen(generation)?;
+        let mut connection = self.directory.connect(generation).await?;
+        connection.peer = self.launcher.launch(listener, placement, &self.directory.log())?;
+        let starts_empty = self.source.is_complete();
+        self.greet(generation, connection, starts_empty).await
+    }
+
+    /// Passes on the options and the sockets, and waits for the first status.
+    async fn greet(
+        &mut self,
+        generation: u64,
+        mut connection: Connection,
+        starts_empty: bool,
+    ) -> io::Result<Session> {
+        let pid = connection.peer;
+        self.children.extend(pid);
+        let fingerprint = self.fingerprint.clone();
+        let hello = Hello { version: VERSION, fingerprint, generation, restores: !starts_empty };
+        let answer = exchange(&mut connection, hello, &self.options, &self.sockets).await;
+        let (status, sockets) = answer.inspect_err(|error| kill_if_hung(pid, error))?;
+        let is_current = status.fingerprint == self.fingerprint;
+        let mut session = Session {
+            generation,
+            connection,
+            is_current,
+            update_id: None,
+            has_applied: false,
+            starts_empty,
+        };
+        self.accept_status(&mut session, status, sockets).await;
+        Ok(session)
+    }
+
+    /// Returns `Ok` when the process is due to be replaced.
+    async fn follow(&mut self, session: &mut Session) -> io::Result<()> {
+        let mut pings = interval(PING_PERIOD);
+        pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // Pings are counted instead of the time, which also passes while this process is paused.
+        let mut n_missed = 0;
+        self.changed.notify_one();
+        loop {
+            tokio::select! {
+                biased;
+                frame = session.connection.reader.receive() => {
+                    let Frame { message, sockets, .. } = frame?;
+                    n_missed = 0;
+                    if let Message::Status(status) = message {
+                        self.accept_status(session, status, sockets).await;
+                    }
+                }
+                _ = pings.tick() => {
+                    self.reap();
+                    if n_missed >= MAX_MISSED_PINGS {
+                        return Err(io::Error::new(ErrorKind::TimedOut, "it does not answer"));
+                    }
+                    n_missed += 1;
+                    session.connection.writer.send(&Message::Ping).await?;
+                }
+                () = self.changed.notified() => {
+                    if !self.source.is_complete() {
+                        continue;
+                    }
+                    if !session.is_current {
+                        return Ok(());
+                    }
+                    self.send_update(session).await?;
+                }
+            }
+        }
+    }
+
+    async fn send_update(&self, session: &mut Session) -> io::Result<()> {
+        let Update { is_complete, changes } = self.source.take_update(session.update_id.is_none());
+        let id = is_complete.then(|| SystemRandom.bits());
+        session.update_id = id.or(session.update_id);
+        if !is_complete && changes.is_empty() {
+            return Ok(());
+        }
+        session.connection.writer.send_update(&changes, id).await
+    }
+
+    async fn accept_status(&mut self, session: &mut Session, status: Status, sockets: Vec<Socket>) {
+        self.hold(sockets);
+        if !session.has_applied && status.applied.is_some() && status.applied == session.update_id {
+            session.has_applied = true;
+            self.retire_others(session.generation).await;
+        }
+        if session.starts_empty && !session.has_applied {
+            return;
+        }
+        let mut report = self.report.borrow().clone();
+        if report.ingress.as_ref() != Some(&status.ingress) {
+            tracing::info!(ports = ?status.ingress.ports, "the proxy's ports have changed");
+        }
+        report.ingress = Some(status.ingress);
+        if session.has_applied {
+            (report.dns, report.dns_error) = (status.dns, status.dns_error);
+        }
+        report.error = report.error.filter(|_| !session.is_current);
+        self.report.send_replace(report);
+    }
+
+    /// Asks all other generations to finish their connections.
+    async fn retire_others(&mut self, serving: u64) {
+        let mut n_draining = 0;
+        for generation in self.directory.generations() {
+            if generation != serving
+                && let Ok(connection) = self.directory.connect(generation).await
+            {
+                self.children.extend(connection.peer);
+                n_draining += 1;
+                let request =
+                    if n_draining > MAX_DRAINING { Message::Stop } else { Message::Drain };
+                // This only fails if the process has ended meanwhile.
+                let _ = connection.writer.send(&request).await;
+            }
+        }
+    }
+
+    pub(crate) fn hold(&mut self, sockets: Vec<Socket>) {
+        self.registrations = sockets.iter().map(Registration::new).collect();
+        self.sockets = sockets;
+    }
+
+    /// Waits for the children that have exited, and forgets the processes that are not children.
+    fn reap(&mut self) {
+        self.children.retain(|&pid| match waitpid(pid, Some(WaitPidFlag::WNOHANG)) {
+            Ok(WaitStatus::StillAlive) => true,
+            Ok(WaitStatus::Exited(_, 0)) | Err(_) => false,
+            Ok(status) => {
+                tracing::warn!(?status, "a traffic process has failed");
+                false
+            }
+        });
+    }
+}
+
+async fn exchange(
+    connection: &mut Connection,
+    hello: Hello,
+    options: &[u8],
+    sockets: &[Socket],
+) -> io::Result<(Status, Vec<Socket>)> {
+    connection.writer.send_with(&Message::Hello(hello), options, sockets).await?;
+    loop {
+        let frame = timeout(PEER_TIMEOUT, connection.reader.receive()).await??;
+        if let Message::Status(status) = frame.message {
+            return Ok((status, frame.sockets));
+        }
+    }
+}
+
+/// The process's connection is still open, so its id is not that of another process.
+fn kill_if_hung(pid: Option<Pid>, error: &io::Error) {
+    if let Some(pid) = pid.filter(|_| error.kind() == ErrorKind::TimedOut) {
+        let _ = kill(pid, Signal::SIGKILL);
+    }
+}
