@@ -34,6 +34,7 @@ if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
     for unit in kontiki-snapshot.timer kontiki@agent kontiki@gateway kontiki@server; do
         systemctl disable --now --quiet "$unit" || true
     done
+    systemctl stop --quiet 'kontiki-traffic-*.scope' || true
 fi
 
 %postun
