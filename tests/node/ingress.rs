@@ -18,12 +18,12 @@ use tokio_rustls::TlsConnector;
 use crate::load::Load;
 use crate::workload::{manifest, wait_ready};
 
-const HOST: &str = "web.example.com";
-const PACE: Duration = Duration::from_millis(50);
+pub const HOST: &str = "web.example.com";
+pub const PACE: Duration = Duration::from_millis(50);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A certificate for the host, and its Secret.
-fn certificate() -> (CertificateDer<'static>, String) {
+pub fn certificate() -> (CertificateDer<'static>, String) {
     let key = rcgen::KeyPair::generate().unwrap();
     let params = rcgen::CertificateParams::new(vec![HOST.to_owned()]).unwrap();
     let certificate = params.self_signed(&key).unwrap();
@@ -40,7 +40,7 @@ data: {{tls.crt: {chain}, tls.key: {key}}}
 }
 
 /// An Ingress with two hosts: one is served by pods, the other by the test's echo server.
-fn ingress(echo: SocketAddr) -> String {
+pub fn ingress(echo: SocketAddr) -> String {
     let (ip, port) = (echo.ip(), echo.port());
     format!(
         "apiVersion: networking.k8s.io/v1
@@ -101,17 +101,17 @@ async fn send_get(mut stream: impl AsyncRead + AsyncWrite + Unpin, head: &str) -
     tokio::time::timeout(REQUEST_TIMEOUT, request).await.ok()?.ok()
 }
 
-async fn get(port: SocketAddr, head: &str) -> Option<String> {
+pub async fn get(port: SocketAddr, head: &str) -> Option<String> {
     send_get(TcpStream::connect(port).await.ok()?, head).await
 }
 
-async fn get_https(port: SocketAddr, tls: &TlsConnector) -> Option<String> {
+pub async fn get_https(port: SocketAddr, tls: &TlsConnector) -> Option<String> {
     let stream = TcpStream::connect(port).await.ok()?;
     let stream = tls.connect(ServerName::try_from(HOST).unwrap(), stream).await.ok()?;
     send_get(stream, &format!("/ HTTP/1.1\r\nHost: {HOST}")).await
 }
 
-fn trusting(certificates: &[&CertificateDer<'static>]) -> TlsConnector {
+pub fn trusting(certificates: &[&CertificateDer<'static>]) -> TlsConnector {
     let mut roots = RootCertStore::empty();
     for certificate in certificates {
         roots.add((*certificate).clone()).unwrap();
@@ -120,15 +120,20 @@ fn trusting(certificates: &[&CertificateDer<'static>]) -> TlsConnector {
     TlsConnector::from(Arc::new(config.with_no_client_auth()))
 }
 
-/// Starts a server that accepts any upgrade and then echoes its input.
-async fn echo() -> SocketAddr {
+/// Starts a server that accepts any upgrade and then echoes its input. Other requests get a
+/// response that never ends.
+pub async fn echo() -> SocketAddr {
     let listener = TcpListener::bind((kontiki_config::primary_address(), 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
     spawn(TaskKind::Listener, async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             spawn(TaskKind::Connection, async move {
                 let mut head = [0; 4096];
-                assert!(stream.read(&mut head).await.unwrap() > 0);
+                let len = stream.read(&mut head).await.unwrap();
+                if !String::from_utf8_lossy(&head[..len]).contains("websocket") {
+                    drop(respond_for_ever(stream).await);
+                    return;
+                }
                 let response = b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
                 stream.write_all(response).await.unwrap();
                 let (mut reader, mut writer) = stream.split();
@@ -137,6 +142,33 @@ async fn echo() -> SocketAddr {
         }
     });
     address
+}
+
+async fn respond_for_ever(mut stream: TcpStream) -> std::io::Result<()> {
+    stream.write_all(b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n").await?;
+    let mut tick = interval(PACE);
+    loop {
+        tick.tick().await;
+        stream.write_all(b"4\r\nmore\r\n").await?;
+    }
+}
+
+/// Sends a request to the echo server, and returns the connection if the response has this status.
+async fn open(port: SocketAddr, headers: &str, status: &str) -> Option<TcpStream> {
+    let mut stream = TcpStream::connect(port).await.ok()?;
+    let request = format!("GET /ws HTTP/1.1\r\nHost: echo.example.com\r\n{headers}\r\n");
+    stream.write_all(request.as_bytes()).await.ok()?;
+    let mut head = [0; 4096];
+    let len = stream.read(&mut head).await.ok()?;
+    head[..len].starts_with(format!("HTTP/1.1 {status}").as_bytes()).then_some(stream)
+}
+
+pub async fn open_websocket(port: SocketAddr) -> Option<TcpStream> {
+    open(port, "Connection: Upgrade\r\nUpgrade: websocket\r\n", "101").await
+}
+
+pub async fn open_long_response(port: SocketAddr) -> Option<TcpStream> {
+    open(port, "", "200").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -166,12 +198,7 @@ async fn no_request_fails_during_a_rolling_update_and_a_certificate_change() {
     assert!(unknown_host.starts_with("HTTP/1.1 404"), "{unknown_host}");
 
     // Keep a WebSocket, HTTP requests and HTTPS requests going throughout the update.
-    let mut socket = TcpStream::connect(http).await.unwrap();
-    let upgrade = "GET /ws HTTP/1.1\r\nHost: echo.example.com\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
-    socket.write_all(upgrade.as_bytes()).await.unwrap();
-    let mut head = [0; 4096];
-    let len = socket.read(&mut head).await.unwrap();
-    assert!(head[..len].starts_with(b"HTTP/1.1 101"));
+    let mut socket = open_websocket(http).await.unwrap();
     let (new, secret) = certificate();
     let load = Arc::new(Load::default());
     let (trust_both, plain_load) = (trusting(&[&old, &new]), Arc::clone(&load));

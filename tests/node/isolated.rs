@@ -9,3 +9,4 @@ mod machines;
 mod outages;
 mod rebuild;
 mod runtime_class;
+mod traffic;

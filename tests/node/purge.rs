@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use kontiki_tests::{LocalCluster, eventually};
+use kontiki_tests::{LocalCluster, eventually, run_checked};
 
 use crate::workload::{containers, get, manifest, wait_ready};
 
@@ -33,9 +33,15 @@ pub fn host_state() -> Vec<String> {
     lines
 }
 
+/// The keys of the traffic processes' saved states.
+fn state_keys() -> String {
+    let find = "find /run /dev/shm -maxdepth 1 -name 'kontiki-traffic-*' | sort";
+    run_checked(Command::new("sh").args(["-c", find]))
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn purge_leaves_no_trace() {
-    let before = host_state();
+    let (before, keys_before) = (host_state(), state_keys());
     let cluster = LocalCluster::up(3, 2);
     let kubectl = cluster.kubectl();
     kubectl.apply(&manifest("web", 4, NODE_PORT)).await.unwrap();
@@ -46,14 +52,17 @@ async fn purge_leaves_no_trace() {
     let settings = cluster.settings();
     assert!(!containers(&cluster).is_empty());
     let processes = ["server-1", "server-2", "server-3", "node-1", "node-2"];
-    let processes = processes.map(|name| cluster.process(name).pid().unwrap());
+    let mut processes = Vec::from(processes.map(|name| cluster.process(name).pid().unwrap()));
+    for node in ["node-1", "node-2"] {
+        processes.push(cluster.traffic_processes(node).await[0]);
+    }
     cluster.run_ok(&["down", "--purge"]);
-    assert_eq!(host_state(), before);
+    assert_eq!((host_state(), state_keys()), (before, keys_before));
     let listener = std::net::TcpListener::bind(localhost);
     assert!(listener.is_ok(), "the NodePort is still open: {listener:?}");
     // A zombie process has an empty command line.
     let command = |pid| std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let left = processes.into_iter().filter(|pid| !command(*pid).is_empty());
+    let left = processes.iter().filter(|pid| !command(**pid).is_empty());
     assert_eq!(left.count(), 0, "{processes:?}");
     let filter = format!("label=kontiki.cluster={}", settings.cluster_id);
     let left = Command::new("docker").args(["ps", "-aq", "--filter", &filter]).output().unwrap();

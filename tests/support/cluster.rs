@@ -11,8 +11,10 @@ use kontiki_local::layout::Layout;
 use kontiki_local::process::{DETACHED, Process};
 use kontiki_local::settings::{Settings, loopback};
 use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 use tempfile::TempDir;
+use tokio::net::UnixStream;
 
 use crate::{Kubectl, eventually, kontiki_binary};
 
@@ -190,6 +192,26 @@ impl LocalCluster {
     /// A process of the cluster (`server-1`, `node-1`).
     pub fn process(&self, name: &str) -> Process {
         Process::new(&self.layout, name)
+    }
+
+    /// The traffic processes of a node, the newest first.
+    pub async fn traffic_processes(&self, node: &str) -> Vec<Pid> {
+        let dir = self.layout.data(node).join("traffic");
+        let entries = std::fs::read_dir(&dir).into_iter().flatten().flatten();
+        let mut generations: Vec<u64> = entries
+            .filter_map(|entry| entry.file_name().to_str()?.strip_suffix(".sock")?.parse().ok())
+            .collect();
+        generations.sort_unstable();
+        let mut pids = Vec::new();
+        for generation in generations.into_iter().rev() {
+            if let Ok(stream) = UnixStream::connect(dir.join(format!("{generation}.sock"))).await {
+                pids.extend(stream.peer_cred().unwrap().pid().map(Pid::from_raw));
+            }
+        }
+        // The socket of a process that is still starting names its agent.
+        let agent = self.process(node).pid();
+        pids.retain(|pid| Some(*pid) != agent);
+        pids
     }
 
     /// Sends a signal to a process of the cluster and, for SIGKILL, waits until it is gone.

@@ -4,11 +4,14 @@
 use std::time::Duration;
 
 use kontiki_tests::{Kubectl, LocalCluster, eventually_within};
+use nix::unistd::Pid;
 
 /// Limit on a replica's anonymous memory: half of its total budget.
 const REPLICA_BYTES: u64 = 30_000_000;
 /// The same limit for an agent.
 const AGENT_BYTES: u64 = 15_000_000;
+/// The same limit for a traffic process without routes.
+const TRAFFIC_BYTES: u64 = 10_000_000;
 /// Heartbeats come every ten seconds; the rest is for a loaded machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -30,8 +33,7 @@ async fn next_heartbeat(kubectl: &Kubectl) {
 
 /// The anonymous memory of a process. Modified pages of mapped files are not counted: they are the
 /// binary's relocations.
-fn anonymous_bytes(cluster: &LocalCluster, process: &str) -> u64 {
-    let pid = cluster.process(process).pid().unwrap();
+fn anonymous_bytes(pid: Pid) -> u64 {
     let maps = std::fs::read_to_string(format!("/proc/{pid}/smaps")).unwrap();
     let (mut is_file, mut kib) = (false, 0);
     for line in maps.lines() {
@@ -43,7 +45,7 @@ fn anonymous_bytes(cluster: &LocalCluster, process: &str) -> u64 {
             _ => {}
         }
     }
-    assert!(kib > 0, "{process} has no anonymous memory");
+    assert!(kib > 0, "process {pid} has no anonymous memory");
     kib * 1024
 }
 
@@ -64,8 +66,10 @@ async fn idle_cluster_writes_nothing_and_uses_little_memory() {
         (["node-1", "node-2"].as_slice(), AGENT_BYTES),
     ] {
         for name in names {
-            let used = anonymous_bytes(&cluster, name);
+            let used = anonymous_bytes(cluster.process(name).pid().unwrap());
             assert!(used <= limit, "{name} holds {used} bytes");
         }
     }
+    let used = anonymous_bytes(cluster.traffic_processes("node-1").await[0]);
+    assert!(used <= TRAFFIC_BYTES, "the traffic process holds {used} bytes");
 }
