@@ -6,6 +6,9 @@
 //! The rules apply after the translation of service addresses, and only to packets that open a
 //! connection, so existing connections are not interrupted. A pod can always be reached from its
 //! own node, and can always reach itself and the node's DNS.
+//!
+//! The proxies of other nodes share their source addresses with masqueraded traffic. They are told
+//! apart as in RFC 5082: they send with a TTL of 255, which no forwarded packet has.
 
 mod ranges;
 #[cfg(test)]
@@ -30,6 +33,10 @@ const ENTRIES_PER_RULE: usize = 32;
 /// Lists of up to this length are written without a set. The kernel's time for creating a set grows
 /// with the number of sets.
 const MAX_INLINE: usize = 16;
+/// The set of the addresses from which the proxies of other nodes connect. All policies share it.
+const PROXIES: &str = "proxies";
+/// The TTL of another node's proxy's packets, while this node forwards them.
+const PROXY_TTL: u8 = u8::MAX - 1;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Isolation {
@@ -38,6 +45,8 @@ pub struct Isolation {
     pub policy: Policy,
     /// The uid and the named ports of each selected pod.
     pub pods: Vec<(String, NamedPorts)>,
+    /// The indexes of the ingress rules whose peers include the Ingress proxy.
+    pub proxy_rules: BTreeSet<usize>,
     /// Why the control plane has sent the policy without its rules.
     pub set_aside: Option<String>,
 }
@@ -80,6 +89,9 @@ pub struct Addresses<'a, A> {
     /// peer's IPv4 address). The Ingress proxy, NodePorts and pods on the host network connect from
     /// the tunnel address, so an `ipBlock` that allows a node has to allow that address too.
     pub tunnels: Vec<(A, Ipv4Addr)>,
+    /// Whether packets from other nodes to pods pass no router, or only within a tunnel. That is
+    /// unknown with CNI plugins.
+    pub are_nodes_adjacent: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -118,6 +130,7 @@ pub fn rules<A: Address>(all: &[Isolation], addresses: &Addresses<'_, A>) -> Pol
         let mut builder = Builder {
             addresses,
             pods: &pods,
+            proxy_rules: &isolation.proxy_rules,
             named_ports: &OnceCell::new(),
             rules: Rules::default(),
             n_entries: 0,
@@ -143,6 +156,9 @@ pub fn rules<A: Address>(all: &[Isolation], addresses: &Addresses<'_, A>) -> Pol
             (None, Ok(())) => drop(rules.allowed.insert(name.clone(), builder.rules)),
         }
     }
+    if all.iter().any(|it| !it.proxy_rules.is_empty()) {
+        add_proxies(&mut rules.base, addresses);
+    }
     for ((direction, ip), mut lines) in by_pod {
         lines.push("drop".to_owned());
         let chain = format!("{direction}_{}", ip.dashed().replace('-', "_"));
@@ -151,6 +167,15 @@ pub fn rules<A: Address>(all: &[Isolation], addresses: &Addresses<'_, A>) -> Pol
         rules.base.chains.insert(chain, lines);
     }
     rules
+}
+
+fn add_proxies<A: Address>(rules: &mut Rules, addresses: &Addresses<'_, A>) {
+    rules.sets.insert(PROXIES.to_owned(), format!("{{ type {}; }}", A::TYPE));
+    for &(node, tunnel) in &addresses.tunnels {
+        for ip in [node].into_iter().chain((addresses.peer)(tunnel)) {
+            rules.elements.insert((PROXIES.into(), ip.to_string()), String::new());
+        }
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -164,6 +189,7 @@ type PortsByName<'a, A> = BTreeMap<(&'a str, &'a str), Vec<(A, u16)>>;
 struct Builder<'a, 'p, A> {
     addresses: &'a Addresses<'a, A>,
     pods: &'a [(A, &'p NamedPorts)],
+    proxy_rules: &'a BTreeSet<usize>,
     named_ports: &'a OnceCell<PortsByName<'p, A>>,
     rules: Rules,
     n_entries: usize,
@@ -189,6 +215,14 @@ impl<'a, 'p, A: Address> Builder<'a, 'p, A> {
         let mut jumps = Vec::new();
         for (idx, rule) in desired.iter().enumerate() {
             let chain = format!("{name}_{idx}");
+            if direction == Direction::In && self.proxy_rules.contains(&idx) {
+                self.reserve(ENTRIES_PER_RULE)?;
+                jumps.push(self.add_rule(
+                    format!("{chain}_proxy"),
+                    self.other_than_proxy(),
+                    rule,
+                )?);
+            }
             let mut lines = Vec::new();
             if let Some(peers) = &rule.peers {
                 let conditions = self.other_peers(&format!("peers_{chain}"), direction, peers)?;
@@ -197,15 +231,37 @@ impl<'a, 'p, A: Address> Builder<'a, 'p, A> {
                 }
                 lines.push(format!("{} return", conditions.join(" ")));
             }
-            match &rule.ports {
-                Some(ports) => lines.extend(self.ports(ports)?),
-                None => lines.push("accept".to_owned()),
-            }
-            jumps.push(format!("jump {chain}"));
-            self.rules.chains.insert(chain, lines);
+            jumps.push(self.add_rule(chain, lines, rule)?);
         }
         self.rules.chains.insert(name.to_owned(), jumps);
         Ok(())
+    }
+
+    /// Adds a chain that accepts a rule's ports after `lines`. Returns the jump to it.
+    fn add_rule(
+        &mut self,
+        chain: String,
+        mut lines: Vec<String>,
+        rule: &Rule,
+    ) -> Result<String, TooLarge> {
+        match &rule.ports {
+            Some(ports) => lines.extend(self.ports(ports)?),
+            None => lines.push("accept".to_owned()),
+        }
+        let jump = format!("jump {chain}");
+        self.rules.chains.insert(chain, lines);
+        Ok(jump)
+    }
+
+    /// The lines that return unless a packet is from the proxy of another node.
+    fn other_than_proxy(&self) -> Vec<String> {
+        let ip = A::NFT_FAMILY;
+        let mut lines = vec![format!("{ip} saddr != @{PROXIES} return")];
+        if self.addresses.are_nodes_adjacent {
+            let ttl = if A::BITS == 32 { "ttl" } else { "hoplimit" };
+            lines.push(format!("{ip} {ttl} != {PROXY_TTL} return"));
+        }
+        lines
     }
 
     /// The conditions that together match a packet whose peer is not in `peers`; empty if `peers`

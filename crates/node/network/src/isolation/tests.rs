@@ -17,6 +17,7 @@ fn isolation(name: &str, ingress: Vec<Rule>) -> Isolation {
             ("a".into(), [("TCP".into(), "http".into(), 8080)].into()),
             ("not-here-yet".into(), [].into()),
         ],
+        proxy_rules: BTreeSet::new(),
         set_aside: None,
     }
 }
@@ -27,6 +28,7 @@ fn translate(all: &[Isolation]) -> PolicyRules {
         pod: &|uid| (uid == "a").then_some(HERE),
         peer: &Some,
         tunnels: vec![node(3), node(4)],
+        are_nodes_adjacent: true,
     };
     rules(all, &addresses)
 }
@@ -116,4 +118,26 @@ fn policy_that_is_set_aside_isolates_its_pods_and_allows_nothing() {
     let (last, jumps) = rules.chains["in_10_244_1_2"].split_last().unwrap();
     let lengths: Vec<usize> = jumps.iter().map(|it| target(&rules, it).len()).collect();
     assert_eq!((lengths, last.as_str()), (vec![0, 0, 1], "drop"));
+}
+
+#[test]
+fn policies_share_the_addresses_of_the_proxies() {
+    let rule = Rule {
+        peers: Some(Peers::default()),
+        ports: Some(vec![port("TCP", PortNumbers::Range(80, 80))]),
+    };
+    let admitting = |name| Isolation {
+        proxy_rules: [1].into(),
+        ..isolation(name, vec![rule.clone(), rule.clone()])
+    };
+    let rules = translate(&[admitting("d/one"), admitting("d/two")]).merge(|_| true);
+    let elements = rules.elements.keys().filter(|(set, _)| set == PROXIES);
+    let proxies: Vec<&str> = elements.map(|(_, ip)| ip.as_str()).collect();
+    assert_eq!(proxies, ["10.244.3.0", "10.244.4.0", "192.0.2.3", "192.0.2.4"]);
+    let policy = target(&rules, &rules.chains["in_10_244_1_2"][0]);
+    assert_eq!(policy.len(), 1);
+    assert_eq!(
+        target(&rules, &policy[0]),
+        ["ip saddr != @proxies return", "ip ttl != 254 return", "tcp dport 80 accept"]
+    );
 }

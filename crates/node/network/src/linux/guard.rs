@@ -1,5 +1,6 @@
 //! The nftables table for the traffic between nodes. It drops tunnel packets from unknown senders
-//! and pod traffic that should have been encrypted, and clamps the TCP MSS to the route's MTU.
+//! or from pods, and pod traffic that should have been encrypted. It also clamps the TCP MSS to the
+//! route's MTU.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -45,6 +46,10 @@ impl Guard {
             clear_text += &refuse_clear_text(&self.encrypted_ipv6, ipv6.pod_cidr);
             own_sources += &masquerade_own(names, ipv6.cluster_cidr);
         }
+        // A pod's packet to another machine is masqueraded, so it would pass for this node's, and
+        // the frame in it could have any source. That machine listens at all of its addresses.
+        let cluster_cidr = network.cluster_cidr;
+        let forged = format!("udp dport {VXLAN_PORT} ip daddr != {cluster_cidr}");
         // Clamping helps where ICMP is lost: on a link with a smaller MTU than the pods', and
         // before pods have been resized.
         let clamp = "tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu";
@@ -61,6 +66,10 @@ table {FAMILY} {table} {{
   chain vxlan_senders {{
     type filter hook input priority filter - 1; policy accept;
     {senders}
+  }}
+  chain vxlan_from_pods {{
+    type filter hook forward priority filter - 1; policy accept;
+    iifname \"{bridge}\" {forged} ct direction original drop
   }}
   chain segment_size {{
     type filter hook forward priority mangle; policy accept;

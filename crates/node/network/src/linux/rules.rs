@@ -64,6 +64,7 @@ impl Linux {
                 pod: &pod,
                 peer: &Some,
                 tunnels: sorted(tunnels.map(|it| (it.node_ip, it.pod_cidr.network()))),
+                are_nodes_adjacent: self.plugins.is_none(),
             };
             let mut rules = isolation::rules(&self.policies.lock(), &addresses);
             rules.base.add_host_ports(&self.host_ports.lock(), pod);
@@ -102,6 +103,7 @@ impl Linux {
                 pod: &pod,
                 peer: &|ip| network.counterpart(ip),
                 tunnels: sorted(tunnels),
+                are_nodes_adjacent: self.plugins.is_none(),
             };
             let mut rules = isolation::rules(&self.policies.lock(), &addresses);
             rules.base.add_host_ports(&self.host_ports.lock(), pod);

@@ -6,6 +6,7 @@ mod cluster;
 mod paths;
 mod plugins;
 mod probes;
+mod sources;
 mod translation;
 mod virtual_ip;
 
@@ -273,6 +274,8 @@ fn host_ports_lead_to_pods() {
     ] {
         ip(&format!("-n {} {change}", pod.0));
     }
+    // The bridge filter would drop the forged source before the rules that are tested here.
+    machine.output(&format!("nft delete table bridge {}", table()));
     send(&pod, "127.0.0.5", gateway, "from loopback");
     send(&pod, "10.244.1.2", "127.0.0.9", "to loopback");
     send(&pod, "10.244.1.2", gateway, "as itself");
@@ -294,4 +297,16 @@ fn flushed_rules_are_restored() {
         }
     };
     machine.run(work).join().unwrap();
+}
+
+#[test]
+fn connection_tracking_is_tuned() {
+    let machine = Machine::new("tuned");
+    machine.run(|| connect(Vec::new())).join().unwrap();
+    for (name, value) in
+        [("timeout_established", "86400"), ("timeout_close_wait", "3600"), ("be_liberal", "1")]
+    {
+        let found = machine.output(&format!("cat /proc/sys/net/netfilter/nf_conntrack_tcp_{name}"));
+        assert_eq!(found.trim(), value, "{name}");
+    }
 }
