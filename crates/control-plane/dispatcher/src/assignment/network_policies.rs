@@ -3,6 +3,7 @@
 //!
 //! While there is no policy, pod changes cause no work here.
 
+mod proxy;
 mod resolver;
 mod selections;
 
@@ -13,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_apimachinery::network_policy::RESOURCE;
 use kontiki_apimachinery::selector::LabelSelector;
-use kontiki_base::resources::{NAMESPACES, PODS, ResourceId};
+use kontiki_base::resources::{CONFIG_MAPS, INGRESS_CLASSES, NAMESPACES, PODS, ResourceId};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_proto::node::AssignmentChange;
 use kontiki_queries::SelectorIndex;
@@ -25,7 +26,7 @@ use crate::assignment::{change, removals, subscribe_all};
 
 /// Changes within this time are handled together.
 const DEBOUNCE: Duration = Duration::from_millis(50);
-const RESOURCES: [&ResourceId; 3] = [RESOURCE, PODS, NAMESPACES];
+const RESOURCES: [&ResourceId; 5] = [RESOURCE, PODS, NAMESPACES, INGRESS_CLASSES, CONFIG_MAPS];
 
 /// A policy whose peer selectors have been resolved to addresses.
 struct ResolvedPolicy {

@@ -11,10 +11,13 @@ use k8s_openapi::api::networking::v1::{
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::network_policy::{Peers, Policy, Port, PortNumbers, RESOURCE, Rule};
 use kontiki_apimachinery::selector::LabelSelector;
-use kontiki_feed::SET_ASIDE_FIELD;
+use kontiki_feed::{PROXY_RULES_FIELD, SET_ASIDE_FIELD};
 use kontiki_policy::network_policy::policy_excess;
 use kontiki_state::{Collection, Key, Object, Snapshot};
+use serde::Serialize;
+use serde_json::Value;
 
+use super::proxy::Proxy;
 use super::selections::{Endpoint, Query, Scope, SelectionId, Selections};
 use super::{PolicySet, ResolvedPolicy};
 
@@ -29,6 +32,7 @@ const MAX_POLICY_BYTES: usize = kontiki_base::limits::RPC_MESSAGE_BYTES / 4 * 3;
 pub(super) struct Resolver {
     policies: Collection,
     selections: Selections,
+    proxy: Proxy,
     /// The selections that each policy has acquired.
     acquired: BTreeMap<Key, BTreeSet<SelectionId>>,
     pub(super) resolved: PolicySet,
@@ -53,6 +57,11 @@ impl Resolver {
             keys.extend(policy.old.or(policy.new).map(|it| it.key.clone()));
         }
         self.policies = policies;
+        let proxy = Proxy::new(snapshot);
+        if proxy != self.proxy {
+            self.proxy = proxy;
+            keys.extend(self.resolved.keys().cloned());
+        }
         keys
     }
 
@@ -61,6 +70,7 @@ impl Resolver {
         let mut builder = Builder {
             snapshot,
             key: &key,
+            proxy: &self.proxy,
             selections: &mut self.selections,
             acquired: BTreeSet::new(),
             n_addresses: 0,
@@ -87,10 +97,27 @@ impl Resolver {
     }
 }
 
+/// Encodes a policy, with a further field for the agents that know it.
+fn encode(policy: &Policy, field: Option<(&str, Value)>) -> Option<Vec<u8>> {
+    #[derive(Serialize)]
+    struct Extended<'a> {
+        #[serde(flatten)]
+        policy: &'a Policy,
+        #[serde(flatten)]
+        fields: BTreeMap<&'a str, Value>,
+    }
+    serde_json::to_vec(&Extended { policy, fields: field.into_iter().collect() }).ok()
+}
+
+fn proxy_field(rules: Vec<usize>) -> Option<(&'static str, Value)> {
+    (!rules.is_empty()).then(|| (PROXY_RULES_FIELD, rules.into()))
+}
+
 /// Builds the wire form of one policy from the selections of its peers.
 struct Builder<'a> {
     snapshot: &'a Snapshot,
     key: &'a Key,
+    proxy: &'a Proxy,
     selections: &'a mut Selections,
     acquired: BTreeSet<SelectionId>,
     n_addresses: usize,
@@ -103,8 +130,9 @@ impl Builder<'_> {
         if excess.is_some() {
             (spec.ingress, spec.egress) = (None, None);
         }
+        let proxy_rules = self.proxy.admitting_rules(&self.key.namespace, &spec);
         let mut policy = self.policy(spec);
-        let mut json = serde_json::to_vec(&policy).ok()?;
+        let mut json = encode(&policy, proxy_field(proxy_rules))?;
         if self.n_addresses > MAX_ADDRESSES || json.len() > MAX_POLICY_BYTES {
             excess = Some("its rules select too many pods in total; use fewer rules".to_owned());
         }
@@ -113,9 +141,7 @@ impl Builder<'_> {
             for rules in [&mut policy.ingress, &mut policy.egress].into_iter().flatten() {
                 rules.clear();
             }
-            let mut value = serde_json::to_value(&policy).ok()?;
-            value[SET_ASIDE_FIELD] = cause.into();
-            json = value.to_string().into_bytes();
+            json = encode(&policy, Some((SET_ASIDE_FIELD, cause.into())))?;
         }
         Some(ResolvedPolicy {
             object,

@@ -18,6 +18,8 @@ use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_base::resources::{NAMESPACES, PODS};
 use kontiki_state::{Key, Object, Snapshot};
 
+use super::{Proxy, encode, proxy_field};
+
 /// The wire form of each policy.
 pub(super) fn resolve(snapshot: &Snapshot) -> BTreeMap<Key, Bytes> {
     snapshot
@@ -32,9 +34,10 @@ fn resolve_policy(snapshot: &Snapshot, object: &Object) -> Option<Bytes> {
     let selector = spec.pod_selector.clone().unwrap_or_default();
     LabelSelector::from_object(&selector).ok()?;
     let resolver = Resolver { snapshot, namespace: &object.key.namespace };
+    let proxy_rules = Proxy::new(snapshot).admitting_rules(&object.key.namespace, &spec);
     let mut resolved = resolver.policy(spec);
     resolved.pods = selector;
-    Some(serde_json::to_vec(&resolved).ok()?.into())
+    Some(encode(&resolved, proxy_field(proxy_rules))?.into())
 }
 
 /// Resolves selectors relative to a policy's namespace.

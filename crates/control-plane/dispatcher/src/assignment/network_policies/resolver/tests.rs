@@ -1,7 +1,7 @@
 //! Compares the resolver with the reference implementation, and checks which changes cause work.
 
 use kontiki_base::random::{Random as _, SeededRandom};
-use kontiki_base::resources::{NAMESPACES, PODS};
+use kontiki_base::resources::{CONFIG_MAPS, INGRESS_CLASSES, NAMESPACES, PODS};
 use serde_json::{Value, json};
 
 use super::*;
@@ -172,4 +172,40 @@ fn stored_policy_beyond_the_limits_isolates_its_pods_and_allows_nothing() {
     let sent: Value = serde_json::from_slice(sent).unwrap();
     assert_eq!((&sent["ingress"], &sent["egress"]), (&Value::Null, &json!([])));
     assert!(sent[SET_ASIDE_FIELD].is_string());
+}
+
+#[test]
+fn rules_admit_the_proxy_while_it_stands_in_for_their_peer() {
+    let cluster = TestCluster::new();
+    let labels = |key: &str, value: &str| json!({"matchLabels": {key: value}});
+    let namespace = |name| labels("kubernetes.io/metadata.name", name);
+    let app = |name| labels("app.kubernetes.io/name", name);
+    let peers = [
+        json!({"namespaceSelector": namespace("kube-system"), "podSelector": app("kontiki-proxy")}),
+        json!({"namespaceSelector": namespace("ingress-nginx"), "podSelector": app("ingress-nginx")}),
+        json!({"namespaceSelector": labels("name", "ingress-nginx")}),
+        json!({"namespaceSelector": namespace("kube-system"), "podSelector": app("traefik")}),
+        json!({"namespaceSelector": labels("role", "edge")}),
+        json!({"namespaceSelector": namespace("ingress-nginx"), "podSelector": app("other")}),
+        json!({"podSelector": {}}),
+        json!({"ipBlock": {"cidr": "192.0.2.0/24"}}),
+    ];
+    let rules = peers.map(|peer| json!({"from": [peer]}));
+    cluster.put(RESOURCE, "default", "web", json!({"spec": {"podSelector": {}, "ingress": rules}}));
+    let mut resolver = Resolver::default();
+    let mut admitting = || {
+        resolver.update(&cluster.store.snapshot());
+        let sent = &resolver.resolved.values().next().unwrap().json;
+        serde_json::from_slice::<Value>(sent).unwrap()[PROXY_RULES_FIELD].take()
+    };
+    assert_eq!(admitting(), json!([0, 1, 2, 3]));
+    cluster.put(NAMESPACES, "", "traefik", json!({"metadata": {"labels": {"role": "edge"}}}));
+    assert_eq!(admitting(), json!([0, 1, 2, 3, 4]));
+    let class = |controller: &str| json!({"spec": {"controller": controller}});
+    cluster.put(INGRESS_CLASSES, "", "nginx", class("k8s.io/ingress-nginx"));
+    cluster.put(INGRESS_CLASSES, "", "traefik", class("kontiki.io/ingress"));
+    assert_eq!(admitting(), json!([0, 3, 4]));
+    let settings = json!({"data": {"disable": "ingress"}});
+    cluster.put(CONFIG_MAPS, "kube-system", "kontiki-settings", settings);
+    assert_eq!(admitting(), Value::Null);
 }
