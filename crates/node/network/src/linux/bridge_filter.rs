@@ -100,8 +100,7 @@ fn destinations(names: &Names, bridge_address: &str, ports: &[Port]) -> String {
     let many = "ether daddr & 01:00:00:00:00:00 != 00:00:00:00:00:00";
     let one = "ether daddr & 01:00:00:00:00:00 == 00:00:00:00:00:00";
     // Unicast frames are checked in prerouting: bridge netfilter, if loaded, may later redirect a
-    // frame for the node to a neighbouring pod, which is allowed. Frames for the reserved addresses
-    // of IEEE 802.1D skip prerouting, although the bridge learns their source.
+    // frame for the node to a neighbouring pod, which is allowed.
     format!(
         "add table {FAMILY} {table}
 delete table {FAMILY} {table}
@@ -114,10 +113,6 @@ table {FAMILY} {table} {{
   chain forward {{
     type filter hook forward priority -300; policy accept;
     {many} iifgroup @groups drop
-  }}
-  chain input {{
-    type filter hook input priority -300; policy accept;
-    ether daddr & ff:ff:ff:ff:ff:f0 == 01:80:c2:00:00:00 iifgroup @groups drop
   }}
 }}
 "

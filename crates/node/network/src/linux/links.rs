@@ -11,6 +11,11 @@ use rtnetlink::{Handle, LinkBridge, LinkBridgePort, LinkUnspec};
 use super::{check, errno, kernel, programs, routes};
 use crate::{Cidr, Result};
 
+/// The addresses `01:80:c2:00:00:0X` that a pod's port treats like other multicast addresses: all
+/// but that of pause frames, which are dropped. Otherwise the bridge would learn the source of such
+/// a frame and pass it to the node without applying the bridge filter.
+const RESERVED_ADDRESSES: u16 = !0b10;
+
 /// A hardware address that is derived from the IP address, like the CNI bridge plugin does. So if a
 /// new pod gets the address of an old one, the ARP caches of its neighbours are still right.
 pub fn hardware_address(address: Ipv4Addr) -> Vec<u8> {
@@ -58,8 +63,8 @@ pub async fn join_bridge(handle: &Handle, link: &str, bridge: &str, group: u32) 
     // With bridge netfilter, a pod's packets to itself through a Service leave by the port that
     // they came from.
     let index = index_of(handle, link).await?.unwrap_or(0);
-    let hairpin = LinkBridgePort::new(index).hairpin(true).build();
-    check(handle.link().set_port(hairpin).execute().await, &[], what)
+    let port = LinkBridgePort::new(index).hairpin(true).group_fwd_mask(RESERVED_ADDRESSES).build();
+    check(handle.link().set_port(port).execute().await, &[], what)
 }
 
 /// Deletes a link; an absent one is not an error.

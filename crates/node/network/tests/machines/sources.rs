@@ -55,7 +55,9 @@ fn pod_can_only_send_from_its_own_addresses() {
     assert_pod_is_heard(&node, &listener);
     // An earlier release put all ports into one group.
     let first_group = u32::from_str_radix(&node.hash(), 16).unwrap() >> 1;
-    machine.output(&format!("ip link set group {} group {first_group}", first_group + 2));
+    let ports = machine.output(&format!("ip -brief link show master ktk{}", node.hash()));
+    let (port, _) = ports.split_once('@').unwrap();
+    machine.output(&format!("ip link set dev {port} group {first_group}"));
     node.pod.output("ip address add 10.244.1.3 dev lo");
     send(&node.pod, "10.244.1.3", "10.244.1.1", "before its adoption");
     assert_eq!(receive(&listener), "before its adoption");
@@ -97,7 +99,7 @@ fn pod_cannot_poison_the_tables_of_the_node() {
     }
 
     pod.output(&format!("ip link set eth0 address {OTHER_HARDWARE}"));
-    for destination in ["0a:58:0a:f4:01:01", "01:80:c2:00:00:0e"] {
+    for destination in ["0a:58:0a:f4:01:01", "01:80:c2:00:00:03", "01:80:c2:00:00:0e"] {
         pod.output(&format!("ip neigh replace 10.244.1.1 lladdr {destination} dev eth0"));
         send(pod, "10.244.1.2", "10.244.1.1", destination);
     }
