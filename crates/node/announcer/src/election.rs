@@ -1,0 +1,232 @@
+//! One node's part in the elections on one link, without I/O. `address` has the states.
+//!
+//! A node that holds or bids for addresses lists them in a periodic message. Other nodes are
+//! silent, except that one of them replies to a holder that has heard nobody. If that holder goes
+//! on asking, it cannot receive, and the others disregard its claims. It cannot find that out
+//! itself, because the last node on a link hears the same.
+
+mod address;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use kontiki_network::linux::virtual_ip::HardwareAddress;
+use tokio::time::Instant;
+
+use self::address::{Address, Sender};
+use crate::message::{Claim, Message, Standing};
+
+/// How often [`Election::poll`] is to be called.
+pub const TICK: Duration = Duration::from_millis(50);
+/// The time between two messages of a holder.
+pub const INTERVAL: Duration = Duration::from_millis(300);
+/// A claim lapses when it has not been repeated for this long.
+const TIMEOUT: Duration = Duration::from_millis(1600);
+/// The time after which the kernel removes an address that is not renewed. Replicas take an
+/// address with more than their own five seconds for an administrator's.
+pub const LIFETIME: Duration = Duration::from_secs(4);
+/// How long a holder that leaves waits for a successor.
+pub const HANDOVER_TIME: Duration = Duration::from_secs(1);
+/// A longer time between two calls means that the process was paused or starved.
+const PAUSE: Duration = Duration::from_secs(1);
+/// The most nodes whose requests for a reply are timed at once.
+const MAX_ASKERS: usize = 1024;
+
+/// What the node has to do after a poll, in the order of the fields.
+#[derive(Debug, Default)]
+pub struct Output {
+    /// Addresses to add to the link now. All that are held also need periodic renewal.
+    pub add: Vec<IpAddr>,
+    pub remove: Vec<IpAddr>,
+    pub message: Option<Message>,
+    pub announce: Vec<IpAddr>,
+    pub probe: Vec<IpAddr>,
+}
+
+/// A node or a replica on a link.
+#[derive(Debug, Clone, Copy)]
+pub struct Identity {
+    pub cluster: u64,
+    pub node: u64,
+    pub hardware_address: HardwareAddress,
+}
+
+pub struct Election {
+    own: Identity,
+    addresses: BTreeMap<IpAddr, Address>,
+    called_at: Instant,
+    /// When another machine of the cluster was last heard.
+    heard_at: Instant,
+    resumed_until: Instant,
+    isolated_until: Instant,
+    sent_at: Option<Instant>,
+    sent_claims: Vec<(IpAddr, Claim)>,
+    /// When to send a message out of turn, and for which node.
+    reply: Option<(Instant, u64)>,
+    /// The first and the last of each node's consecutive requests for a reply.
+    askers: BTreeMap<u64, (Instant, Instant)>,
+}
+
+/// A node's rank for an address, by rendezvous hashing. All releases must agree on it.
+fn score(node: u64, address: IpAddr) -> u64 {
+    let bits = match address {
+        IpAddr::V4(ip) => ip.to_bits().into(),
+        IpAddr::V6(ip) => ip.to_bits(),
+    };
+    [(bits >> 64) as u64, bits as u64].into_iter().fold(node, |hash, word| {
+        let hash = (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        (hash ^ hash >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93).rotate_left(29)
+    })
+}
+
+/// How long a node lets those with a higher score speak first. Each earlier tick has a quarter of
+/// the nodes of the next one, so few speak at once, however many there are.
+fn backoff(score: u64) -> Duration {
+    TICK * 5u32.saturating_sub(score.leading_ones() / 2)
+}
+
+impl Election {
+    pub fn new(own: Identity, now: Instant) -> Self {
+        Self {
+            own,
+            addresses: BTreeMap::new(),
+            called_at: now,
+            heard_at: now,
+            resumed_until: now,
+            isolated_until: now,
+            sent_at: None,
+            sent_claims: Vec::new(),
+            reply: None,
+            askers: BTreeMap::new(),
+        }
+    }
+
+    /// Sets the wanted addresses, and whether this node is eligible for each. The caller removes
+    /// from the kernel those that are no longer wanted.
+    pub fn set_wanted(&mut self, wanted: &BTreeMap<IpAddr, bool>, now: Instant) {
+        self.addresses.retain(|ip, _| wanted.contains_key(ip));
+        for (&ip, &is_eligible) in wanted {
+            let address = self.addresses.entry(ip).or_insert_with(|| Address::new(ip, now));
+            address.is_eligible = is_eligible;
+        }
+    }
+
+    /// Goes on holding an address that the kernel has with this node's mark.
+    pub fn adopt(&mut self, ip: IpAddr, now: Instant) {
+        if self.addresses.get_mut(&ip).is_some_and(|address| address.adopt(now)) {
+            self.resumed_until = now + TIMEOUT;
+        }
+    }
+
+    pub fn held(&self) -> impl Iterator<Item = IpAddr> {
+        self.addresses.iter().filter(|(_, it)| it.is_held()).map(|(ip, _)| *ip)
+    }
+
+    /// The addresses that a machine outside the cluster uses.
+    pub fn foreign_users(&self, now: Instant) -> impl Iterator<Item = (IpAddr, HardwareAddress)> {
+        self.addresses.iter().filter_map(move |(ip, it)| Some((*ip, it.foreign_user(now)?)))
+    }
+
+    fn standing(&self, now: Instant) -> Standing {
+        if now < self.resumed_until {
+            Standing::Resumed
+        } else if now < self.isolated_until {
+            Standing::Isolated
+        } else {
+            Standing::Connected
+        }
+    }
+
+    fn advance(&mut self, now: Instant) {
+        let gap = now - std::mem::replace(&mut self.called_at, now);
+        if gap > PAUSE {
+            self.resumed_until = now + TIMEOUT;
+            self.askers.clear();
+            self.addresses.values_mut().for_each(|address| address.resume(gap, now));
+        }
+        if now - self.heard_at > TIMEOUT {
+            self.isolated_until = now + TIMEOUT;
+        }
+    }
+
+    /// Records that a machine has used an address in ARP or neighbour discovery.
+    pub fn observe_user(&mut self, ip: IpAddr, user: HardwareAddress, now: Instant) {
+        if let Some(address) = self.addresses.get_mut(&ip) {
+            address.observe_user(user, now);
+        }
+    }
+
+    pub fn receive(&mut self, from: HardwareAddress, message: &Message, now: Instant) {
+        let is_local = from == self.own.hardware_address;
+        // The node's own messages include those of a process that it replaces.
+        if message.cluster != self.own.cluster || (is_local && message.node == self.own.node) {
+            return;
+        }
+        self.advance(now);
+        if !is_local {
+            self.heard_at = now;
+            self.reply.take_if(|(at, asker)| *asker != message.node && *at > now);
+        }
+        let wants_reply = message.wants_reply && !is_local;
+        let is_asking = wants_reply && message.standing != Standing::Replica;
+        let sender = Sender {
+            identity: Identity { hardware_address: from, node: message.node, ..self.own },
+            standing: message.standing,
+            is_local,
+            is_asking,
+            is_deaf: self.has_asked_in_vain(message.node, is_asking, now),
+        };
+        let standing = self.standing(now);
+        for &(ip, claim) in &message.claims {
+            let Some(address) = self.addresses.get_mut(&ip) else {
+                continue;
+            };
+            if address.receive(claim, &sender, (self.own, standing), now) {
+                self.reply = Some((now, message.node));
+            } else if wants_reply && self.reply.is_none() {
+                self.reply = Some((now + backoff(score(self.own.node, ip)), message.node));
+            }
+        }
+    }
+
+    fn has_asked_in_vain(&mut self, node: u64, is_asking: bool, now: Instant) -> bool {
+        if !is_asking {
+            self.askers.remove(&node);
+            return false;
+        }
+        if self.askers.len() >= MAX_ASKERS && !self.askers.contains_key(&node) {
+            return false;
+        }
+        let (first, last) = self.askers.entry(node).or_insert((now, now));
+        *last = now;
+        now - *first > TIMEOUT
+    }
+
+    pub fn poll(&mut self, now: Instant) -> Output {
+        self.advance(now);
+        self.askers.retain(|_, (_, last)| now - *last < TIMEOUT);
+        let mut output = Output::default();
+        for address in self.addresses.values_mut() {
+            address.poll(self.own.node, now, &mut output);
+        }
+        let claims: Vec<_> =
+            self.addresses.iter().filter_map(|(ip, it)| Some((*ip, it.claim()?))).collect();
+        let is_due =
+            claims != self.sent_claims || self.sent_at.is_none_or(|at| now >= at + INTERVAL);
+        if (is_due && !claims.is_empty()) || self.reply.is_some_and(|(at, _)| now >= at) {
+            (self.sent_at, self.reply) = (Some(now), None);
+            output.message = Some(Message {
+                cluster: self.own.cluster,
+                node: self.own.node,
+                standing: self.standing(now),
+                wants_reply: now - self.heard_at > 2 * INTERVAL,
+                claims: claims.clone(),
+            });
+        }
+        self.sent_claims = claims;
+        output
+    }
+}

@@ -1,0 +1,292 @@
+//! The election for one address.
+//!
+//! ```text
+//!          no claim of another    no better bid, and no answer to probes
+//! Standby ───────────────────▶ Bidding ───────────────────▶ Holding ──▶ Leaving (not eligible)
+//!    ▲                                                         │           │
+//!    └───────────────── Yielded ◀──────────────────────────────┴───────────┘
+//!                                 a better holder, or the end of the handover
+//! ```
+//!
+//! A bid never beats a holder, so an address stays where it is when a node returns. A bidder also
+//! waits while the last holder's kernel answers its probes. So a machine that is gone is replaced
+//! quickly, while a process that is starved or restarted has the address's whole lifetime.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use kontiki_network::linux::virtual_ip::HardwareAddress;
+use tokio::time::Instant;
+
+use super::{HANDOVER_TIME, INTERVAL, Identity, LIFETIME, Output, TIMEOUT, backoff, score};
+use crate::message::{Claim, Standing};
+
+/// How long a bid for an address that the cluster has just held must stand, and its probes' period.
+const SHORT_BID: (Duration, Duration) = (Duration::from_millis(250), Duration::from_millis(100));
+/// The same for any other address, which a foreign machine may use.
+const LONG_BID: (Duration, Duration) = (Duration::from_secs(1), INTERVAL);
+/// For this long after a claim, answers to probes may come from the claimant's kernel.
+const MEMORY: Duration = Duration::from_secs(10);
+/// An address counts as used for this long after a foreign machine has last answered. That is
+/// longer than a failover, so that a copy of a cluster does not get in between.
+const FOREIGN_TIME: Duration = Duration::from_secs(5);
+/// The pauses between the announcements of a new holder. The last one repeats.
+const ANNOUNCEMENT_PAUSES_MS: [u64; 7] = [200, 300, 500, 1000, 1000, 2000, 30_000];
+
+/// The sender of a claim.
+pub struct Sender {
+    pub identity: Identity,
+    pub standing: Standing,
+    /// Whether the sender is on this machine, and so shares the kernel's address.
+    pub is_local: bool,
+    /// Whether the sender has not heard this node lately.
+    pub is_asking: bool,
+    pub is_deaf: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum State {
+    Standby,
+    Bidding { quiet_since: Instant, probe_at: Instant },
+    Holding { announce_at: Instant, n_announced: usize },
+    Leaving { until: Instant },
+    Yielded { until: Instant },
+}
+
+#[derive(Debug, Clone, Copy)]
+struct OtherHolder {
+    hardware_address: HardwareAddress,
+    node: u64,
+    is_local: bool,
+    is_leaving: bool,
+    heard_at: Instant,
+}
+
+pub struct Address {
+    ip: IpAddr,
+    pub is_eligible: bool,
+    state: State,
+    /// When the claims of others lapse.
+    vacant_at: Instant,
+    /// The last other holder, for `MEMORY`.
+    other: Option<OtherHolder>,
+    /// The first and the last claim of a holder that should have given way to this node.
+    rivalry: Option<(Instant, Instant)>,
+    foreign: Option<(HardwareAddress, Instant)>,
+    must_add: bool,
+    must_remove: bool,
+}
+
+impl Address {
+    pub fn new(ip: IpAddr, now: Instant) -> Self {
+        Self {
+            ip,
+            is_eligible: false,
+            state: State::Standby,
+            vacant_at: now,
+            other: None,
+            rivalry: None,
+            foreign: None,
+            must_add: false,
+            must_remove: false,
+        }
+    }
+
+    pub fn is_held(&self) -> bool {
+        matches!(self.state, State::Holding { .. } | State::Leaving { .. })
+    }
+
+    fn was_local(&self) -> bool {
+        self.other.is_some_and(|other| other.is_local)
+    }
+
+    pub fn claim(&self) -> Option<Claim> {
+        match self.state {
+            State::Standby => None,
+            State::Bidding { .. } if self.was_local() => Some(Claim::LocalBid),
+            State::Bidding { .. } => Some(Claim::Bid),
+            State::Holding { .. } => Some(Claim::Holding),
+            State::Leaving { .. } => Some(Claim::Leaving),
+            State::Yielded { .. } => Some(Claim::Yielded),
+        }
+    }
+
+    pub fn foreign_user(&self, now: Instant) -> Option<HardwareAddress> {
+        self.foreign.filter(|(_, at)| now - *at < FOREIGN_TIME).map(|(user, _)| user)
+    }
+
+    /// Returns whether the address was adopted.
+    pub fn adopt(&mut self, now: Instant) -> bool {
+        let is_free = matches!(self.state, State::Standby | State::Bidding { .. })
+            && self.other.is_none_or(|other| now - other.heard_at > TIMEOUT);
+        if is_free {
+            // The announcement waits, in case another node has taken over and is about to say so.
+            self.state = State::Holding { announce_at: now + 2 * INTERVAL, n_announced: 0 };
+            self.must_add = true;
+        }
+        is_free
+    }
+
+    /// Distrusts what the node knew before it was paused for `gap`.
+    pub fn resume(&mut self, gap: Duration, now: Instant) {
+        self.vacant_at = self.vacant_at.max(now + INTERVAL);
+        self.rivalry = None;
+        match &mut self.state {
+            State::Bidding { .. } => self.state = State::Standby,
+            State::Holding { .. } if gap > LIFETIME => self.give_up(true, now),
+            State::Holding { announce_at, .. } => *announce_at = now + 2 * INTERVAL,
+            _ => {}
+        }
+    }
+
+    pub fn observe_user(&mut self, user: HardwareAddress, now: Instant) {
+        match (self.other, &mut self.state) {
+            (Some(other), State::Bidding { quiet_since, .. })
+                if other.hardware_address == user && !other.is_leaving =>
+            {
+                *quiet_since = now;
+            }
+            (None, State::Bidding { .. } | State::Holding { .. }) => {
+                self.foreign = Some((user, now));
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns whether this node should object at once.
+    pub fn receive(
+        &mut self,
+        claim: Claim,
+        sender: &Sender,
+        own: (Identity, Standing),
+        now: Instant,
+    ) -> bool {
+        match claim {
+            Claim::Bid | Claim::LocalBid if self.is_held() => {
+                return matches!(self.state, State::Holding { .. });
+            }
+            Claim::Bid | Claim::LocalBid => {
+                let theirs = (claim == Claim::LocalBid, self.rank(sender.identity));
+                let is_better = theirs > (self.was_local(), self.rank(own.0));
+                if is_better && !sender.is_deaf {
+                    self.stand_by(now + TIMEOUT);
+                }
+            }
+            Claim::Holding => self.receive_holding(sender, own, now),
+            Claim::Leaving if self.is_held() => self.announce_again(now),
+            Claim::Leaving => {
+                // Only the first such claim of the last holder ends the wait, not those that
+                // follow a successor's bid.
+                if self.other.is_none_or(|it| it.node == sender.identity.node && !it.is_leaving) {
+                    self.vacant_at = now;
+                    self.remember(sender, true, now);
+                }
+            }
+            Claim::Yielded => self.announce_again(now),
+        }
+        false
+    }
+
+    fn receive_holding(&mut self, sender: &Sender, own: (Identity, Standing), now: Instant) {
+        if sender.is_deaf {
+            self.foreign = None;
+            return self.announce_again(now);
+        }
+        self.remember(sender, false, now);
+        if matches!(self.state, State::Holding { .. }) {
+            if (own.1, self.rank(own.0)) > (sender.standing, self.rank(sender.identity)) {
+                if sender.is_asking || !self.has_lasting_rival(now) {
+                    return self.announce_again(now);
+                }
+            } else if sender.is_asking {
+                // The sender may be deaf. If it is not, its next message decides.
+                return;
+            }
+        }
+        if self.is_held() {
+            self.give_up(!sender.is_local, now);
+        }
+        self.stand_by(now + TIMEOUT);
+    }
+
+    /// A rival that hears others and still does not give way shows that this node cannot send.
+    fn has_lasting_rival(&mut self, now: Instant) -> bool {
+        let ongoing = self.rivalry.filter(|(_, last)| now - *last < TIMEOUT);
+        let first = ongoing.map_or(now, |(first, _)| first);
+        self.rivalry = Some((first, now));
+        now - first > TIMEOUT
+    }
+
+    fn rank(&self, of: Identity) -> (u64, HardwareAddress) {
+        (score(of.node, self.ip), of.hardware_address)
+    }
+
+    fn remember(&mut self, sender: &Sender, is_leaving: bool, heard_at: Instant) {
+        let (Identity { hardware_address, node, .. }, is_local) =
+            (sender.identity, sender.is_local);
+        self.other = Some(OtherHolder { hardware_address, node, is_local, is_leaving, heard_at });
+        self.foreign = None;
+    }
+
+    fn stand_by(&mut self, until: Instant) {
+        self.vacant_at = until;
+        if matches!(self.state, State::Bidding { .. }) {
+            self.state = State::Standby;
+        }
+    }
+
+    fn give_up(&mut self, must_remove: bool, now: Instant) {
+        self.state = State::Yielded { until: now + 2 * INTERVAL };
+        (self.must_add, self.must_remove) = (false, must_remove);
+    }
+
+    /// Neighbours may have learnt the address from another holder, which may also have removed it
+    /// from this machine.
+    fn announce_again(&mut self, now: Instant) {
+        if let State::Holding { announce_at, n_announced } = &mut self.state {
+            (*announce_at, *n_announced) = (now.min(*announce_at), 0);
+            self.must_add = true;
+        }
+    }
+
+    pub fn poll(&mut self, node: u64, now: Instant, output: &mut Output) {
+        self.other.take_if(|other| now - other.heard_at > MEMORY);
+        let (bid_time, probe_period) = if self.other.is_some() { SHORT_BID } else { LONG_BID };
+        let delay = if self.was_local() { Duration::ZERO } else { backoff(score(node, self.ip)) };
+        match self.state {
+            State::Standby if self.is_eligible && now >= self.vacant_at + delay => {
+                self.state = State::Bidding { quiet_since: now, probe_at: now };
+            }
+            State::Bidding { .. } if !self.is_eligible => self.state = State::Standby,
+            State::Bidding { quiet_since, .. }
+                if now >= quiet_since + bid_time && self.foreign_user(now).is_none() =>
+            {
+                self.state = State::Holding { announce_at: now, n_announced: 0 };
+                self.must_add = true;
+            }
+            State::Holding { .. } if !self.is_eligible => {
+                self.state = State::Leaving { until: now + HANDOVER_TIME };
+            }
+            State::Leaving { .. } if self.is_eligible => {
+                self.state = State::Holding { announce_at: now, n_announced: 0 };
+            }
+            State::Leaving { until } if now >= until => self.give_up(true, now),
+            State::Yielded { until } if now >= until => self.state = State::Standby,
+            _ => {}
+        }
+        match &mut self.state {
+            State::Bidding { probe_at, .. } if now >= *probe_at => {
+                *probe_at = now + probe_period;
+                output.probe.push(self.ip);
+            }
+            State::Holding { announce_at, n_announced } if now >= *announce_at => {
+                *announce_at = now + Duration::from_millis(ANNOUNCEMENT_PAUSES_MS[*n_announced]);
+                *n_announced = (*n_announced + 1).min(ANNOUNCEMENT_PAUSES_MS.len() - 1);
+                output.announce.push(self.ip);
+            }
+            _ => {}
+        }
+        output.add.extend(std::mem::take(&mut self.must_add).then_some(self.ip));
+        output.remove.extend(std::mem::take(&mut self.must_remove).then_some(self.ip));
+    }
+}

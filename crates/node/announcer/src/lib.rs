@@ -1,0 +1,96 @@
+//! Makes one healthy node hold and announce each address of the pool, without the control plane.
+//!
+//! The nodes on a link elect the holder by broadcasts (`election`, `message`), and `node` carries
+//! the result out in the kernel. The API's virtual IP can be in the pool too: a replica that holds
+//! it says so with a [`ReplicaClaim`], and nodes hold it while no replica does.
+
+mod election;
+mod message;
+mod node;
+mod replica;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use kontiki_base::task::{TaskKind, spawn};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+pub use self::replica::ReplicaClaim;
+
+/// The most addresses that a node takes part in holding. It reports the others as problems.
+pub const MAX_ADDRESSES: usize = 4096;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Config {
+    /// Includes the generation, so that a restored copy of the cluster counts as foreign.
+    pub cluster_id: String,
+    pub node_name: String,
+    /// All addresses that some node should hold.
+    pub addresses: BTreeMap<IpAddr, Wanted>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Wanted {
+    /// Whether this node can serve the address's traffic.
+    pub is_eligible: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Status {
+    pub held: BTreeSet<IpAddr>,
+    /// A sentence for each address that has a problem. A foreign user of an address is only
+    /// reported by the node that holds the address or is next in line for it.
+    pub problems: BTreeMap<IpAddr, String>,
+}
+
+/// Takes part in the elections of one node.
+///
+/// Dropping it leaves the addresses in the kernel for a few seconds, as a crash does. An announcer
+/// with the same cluster id and node name goes on holding them, whether it was started before or
+/// within about two seconds. So a process that is being replaced drops its announcer, and only a
+/// node that stops serving calls [`Self::stop`].
+pub struct Announcer {
+    /// `None` tells the task to hand over.
+    config: watch::Sender<Option<Config>>,
+    status: watch::Receiver<Status>,
+    task: JoinHandle<()>,
+}
+
+impl Announcer {
+    /// Starts a task on the current runtime. It needs `CAP_NET_ADMIN` and `CAP_NET_RAW`, and does
+    /// nothing while no address is wanted.
+    pub fn start(config: Config) -> Self {
+        let (config, configs) = watch::channel(Some(config));
+        let (statuses, status) = watch::channel(Status::default());
+        Self { config, status, task: spawn(TaskKind::Network, node::run(configs, statuses)) }
+    }
+
+    pub fn update(&self, config: Config) {
+        let config = Some(config);
+        if *self.config.borrow() != config {
+            self.config.send_replace(config);
+        }
+    }
+
+    pub fn status(&self) -> watch::Receiver<Status> {
+        self.status.clone()
+    }
+
+    /// Returns when other nodes hold this node's addresses, or after about a second without them.
+    pub async fn stop(mut self) {
+        self.config.send_replace(None);
+        // The task only fails if the runtime is shutting down.
+        let _ = (&mut self.task).await;
+    }
+}
+
+impl Drop for Announcer {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}

@@ -1,0 +1,141 @@
+//! The broadcast in which a node or a replica lists the addresses that it holds or bids for.
+//!
+//! ```text
+//! "KTK" version:1 cluster:8 node:8 standing:1 wants_reply:1 count:1 (claim:1 length:1 address)*
+//! ```
+//!
+//! Bytes after the last address are ignored, so a later release can append fields.
+
+use std::net::IpAddr;
+
+use sha2::{Digest as _, Sha256};
+
+const PREFIX: &[u8] = b"KTK\x01";
+/// With this many IPv6 addresses, a message fits the smallest MTU that IPv6 allows.
+const MAX_CLAIMS: usize = 64;
+
+/// The id of a cluster or a node in messages.
+pub fn id(name: &str) -> u64 {
+    Sha256::digest(name).iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte))
+}
+
+/// Of two holders of an address, the one with the higher standing keeps it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Standing {
+    /// The node has just been paused or restarted, so it may have been replaced.
+    Resumed = 0,
+    /// The node has recently heard nobody, so clients have probably not reached it either.
+    Isolated = 1,
+    Connected = 2,
+    Replica = 3,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Claim {
+    /// The sender will take the address unless somebody objects.
+    Bid = 0,
+    /// A bid from the last holder's machine, where connections would survive.
+    LocalBid = 1,
+    Holding = 2,
+    /// The sender still has the address, and waits for a successor.
+    Leaving = 3,
+    /// The sender has given way to another holder, which should announce the address again.
+    Yielded = 4,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Message {
+    pub cluster: u64,
+    pub node: u64,
+    pub standing: Standing,
+    /// The sender has not heard another machine for a while.
+    pub wants_reply: bool,
+    pub claims: Vec<(IpAddr, Claim)>,
+}
+
+impl Message {
+    /// Returns one or more payloads, each of which is a message by itself.
+    pub fn encode(&self) -> Vec<Vec<u8>> {
+        let encode = |claims: &[(IpAddr, Claim)]| {
+            let flags = [self.standing as u8, self.wants_reply.into(), claims.len() as u8];
+            let mut bytes =
+                [PREFIX, &self.cluster.to_be_bytes(), &self.node.to_be_bytes(), &flags].concat();
+            for (address, claim) in claims {
+                let octets = match address {
+                    IpAddr::V4(ip) => &ip.octets()[..],
+                    IpAddr::V6(ip) => &ip.octets()[..],
+                };
+                bytes.extend([*claim as u8, octets.len() as u8]);
+                bytes.extend(octets);
+            }
+            bytes
+        };
+        if self.claims.is_empty() {
+            return vec![encode(&[])];
+        }
+        self.claims.chunks(MAX_CLAIMS).map(encode).collect()
+    }
+
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        use Claim::{Bid, Holding, Leaving, LocalBid, Yielded};
+        use Standing::{Connected, Isolated, Replica, Resumed};
+        let (cluster, rest) = bytes.strip_prefix(PREFIX)?.split_first_chunk()?;
+        let (node, rest) = rest.split_first_chunk()?;
+        let (&[standing, wants_reply, count], mut rest) = rest.split_first_chunk()?;
+        let mut claims = Vec::new();
+        for _ in 0..count {
+            let (&[claim, length], tail) = rest.split_first_chunk()?;
+            let (octets, tail) = tail.split_at_checked(length.into())?;
+            let address = match <[u8; 4]>::try_from(octets) {
+                Ok(octets) => IpAddr::from(octets),
+                Err(_) => IpAddr::from(<[u8; 16]>::try_from(octets).ok()?),
+            };
+            let claim = *[Bid, LocalBid, Holding, Leaving, Yielded].get(usize::from(claim))?;
+            claims.push((address, claim));
+            rest = tail;
+        }
+        Some(Self {
+            cluster: u64::from_be_bytes(*cluster),
+            node: u64::from_be_bytes(*node),
+            standing: *[Resumed, Isolated, Connected, Replica].get(usize::from(standing))?,
+            wants_reply: wants_reply != 0,
+            claims,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn message(claims: Vec<(IpAddr, Claim)>) -> Message {
+        Message { cluster: 1, node: 2, standing: Standing::Connected, wants_reply: true, claims }
+    }
+
+    #[test]
+    fn format_is_stable_and_damaged_messages_are_refused() {
+        let bytes = b"KTK\x01\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\x02\x01\x01\x03\x04\x0a\0\0\x09";
+        let message = message(vec![([10, 0, 0, 9].into(), Claim::Leaving)]);
+        assert_eq!(message.encode(), [bytes]);
+        assert_eq!(Message::decode(&[&bytes[..], &[0; 20]].concat()), Some(message));
+        for length in 0..bytes.len() {
+            assert_eq!(Message::decode(&bytes[..length]), None);
+        }
+        // The version, the standing, the count, the claim and the length.
+        for at in [3, 20, 22, 23, 24] {
+            let mut damaged = *bytes;
+            damaged[at] = 0xff;
+            assert_eq!(Message::decode(&damaged), None, "{at}");
+        }
+        assert_eq!(id("abc"), 0xba78_16bf_8f01_cfea);
+    }
+
+    #[test]
+    fn many_addresses_are_split_into_small_messages() {
+        let claims: Vec<_> = (0..200).map(|n| (IpAddr::from([n; 16]), Claim::Holding)).collect();
+        let parts = message(claims.clone()).encode();
+        assert!(parts.iter().all(|part| part.len() <= 1280));
+        let decoded = parts.iter().flat_map(|part| Message::decode(part).unwrap().claims);
+        assert_eq!(decoded.collect::<Vec<_>>(), claims);
+    }
+}
