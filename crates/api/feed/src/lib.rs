@@ -19,6 +19,9 @@ pub use tracker::ProgressTracker;
 pub const ASSIGNMENTS_CONDITION: &str = "kontiki.io/AssignmentsStalled";
 /// The field of an assigned NetworkPolicy that says why it is sent without its rules.
 pub const SET_ASIDE_FIELD: &str = "setAside";
+/// The field of an assigned NetworkPolicy with the indexes of the ingress rules that admit the
+/// Ingress proxy.
+pub const PROXY_RULES_FIELD: &str = "proxyRules";
 
 /// The feed cannot be followed any further. The receiver has to open a new session.
 #[derive(Debug, thiserror::Error)]

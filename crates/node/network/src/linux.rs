@@ -7,6 +7,7 @@
 mod bridge_filter;
 pub mod cni;
 mod conntrack;
+mod conntrack_limits;
 mod firewall;
 mod firewalld;
 mod forwarding;
@@ -33,7 +34,7 @@ mod wireguard;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::path::Path;
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -162,6 +163,7 @@ impl Linux {
         self.ipam.lock().set_cidr(network.pod_cidr, ipv6);
         *self.network.lock() = Some(network);
         self.update_rules().await?;
+        conntrack_limits::tune();
         kontiki_handover::set_serving();
         // Check this last, because the plugins may be installed by a pod that needs Services.
         match &self.plugins {
@@ -206,11 +208,7 @@ impl Linux {
         let bridge = &self.names.bridge;
         let bridge_index = links::ensure_bridge(&handle, bridge, gateway, network.pod_cidr).await?;
         programs::set_sysctl(&format!("net/ipv4/conf/{bridge}/send_redirects"), "0")?;
-        if let Err(error) = bridge_filter::ensure(&handle, &self.names).await {
-            static WARN_ONCE: Once = Once::new();
-            let what = "failed to install the bridge filter; pods that forge frames can bypass NetworkPolicies";
-            WARN_ONCE.call_once(|| tracing::warn!(%error, "{what}"));
-        }
+        bridge_filter::ensure(&handle, &self.names, network, problems).await?;
         let node = mesh::Node {
             handle: &handle,
             network,
@@ -273,7 +271,8 @@ impl Linux {
             _ => {}
         }
         let Names { hash, bridge, .. } = &self.names;
-        links::join_bridge(&handle, &host_link, bridge, bridge_filter::group(hash)).await?;
+        let group = bridge_filter::group(hash, network.pod_cidr, address);
+        links::join_bridge(&handle, &host_link, bridge, group).await?;
         let (uid, pid) = (&attachment.pod_uid, attachment.pid);
         self.pod_links.add(&handle, uid, pid, plan).await?;
         Ok(address)

@@ -9,8 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use kontiki_network::linux::Linux;
 use kontiki_network::{
-    Change, Endpoint, Host, NodeNetwork, PodNetwork as _, Port, Protocol, Service, ServiceName,
-    Target,
+    Change, Endpoint, NodeNetwork, PodNetwork as _, Port, Protocol, Service, ServiceName, Target,
 };
 use nix::sched::{CloneFlags, unshare};
 use tokio::time::Instant;
@@ -97,7 +96,6 @@ fn service(idx: usize, version: usize) -> Change {
         local: false,
         near: true,
     };
-    let host = |nth| Host { ip: ip(nth), name: None };
     let service = Service {
         name: name.clone(),
         target: Target::Virtual(address([10, 96, 1, 0], idx)),
@@ -107,7 +105,6 @@ fn service(idx: usize, version: usize) -> Change {
         external_ips: Vec::new(),
         health_check_port: None,
         affinity: None,
-        networks: None,
         internal_local: false,
         external_local: false,
         ports: vec![Port {
@@ -117,7 +114,6 @@ fn service(idx: usize, version: usize) -> Change {
             node_port: None,
             endpoints: (0..ENDPOINTS).map(endpoint).collect(),
         }],
-        hosts: (0..ENDPOINTS).map(host).collect(),
     };
     (name, Some(service))
 }

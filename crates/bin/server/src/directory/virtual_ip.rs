@@ -1,13 +1,15 @@
 //! Holds the virtual IP while the directory says so, its link works, and nobody else uses it.
 //!
 //! Each renewal needs a linearizable read of the directory. So a replica without a quorum, or one
-//! that wakes from a pause, does not renew the address, and the kernel removes it.
+//! that wakes from a pause, does not renew the address, and the kernel removes it. If the
+//! address is in the pool too, a node holds it until a replica claims it again.
 
 use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use kontiki_announcer::ReplicaClaim;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_consensus::Consensus;
 use kontiki_network::linux::reset;
@@ -49,6 +51,7 @@ struct Link {
     virtual_ip: VirtualIp,
     arp: Arp,
     neighbours: Neighbours,
+    claim: ReplicaClaim,
 }
 
 /// The address while this replica holds it.
@@ -150,17 +153,29 @@ impl Holder {
             );
         }
         let now = Instant::now();
-        let (arp, mut neighbours) = match previous {
-            Some(link) if link.virtual_ip.is_same(&virtual_ip) => (link.arp, link.neighbours),
-            _ => (Arp::open(&virtual_ip)?, Neighbours::new(now)),
+        let (arp, mut neighbours, claim) = match previous {
+            Some(link) if link.virtual_ip.is_same(&virtual_ip) => {
+                (link.arp, link.neighbours, link.claim)
+            }
+            _ => {
+                let claim = ReplicaClaim::open(self.consensus.cluster_id(), &virtual_ip)?;
+                (Arp::open(&virtual_ip)?, Neighbours::new(now), claim)
+            }
         };
         let is_held_elsewhere =
             directory.virtual_ip_holder.is_some_and(|id| id != self.consensus.id());
         neighbours.record(arp.receive(&virtual_ip)?, is_held_elsewhere, now);
         arp.probe(&virtual_ip)?;
         candidacy.hears_others = neighbours.hears_others(now);
-        let usage = neighbours.usage(now);
-        self.link = Some(Link { virtual_ip, arp, neighbours });
+        let usage = match neighbours.usage(now) {
+            // A node of this cluster gives way to a replica.
+            Usage::Taken(user) if claim.is_node(user) => Usage::Available,
+            usage => usage,
+        };
+        if is_held_elsewhere {
+            claim.withdraw();
+        }
+        self.link = Some(Link { virtual_ip, arp, neighbours, claim });
         match usage {
             // A new address or link always begins here, so the previous one is released first.
             Usage::Unknown => {}
@@ -184,7 +199,7 @@ impl Holder {
     }
 
     async fn hold(&mut self, address: SocketAddrV4) {
-        let Some(Link { virtual_ip, arp, .. }) = &self.link else {
+        let Some(Link { virtual_ip, arp, claim, .. }) = &self.link else {
             return;
         };
         if let Err(error) = virtual_ip.hold(LIFETIME).await {
@@ -193,6 +208,7 @@ impl Holder {
             self.release().await;
             return sleep(FAILURE_BACKOFF).await;
         }
+        claim.hold(LIFETIME);
         // The next step finds out whether the link has failed.
         if let Err(error) = arp.announce(virtual_ip) {
             tracing::warn!(%error, "failed to announce the virtual IP");
@@ -223,6 +239,9 @@ impl Holder {
         let Some(held) = self.held.take() else {
             return;
         };
+        if let Some(link) = &self.link {
+            link.claim.hand_over().await;
+        }
         match held.virtual_ip.release().await {
             Ok(()) => tracing::info!(ip = %held.address.ip(), "released the virtual IP"),
             Err(error) => {

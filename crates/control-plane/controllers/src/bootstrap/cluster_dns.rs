@@ -2,13 +2,15 @@
 //! visible.
 //!
 //! It needs no endpoints, because each node answers its own pods' queries. If a user adds
-//! endpoints, they are used instead.
+//! endpoints, they are used instead. While the built-in DNS is disabled, a missing Service is not
+//! created, so that an add-on can bring its own.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kontiki_base::resources::{NAMESPACES, SERVICES};
+use kontiki_base::resources::{CONFIG_MAPS, NAMESPACES, SERVICES};
+use kontiki_queries::{cluster_settings, is_cluster_settings};
 
 use crate::framework::prelude::*;
 
@@ -23,7 +25,7 @@ impl Controller for ClusterDns {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        watches![NAMESPACES => if_kube_dns, SERVICES => if_kube_dns]
+        watches![NAMESPACES => if_kube_dns, SERVICES => if_kube_dns, CONFIG_MAPS => if_kube_dns]
     }
 
     fn initial_keys(&self) -> Vec<WorkKey> {
@@ -33,7 +35,8 @@ impl Controller for ClusterDns {
     fn reconcile(&self, view: &View<'_>, _: &WorkKey) -> Result<Plan, Error> {
         let mut plan = Plan::default();
         let missing = view.snapshot.find(SERVICES, NAMESPACE, NAME).is_none();
-        if missing && namespace_is_active(view, NAMESPACE) {
+        let is_enabled = !cluster_settings(view.snapshot).disabled.dns;
+        if missing && is_enabled && namespace_is_active(view, NAMESPACE) {
             plan.create(&service(&view.settings.service_cidr.dns_ip().to_string()));
         }
         Ok(plan)
@@ -44,6 +47,7 @@ fn if_kube_dns(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let key = &object.key;
     let is_relevant = match &key.resource {
         NAMESPACES => &*key.name == NAMESPACE,
+        CONFIG_MAPS => is_cluster_settings(key),
         _ => &*key.namespace == NAMESPACE && &*key.name == NAME,
     };
     is_relevant.then(WorkKey::singleton).into_iter().collect()

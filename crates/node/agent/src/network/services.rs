@@ -19,12 +19,12 @@ use kontiki_apimachinery::network_policy::Policy;
 use kontiki_apimachinery::scheduling::OWN_NODE_RESOURCE;
 use kontiki_apimachinery::{label_selector, network_policy};
 use kontiki_base::resources;
-use kontiki_feed::{CompactSlice, SET_ASIDE_FIELD};
+use kontiki_feed::{CompactSlice, PROXY_RULES_FIELD, SET_ASIDE_FIELD};
 use kontiki_network::{
     Address, Change, Endpoint, Ipv6Config, Isolation, NamedPorts, NodeNetwork, Peer, Port,
     Protocol, Service, ServiceName, Target, Warning, budget,
 };
-use serde_json::Value;
+use serde_json::value::RawValue;
 
 use crate::cache::{NetworkDelta, ObjectCache, parse};
 use crate::network::NetworkManager;
@@ -351,12 +351,14 @@ pub fn policies(cache: &ObjectCache) -> Vec<Isolation> {
                     && label_selector::matches(&policy.pods, pod.metadata.labels.as_ref())
             })
             .map(|(uid, _, ports)| ((*uid).clone(), ports.clone()));
-        let has_rules = policy.ingress.iter().chain(&policy.egress).any(|it| !it.is_empty());
-        let fields = (!has_rules).then(|| parse::<Value>(&json)).flatten();
+        let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(&json).ok()?;
+        let field = |name: &str| fields.get(name).map(|it| it.get());
+        let proxy_rules = field(PROXY_RULES_FIELD).and_then(|it| serde_json::from_str(it).ok());
         Some(Isolation {
             name: format!("{namespace}/{name}"),
             pods: selected.collect(),
-            set_aside: fields.and_then(|it| it[SET_ASIDE_FIELD].as_str().map(str::to_owned)),
+            proxy_rules: proxy_rules.unwrap_or_default(),
+            set_aside: field(SET_ASIDE_FIELD).and_then(|it| serde_json::from_str(it).ok()),
             policy,
         })
     };

@@ -17,6 +17,7 @@ use rtnetlink::{Handle, RouteMessageBuilder};
 
 pub(super) use self::choice::is_own_interface;
 use self::choice::{Choice, DefaultRoute, InterfaceAddress, candidates};
+use super::virtual_ip::is_held_by_node;
 use super::{connect, errno, kernel};
 use crate::ipam::Ipam;
 use crate::{Address, NodeNetwork, Result};
@@ -108,7 +109,7 @@ async fn addresses(handle: &Handle) -> Result<Vec<InterfaceAddress>> {
     // Only interfaces with such an address are read, which leaves out those of all containers.
     let mut links = BTreeMap::new();
     let mut found = Vec::new();
-    for message in messages {
+    for message in messages.into_iter().filter(|it| !is_held_by_node(it)) {
         let (index, flags) = (message.header.index, message.header.flags);
         let ip = message.attributes.iter().find_map(usable_ip);
         let Some(ip) = ip.filter(|_| !flags.contains(AddressHeaderFlags::Dadfailed)) else {
