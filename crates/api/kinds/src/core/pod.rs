@@ -107,6 +107,7 @@ fn admit(
     if old.is_none() && admission.subresource.is_none() {
         runtime_class::admit(pod, admission.objects)?;
     }
+    admission::admit_tolerations(pod, admission);
     admission::admit_priority(pod, old, admission)
 }
 

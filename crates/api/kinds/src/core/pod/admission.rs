@@ -1,14 +1,16 @@
 //! The admission plugins DefaultTolerationSeconds and Priority, which upstream enables by default.
 //!
-//! Default tolerations are added when a create is prepared and when an update is admitted. Priority
-//! is a separate step because it looks up the PriorityClass; it also applies to pods that
-//! controllers create. The ServiceAccount plugin may have to wait for the account, so it lives in
-//! the API server.
+//! Default tolerations are added when a create is prepared and when an update is admitted, unless
+//! admission has already added those of the cluster's settings. Priority is a separate step because
+//! it looks up the PriorityClass; it also applies to pods that controllers create. The
+//! ServiceAccount plugin may have to wait for the account, so it lives in the API server.
 
+use kontiki_apimachinery::cluster_settings::{self, ClusterSettings};
 use kontiki_apimachinery::json::{
     Fields, default_if_null, ensure_object, find, int, is_unset, object_mut, text,
 };
 use kontiki_apimachinery::messages::MISSING_PRIORITY_CLASS;
+use kontiki_base::resources::CONFIG_MAPS;
 use kontiki_scheme::admission::{AdmissionContext, Denied};
 use serde_json::{Value, json};
 
@@ -16,15 +18,38 @@ use crate::cluster::priority_class;
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
-/// How long a pod stays bound to a node that is not ready or unreachable.
-const TOLERATION_SECONDS: i64 = 300;
+/// The end of the keys of the cluster's settings that configure the default tolerations.
+const SETTINGS_SUFFIX: &str = "-toleration-seconds";
 /// The preemption policy of pods without a class.
 const DEFAULT_PREEMPTION_POLICY: &str = "PreemptLowerPriority";
 
 pub fn add_default_tolerations(spec: &mut Fields) {
-    for key in [NOT_READY, UNREACHABLE] {
-        add_default_toleration(spec, key);
+    add_tolerations(spec, &ClusterSettings::default());
+}
+
+/// Adds the default tolerations if the cluster's settings configure them.
+pub fn admit_tolerations(pod: &mut Value, admission: &AdmissionContext<'_>) {
+    if admission.subresource.is_some() {
+        return;
     }
+    let (namespace, name) = (cluster_settings::NAMESPACE, cluster_settings::NAME);
+    let Some(config_map) = admission.objects.get(CONFIG_MAPS, namespace, name) else {
+        return;
+    };
+    // Other keys may be long, and this runs for every pod.
+    let data: std::collections::BTreeMap<_, _> = (config_map["data"].as_object().into_iter())
+        .flatten()
+        .filter(|(key, _)| key.ends_with(SETTINGS_SUFFIX))
+        .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())))
+        .collect();
+    if !data.is_empty() {
+        add_tolerations(ensure_object(object_mut(pod), "spec"), &ClusterSettings::parse(&data).0);
+    }
+}
+
+fn add_tolerations(spec: &mut Fields, settings: &ClusterSettings) {
+    add_default_toleration(spec, NOT_READY, settings.default_not_ready_toleration_s);
+    add_default_toleration(spec, UNREACHABLE, settings.default_unreachable_toleration_s);
 }
 
 /// Sets a new pod's priority from its class. An update that omits the priority or the default
@@ -95,7 +120,7 @@ fn set_preemption(spec: &mut Fields, policy: &str) -> Result<(), Denied> {
     }
 }
 
-fn add_default_toleration(spec: &mut Fields, taint: &str) {
+fn add_default_toleration(spec: &mut Fields, taint: &str, seconds: i64) {
     let tolerations = spec.entry("tolerations").or_insert_with(|| json!([]));
     if tolerations.is_null() {
         *tolerations = json!([]);
@@ -112,7 +137,7 @@ fn add_default_toleration(spec: &mut Fields, taint: &str) {
             "key": taint,
             "operator": "Exists",
             "effect": "NoExecute",
-            "tolerationSeconds": TOLERATION_SECONDS,
+            "tolerationSeconds": seconds,
         }));
     }
 }
