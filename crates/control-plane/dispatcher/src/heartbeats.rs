@@ -2,6 +2,7 @@
 //! the leader about once a second, as ages, so that clocks need not agree. Times are monotonic, so
 //! a change of the wall clock does not affect whether a node is considered alive.
 
+mod neighbours;
 pub(crate) mod of_leader;
 
 use std::collections::{HashMap, HashSet};
@@ -32,6 +33,7 @@ pub(crate) struct Heartbeats {
     /// Nodes that have sent a heartbeat to this replica since the last report.
     unreported: Mutex<HashSet<Arc<str>>>,
     of_leader: of_leader::LeaderHeartbeats,
+    pub(crate) neighbours: neighbours::NeighbourReports,
 }
 
 impl Heartbeats {
@@ -84,6 +86,7 @@ impl Heartbeats {
 
     fn clear_unreported(&self) {
         self.unreported.lock().clear();
+        self.neighbours.clear_unreported();
     }
 }
 
@@ -92,11 +95,13 @@ pub(crate) fn start(replica: &Arc<ReplicaState>) {
     let handler = Handler(Arc::downgrade(replica));
     replica.peers.handle_calls(METHOD, Arc::new(handler));
     of_leader::serve(replica);
+    neighbours::serve(replica);
     spawn(TaskKind::Housekeeping, report_loop(Arc::downgrade(replica)));
 }
 
 async fn report_loop(weak: Weak<ReplicaState>) {
     let mut reported_to: Option<ReplicaId> = None;
+    let mut leader_since_ms = None;
     loop {
         tokio::time::sleep(REPORT_PERIOD).await;
         let Some(replica) = weak.upgrade() else {
@@ -106,8 +111,12 @@ async fn report_loop(weak: Weak<ReplicaState>) {
         if leader != reported_to {
             // A new leader has no heartbeats yet, so report every session.
             replica.heartbeats.mark_unreported(replica.sessions.nodes());
+            replica.heartbeats.neighbours.mark_all_unreported();
             reported_to = leader;
+            leader_since_ms = (leader == Some(replica.peers.id())).then(|| replica.monotonic_ms());
         }
+        replica.heartbeats.neighbours.remove_expired(replica.monotonic_ms());
+        neighbours::publish_verdicts(&replica, leader_since_ms);
         match leader {
             Some(leader) if leader == replica.peers.id() => replica.heartbeats.clear_unreported(),
             Some(leader) => report_to(&replica, leader).await,
@@ -126,7 +135,9 @@ pub(crate) async fn report_to(replica: &ReplicaState, leader: ReplicaId) {
         tracing::debug!(leader, %error, "failed to report heartbeats; will retry");
         let nodes = report.into_iter().map(|(node, _)| node);
         replica.heartbeats.mark_unreported(nodes);
+        return;
     }
+    neighbours::report_to(replica, leader).await;
 }
 
 struct Handler(Weak<ReplicaState>);

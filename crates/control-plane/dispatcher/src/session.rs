@@ -253,6 +253,11 @@ impl Session {
                 self.start_commit();
                 Ok(())
             }
+            Some(Request::Neighbours(report)) => {
+                let now_ms = self.replica.monotonic_ms();
+                self.replica.heartbeats.neighbours.record(&self.node, report, now_ms);
+                self.heartbeat()
+            }
             // Unknown messages come from an agent of another version and are ignored.
             None => Ok(()),
             Some(Request::Hello(_)) => Err(Status::invalid_argument("received a second Hello")),

@@ -26,10 +26,12 @@ const COMPRESSED_UPDATE_RESOURCE: &str = "lz4.feed";
 const PATCH_RESOURCE: &str = "patches.feed";
 
 pub fn request_to_v1(request: SessionRequest) -> v1::SessionRequest {
-    let message = request.message.map(|message| match message {
-        Request::Hello(hello) => V1Request::Hello(hello_to_v1(hello)),
-        Request::Heartbeat(heartbeat) => V1Request::Heartbeat(heartbeat),
-        Request::Statuses(batch) => V1Request::Statuses(batch),
+    let message = request.message.and_then(|message| match message {
+        Request::Hello(hello) => Some(V1Request::Hello(hello_to_v1(hello))),
+        Request::Heartbeat(heartbeat) => Some(V1Request::Heartbeat(heartbeat)),
+        Request::Statuses(batch) => Some(V1Request::Statuses(batch)),
+        // Replicas ignore an empty request.
+        Request::Neighbours(_) => None,
     });
     v1::SessionRequest { message }
 }
@@ -213,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_keep_their_content_except_for_acknowledgements() {
+    fn requests_keep_their_content_if_both_versions_have_them() {
         let batch = v1::StatusBatch { events_json: vec!["{}".into()], ..Default::default() };
         for message in [
             Request::Hello(Hello { without_network: true, ..Hello::default() }),
@@ -223,6 +225,8 @@ mod tests {
             let request = SessionRequest { message: Some(message) };
             assert_eq!(request_from_v1(request_to_v1(request.clone())), request);
         }
+        let report = Some(Request::Neighbours(crate::node::NeighbourReport::default()));
+        assert_eq!(request_to_v1(SessionRequest { message: report }).message, None);
         let ack = Some(V1Request::Ack(v1::AssignmentAck { sequence: 1 }));
         assert_eq!(request_from_v1(v1::SessionRequest { message: ack }).message, None);
     }
