@@ -1,10 +1,12 @@
 //! Properties of nodes that several controllers need.
 
-use k8s_openapi::api::core::v1::{Node, Taint};
+use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 use kontiki_state::Object;
 
 /// The taint by which an operator declares that a node is shut down.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
+/// The reason of an `Unknown` condition of a node that was ready, and still answers other nodes.
+pub const DISCONNECTED: &str = "NodeDisconnected";
 
 /// Whether a condition of the node is `True`.
 pub fn has_condition(node: &Node, type_: &str) -> bool {
@@ -14,6 +16,19 @@ pub fn has_condition(node: &Node, type_: &str) -> bool {
 
 pub fn is_ready(node: &Node) -> bool {
     has_condition(node, "Ready")
+}
+
+/// The node's `Ready` condition.
+pub fn ready_condition(node: &Node) -> Option<&NodeCondition> {
+    node.status.as_ref()?.conditions.as_ref()?.iter().find(|it| it.type_ == "Ready")
+}
+
+/// Whether the node is ready, or has only lost its connection to the control plane.
+pub fn takes_traffic(node: &Node) -> bool {
+    ready_condition(node).is_some_and(|ready| {
+        ready.status == "True"
+            || (ready.status == "Unknown" && ready.reason.as_deref() == Some(DISCONNECTED))
+    })
 }
 
 pub fn taints_of(node: &Node) -> &[Taint] {
@@ -34,6 +49,9 @@ pub fn changes_eligibility(previous: &Object, node: &Object) -> bool {
 /// where it takes traffic.
 pub fn changes_reachability(previous: &Object, node: &Object) -> bool {
     differs(previous, node, |old, new| {
+        if takes_traffic(old) != takes_traffic(new) {
+            return true;
+        }
         let [old, new] = [old, new].map(|node| node.status.as_ref());
         let addresses = [old, new].map(|status| status?.addresses.as_ref());
         let [old_health, new_health] = [old, new].map(|status| {

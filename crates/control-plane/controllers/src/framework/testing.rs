@@ -13,6 +13,7 @@ pub fn with_view<T>(snapshot: &Snapshot, read: impl FnOnce(&View<'_>) -> T) -> T
         snapshot,
         now_ms: 0,
         heartbeats: &|_| None,
+        verdicts: &crate::NeighbourVerdicts::new(),
         leader_since_ms: 0,
         settings: &Settings::default(),
         kinds: &Kinds::built_in(),

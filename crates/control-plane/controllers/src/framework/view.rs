@@ -10,6 +10,7 @@ use kontiki_apimachinery::cluster_network::ClusterNetwork;
 use kontiki_apimachinery::time::{time, unix_ms};
 use kontiki_base::resources::{PODS, ResourceId};
 use kontiki_kinds::Kinds;
+use kontiki_queries::NeighbourVerdicts;
 use kontiki_state::{Object, Snapshot};
 use serde::de::DeserializeOwned;
 
@@ -66,6 +67,8 @@ pub struct View<'a> {
     pub now_ms: u64,
     /// Returns the time of a node's last heartbeat, in Unix milliseconds.
     pub heartbeats: &'a dyn Fn(&str) -> Option<u64>,
+    /// What other nodes know about the nodes whose heartbeats are missing.
+    pub verdicts: &'a NeighbourVerdicts,
     /// When this replica became leader: nodes get a full grace period from then on.
     pub leader_since_ms: u64,
     pub settings: &'a Settings,

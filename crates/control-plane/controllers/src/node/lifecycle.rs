@@ -6,26 +6,52 @@
 //! or zero for zones of up to 50 nodes. If all zones are down, nothing is evicted, because the
 //! fault is more likely in the control plane. The time of the last eviction is read from the
 //! NoExecute taints, so that a new leader continues at the same pace.
+//!
+//! The verdict of a node's neighbours (`View::verdicts`) only decides about its traffic, and never
+//! makes an eviction earlier:
+//!
+//! | verdict   | the node becomes Unknown | its pods           |
+//! |-----------|--------------------------|--------------------|
+//! | none      | after the grace period   | become not ready   |
+//! | down      | at once                  | become not ready   |
+//! | answering | after the grace period   | stay as they are   |
 
 mod taints;
 mod zones;
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod};
-use kontiki_base::resources::{NODES, PODS};
+use kontiki_base::resources::{CONFIG_MAPS, NODES, PODS};
+use kontiki_queries::{NeighbourVerdict, cluster_settings, is_cluster_settings};
 use serde_json::json;
 pub(crate) use zones::Zones;
 
-use crate::framework::nodes::taints_of;
+use crate::framework::nodes::{DISCONNECTED, taints_of, takes_traffic};
 use crate::framework::pods;
 use crate::framework::prelude::*;
 
-/// How long a node may miss heartbeats before it is marked `Unknown`
-/// (`--node-monitor-grace-period`).
-const GRACE_MS: u64 = 40_000;
 /// The namespace in the work keys of zones.
 const ZONE_KEY: &str = "zone";
 /// The conditions that a node reports itself.
 const REPORTED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
+
+/// Why a node's conditions are `Unknown`.
+#[derive(Clone, Copy)]
+struct Cause {
+    reason: &'static str,
+    message: &'static str,
+}
+
+const NO_HEARTBEATS: Cause =
+    Cause { reason: "NodeStatusUnknown", message: "Kubelet stopped posting node status." };
+const MACHINE_DOWN: Cause = Cause {
+    reason: "NodeDown",
+    message: "Kubelet stopped posting node status, and the machine does not answer other nodes.",
+};
+const ONLY_DISCONNECTED: Cause = Cause {
+    reason: DISCONNECTED,
+    message: "Kubelet stopped posting node status. The machine still answers other nodes, so its \
+              pods keep their traffic until they are evicted.",
+};
 
 pub struct NodeLifecycle;
 
@@ -35,7 +61,11 @@ impl Controller for NodeLifecycle {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        watches![NODES => node_and_zone]
+        watches![NODES => node_and_zone, CONFIG_MAPS => all_if_settings]
+    }
+
+    fn reads_verdicts(&self) -> bool {
+        true
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
@@ -47,12 +77,15 @@ impl Controller for NodeLifecycle {
             return Ok(plan);
         };
         let last_heartbeat = last_heartbeat_ms(view, &node);
-        let due = last_heartbeat + GRACE_MS;
+        let due = last_heartbeat + grace_ms(view);
+        let verdict = view.verdicts.get(node.name()).copied();
+        let is_lost = due <= view.now_ms || verdict == Some(NeighbourVerdict::Down);
         let mut conditions = node.status.as_ref().and_then(|status| status.conditions.clone());
         let conditions = conditions.get_or_insert_default();
-        if due <= view.now_ms {
-            mark_unknown(view, conditions);
-        } else {
+        if is_lost {
+            mark_unknown(view, conditions, cause(&node, verdict));
+        }
+        if due > view.now_ms {
             plan.requeue_after_ms(due - view.now_ms);
         }
         let ready = status_of(conditions, "Ready");
@@ -61,7 +94,7 @@ impl Controller for NodeLifecycle {
             let message = format!("Node {} status is now: NodeNotReady", node.name());
             plan.event(&node, "NodeNotReady", message);
         }
-        if due <= view.now_ms {
+        if is_lost && verdict != Some(NeighbourVerdict::Answering) {
             mark_pods_not_ready(view, &node, &mut plan);
         }
         let taints = taints::desired(&node, conditions, view);
@@ -82,6 +115,27 @@ fn node_and_zone(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     vec![WorkKey::for_object(object), WorkKey::new(ZONE_KEY, zone)]
 }
 
+/// The settings contain the grace period.
+fn all_if_settings(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    if !is_cluster_settings(&object.key) {
+        return Vec::new();
+    }
+    view.snapshot.list(NODES, None, None).flat_map(|node| node_and_zone(view, &node)).collect()
+}
+
+/// How long a node may miss heartbeats before it is marked `Unknown`.
+fn grace_ms(view: &View<'_>) -> u64 {
+    cluster_settings(view.snapshot).node_monitor_grace_period.as_millis() as u64
+}
+
+fn cause(node: &Node, verdict: Option<NeighbourVerdict>) -> Cause {
+    match verdict {
+        Some(NeighbourVerdict::Down) => MACHINE_DOWN,
+        Some(NeighbourVerdict::Answering) if takes_traffic(node) => ONLY_DISCONNECTED,
+        _ => NO_HEARTBEATS,
+    }
+}
+
 /// A node gets a full grace period from its creation and from each change of leader.
 fn last_heartbeat_ms(view: &View<'_>, node: &Stored<Node>) -> u64 {
     let created = created_ms(&node.metadata);
@@ -95,15 +149,18 @@ fn status_of<'a>(conditions: &'a [NodeCondition], type_: &str) -> &'a str {
     found.map_or("", |condition| condition.status.as_str())
 }
 
-fn mark_unknown(view: &View<'_>, conditions: &mut Vec<NodeCondition>) {
+fn mark_unknown(view: &View<'_>, conditions: &mut Vec<NodeCondition>, cause: Cause) {
     for type_ in REPORTED {
         match conditions.iter_mut().find(|condition| condition.type_ == type_) {
-            Some(condition) if condition.status == "Unknown" => {}
             Some(condition) => {
-                condition.status = "Unknown".into();
-                condition.reason = Some("NodeStatusUnknown".into());
-                condition.message = Some("Kubelet stopped posting node status.".into());
-                condition.last_transition_time = Some(view.now());
+                if condition.status != "Unknown" {
+                    condition.status = "Unknown".into();
+                    condition.last_transition_time = Some(view.now());
+                } else if condition.reason.as_deref() != Some(DISCONNECTED) {
+                    continue;
+                }
+                condition.reason = Some(cause.reason.into());
+                condition.message = Some(cause.message.into());
             }
             None => conditions.push(NodeCondition {
                 type_: type_.into(),

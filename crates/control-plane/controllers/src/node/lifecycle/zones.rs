@@ -8,7 +8,7 @@ use kontiki_base::resources::NODES;
 use kontiki_state::{Collection, Difference};
 
 use super::{status_of, taints};
-use crate::framework::nodes::taints_of;
+use crate::framework::nodes::{ready_condition, taints_of};
 use crate::framework::prelude::*;
 
 /// The interval between tainting two nodes of a zone (`--node-eviction-rate` 0.1/s).
@@ -141,6 +141,11 @@ pub fn reconcile(view: &View<'_>, zone: &str) -> Result<Plan, Error> {
         .filter(|node| ready(node) != "True" && evicting(node).is_none())
         .filter(|node| is_past_startup(view, node))
         .collect();
+    let next_due = waiting.iter().map(|node| due_ms(view, node)).filter(|at| *at > view.now_ms);
+    if let Some(due) = next_due.min() {
+        plan.requeue_after_ms(due - view.now_ms);
+    }
+    waiting.retain(|node| due_ms(view, node) <= view.now_ms);
     waiting.sort_by_key(|node| (transition_ms(node), node.name().to_owned()));
     let Some(first) = waiting.first() else {
         return Ok(plan);
@@ -163,13 +168,23 @@ pub fn reconcile(view: &View<'_>, zone: &str) -> Result<Plan, Error> {
 
 /// A new node without conditions is not tainted before its grace period is over.
 fn is_past_startup(view: &View<'_>, node: &Stored<Node>) -> bool {
-    !ready(node).is_empty() || super::last_heartbeat_ms(view, node) + super::GRACE_MS <= view.now_ms
+    !ready(node).is_empty()
+        || super::last_heartbeat_ms(view, node) + super::grace_ms(view) <= view.now_ms
+}
+
+/// The earliest time for a node's NoExecute taint. A node that its neighbours have reported as down
+/// became `Unknown` without a grace period, so it gets that period here.
+fn due_ms(view: &View<'_>, node: &Node) -> u64 {
+    let reason = ready_condition(node).and_then(|ready| ready.reason.as_deref());
+    if reason == Some(super::MACHINE_DOWN.reason) {
+        transition_ms(node) + super::grace_ms(view)
+    } else {
+        0
+    }
 }
 
 fn transition_ms(node: &Node) -> u64 {
-    let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
-    let ready = conditions.into_iter().flatten().find(|condition| condition.type_ == "Ready");
-    ready.and_then(|ready| ready.last_transition_time.as_ref()).map_or(0, unix_ms)
+    ready_condition(node).and_then(|ready| ready.last_transition_time.as_ref()).map_or(0, unix_ms)
 }
 
 /// All zones are down: stops evictions, and removes the NoExecute taints again.
