@@ -5,6 +5,7 @@
 
 mod assigned_pod;
 pub(crate) mod references;
+mod slices;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
 use self::assigned_pod::PodWarning;
+use self::slices::Slices;
 use crate::pod::{PodExt as _, is_static, static_pod_uid};
 
 type Key = (ResourceId, String, String);
@@ -30,8 +32,7 @@ pub struct ObjectCache {
     static_pods: Mutex<BTreeMap<String, Arc<Pod>>>,
     /// All objects but EndpointSlices.
     objects: Mutex<BTreeMap<Key, CachedObject>>,
-    /// By namespace and name.
-    slices: Mutex<BTreeMap<(String, String), Arc<CompactSlice>>>,
+    slices: Mutex<Slices>,
     /// Accumulates until `take_network_delta` is called.
     delta: Mutex<NetworkDelta>,
     /// Accumulates until `take_pod_warnings` is called.
@@ -90,13 +91,7 @@ impl ObjectCache {
             };
         }
         changed.services |= !changes.slices.is_empty();
-        for (name, slice) in changes.slices {
-            delta.slices.insert(name.clone());
-            match slice {
-                Some(slice) => slices.insert(name, slice),
-                None => slices.remove(&name),
-            };
-        }
+        delta.slices.extend(slices.apply(changes.slices));
         for change in changes.objects {
             let resource = ResourceId::new(&change.resource);
             let name = || (change.namespace.clone(), change.name.clone());
@@ -236,12 +231,21 @@ impl ObjectCache {
     }
 
     pub fn slice(&self, name: &(String, String)) -> Option<Arc<CompactSlice>> {
-        self.slices.lock().get(name).cloned()
+        self.slices.lock().get(name)
     }
 
     /// All EndpointSlices, by namespace and name.
     pub fn slices(&self) -> BTreeMap<(String, String), Arc<CompactSlice>> {
-        self.slices.lock().clone()
+        self.slices.lock().all()
+    }
+
+    /// Marks the endpoints on these nodes as not ready, and restores those on other nodes. Returns
+    /// whether a slice has changed.
+    pub fn set_silent_nodes(&self, nodes: BTreeSet<String>) -> bool {
+        let changed = self.slices.lock().set_silent_nodes(nodes);
+        let has_changed = !changed.is_empty();
+        self.delta.lock().slices.extend(changed);
+        has_changed
     }
 
     /// The data of a Secret as text.

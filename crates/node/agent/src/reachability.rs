@@ -5,6 +5,7 @@
 //! node is tainted: a node cannot tell whether it or its peer is at fault, and evictions would not
 //! repair a network.
 
+pub(crate) mod neighbours;
 mod verdict;
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -204,7 +205,7 @@ mod tests {
     use crate::testing::change;
 
     /// Nodes `n0`, `n1` and so on.
-    fn cluster(n_nodes: u8, answers: impl Fn(u8) -> bool) -> ObjectCache {
+    pub(super) fn cluster(n_nodes: u8, answers: impl Fn(u8) -> bool) -> ObjectCache {
         let node = |idx: u8| {
             let name = format!("n{idx}");
             let ready = answers(idx).then(|| json!([{"type": "Ready", "status": "True"}]));

@@ -24,7 +24,7 @@ use kontiki_base::random::SystemRandom;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_failover::SessionActivity;
 use kontiki_feed::{ChangedObjects, FeedCache};
-use kontiki_internal_proto::node::session_response;
+use kontiki_internal_proto::node::{NeighbourReport, session_response};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
@@ -33,13 +33,14 @@ use self::assignments::{AssignmentUpdate, Assignments};
 use self::link::{Link, Server, SessionEnd};
 use self::stall::StallDetector;
 use crate::cache::{ChangedResources, ObjectCache};
-use crate::config::AgentConfig;
+use crate::config::{AgentConfig, NetworkConfig};
 use crate::error::Error;
 use crate::ingress::Ingress;
 use crate::network::{NetworkManager, services};
 use crate::node::{ClusterSettings, NodeInfo};
 use crate::node_status::StatusReporter;
 use crate::pods::PodManager;
+use crate::reachability::neighbours::NeighbourWatcher;
 use crate::session::api_client::ApiClient;
 use crate::session::outbox::Outbox;
 use crate::streams::StreamServer;
@@ -53,6 +54,11 @@ const COALESCE: Duration = Duration::from_millis(75);
 /// Timeout for the `Welcome` of a server that has accepted the stream. It is long because thousands
 /// of agents may be queued; a server that cannot serve them says so much sooner.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(180);
+/// A node with neighbours sends this many times more heartbeats, because the leader only believes
+/// their report that it is down once its heartbeats are missing too.
+const HEARTBEAT_SPEEDUP: u32 = 5;
+/// An unchanged report about neighbours is repeated this often, because it expires after a minute.
+const REPORT_PERIOD: Duration = Duration::from_secs(20);
 
 /// Asks a server for the cluster's id. Returns `None` if the agent is stopped before that succeeds.
 pub async fn fetch_cluster_id(
@@ -99,7 +105,10 @@ pub async fn run(
     pods: &Arc<PodManager>,
     network_changed: Arc<Notify>,
 ) -> Result<(), Error> {
+    let (report, neighbours) = watch::channel(NeighbourReport::default());
+    let _watcher = watch_neighbours(config, &deps, Arc::clone(&network_changed), report);
     let mut runner = SessionRunner {
+        neighbours,
         config,
         stall: StallDetector::new(deps.status.assignments_stall.clone()),
         deps,
@@ -142,6 +151,30 @@ pub async fn run(
     }
 }
 
+/// Starts to watch other machines, which goes on between sessions. A hollow node watches none.
+fn watch_neighbours(
+    config: &AgentConfig,
+    deps: &SessionDeps,
+    network_changed: Arc<Notify>,
+    report: watch::Sender<NeighbourReport>,
+) -> Option<AbortOnDrop> {
+    let NetworkConfig::Linux { plugins, .. } = &config.network else {
+        return None;
+    };
+    let ingress = Arc::clone(&deps.ingress);
+    let watcher = NeighbourWatcher {
+        network: Arc::clone(&deps.network),
+        api_client: Arc::clone(&deps.api_client),
+        has_plugins: plugins.is_some(),
+        report,
+        on_endpoints_changed: Box::new(move || {
+            network_changed.notify_one();
+            ingress.changed.notify_one();
+        }),
+    };
+    Some(AbortOnDrop(spawn(TaskKind::Network, watcher.run())))
+}
+
 /// The components that a session feeds with the messages of the server.
 pub struct SessionDeps {
     pub node: Arc<NodeInfo>,
@@ -168,6 +201,7 @@ struct SessionRunner<'a> {
     feed: FeedCache,
     /// The interval that the server asks for.
     heartbeat_period: Duration,
+    neighbours: watch::Receiver<NeighbourReport>,
     backoff: Backoff,
 }
 
@@ -219,7 +253,9 @@ impl SessionRunner<'_> {
     async fn exchange(&mut self, mut link: Link) -> Result<Infallible, SessionEnd> {
         let outbox = Arc::clone(&self.deps.outbox);
         let random = Arc::clone(&self.deps.node.random);
-        let mut next_heartbeat = link::jittered(self.heartbeat_period, random.as_ref());
+        let mut next_heartbeat = link::jittered(self.own_period(), random.as_ref());
+        let mut next_report = Instant::now();
+        let mut neighbours = self.neighbours.clone();
         let mut flush_at: Option<Instant> = None;
         let mut quiet_at = Instant::now();
         loop {
@@ -239,7 +275,15 @@ impl SessionRunner<'_> {
                 () = tokio::time::sleep_until(next_heartbeat) => {
                     link.heartbeat().await?;
                     self.stall.check();
-                    next_heartbeat = link::jittered(self.heartbeat_period, random.as_ref());
+                    next_heartbeat = link::jittered(self.own_period(), random.as_ref());
+                }
+                Ok(()) = neighbours.changed() => {
+                    link.neighbours(self.neighbour_report()).await?;
+                    next_heartbeat = next_heartbeat.min(Instant::now() + self.own_period());
+                }
+                () = tokio::time::sleep_until(next_report), if self.has_neighbours() => {
+                    link.neighbours(self.neighbour_report()).await?;
+                    next_report = Instant::now() + REPORT_PERIOD;
                 }
                 // After the first status, wait briefly for others and send them together.
                 () = flush => if flush_at.is_none() {
@@ -255,6 +299,20 @@ impl SessionRunner<'_> {
                 },
             }
         }
+    }
+
+    fn has_neighbours(&self) -> bool {
+        *self.neighbours.borrow() != NeighbourReport::default()
+    }
+
+    /// The time between this node's heartbeats.
+    fn own_period(&self) -> Duration {
+        self.heartbeat_period / if self.has_neighbours() { HEARTBEAT_SPEEDUP } else { 1 }
+    }
+
+    fn neighbour_report(&self) -> NeighbourReport {
+        let heartbeat_period_ms = self.own_period().as_millis() as u32;
+        NeighbourReport { heartbeat_period_ms, ..self.neighbours.borrow().clone() }
     }
 
     fn receive(

@@ -10,7 +10,8 @@ use kontiki_base::limits::{
 use kontiki_base::random::Random;
 use kontiki_failover::{Connection, SessionActivity, root_cause};
 use kontiki_internal_proto::node::{
-    FeedRequest, Hello, SessionRequest, SessionResponse, session_request, session_response,
+    FeedRequest, Hello, NeighbourReport, SessionRequest, SessionResponse, session_request,
+    session_response,
 };
 use kontiki_internal_proto::session::{self, Requests, Responses};
 use kontiki_proto::node::node_service_client::NodeServiceClient;
@@ -105,6 +106,10 @@ impl Link {
         self.n_heartbeats += 1;
         let heartbeat = Heartbeat { sequence: self.n_heartbeats };
         self.send(session_request::Message::Heartbeat(heartbeat)).await
+    }
+
+    pub async fn neighbours(&mut self, report: NeighbourReport) -> Result<(), SessionEnd> {
+        self.send(session_request::Message::Neighbours(report)).await
     }
 
     pub async fn statuses(&mut self, batch: StatusBatch) -> Result<(), SessionEnd> {

@@ -12,6 +12,7 @@
 
 mod detour;
 mod echo;
+mod neighbours;
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::sync::mpsc;
@@ -22,6 +23,7 @@ use nix::sys::socket::{getsockopt, sockopt};
 use tokio::sync::oneshot;
 
 use self::echo::EchoSocket;
+pub use self::neighbours::{Pinger, bridge_address, forget_unanswered_flows};
 use super::kernel;
 use crate::ipam::Ipam;
 use crate::{Cidr, PodAttachment, PodNetwork, Result};

@@ -4,9 +4,10 @@
 use std::fs::File;
 use std::net::Ipv4Addr;
 use std::process::Command;
+use std::time::Duration;
 
 use kontiki_network::linux::Linux;
-use kontiki_network::linux::probe::{Fault, Prober};
+use kontiki_network::linux::probe::{Fault, Pinger, Prober, bridge_address};
 use kontiki_network::{Cidr, NodeNetwork, Peer, PodNetwork as _};
 use nix::sched::{CloneFlags, setns};
 use tokio::runtime::Runtime;
@@ -109,6 +110,29 @@ impl Node {
         Self { prober, _network: network, executor, machine }
     }
 
+    /// Pings node 2's bridge and machine until both have replied, each to its own socket.
+    fn expect_replies(&self) {
+        self.machine.enter();
+        let (pods, machine) = addresses(2);
+        let from_bridge = (bridge_address(addresses(1).0), bridge_address(pods));
+        for (source, target) in [from_bridge, (Ipv4Addr::UNSPECIFIED, machine)] {
+            let (pinger, idle) = (Pinger::new(source).unwrap(), Pinger::new(source).unwrap());
+            let replies = async {
+                loop {
+                    pinger.send(target);
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                    let replies = pinger.take_replies();
+                    if !replies.is_empty() {
+                        return replies;
+                    }
+                }
+            };
+            let replies = async { tokio::time::timeout(Duration::from_secs(30), replies).await };
+            assert_eq!(self.executor.block_on(replies).unwrap(), [target].into());
+            assert!(idle.take_replies().is_empty());
+        }
+    }
+
     /// Probes node 2 until the result is the expected one.
     fn expect(&self, expected: Option<Fault>) {
         self.machine.enter();
@@ -127,6 +151,7 @@ fn probes_find_the_broken_part_of_a_path() {
     std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
     let [first, second] = [1, 2].map(|idx| Node::new(idx, &router));
     first.expect(None);
+    first.expect_replies();
 
     let blocked = Fault::Blocked { node_answers: true };
     router.dropping("udp dport 8472", || first.expect(Some(blocked)));

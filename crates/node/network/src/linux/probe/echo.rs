@@ -26,12 +26,12 @@ const RECEIVE_BUFFER_BYTES: usize = 1 << 20;
 const IP_HEADER_BYTES: usize = 20;
 const ICMP_HEADER_BYTES: usize = 8;
 /// The longest IP header, the ICMP header and a token. The rest of a reply is not read.
-const REPLY_BYTES: usize = 60 + ICMP_HEADER_BYTES + size_of::<Token>();
+pub const REPLY_BYTES: usize = 60 + ICMP_HEADER_BYTES + size_of::<Token>();
 const ECHO_REQUEST: u8 = 8;
-const ECHO_REPLY: u8 = 0;
+pub const ECHO_REPLY: u8 = 0;
 
 /// Random bytes at the start of the payload, by which a reply is recognized.
-type Token = [u8; 8];
+pub type Token = [u8; 8];
 
 /// Opens a raw ICMP socket with a source address, in the network namespace of the calling thread.
 pub fn open(source: Ipv4Addr) -> io::Result<OwnedFd> {
@@ -104,7 +104,7 @@ impl EchoSocket {
 }
 
 /// An echo request that fills an IP packet of `size_bytes`.
-fn request(token: Token, size_bytes: u16) -> Vec<u8> {
+pub fn request(token: Token, size_bytes: u16) -> Vec<u8> {
     // The identifier is random too, so that connection tracking never takes an echo for part of an
     // old exchange.
     let mut message = [&[ECHO_REQUEST, 0, 0, 0], &token[..4], &token[..]].concat();
@@ -121,7 +121,7 @@ fn request(token: Token, size_bytes: u16) -> Vec<u8> {
 }
 
 /// The token of an IP packet, if it is an echo reply.
-fn reply_token(packet: &[u8]) -> Option<Token> {
+pub fn reply_token(packet: &[u8]) -> Option<Token> {
     let header_bytes = usize::from(packet.first()? & 0x0f) * 4;
     let (header, payload) = packet.get(header_bytes..)?.split_first_chunk::<ICMP_HEADER_BYTES>()?;
     payload.first_chunk().copied().filter(|_| header[0] == ECHO_REPLY)

@@ -1,0 +1,266 @@
+//! Watches the machines of other nodes with echo requests, to notice within seconds that one is
+//! gone. This node then stops using that node's endpoints, with or without a control plane, and the
+//! session reports the result, so that the leader can do the same for all nodes.
+
+mod liveness;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Node;
+use kontiki_apimachinery::meta::{POD_NETWORK_ANNOTATION, annotation};
+use kontiki_base::resources;
+use kontiki_base::task::{TaskKind, spawn};
+use kontiki_internal_proto::node::NeighbourReport;
+use kontiki_network::linux::probe::{Pinger, bridge_address, forget_unanswered_flows};
+use kontiki_network::{Cidr, Path};
+use tokio::sync::watch;
+
+use self::liveness::{Answer, Liveness};
+use super::member;
+use crate::cache::{ObjectCache, parse};
+use crate::network::NetworkManager;
+use crate::session::api_client::ApiClient;
+
+const PERIOD: Duration = Duration::from_millis(500);
+/// The number of nodes that each node watches, however large the cluster is.
+const MAX_NEIGHBOURS: usize = 16;
+/// The number of nodes that are decoded to find them.
+const MAX_CANDIDATES: usize = 64;
+/// Neighbours are chosen again after this many rounds, and one more for each `NODES_PER_ROUND`
+/// nodes, so that the cost per round does not grow with the cluster.
+const SELECTION_ROUNDS: usize = 4;
+const NODES_PER_ROUND: usize = 50;
+/// The rounds of a silence in which the neighbour's flows are deleted. The rules have normally
+/// changed by the first one.
+const SWEEP_ROUNDS: [u32; 2] = [1, 10];
+
+pub struct NeighbourWatcher {
+    pub network: Arc<NetworkManager>,
+    pub api_client: Arc<ApiClient>,
+    /// Whether CNI plugins provide the pod network, so that nodes have no bridge of ours.
+    pub has_plugins: bool,
+    pub report: watch::Sender<NeighbourReport>,
+    /// Called after endpoints in the cache have changed.
+    pub on_endpoints_changed: Box<dyn Fn() + Send + Sync>,
+}
+
+#[derive(Debug)]
+struct Neighbour {
+    ip: Ipv4Addr,
+    pod_cidr: Cidr,
+    ipv6_pod_cidr: Option<Cidr<Ipv6Addr>>,
+    is_ready: bool,
+    liveness: Liveness,
+}
+
+/// By name.
+type Neighbours = BTreeMap<String, Neighbour>;
+
+/// Clouds often filter ICMP between machines but not inside a tunnel, so both ways are tried.
+#[derive(Default)]
+struct Pingers {
+    machine: Option<Pinger>,
+    /// With this node's pod CIDR.
+    bridge: Option<(Cidr, Pinger)>,
+}
+
+impl NeighbourWatcher {
+    /// Runs until the agent stops.
+    pub async fn run(self) {
+        let (mut neighbours, mut pingers) = (Neighbours::new(), Pingers::default());
+        loop {
+            let n_nodes = self.select(&mut neighbours);
+            if neighbours.is_empty() {
+                pingers = Pingers::default();
+                self.publish(&neighbours);
+                tokio::time::sleep(PERIOD * n_rounds(n_nodes)).await;
+                continue;
+            }
+            self.open(&mut pingers);
+            for _ in 0..n_rounds(n_nodes) {
+                pingers.send(&neighbours);
+                // Replies wait in the sockets, so each request gets a whole period, and a process
+                // that wakes up late still finds them.
+                tokio::time::sleep(PERIOD).await;
+                self.evaluate(&pingers, &mut neighbours);
+                self.publish(&neighbours);
+            }
+        }
+    }
+
+    /// Chooses the neighbours again. Returns the number of nodes in the cluster.
+    fn select(&self, neighbours: &mut Neighbours) -> usize {
+        let NetworkManager { node, cache, pod_network, .. } = &*self.network;
+        let (mut chosen, n_nodes) = successors(cache, &node.name, |object, neighbour| {
+            if self.has_plugins {
+                return neighbour.ip != node.ip() && !neighbour.ip.is_loopback();
+            }
+            // Hollow nodes announce no pod network.
+            annotation(&object.metadata, POD_NETWORK_ANNOTATION).is_some()
+                && pod_network.path_to(neighbour.pod_cidr).is_some_and(|it| it != Path::Local)
+        });
+        for (name, new) in &mut chosen {
+            if let Some(old) = neighbours.get(name)
+                && (old.ip, old.pod_cidr) == (new.ip, new.pod_cidr)
+            {
+                new.liveness = old.liveness;
+            }
+        }
+        *neighbours = chosen;
+        n_nodes
+    }
+
+    /// Opens the sockets that are missing. The bridge may not exist yet.
+    fn open(&self, pingers: &mut Pingers) {
+        let open = |source| {
+            let pinger = Pinger::new(source);
+            pinger.inspect_err(|error| tracing::debug!(%source, %error, "cannot ping nodes")).ok()
+        };
+        if pingers.machine.is_none() {
+            pingers.machine = open(Ipv4Addr::UNSPECIFIED);
+        }
+        let own = self.network.cache.get(resources::NODES, "", &self.network.node.name);
+        let pod_cidr = own.and_then(member).map(|it| it.pod_cidr).filter(|_| !self.has_plugins);
+        if pingers.bridge.as_ref().map(|(pods, _)| *pods) != pod_cidr {
+            pingers.bridge = pod_cidr.and_then(|pods| Some((pods, open(bridge_address(pods))?)));
+        }
+    }
+
+    fn evaluate(&self, pingers: &Pingers, neighbours: &mut Neighbours) {
+        let machines = pingers.machine.as_ref().map(Pinger::take_replies).unwrap_or_default();
+        let bridges = pingers.bridge.as_ref().map(|it| it.1.take_replies()).unwrap_or_default();
+        // Without a session, the agent does not learn which nodes are no longer ready.
+        let is_connected = self.api_client.client().is_ok();
+        for (name, neighbour) in neighbours {
+            let answer = if bridges.contains(&bridge_address(neighbour.pod_cidr)) {
+                Answer::Bridge
+            } else if machines.contains(&neighbour.ip) {
+                Answer::Machine
+            } else {
+                Answer::None
+            };
+            let was_silent = neighbour.liveness.is_silent();
+            neighbour.liveness =
+                neighbour.liveness.after(answer, is_connected && neighbour.is_ready);
+            match (was_silent, neighbour.liveness) {
+                (false, Liveness::Silent { .. }) => {
+                    tracing::warn!(node = name, "a node has stopped answering; avoiding its pods");
+                }
+                (true, Liveness::Silent { n_rounds, .. }) if SWEEP_ROUNDS.contains(&n_rounds) => {
+                    let sweep =
+                        forget_unanswered_flows(neighbour.pod_cidr, neighbour.ipv6_pod_cidr);
+                    drop(spawn(TaskKind::Network, sweep));
+                }
+                (true, Liveness::Answering { .. }) => {
+                    tracing::info!(node = name, "a node answers again; using its pods");
+                }
+                (true, Liveness::Unknown) => {
+                    tracing::warn!(
+                        node = name,
+                        "a node is ready but ignores pings; using its pods"
+                    );
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn publish(&self, neighbours: &Neighbours) {
+        let mut report = NeighbourReport::default();
+        for (name, neighbour) in neighbours {
+            match neighbour.liveness {
+                Liveness::Unknown => {}
+                Liveness::Answering { .. } => report.answering.push(name.clone()),
+                Liveness::Silent { .. } => report.silent.push(name.clone()),
+            }
+        }
+        if *self.report.borrow() == report {
+            return;
+        }
+        if self.network.cache.set_silent_nodes(BTreeSet::from_iter(report.silent.clone())) {
+            (self.on_endpoints_changed)();
+        }
+        self.report.send_replace(report);
+    }
+}
+
+impl Pingers {
+    fn send(&self, neighbours: &Neighbours) {
+        for neighbour in neighbours.values() {
+            if let Some((_, pinger)) = &self.bridge {
+                pinger.send(bridge_address(neighbour.pod_cidr));
+            }
+            let bridge_suffices =
+                neighbour.liveness == Liveness::Answering { best: Answer::Bridge, n_missed: 0 };
+            if let Some(pinger) = self.machine.as_ref().filter(|_| !bridge_suffices) {
+                pinger.send(neighbour.ip);
+            }
+        }
+    }
+}
+
+fn n_rounds(n_nodes: usize) -> u32 {
+    (SELECTION_ROUNDS + n_nodes / NODES_PER_ROUND) as u32
+}
+
+/// The nodes that follow `own` on a ring and are on another machine, and the number of all nodes. A
+/// ring gives each node the same number of watchers. It is ordered by a hash, because nodes with
+/// similar names tend to fail together.
+fn successors(
+    cache: &ObjectCache,
+    own: &str,
+    is_remote: impl Fn(&Node, &Neighbour) -> bool,
+) -> (Neighbours, usize) {
+    let position = |name: &str| {
+        let mut hasher = DefaultHasher::new();
+        name.hash(&mut hasher);
+        hasher.finish()
+    };
+    let mut nodes = Vec::from_iter(cache.list_json(resources::NODES));
+    let start = position(own);
+    nodes.sort_by_cached_key(|((_, name), _)| position(name).wrapping_sub(start));
+    let chosen = (nodes.iter().filter(|((_, name), _)| name != own).take(MAX_CANDIDATES))
+        .filter_map(|((_, name), json)| {
+            let object: Node = parse(json)?;
+            let neighbour = neighbour(&object).filter(|it| is_remote(&object, it))?;
+            Some((name.clone(), neighbour))
+        })
+        .take(MAX_NEIGHBOURS);
+    (chosen.collect(), nodes.len())
+}
+
+fn neighbour(object: &Node) -> Option<Neighbour> {
+    let mut cidrs = object.spec.as_ref()?.pod_cidrs.iter().flatten();
+    let member = member(object.clone())?;
+    Some(Neighbour {
+        ip: member.ip?,
+        pod_cidr: member.pod_cidr,
+        ipv6_pod_cidr: cidrs.find_map(|cidr| cidr.parse().ok()),
+        is_ready: member.answers_probes,
+        liveness: Liveness::Unknown,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::cluster;
+    use super::*;
+
+    #[test]
+    fn every_node_has_the_same_bounded_number_of_watchers() {
+        for (n_nodes, expected) in [(3, 2), (40, MAX_NEIGHBOURS)] {
+            let cache = cluster(n_nodes, |_| true);
+            let mut n_watchers = BTreeMap::<String, usize>::new();
+            for idx in 0..n_nodes {
+                for name in successors(&cache, &format!("n{idx}"), |_, _| true).0.into_keys() {
+                    *n_watchers.entry(name).or_default() += 1;
+                }
+            }
+            assert_eq!(Vec::from_iter(n_watchers.into_values()), vec![expected; n_nodes.into()]);
+        }
+    }
+}

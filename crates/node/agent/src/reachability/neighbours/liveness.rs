@@ -1,0 +1,119 @@
+//! Decides from the answers to echo requests whether a neighbour is silent.
+//!
+//! ```text
+//!  Unknown ── answer ──▶ Answering ── 4 rounds without ──▶ Silent
+//!     ▲                      ▲────── 3 answers in a row ─────┤
+//!     └──── ready for a minute, says the control plane ──────┘
+//! ```
+//!
+//! It counts rounds and not time, so a pause of this process makes no neighbour silent.
+
+const SILENT_ROUNDS: u32 = 4;
+const RECOVERY_ROUNDS: u32 = 3;
+/// A silent node that stays ready for this many rounds has probably begun to filter ICMP.
+const CONTRADICTED_ROUNDS: u32 = 120;
+
+/// The best answer of a round.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Answer {
+    #[default]
+    None,
+    /// From the node's address.
+    Machine,
+    /// From the node's bridge, through the pod network.
+    Bridge,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Liveness {
+    /// The neighbour has never answered, so its silence means nothing.
+    #[default]
+    Unknown,
+    Answering {
+        best: Answer,
+        n_missed: u32,
+    },
+    /// Only answers as good as `best` end the silence: a machine that reboots answers at its own
+    /// address long before it has pods again.
+    Silent {
+        best: Answer,
+        n_rounds: u32,
+        n_answered: u32,
+        n_contradicted: u32,
+    },
+}
+
+impl Liveness {
+    /// The state after a round. `is_ready` is the control plane's current opinion of the neighbour.
+    pub fn after(self, answer: Answer, is_ready: bool) -> Self {
+        match self {
+            Self::Unknown if answer == Answer::None => self,
+            Self::Unknown => Self::Answering { best: answer, n_missed: 0 },
+            Self::Answering { best, .. } if answer != Answer::None => {
+                Self::Answering { best: best.max(answer), n_missed: 0 }
+            }
+            Self::Answering { best, n_missed } if n_missed + 1 < SILENT_ROUNDS => {
+                Self::Answering { best, n_missed: n_missed + 1 }
+            }
+            Self::Answering { best, .. } => {
+                Self::Silent { best, n_rounds: 0, n_answered: 0, n_contradicted: 0 }
+            }
+            Self::Silent { best, n_rounds, n_answered, n_contradicted } => {
+                let n_answered = if answer >= best { n_answered + 1 } else { 0 };
+                let n_contradicted = if is_ready { n_contradicted + 1 } else { 0 };
+                if n_answered >= RECOVERY_ROUNDS {
+                    Self::Answering { best, n_missed: 0 }
+                } else if n_contradicted >= CONTRADICTED_ROUNDS {
+                    Self::Unknown
+                } else {
+                    let n_rounds = n_rounds.saturating_add(1);
+                    Self::Silent { best, n_rounds, n_answered, n_contradicted }
+                }
+            }
+        }
+    }
+
+    pub fn is_silent(self) -> bool {
+        matches!(self, Self::Silent { .. })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The state after rounds with an answer from the bridge (b), the machine (m) or nobody (-).
+    fn after(rounds: &str, is_ready: bool) -> Liveness {
+        rounds.chars().fold(Liveness::Unknown, |state, round| {
+            let answer = match round {
+                'b' => Answer::Bridge,
+                'm' => Answer::Machine,
+                _ => Answer::None,
+            };
+            state.after(answer, is_ready)
+        })
+    }
+
+    #[test]
+    fn only_a_neighbour_that_has_answered_can_be_silent() {
+        for (rounds, is_silent) in [
+            ("--------", false),
+            ("b---", false),
+            ("b----", true),
+            ("b---m---b---", false),
+            ("b----bb-bb", true),
+            ("b----bbb", false),
+            ("b----mmmmmm", true),
+            ("m----mmm", false),
+        ] {
+            assert_eq!(after(rounds, true).is_silent(), is_silent, "{rounds}");
+        }
+    }
+
+    #[test]
+    fn silence_of_a_node_that_stays_ready_is_forgotten() {
+        let rounds = format!("b{}", "-".repeat(200));
+        assert_eq!(after(&rounds, true), Liveness::Unknown);
+        assert!(after(&rounds, false).is_silent());
+    }
+}
