@@ -43,6 +43,7 @@ pub async fn run(world: Arc<World>, id: Id) {
             clock: clock.clone(),
             random,
             settings: Arc::new(Settings::default),
+            verdicts: dispatcher.neighbour_verdicts(),
             heartbeats: Arc::new(move |node: &str| dispatcher.last_heartbeat_unix_ms(node)),
             admission: Arc::new(kontiki_registry::AdmitAll),
             service_ranges: Default::default(),

@@ -447,6 +447,7 @@ fn manager_options(
                 ..settings.clone()
             }
         }),
+        verdicts: dispatcher.neighbour_verdicts(),
         heartbeats: Arc::new(move |node| dispatcher.last_heartbeat_unix_ms(node)),
         admission: Arc::new(api.clone()),
         service_ranges: api.options().service_ranges.clone(),

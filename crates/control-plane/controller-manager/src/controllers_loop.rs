@@ -33,6 +33,7 @@ mod bundle;
 mod decode_errors;
 mod pacer;
 mod relist;
+mod verdicts;
 mod wait;
 
 use api_requests::RequestCache;
@@ -93,6 +94,8 @@ struct Loop<B> {
     indexes: kontiki_controllers::Indexes,
     events: Events,
     overflowed: bool,
+    /// The verdicts whose changes have been queued.
+    verdicts: Arc<kontiki_controllers::NeighbourVerdicts>,
 }
 
 /// Runs until fenced.
@@ -122,6 +125,7 @@ pub async fn run<B: ReplicatedStore + Clone>(
             field_manager: "kube-controller-manager",
         }),
         overflowed: false,
+        verdicts: Arc::default(),
     };
     for (idx, controller) in CONTROLLERS.iter().enumerate() {
         for key in controller.initial_keys() {
@@ -172,6 +176,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             snapshot,
             now_ms,
             heartbeats: &*self.options.heartbeats,
+            verdicts: &self.verdicts,
             leader_since_ms: now_ms.saturating_sub(leader_for.as_millis() as u64),
             settings: &settings,
             kinds: &self.kinds,
@@ -237,6 +242,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
     /// Processes new events and starts as much work as the limits allow.
     fn run_once(&mut self) {
         self.process_feed();
+        self.process_verdicts();
         let start = self.options.clock.monotonic();
         self.queue.tick(start);
         self.pacer.tick(start);

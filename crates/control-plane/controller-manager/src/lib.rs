@@ -27,7 +27,7 @@ use futures::future::BoxFuture;
 use kontiki_base::clock::SharedClock;
 use kontiki_base::random::Random;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_controllers::{ApiRequest, Settings};
+use kontiki_controllers::{ApiRequest, NeighbourVerdicts, Settings};
 use kontiki_registry::{Actor, Admission, Component, Registry, ServiceRanges};
 use kontiki_replication::{Leadership, Peers, ReplicatedStore};
 use kontiki_scheduler::Profile;
@@ -57,6 +57,8 @@ pub struct Options {
     pub settings: Arc<dyn Fn() -> Settings + Send + Sync>,
     /// Provided by the dispatcher.
     pub heartbeats: Heartbeats,
+    /// Provided by the dispatcher.
+    pub verdicts: watch::Receiver<Arc<NeighbourVerdicts>>,
     pub service_ranges: ServiceRanges,
     pub admission: Arc<dyn Admission>,
     /// Scheduler profiles in addition to the default one.

@@ -30,6 +30,7 @@ pub use framework::partial_pod::PartialPod;
 pub use framework::plan::{CreateReport, EventRecord, Plan, Propagation, Write};
 pub use framework::view::{Settings, Stored, View, typed, with_metadata};
 use kontiki_base::resources::{NAMESPACES, PODS, ResourceId};
+pub use kontiki_queries::{NeighbourVerdict, NeighbourVerdicts};
 use kontiki_state::{Event, Object};
 
 use crate::framework::pods::may_have_address;
@@ -122,6 +123,10 @@ pub trait Controller: Send + Sync {
     /// the next write covers several changes.
     fn max_cooldown(&self) -> Duration {
         Duration::ZERO
+    }
+    /// Whether a node's key has to be reconciled when its entry in `View::verdicts` changes.
+    fn reads_verdicts(&self) -> bool {
+        false
     }
     /// Whether a change is so urgent that its keys do not wait for their cooldown.
     fn is_urgent(&self, _event: &Event) -> bool {

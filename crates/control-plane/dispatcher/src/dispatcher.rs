@@ -9,6 +9,7 @@ use futures::{Stream, StreamExt as _};
 use kontiki_apiserver::{ApiServer, NodeLiveness};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_internal_proto::node::{SessionRequest, SessionResponse};
+use kontiki_queries::NeighbourVerdicts;
 use kontiki_registry::{Admission, AdmitAll};
 use kontiki_replication::{Peers, ReplicatedStore};
 use tonic::Status;
@@ -84,6 +85,11 @@ impl Dispatcher {
     /// Becomes true with [`shutdown`](Self::shutdown).
     pub fn is_stopping(&self) -> tokio::sync::watch::Receiver<bool> {
         self.replica.stopping.subscribe()
+    }
+
+    /// What other nodes know about the nodes whose heartbeats are missing. Empty on a follower.
+    pub fn neighbour_verdicts(&self) -> tokio::sync::watch::Receiver<Arc<NeighbourVerdicts>> {
+        self.replica.heartbeats.neighbours.verdicts.subscribe()
     }
 
     /// The number of open sessions on this replica.

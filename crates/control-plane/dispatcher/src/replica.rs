@@ -112,10 +112,11 @@ impl ReplicaState {
     pub(crate) fn heartbeat_period_ms(&self) -> u32 {
         const MAX_PER_SECOND: usize = 5_000;
         const MAX_PERIOD_MS: u32 = 20_000;
-        let configured_ms = self.options.heartbeat_period.as_millis();
+        let grace = kontiki_queries::cluster_settings(&self.snapshot()).node_monitor_grace_period;
+        let configured_ms = self.options.heartbeat_period.min(grace / 4).as_millis();
         // Whole seconds, so that a few more agents do not change everyone's period.
         let stretched_ms = (self.sessions.len() * 1000 / MAX_PER_SECOND).next_multiple_of(1000);
         let period_ms = configured_ms.max(stretched_ms as u128);
-        period_ms.min(MAX_PERIOD_MS.into()) as u32
+        period_ms.min(grace.as_millis() / 2).min(MAX_PERIOD_MS.into()) as u32
     }
 }

@@ -4,12 +4,14 @@
 //!
 //! Not here: writes, I/O, a clock.
 
+mod neighbours;
 mod resolver;
 mod route_problems;
 pub mod selector;
 mod selector_index;
 mod settings;
 
+pub use neighbours::{NeighbourVerdict, NeighbourVerdicts};
 pub use resolver::SnapshotResolver;
 pub use route_problems::{route_excess, route_problems, route_warnings};
 pub use selector_index::{SelectorIndex, select};

@@ -5,6 +5,7 @@
 
 mod assigned_pod;
 pub(crate) mod references;
+mod slices;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
 use self::assigned_pod::PodWarning;
+use self::slices::Slices;
 use crate::pod::{PodExt as _, is_static, static_pod_uid};
 
 type Key = (ResourceId, String, String);
@@ -30,8 +32,7 @@ pub struct ObjectCache {
     static_pods: Mutex<BTreeMap<String, Arc<Pod>>>,
     /// All objects but EndpointSlices.
     objects: Mutex<BTreeMap<Key, CachedObject>>,
-    /// By namespace and name.
-    slices: Mutex<BTreeMap<(String, String), Arc<CompactSlice>>>,
+    slices: Mutex<Slices>,
     /// Accumulates until `take_network_delta` is called.
     delta: Mutex<NetworkDelta>,
     /// Accumulates until `take_traffic_delta` is called.
@@ -66,6 +67,13 @@ impl TrafficDelta {
         if !self.complete && !name.is_empty() {
             let names = self.objects.entry(resource.clone()).or_default();
             names.insert((namespace.to_owned(), name.to_owned()));
+        }
+    }
+
+    /// Adds the Service to which a slice belongs now.
+    fn add_slice(&mut self, slices: &Slices, name: &(String, String)) {
+        if let Some(slice) = slices.get(name) {
+            self.add(resources::SERVICES, &name.0, &slice.header.service);
         }
     }
 }
@@ -133,15 +141,12 @@ impl ObjectCache {
             };
         }
         changed.services |= !changes.slices.is_empty();
-        for (name, slice) in changes.slices {
-            delta.slices.insert(name.clone());
-            for version in slices.get(&name).into_iter().chain(&slice) {
-                traffic.add(resources::SERVICES, &name.0, &version.header.service);
-            }
-            match slice {
-                Some(slice) => slices.insert(name, slice),
-                None => slices.remove(&name),
-            };
+        for (name, _) in &changes.slices {
+            traffic.add_slice(&slices, name);
+        }
+        for name in slices.apply(changes.slices) {
+            traffic.add_slice(&slices, &name);
+            delta.slices.insert(name);
         }
         for change in changes.objects {
             let resource = ResourceId::new(&change.resource);
@@ -281,7 +286,7 @@ impl ObjectCache {
     }
 
     pub fn slice(&self, name: &(String, String)) -> Option<Arc<CompactSlice>> {
-        self.slices.lock().get(name).cloned()
+        self.slices.lock().get(name)
     }
 
     /// The EndpointSlices of some Services of a namespace, by Service.
@@ -292,13 +297,31 @@ impl ObjectCache {
     ) -> BTreeMap<&'a str, Vec<Arc<CompactSlice>>> {
         let mut found: BTreeMap<&str, Vec<_>> = BTreeMap::new();
         let slices = self.slices.lock();
-        let following = slices.range((ns.to_owned(), String::new())..);
-        for (_, slice) in following.take_while(|(name, _)| name.0 == ns) {
+        for slice in slices.in_namespace(ns) {
             if let Some(&service) = services.get(slice.header.service.as_str()) {
                 found.entry(service).or_default().push(Arc::clone(slice));
             }
         }
         found
+    }
+
+    /// All EndpointSlices, by namespace and name.
+    pub fn slices(&self) -> BTreeMap<(String, String), Arc<CompactSlice>> {
+        self.slices.lock().all()
+    }
+
+    /// Marks the endpoints on these nodes as not ready, and restores those on other nodes. Returns
+    /// whether a slice has changed.
+    pub fn set_silent_nodes(&self, nodes: BTreeSet<String>) -> bool {
+        let mut slices = self.slices.lock();
+        let changed = slices.set_silent_nodes(nodes);
+        let has_changed = !changed.is_empty();
+        self.delta.lock().slices.extend(changed.iter().cloned());
+        let mut traffic = self.traffic_delta.lock();
+        for name in &changed {
+            traffic.add_slice(&slices, name);
+        }
+        has_changed
     }
 
     /// The data of a Secret as text.

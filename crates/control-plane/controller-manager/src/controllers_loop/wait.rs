@@ -68,6 +68,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             Some((request, body)) = self.api_requests.next() => self.handle_response(request, body),
             () = self.events.settled() => {}
             () = self.feed.changed() => {}
+            Ok(()) = self.options.verdicts.changed() => {}
             () = std::future::ready(()), if can_relist => {}
             () = sleep => {}
         }

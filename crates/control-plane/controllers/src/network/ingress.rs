@@ -10,7 +10,7 @@ use kontiki_routes::ingress::{CLASS, CONTROLLER, claim};
 use kontiki_routes::{NODE_CONDITION, NODE_LABEL};
 use serde_json::json;
 
-use crate::framework::nodes::{changes_reachability, has_condition, is_ready};
+use crate::framework::nodes::{changes_reachability, has_condition, takes_traffic};
 use crate::framework::prelude::*;
 
 /// The maximum number of addresses in a status, which is the limit of the Gateway API.
@@ -83,7 +83,7 @@ pub(crate) fn addresses(view: &View<'_>) -> BTreeSet<String> {
 fn collect_addresses(view: &View<'_>) -> BTreeSet<String> {
     let nodes = view.list_decodable::<Node>(None);
     let serving = nodes.iter().filter(|node| {
-        is_ready(node)
+        takes_traffic(node)
             && has_condition(node, NODE_CONDITION)
             && node.object.header.label(NODE_LABEL) != Some("false")
     });

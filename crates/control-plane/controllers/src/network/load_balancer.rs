@@ -19,7 +19,7 @@ use kontiki_routes::gateway::{CLASSES, GATEWAYS, Gateway};
 use kontiki_routes::ingress;
 use serde_json::{Value, json};
 
-use crate::framework::nodes::{changes_reachability, is_ready};
+use crate::framework::nodes::{changes_reachability, takes_traffic};
 use crate::framework::prelude::*;
 use crate::network::service_endpoints::SERVICE_NAME;
 
@@ -247,7 +247,7 @@ impl<'a> NodeAddresses<'a> {
         let of_family = |is_ipv6: bool| {
             let mut addresses: Vec<(&'a str, &'a str)> = nodes
                 .iter()
-                .filter(|node| is_ready(node) && node.object.header.label(EXCLUDED).is_none())
+                .filter(|node| takes_traffic(node) && node.object.header.label(EXCLUDED).is_none())
                 .filter_map(|node| Some((internal_ip(node, is_ipv6)?, node.name())))
                 .collect();
             addresses.sort_unstable();

@@ -115,6 +115,29 @@ fn single_node_volume_is_detached_before_it_moves() {
 }
 
 #[test]
+fn volume_of_an_out_of_service_node_is_detached_at_once() {
+    let mut world = World::new();
+    with_driver(&mut world, json!({}));
+    let volume = json!({
+        "metadata": {"name": "disk"},
+        "spec": {"capacity": {"storage": "2Gi"}, "accessModes": ["ReadWriteOnce"],
+            "storageClassName": "disks", "csi": {"driver": DRIVER, "volumeHandle": "h"}},
+    });
+    world.create(VOLUMES, volume);
+    world.create(CLAIMS, claim());
+    world.create_and_settle("pods", pod("first", "n1"));
+    world.create_and_settle("pods", pod("second", "n2"));
+    world.kubelet = false;
+    world.edit_and_settle("nodes", "", "n1", |node| {
+        node["status"]["volumesInUse"] = json!([format!("kubernetes.io/csi/{DRIVER}^h")]);
+        node["status"]["conditions"][0]["status"] = json!("Unknown");
+    });
+    assert_eq!(attached_to(&world), ["n1"]);
+    crate::lost_nodes::declare_out_of_service(&mut world, "n1");
+    assert_eq!(attached_to(&world), ["n2"]);
+}
+
+#[test]
 fn foreign_attachment_is_kept() {
     let mut world = World::new();
     with_driver(&mut world, json!({}));

@@ -14,6 +14,7 @@ mod faults;
 mod ingress;
 mod jobs;
 mod local_volumes;
+mod lost_nodes;
 mod managed_fields;
 mod rollouts;
 mod trust_bundles;

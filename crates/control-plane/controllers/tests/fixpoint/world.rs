@@ -15,8 +15,8 @@ use kontiki_base::resources::{NODE_PORT_CLAIMS, PODS, ResourceId};
 use kontiki_base::status::{Reason, Status};
 use kontiki_controllers::commit::commit;
 use kontiki_controllers::{
-    ApiRequest, ApiResponse, ApiResponses, CONTROLLERS, Error, Indexes, Plan, Propagation,
-    Settings, View, Write,
+    ApiRequest, ApiResponse, ApiResponses, CONTROLLERS, Error, Indexes, NeighbourVerdicts, Plan,
+    Propagation, Settings, View, Write,
 };
 use kontiki_kinds::{Kinds, by_resource};
 use kontiki_registry::testing::{fixture_writer, ready, update_op};
@@ -43,6 +43,7 @@ pub struct World {
     pub settings: Settings,
     pub kinds: Kinds,
     pub heartbeats: BTreeMap<String, u64>,
+    pub verdicts: NeighbourVerdicts,
     /// Checked after every applied step.
     pub check: Option<Check>,
     /// The resource whose creates admission rejects.
@@ -134,6 +135,7 @@ impl World {
             settings: Settings::default(),
             kinds: Kinds::built_in(),
             heartbeats: BTreeMap::new(),
+            verdicts: NeighbourVerdicts::new(),
             check: None,
             rejects: None,
             kubelet: true,
@@ -333,6 +335,7 @@ impl World {
             snapshot,
             now_ms: self.now_ms,
             heartbeats: &|node: &str| heartbeats.get(node).copied(),
+            verdicts: &self.verdicts,
             leader_since_ms: 0,
             settings: &settings,
             kinds: &kinds,

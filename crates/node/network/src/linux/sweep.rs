@@ -196,7 +196,7 @@ fn ends(flow: &Flow) -> [IpAddr; 2] {
     [flow.client.ip(), flow.endpoint.ip()]
 }
 
-fn forget<A: Address>(is_stale: impl FnMut(&Flow) -> bool) -> Result<Vec<Flow>> {
+pub(super) fn forget<A: Address>(is_stale: impl FnMut(&Flow) -> bool) -> Result<Vec<Flow>> {
     let flows = conntrack::forget::<A>(is_stale)
         .map_err(|error| kernel("delete conntrack entries", &error))?;
     tracing::debug!(n_entries = flows.len(), "deleted stale conntrack entries");
@@ -204,7 +204,7 @@ fn forget<A: Address>(is_stale: impl FnMut(&Flow) -> bool) -> Result<Vec<Flow>> 
 }
 
 /// Runs `work` on a thread for blocking calls, and logs its failure.
-async fn blocking<T: Send + 'static>(
+pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Option<T> {
     let outcome = tokio::task::spawn_blocking(work).await.ok()?;
