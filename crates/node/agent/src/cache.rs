@@ -305,11 +305,6 @@ impl ObjectCache {
         found
     }
 
-    /// All EndpointSlices, by namespace and name.
-    pub fn slices(&self) -> BTreeMap<(String, String), Arc<CompactSlice>> {
-        self.slices.lock().all()
-    }
-
     /// Marks the endpoints on these nodes as not ready, and restores those on other nodes. Returns
     /// whether a slice has changed.
     pub fn set_silent_nodes(&self, nodes: BTreeSet<String>) -> bool {

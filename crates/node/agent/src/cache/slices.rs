@@ -24,12 +24,6 @@ impl Slices {
         self.masked.get(name).or_else(|| self.assigned.get(name)).cloned()
     }
 
-    pub fn all(&self) -> BTreeMap<Name, Arc<CompactSlice>> {
-        let mut all = self.assigned.clone();
-        all.extend(self.masked.clone());
-        all
-    }
-
     pub fn in_namespace(&self, namespace: &str) -> impl Iterator<Item = &Arc<CompactSlice>> {
         self.assigned
             .range((namespace.to_owned(), String::new())..)
@@ -142,7 +136,7 @@ mod tests {
     }
 
     fn ready(slices: &Slices) -> Vec<String> {
-        let all = slices.all().into_iter();
+        let all = slices.assigned.keys().map(|name| (name.clone(), slices.get(name).unwrap()));
         all.filter(|(_, it)| it.endpoints.values().all(|it| it.ready)).map(|it| it.0.1).collect()
     }
 
