@@ -14,125 +14,197 @@ macro_rules! object {
     };
 }
 
+mod backend_tls_policy;
+mod filters;
 mod gateway;
+mod grpc_route;
 mod http_route;
+mod route;
 mod schema;
+mod stream_route;
 
-use kontiki_base::resources::ResourceId;
+use kontiki_base::resources::{
+    BACKEND_TLS_POLICIES, GRPC_ROUTES, HTTP_ROUTES, LISTENER_SETS, ResourceId, TCP_ROUTES,
+    TLS_ROUTES, UDP_ROUTES,
+};
 use serde_json::{Value, json};
 
-use self::schema::{atomic, list_of, object, string, with};
-use crate::gateway::{CLASSES, GATEWAYS, GRANTS, HTTP_ROUTES};
+use self::schema::{Fields, atomic, list_of, non_empty, object, string};
+use crate::gateway::{CLASSES, GATEWAYS, GRANTS, GROUP};
 
 /// The release of the Gateway API that the schemas follow.
 const RELEASE: &str = "v1.6.1";
 /// The API review that approved the group, which CRDs in `*.k8s.io` must cite.
 const APPROVAL: &str = "https://github.com/kubernetes-sigs/gateway-api/pull/4530";
 
-/// The properties in which the CRDs differ, apart from their schemas.
+/// A printer column, as its name, type, JSONPath and priority.
+type Column = (&'static str, &'static str, &'static str, u8);
+
+/// The properties in which the CRDs differ.
 struct Definition {
+    resource: &'static ResourceId,
     kind: &'static str,
-    plural: &'static str,
     short_names: &'static [&'static str],
     scope: &'static str,
-    has_status: bool,
-    /// The storage version comes first.
-    versions: [&'static str; 2],
-    /// Printer columns, as (name, type, JSONPath).
-    columns: &'static [(&'static str, &'static str, &'static str)],
+    labels: &'static [(&'static str, &'static str)],
+    /// The served versions. The storage version comes first.
+    versions: &'static [&'static str],
+    columns: &'static [Column],
     description: &'static str,
+    fields: fn() -> Fields,
 }
 
-const AGE: (&str, &str, &str) = ("Age", "date", ".metadata.creationTimestamp");
+const AGE: Column = ("Age", "date", ".metadata.creationTimestamp", 0);
+const HOSTNAMES: Column = ("Hostnames", "string", ".spec.hostnames", 0);
+const ACCEPTED: Column =
+    ("Accepted", "string", ".status.conditions[?(@.type==\"Accepted\")].status", 0);
+const PROGRAMMED: Column =
+    ("Programmed", "string", ".status.conditions[?(@.type==\"Programmed\")].status", 0);
 
-const ACCEPTED: &str = ".status.conditions[?(@.type==\"Accepted\")].status";
-const PROGRAMMED: &str = ".status.conditions[?(@.type==\"Programmed\")].status";
+/// A namespaced kind that is served as `v1`.
+const fn namespaced(
+    resource: &'static ResourceId,
+    kind: &'static str,
+    description: &'static str,
+    fields: fn() -> Fields,
+) -> Definition {
+    Definition {
+        resource,
+        kind,
+        short_names: &[],
+        scope: "Namespaced",
+        labels: &[],
+        versions: &["v1"],
+        columns: &[AGE],
+        description,
+        fields,
+    }
+}
 
-/// The names of the CRDs.
-pub const NAMES: [&ResourceId; 4] = [CLASSES, GATEWAYS, HTTP_ROUTES, GRANTS];
+static DEFINITIONS: [Definition; 10] = [
+    Definition {
+        short_names: &["gc"],
+        scope: "Cluster",
+        versions: &["v1", "v1beta1"],
+        columns: &[
+            ("Controller", "string", ".spec.controllerName", 0),
+            ACCEPTED,
+            AGE,
+            ("Description", "string", ".spec.description", 1),
+        ],
+        ..namespaced(
+            CLASSES,
+            "GatewayClass",
+            "A class of Gateways, and the controller that implements them.",
+            gateway::class_fields,
+        )
+    },
+    Definition {
+        short_names: &["gtw"],
+        versions: &["v1", "v1beta1"],
+        columns: &[
+            ("Class", "string", ".spec.gatewayClassName", 0),
+            ("Address", "string", ".status.addresses[*].value", 0),
+            PROGRAMMED,
+            AGE,
+        ],
+        ..namespaced(
+            GATEWAYS,
+            "Gateway",
+            "The ports and hostnames on which traffic enters the cluster.",
+            gateway::fields,
+        )
+    },
+    Definition {
+        short_names: &["lset"],
+        columns: &[ACCEPTED, PROGRAMMED, AGE],
+        ..namespaced(
+            LISTENER_SETS,
+            "ListenerSet",
+            "Adds listeners to a Gateway.",
+            gateway::listener_set_fields,
+        )
+    },
+    Definition {
+        versions: &["v1", "v1beta1"],
+        columns: &[HOSTNAMES, AGE],
+        ..namespaced(
+            HTTP_ROUTES,
+            "HTTPRoute",
+            "Routes HTTP requests from a Gateway to Services.",
+            http_route::fields,
+        )
+    },
+    Definition {
+        columns: &[HOSTNAMES, AGE],
+        ..namespaced(
+            GRPC_ROUTES,
+            "GRPCRoute",
+            "Routes gRPC calls from a Gateway to Services.",
+            grpc_route::fields,
+        )
+    },
+    namespaced(
+        TLS_ROUTES,
+        "TLSRoute",
+        "Routes TLS connections from a Gateway to Services, by their server names.",
+        stream_route::tls_fields,
+    ),
+    namespaced(
+        TCP_ROUTES,
+        "TCPRoute",
+        "Forwards the TCP connections of a Gateway's port to Services.",
+        stream_route::fields,
+    ),
+    namespaced(
+        UDP_ROUTES,
+        "UDPRoute",
+        "Forwards the UDP datagrams of a Gateway's port to Services.",
+        stream_route::fields,
+    ),
+    Definition {
+        short_names: &["btlspolicy"],
+        labels: &[("gateway.networking.k8s.io/policy", "Direct")],
+        ..namespaced(
+            BACKEND_TLS_POLICIES,
+            "BackendTLSPolicy",
+            "Makes Gateways connect to a Service with TLS, and verify its certificate.",
+            backend_tls_policy::fields,
+        )
+    },
+    Definition {
+        short_names: &["refgrant"],
+        versions: &["v1beta1", "v1"],
+        ..namespaced(
+            GRANTS,
+            "ReferenceGrant",
+            "Allows objects in other namespaces to refer to objects in this one.",
+            grant_fields,
+        )
+    },
+];
 
 /// All definitions, ready to be created.
 pub fn all() -> Vec<Value> {
-    vec![
-        definition(
-            &Definition {
-                kind: "GatewayClass",
-                plural: "gatewayclasses",
-                short_names: &["gc"],
-                scope: "Cluster",
-                has_status: true,
-                versions: ["v1", "v1beta1"],
-                columns: &[
-                    ("Controller", "string", ".spec.controllerName"),
-                    ("Accepted", "string", ACCEPTED),
-                    AGE,
-                ],
-                description: "A class of Gateways, and the controller that implements them.",
-            },
-            gateway::class_fields(),
-        ),
-        definition(
-            &Definition {
-                kind: "Gateway",
-                plural: "gateways",
-                short_names: &["gtw"],
-                scope: "Namespaced",
-                has_status: true,
-                versions: ["v1", "v1beta1"],
-                columns: &[
-                    ("Class", "string", ".spec.gatewayClassName"),
-                    ("Address", "string", ".status.addresses[*].value"),
-                    ("Programmed", "string", PROGRAMMED),
-                    AGE,
-                ],
-                description: "The ports and hostnames on which traffic enters the cluster.",
-            },
-            gateway::fields(),
-        ),
-        definition(
-            &Definition {
-                kind: "HTTPRoute",
-                plural: "httproutes",
-                short_names: &[],
-                scope: "Namespaced",
-                has_status: true,
-                versions: ["v1", "v1beta1"],
-                columns: &[("Hostnames", "string", ".spec.hostnames"), AGE],
-                description: "Routes HTTP requests from a Gateway to Services.",
-            },
-            http_route::fields(),
-        ),
-        definition(
-            &Definition {
-                kind: "ReferenceGrant",
-                plural: "referencegrants",
-                short_names: &["refgrant"],
-                scope: "Namespaced",
-                has_status: false,
-                versions: ["v1beta1", "v1"],
-                columns: &[AGE],
-                description: "Allows objects in other namespaces to refer to objects in this one.",
-            },
-            vec![("spec", grant())],
-        ),
-    ]
+    matching(|_| true)
 }
 
-fn definition(crd: &Definition, fields: Vec<(&str, Value)>) -> Value {
-    let group = crate::gateway::GROUP;
+/// The definitions whose names satisfy a condition. The schemas of the others are not built.
+pub fn matching(is_wanted: impl Fn(&str) -> bool) -> Vec<Value> {
+    DEFINITIONS.iter().filter(|crd| is_wanted(crd.resource.as_str())).map(definition).collect()
+}
+
+fn definition(crd: &Definition) -> Value {
     let mut all = fields! {
         "apiVersion": string("The API version of the object."),
         "kind": string("Kind of the object."),
         "metadata": json!({"type": "object"}),
     };
-    all.extend(fields);
+    all.extend((crd.fields)());
+    let has_status = all.iter().any(|(name, _)| *name == "status");
     let schema = object(crd.description, &["spec"], all);
-    let columns: Vec<Value> = crd
-        .columns
-        .iter()
-        .map(|(name, kind, path)| json!({"name": name, "type": kind, "jsonPath": path}))
-        .collect();
-    let subresources = if crd.has_status { json!({"status": {}}) } else { json!({}) };
+    let columns: Vec<Value> = crd.columns.iter().map(column).collect();
+    let subresources = if has_status { json!({"status": {}}) } else { json!({}) };
     let versions = crd.versions.iter().enumerate().map(|(idx, name)| {
         json!({
             "name": name,
@@ -143,11 +215,12 @@ fn definition(crd: &Definition, fields: Vec<(&str, Value)>) -> Value {
             "subresources": subresources,
         })
     });
-    json!({
+    let name = crd.resource.as_str();
+    let mut definition = json!({
         "apiVersion": "apiextensions.k8s.io/v1",
         "kind": "CustomResourceDefinition",
         "metadata": {
-            "name": format!("{}.{group}", crd.plural),
+            "name": name,
             "annotations": {
                 "api-approved.kubernetes.io": APPROVAL,
                 "gateway.networking.k8s.io/bundle-version": RELEASE,
@@ -155,22 +228,34 @@ fn definition(crd: &Definition, fields: Vec<(&str, Value)>) -> Value {
             },
         },
         "spec": {
-            "group": group,
+            "group": GROUP,
             "scope": crd.scope,
             "names": {
                 "categories": ["gateway-api"],
                 "kind": crd.kind,
                 "listKind": format!("{}List", crd.kind),
-                "plural": crd.plural,
+                "plural": name.split('.').next(),
                 "singular": crd.kind.to_lowercase(),
                 "shortNames": crd.short_names,
             },
             "versions": versions.collect::<Vec<_>>(),
         },
-    })
+    });
+    for &(key, value) in crd.labels {
+        definition["metadata"]["labels"][key] = value.into();
+    }
+    definition
 }
 
-fn grant() -> Value {
+fn column(&(name, kind, path, priority): &Column) -> Value {
+    let mut column = json!({"name": name, "type": kind, "jsonPath": path});
+    if priority > 0 {
+        column["priority"] = priority.into();
+    }
+    column
+}
+
+fn grant_fields() -> Fields {
     let from = object! {
         "Objects that may refer to objects in this namespace.", required = ["group", "kind", "namespace"];
         "group": schema::group("API group; empty for the core group.", None),
@@ -183,10 +268,10 @@ fn grant() -> Value {
         "kind": schema::kind("Kind of the referenced objects.", None),
         "name": schema::name("Limits the grant to one object."),
     };
-    let non_empty = |doc, items| with(atomic(list_of(doc, 16, items)), json!({"minItems": 1}));
-    object! {
+    let spec = object! {
         "The references that are allowed.", required = ["from", "to"];
-        "from": non_empty("The allowed sources of references.", from),
-        "to": non_empty("The allowed targets of references.", to),
-    }
+        "from": non_empty(atomic(list_of("The allowed sources of references.", 16, from))),
+        "to": non_empty(atomic(list_of("The allowed targets of references.", 16, to))),
+    };
+    vec![("spec", spec)]
 }

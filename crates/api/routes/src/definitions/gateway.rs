@@ -1,14 +1,12 @@
-//! The schemas of GatewayClass and Gateway.
+//! The schemas of GatewayClass, Gateway and ListenerSet.
 
 use serde_json::{Value, json};
 
 use super::schema::{
-    atomic, bounded_string, conditions, controller, enum_string, group, hostname, int32, keyed,
-    kind, list_of, name, namespace, object, pending_conditions, port, reference, rules, section,
-    selector, string, string_map, with,
+    Fields, LABEL, atomic, bounded_string, conditions, controller, enum_string, group, hostname,
+    int32, keyed, kind, list_of, name, namespace, non_empty, object, pending_conditions, port,
+    reference, rules, section, selector, string, string_map, with,
 };
-
-type Fields = Vec<(&'static str, Value)>;
 
 /// The top-level fields of GatewayClass.
 pub fn class_fields() -> Fields {
@@ -41,11 +39,38 @@ pub fn fields() -> Fields {
         "The desired state of the Gateway.", required = ["gatewayClassName", "listeners"];
         "gatewayClassName": name("The GatewayClass."),
         "listeners": listeners(),
-        "addresses": atomic(list_of("The requested addresses.", 16, address(&[]))),
+        "addresses": requested_addresses(),
         "allowedListeners": allowed_listeners(),
         "infrastructure": infrastructure(),
         "tls": tls(),
     };
+    let addresses = list_of("The addresses that accept requests.", 16, address(&["value"]));
+    let fields = fields! {
+        "addresses": atomic(addresses),
+        "attachedListenerSets": int32("The number of attached ListenerSets.", 0),
+    };
+    vec![("spec", spec), ("status", status("The observed state of the Gateway.", fields))]
+}
+
+/// The top-level fields of ListenerSet.
+pub fn listener_set_fields() -> Fields {
+    let parent = object! {
+        "The Gateway that gets the listeners, if its allowedListeners permit that.", required = ["name"];
+        "group": group("API group of the parent.", Some(crate::gateway::GROUP)),
+        "kind": kind("Kind of the parent.", Some("Gateway")),
+        "namespace": namespace("Defaults to the ListenerSet's namespace."),
+        "name": name("Name of the parent."),
+    };
+    let spec = object! {
+        "The desired state of the ListenerSet.", required = ["listeners", "parentRef"];
+        "parentRef": parent,
+        "listeners": listeners(),
+    };
+    vec![("spec", spec), ("status", status("The observed state of the ListenerSet.", Vec::new()))]
+}
+
+/// The status of an object with listeners, which has `fields` besides the common ones.
+fn status(description: &str, mut fields: Fields) -> Value {
     let kinds = list_of("Kinds of routes that may attach.", 8, route_kind());
     let listener = object! {
         "The observed state of a listener.", required = ["name", "attachedRoutes", "conditions"];
@@ -55,17 +80,14 @@ pub fn fields() -> Fields {
         "conditions": conditions("Accepted, Programmed, ResolvedRefs, Conflicted."),
     };
     let initial = pending_conditions(&["Accepted", "Programmed"]);
-    let description =
-        "Accepted tells whether the Gateway is valid, and Programmed whether nodes serve it.";
-    let status = object! {
-        "The observed state of the Gateway.";
-        "addresses": atomic(list_of("The addresses that accept requests.", 16, address(&["value"]))),
-        "attachedListenerSets": int32("The number of attached ListenerSets.", 0),
-        "conditions": with(conditions(description), json!({"default": initial})),
-        "listeners": keyed(list_of("The status of each listener.", 64, listener), "name"),
-    };
-    let status = with(status, json!({"default": {"conditions": initial}}));
-    vec![("spec", spec), ("status", status)]
+    let own = conditions(
+        "Accepted tells whether the object is valid, and Programmed whether nodes serve it.",
+    );
+    fields.extend([
+        ("conditions", with(own, json!({"default": initial}))),
+        ("listeners", keyed(list_of("The status of each listener.", 64, listener), "name")),
+    ]);
+    with(object(description, &[], fields), json!({"default": {"conditions": initial}}))
 }
 
 fn listeners() -> Value {
@@ -105,11 +127,11 @@ fn listeners() -> Value {
     };
     let listener = object! {
         "A port, and the hostnames that are served on it.", required = ["name", "port", "protocol"];
-        "name": section("A name that is unique within the Gateway, for routes to refer to."),
+        "name": section("A name that is unique within this object, for routes to refer to."),
         "hostname": hostname("The hostname to serve. If unset, all hostnames."),
         "port": port("The port."),
         "protocol": with(
-            bounded_string("HTTP, HTTPS, or a controller-specific protocol.", 1, 255),
+            bounded_string("HTTP, HTTPS, TLS, TCP, UDP, or a controller-specific protocol.", 1, 255),
             json!({
                 "pattern": "^[a-zA-Z0-9]([-a-zA-Z0-9]*[a-zA-Z0-9])?$|[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*\\/[A-Za-z0-9]+$",
             }),
@@ -117,8 +139,7 @@ fn listeners() -> Value {
         "tls": tls,
         "allowedRoutes": with(allowed, json!({"default": {"namespaces": {"from": "Same"}}})),
     };
-    let list =
-        with(list_of("The Gateway's ports and hostnames.", 64, listener), json!({"minItems": 1}));
+    let list = non_empty(list_of("The ports and hostnames.", 64, listener));
     rules(
         keyed(list, "name"),
         &[
@@ -129,6 +150,10 @@ fn listeners() -> Value {
             (
                 "self.all(l, l.protocol != 'HTTPS' || !has(l.tls) || l.tls.mode == 'Terminate')",
                 "tls.mode must be Terminate for the protocol HTTPS",
+            ),
+            (
+                "self.all(l, l.protocol != 'TLS' || has(l.tls))",
+                "tls is required for the protocol TLS",
             ),
             (
                 "self.all(l, !(l.protocol in ['TCP', 'UDP']) || !has(l.hostname))",
@@ -157,15 +182,28 @@ fn secret_ref() -> Value {
         "group": group("API group; empty for the core group.", Some("")),
         "kind": kind("Kind of the object.", Some("Secret")),
         "name": name("Name of the object."),
-        "namespace": namespace("Defaults to the Gateway's namespace. Any other namespace needs a ReferenceGrant."),
+        "namespace": namespace("Defaults to the referring object's namespace. Any other namespace needs a ReferenceGrant."),
     }
+}
+
+fn requested_addresses() -> Value {
+    rules(
+        atomic(list_of("The requested addresses.", 16, address(&[]))),
+        &[(
+            "self.all(a, !has(a.value) || !(a.type in ['IPAddress', 'Hostname']) || \
+             self.exists_one(b, b.type == a.type && has(b.value) && b.value == a.value))",
+            "IP addresses and hostnames must not be repeated",
+        )],
+    )
 }
 
 fn address(required: &[&str]) -> Value {
     let value = bounded_string("The address.", required.len(), 253);
+    let path = "[A-Za-z0-9\\/\\-._~%!$&'()*+,;=:]+";
+    let pattern = format!("^Hostname|IPAddress|NamedAddress|{LABEL}(\\.{LABEL})*\\/{path}$");
     let kind = with(
         bounded_string("IPAddress, Hostname, or a controller-specific type.", 1, 253),
-        json!({"default": "IPAddress"}),
+        json!({"default": "IPAddress", "pattern": pattern}),
     );
     let address = object("An address.", required, vec![("type", kind), ("value", value)]);
     let is_ip = json!({"properties": {
@@ -173,7 +211,13 @@ fn address(required: &[&str]) -> Value {
         "value": {"anyOf": [{"format": "ipv4"}, {"format": "ipv6"}]},
     }});
     let is_not_ip = json!({"properties": {"type": {"not": {"enum": ["IPAddress"]}}}});
-    with(address, json!({"oneOf": [is_ip, is_not_ip]}))
+    let is_hostname = format!(
+        "self.type != 'Hostname' || !has(self.value) || self.value.matches('^([*][.])?{LABEL}([.]{LABEL})*$')"
+    );
+    rules(
+        with(address, json!({"oneOf": [is_ip, is_not_ip]})),
+        &[(is_hostname.as_str(), "value must be a hostname in lower case")],
+    )
 }
 
 fn allowed_listeners() -> Value {
@@ -192,10 +236,20 @@ fn allowed_listeners() -> Value {
 }
 
 fn infrastructure() -> Value {
+    let is_key = format!(
+        "self.all(k, k.matches('^({LABEL}([.]{LABEL})*/)?([A-Za-z0-9][-A-Za-z0-9_.]{{0,61}})?[A-Za-z0-9]$'))"
+    );
+    let key_rules = [
+        (is_key.as_str(), "keys must be names of up to 63 characters, with an optional DNS prefix"),
+        ("self.all(k, size(k.split('/')[0]) < 253)", "the prefix of a key is too long"),
+    ];
+    let mut labels = string_map("Labels for those objects.", 8, 63);
+    labels["additionalProperties"]["pattern"] =
+        "^(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?$".into();
     object! {
         "Settings for the objects that a controller creates for the Gateway.";
-        "annotations": string_map("Annotations for those objects.", 16, 4096),
-        "labels": string_map("Labels for those objects.", 8, 63),
+        "annotations": rules(string_map("Annotations for those objects.", 16, 4096), &key_rules),
+        "labels": rules(labels, &key_rules),
         "parametersRef": reference("An object with controller-specific settings.", false),
     }
 }
@@ -213,7 +267,7 @@ fn tls() -> Value {
     );
     let validation = object! {
         "Validation of client certificates.", required = ["caCertificateRefs"];
-        "caCertificateRefs": with(atomic(ca_certificates), json!({"minItems": 1})),
+        "caCertificateRefs": non_empty(atomic(ca_certificates)),
         "mode": mode,
     };
     let tls_settings =

@@ -2,7 +2,11 @@
 
 use serde_json::{Value, json};
 
-const LABEL: &str = "[a-z0-9]([-a-z0-9]*[a-z0-9])?";
+/// The pattern of a DNS label.
+pub const LABEL: &str = "[a-z0-9]([-a-z0-9]*[a-z0-9])?";
+
+/// The properties of an object's schema.
+pub type Fields = Vec<(&'static str, Value)>;
 
 /// Merges `keywords` into a schema.
 pub fn with(mut schema: Value, keywords: Value) -> Value {
@@ -65,6 +69,11 @@ pub fn list_of(description: &str, max: usize, items: Value) -> Value {
     json!({"type": "array", "description": description, "maxItems": max, "items": items})
 }
 
+/// A list that has at least one item.
+pub fn non_empty(list: Value) -> Value {
+    with(list, json!({"minItems": 1}))
+}
+
 /// A list that is replaced as a whole.
 pub fn atomic(list: Value) -> Value {
     with(list, json!({"x-kubernetes-list-type": "atomic"}))
@@ -105,6 +114,12 @@ pub fn section(description: &str) -> Value {
 pub fn hostname(description: &str) -> Value {
     let pattern = format!("^(\\*\\.)?{LABEL}(\\.{LABEL})*$");
     with(bounded_string(description, 1, 253), json!({"pattern": pattern}))
+}
+
+/// The name of an HTTP header or a query parameter.
+pub fn token(description: &str) -> Value {
+    let pattern = "^[A-Za-z0-9!#$%&'*+\\-.^_\\x60|~]+$";
+    with(bounded_string(description, 1, 256), json!({"pattern": pattern}))
 }
 
 /// A controller name: a domain followed by a path.
@@ -181,6 +196,23 @@ pub fn pending_conditions(kinds: &[&str]) -> Value {
             "message": "Waiting for controller", "lastTransitionTime": "1970-01-01T00:00:00Z"})
     };
     kinds.iter().map(condition).collect()
+}
+
+/// Requires that the references in a list, of which `same` says whether `a` and `b` name one
+/// object, select distinct sections of it.
+pub fn distinct_sections(list: Value, same: &str) -> Value {
+    let section_of = |it: &str| format!("(has({it}.sectionName) ? {it}.sectionName : '')");
+    let (one, two) = (section_of("a"), section_of("b"));
+    let all_or_none =
+        format!("self.all(a, self.all(b, !({same}) || ({one} == '') == ({two} == '')))");
+    let unique = format!("self.all(a, self.exists_one(b, {same} && {one} == {two}))");
+    rules(
+        list,
+        &[
+            (all_or_none.as_str(), "sectionName must be set in all references to the same object"),
+            (unique.as_str(), "sectionName must be unique among references to the same object"),
+        ],
+    )
 }
 
 /// A route's reference to a Gateway or another parent.

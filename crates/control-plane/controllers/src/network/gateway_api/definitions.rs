@@ -28,12 +28,8 @@ impl Controller for Definitions {
     fn reconcile(&self, view: &View<'_>, _: &WorkKey) -> Result<Plan, Error> {
         let mut plan = Plan::default();
         let missing = |name: &str| view.snapshot.find(CRD_RESOURCE, "", name).is_none();
-        if definitions::NAMES.iter().any(|name| missing(name)) {
-            for definition in definitions::all() {
-                if missing(definition["metadata"]["name"].as_str().unwrap_or_default()) {
-                    plan.create_unowned(CRD_RESOURCE, definition);
-                }
-            }
+        for definition in definitions::matching(missing) {
+            plan.create_unowned(CRD_RESOURCE, definition);
         }
         // The GatewayClass can only be created once its CRD is established.
         let name = ingress::CLASS;
