@@ -1,40 +1,65 @@
-//! The Gateway API: parses its objects, decides which routes may attach to which listeners, and
-//! translates HTTPRoutes into rules.
+//! The Gateway API: parses its objects, decides which listeners are served and which routes attach
+//! to them, and translates routes into rules.
+//!
+//! ```text
+//! Gateways, ListenerSets ─▶ `Gateways` ─┐
+//! BackendTLSPolicies ─────▶ `Policies` ─┴─▶ `evaluate` ─▶ the statuses and rules of one route
+//! ```
 //!
 //! The controllers that write statuses and the dispatcher that sends routes to nodes call the same
 //! functions, so a route is served exactly when its status says so. Both look up other objects
 //! through an `ObjectResolver`.
 
+mod attachment;
+mod backend;
+mod conflicts;
 mod duration;
+mod kind;
 mod listener;
+mod matches;
+mod parent;
+mod policy;
 mod problems;
+mod references;
 mod route;
 #[cfg(test)]
 mod tests;
 mod types;
 
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+pub use attachment::serving_parents;
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+pub use kind::RouteKind;
 pub use kontiki_base::resources::{
-    GATEWAY_CLASSES as CLASSES, GATEWAYS, HTTP_ROUTES, REFERENCE_GRANTS as GRANTS,
+    BACKEND_TLS_POLICIES, GATEWAY_CLASSES as CLASSES, GATEWAYS, GRPC_ROUTES, HTTP_ROUTES,
+    LISTENER_SETS, REFERENCE_GRANTS as GRANTS, TCP_ROUTES, TLS_ROUTES, UDP_ROUTES,
 };
-pub use listener::{ListenerState, listeners, routes_of_gateway};
-pub use problems::{gateway_problems, route_problems};
-pub use route::{EvaluatedRoute, ParentStatus, evaluate};
+pub use listener::ListenerState;
+pub use parent::{GatewayAddresses, Gateways, Parent, ParentKey, ParentKind};
+pub use policy::{Policies, PolicyState};
+pub use route::{Context, EvaluatedRoute, ParentStatus, evaluate};
 pub use types::{
-    Gateway, GatewayClass, GatewayListener, GatewaySpec, HttpRoute, HttpRouteSpec, ObjectRef,
-    ParentRef, ReferenceGrant,
+    Address, BackendTlsPolicy, Gateway, GatewayClass, GatewayListener, GatewaySpec, ListenerSet,
+    ObjectRef, ParentRef, ReferenceGrant, Route, RouteSpec,
 };
+
+use crate::{ReservedHosts, Transport};
 
 pub const GROUP: &str = "gateway.networking.k8s.io";
 /// The `controllerName` of the built-in GatewayClass.
 pub const CONTROLLER: &str = "kontiki.io/gateway";
+/// The key of a ConfigMap that contains CA certificates.
+pub const CA_KEY: &str = "ca.crt";
 
 /// The reason and message of a condition that is false.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConditionReason {
-    /// One of the reasons that the Gateway API defines, such as `RefNotPermitted`.
+    /// Usually one of the reasons that the Gateway API defines, such as `RefNotPermitted`.
     pub reason: &'static str,
     pub message: String,
 }
@@ -45,40 +70,54 @@ impl ConditionReason {
     }
 }
 
-/// Looks up the objects that Gateways and routes refer to.
+/// The namespace and the name of an object. It is displayed as `namespace/name`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ObjectName {
+    pub namespace: String,
+    pub name: String,
+}
+
+impl ObjectName {
+    pub fn new(namespace: &str, name: &str) -> Self {
+        Self { namespace: namespace.to_owned(), name: name.to_owned() }
+    }
+
+    pub fn of(metadata: &ObjectMeta) -> Self {
+        let [namespace, name] = [&metadata.namespace, &metadata.name].map(Option::as_deref);
+        Self::new(namespace.unwrap_or_default(), name.unwrap_or_default())
+    }
+}
+
+impl fmt::Display for ObjectName {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}/{}", self.namespace, self.name)
+    }
+}
+
+/// Sorts the objects that win a conflict first: the oldest, and then by name. An object that is
+/// being created may have no creation time yet.
+fn precedence(metadata: &ObjectMeta) -> (bool, String, String) {
+    let created = crate::created(metadata);
+    (created.is_empty(), created, ObjectName::of(metadata).to_string())
+}
+
+/// Looks up what the Gateway API's objects depend on.
 pub trait ObjectResolver {
-    /// A Gateway, if it exists and Kontiki implements its class.
-    fn gateway(&self, namespace: &str, name: &str) -> Option<Arc<Gateway>>;
     /// The ReferenceGrants of a namespace.
     fn grants(&self, namespace: &str) -> Vec<Arc<ReferenceGrant>>;
     /// Whether a selector matches the labels of a namespace.
     fn namespace_matches(&self, selector: &LabelSelector, namespace: &str) -> bool;
-    /// Whether a Service exists and has the port.
-    fn has_port(&self, namespace: &str, service: &str, port: i32) -> bool;
+    fn service(&self, name: &ObjectName) -> Option<Arc<Service>>;
     /// Whether a Secret exists and contains a certificate and its key.
-    fn has_certificate(&self, namespace: &str, secret: &str) -> bool;
-}
-
-/// Whether a reference stays within its namespace, or is allowed by a ReferenceGrant.
-fn is_reference_allowed(
-    resolver: &dyn ObjectResolver,
-    (from_kind, from_namespace): (&str, &str),
-    (group, kind, namespace, name): (&str, &str, &str, &str),
-) -> bool {
-    from_namespace == namespace
-        || resolver.grants(namespace).iter().any(|grant| {
-            let spec = &grant.spec;
-            let from = |it: &ObjectRef| {
-                it.group == GROUP
-                    && it.kind == from_kind
-                    && it.namespace.as_deref() == Some(from_namespace)
-            };
-            let to = |it: &ObjectRef| {
-                let granted_name = it.name.as_str();
-                it.group == group
-                    && it.kind == kind
-                    && (granted_name.is_empty() || granted_name == name)
-            };
-            spec.from.iter().any(from) && spec.to.iter().any(to)
-        })
+    fn has_certificate(&self, secret: &ObjectName) -> bool;
+    /// Whether a ConfigMap exists and has a certificate under [`CA_KEY`].
+    fn has_ca_bundle(&self, config_map: &ObjectName) -> bool;
+    fn reserved_hosts(&self) -> Arc<ReservedHosts>;
+    fn addresses(&self, gateway: &Gateway) -> GatewayAddresses;
+    /// Who keeps Gateways from a port, such as `the API`. `address` is a Gateway's own address, or
+    /// `None` for the shared ones.
+    fn port_user(&self, address: Option<IpAddr>, transport: Transport, port: u16)
+    -> Option<String>;
+    /// The hosts of the rules of all served Ingresses, as users write them.
+    fn ingress_hosts(&self) -> &BTreeSet<String>;
 }

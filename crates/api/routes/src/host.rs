@@ -5,9 +5,10 @@ use std::collections::HashMap;
 use serde::{Deserialize, Serialize};
 
 /// A hostname pattern of a rule or certificate. Names are in lower case and have no port.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Host {
+    #[default]
     Any,
     Exact(String),
     /// `*.example.com` in an Ingress or certificate: the wildcard matches exactly one label.
@@ -34,6 +35,19 @@ impl Host {
             None if text.is_empty() => Self::Any,
             None => Self::Exact(text),
         }
+    }
+
+    /// The pattern as users write it. It is empty for all hosts.
+    pub fn text(&self) -> String {
+        match self {
+            Self::Any => String::new(),
+            Self::Exact(name) => name.clone(),
+            Self::Label(parent) | Self::Below(parent) => format!("*.{parent}"),
+        }
+    }
+
+    pub fn is_exact(&self) -> bool {
+        matches!(self, Self::Exact(_))
     }
 
     /// Whether any hostname matches both patterns.
@@ -63,6 +77,11 @@ fn is_below(name: &str, parent: &str) -> bool {
     name.strip_suffix(parent).is_some_and(|label| label.len() > 1 && label.ends_with('.'))
 }
 
+/// A name without its first label.
+fn parent_of(name: &str) -> Option<&str> {
+    name.split_once('.').map(|(_, rest)| rest)
+}
+
 /// A map whose keys are hostname patterns.
 #[derive(Debug)]
 pub struct HostMap<T> {
@@ -90,18 +109,32 @@ impl<T> HostMap<T> {
         map.entry(name.clone()).or_insert_with(new)
     }
 
+    /// The value of exactly this pattern.
+    pub fn get(&self, host: &Host) -> Option<&T> {
+        match host {
+            Host::Any => self.any.as_ref(),
+            Host::Exact(name) => self.exact.get(name),
+            Host::Label(parent) => self.label.get(parent),
+            Host::Below(parent) => self.below.get(parent),
+        }
+    }
+
     /// The values whose patterns match a lower-case name, the most specific pattern first.
-    pub fn find<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a T> {
-        let parent = |name: &'a str| name.split_once('.').map(|(_, rest)| rest);
-        let parents = std::iter::successors(parent(name), move |name| parent(name));
-        let label = parent(name).and_then(|parent| self.label.get(parent));
-        let below = parents.filter_map(|parent| self.below.get(parent));
+    pub fn find<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a T> {
+        let parents = std::iter::successors(parent_of(name), |&name| parent_of(name));
+        let label = parent_of(name).and_then(|parent| self.label.get(parent));
+        let below = parents.filter_map(move |parent| self.below.get(parent));
         self.exact.get(name).into_iter().chain(label).chain(below).chain(&self.any)
     }
 
     pub fn is_empty(&self) -> bool {
         let named = [&self.exact, &self.label, &self.below];
         self.any.is_none() && named.iter().all(|map| map.is_empty())
+    }
+
+    pub fn values(&self) -> impl Iterator<Item = &T> {
+        let named = self.exact.values().chain(self.label.values());
+        named.chain(self.below.values()).chain(&self.any)
     }
 
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {

@@ -14,6 +14,7 @@ mod syntax;
 #[cfg(test)]
 pub(crate) mod tests;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Secret, Service};
@@ -111,12 +112,7 @@ pub fn translate(ingress: &Ingress, claim: Claim, resolver: &dyn Resolver) -> Tr
 fn too_large(ingress: &Ingress, cause: &str) -> Translation {
     let to_match = |path: &HTTPIngressPath| {
         let prefix = crate::path::literal_prefix(path.path.as_deref().unwrap_or_default());
-        Match {
-            path: PathMatch::StartsWith(prefix.to_owned()),
-            method: None,
-            headers: Vec::new(),
-            query: Vec::new(),
-        }
+        Match::for_path(PathMatch::StartsWith(prefix.to_owned()))
     };
     let rules = spec_rules(ingress)
         .filter(|rule| paths(rule).next().is_some())
@@ -135,8 +131,8 @@ fn too_large(ingress: &Ingress, cause: &str) -> Translation {
     Translation {
         routes: Routes {
             created: created(&ingress.metadata),
-            rules: Vec::new(),
             annotated: Some(AnnotatedRules { policy, rules }),
+            ..Routes::default()
         },
         problems: vec![Problem::new(ProblemKind::TooLarge, message)],
     }
@@ -267,11 +263,19 @@ fn rules(ingress: &Ingress, mut to_match: impl FnMut(&HTTPIngressPath) -> PathMa
 
 /// A rule without backends.
 fn path_rule(host: &Host, path: PathMatch) -> Rule {
-    Rule {
-        listeners: listeners(host),
-        matches: vec![Match { path, method: None, headers: Vec::new(), query: Vec::new() }],
-        ..Rule::default()
-    }
+    Rule { listeners: listeners(host), matches: vec![Match::for_path(path)], ..Rule::default() }
+}
+
+/// The hosts that an Ingress's rules and default backend answer for.
+pub fn rule_hosts(ingress: &Ingress) -> BTreeSet<Host> {
+    spec_rules(ingress).map(host).chain(default_backend(ingress).map(|_| Host::Any)).collect()
+}
+
+/// The hosts of an Ingress's rules, default backend and certificates.
+pub fn hosts(ingress: &Ingress) -> BTreeSet<Host> {
+    let mut hosts = rule_hosts(ingress);
+    hosts.extend(certificates(ingress).into_iter().flat_map(|(_, hosts)| hosts));
+    hosts
 }
 
 /// The TLS Secrets of an Ingress, each with its hosts.
@@ -289,7 +293,7 @@ pub fn certificates(ingress: &Ingress) -> Vec<(&str, Vec<Host>)> {
 }
 
 fn listeners(host: &Host) -> Vec<Listener> {
-    let on = |secure| Listener { secure, host: host.clone() };
+    let on = |secure| Listener::shared(secure, host.clone());
     vec![on(false), on(true)]
 }
 
@@ -303,6 +307,6 @@ fn backend(namespace: &str, backend: &IngressBackend) -> Backend {
         service: service.map_or_else(String::new, |service| service.name.clone()),
         port: if name.is_empty() { Port::Number(number) } else { Port::Name(name) },
         weight: 1,
-        filters: Vec::new(),
+        ..Backend::default()
     }
 }

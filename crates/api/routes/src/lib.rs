@@ -1,5 +1,5 @@
-//! HTTP routing: the common rules into which Ingresses and HTTPRoutes are translated, and finding
-//! the rule for a request.
+//! Routing: the common rules into which Ingresses and the Gateway API's routes are translated, and
+//! finding the rule for a request or a connection.
 //!
 //! The control plane translates Ingresses and Gateway API objects into `Routes` and `Certificate`s,
 //! and sends these to the nodes. Each node's proxy builds a `Table` from them to look up requests.
@@ -15,23 +15,35 @@ mod host;
 pub mod htpasswd;
 pub mod ingress;
 mod limits;
+mod listener;
+mod old_agents;
 mod path;
 pub mod policy;
 mod problem;
 pub mod reachability;
+mod reserved_hosts;
 mod rule;
 mod table;
 pub mod template;
 
 pub use host::{Host, HostMap};
-pub use problem::{Problem, ProblemKind};
-pub use rule::{
-    AnnotatedRules, Backend, Certificate, Filter, Header, HeaderFilter, Listener, Match,
-    PathChange, PathMatch, Port, RedirectFilter, RewriteFilter, Routes, Rule, created,
+pub use listener::{
+    BackendTls, CaBundle, ClientValidation, DeclaredListener, Frontend, HTTP_PORT, HTTPS_PORT,
+    Listener, ListenerProtocol, PortProtocol, SubjectAltName, Transport,
 };
-pub use table::{CompiledRoutes, MatchedRule, Table};
+pub use problem::{Problem, ProblemKind};
+pub use reserved_hosts::{ReservedHosts, WildcardUsers};
+pub use rule::{
+    AnnotatedRules, Backend, Certificate, CorsFilter, Filter, FixedResponse, Header, HeaderFilter,
+    Match, Mirror, PathChange, PathMatch, Port, RedirectFilter, RewriteFilter, Routes, Rule,
+    created,
+};
+pub use table::{
+    CompiledRoutes, Handshake, MatchedRule, NoRule, OpenPort, PortRoutes, Source, StreamRule,
+    Table, Termination, TlsTarget,
+};
 
-/// The resource under which agents get `Routes`, one for each Ingress and HTTPRoute.
+/// The resource under which agents get `Routes`. Their names are `Kind/name`.
 pub const ROUTES: &ResourceId = kontiki_base::resources::INGRESS_ROUTES;
 /// The resource under which agents get `Certificate`s, one for each Secret.
 pub const CERTIFICATES: &ResourceId = kontiki_base::resources::INGRESS_CERTIFICATES;

@@ -1,5 +1,5 @@
-//! Limits on the size of the routes of one Ingress or HTTPRoute, because every node receives them
-//! and keeps them in memory.
+//! Limits on the size of the routes of one Ingress or route, because every node receives them and
+//! keeps them in memory.
 
 use crate::Routes;
 
@@ -13,7 +13,10 @@ pub(crate) fn exceeded_limit(routes: &Routes) -> Option<String> {
     let n_entries: usize = routes
         .effective_rules()
         .iter()
-        .map(|rule| rule.listeners_and_hosts().count() * rule.matches.len().max(1))
+        .map(|rule| {
+            let addresses = rule.listeners_and_hosts().map(|(it, _)| it.addresses().count());
+            addresses.sum::<usize>() * rule.matches.len().max(1)
+        })
         .sum();
     if n_entries > MAX_TABLE_ENTRIES {
         return Some(format!(

@@ -1,6 +1,8 @@
 //! Normalizes request paths as servers do (decoded, with repeated slashes merged), and matches
 //! patterns against them.
 
+use std::borrow::Cow;
+
 use percent_encoding::percent_decode;
 use regex::bytes::{Regex, RegexBuilder};
 
@@ -40,6 +42,10 @@ impl Pattern {
             // the control plane runs another version that accepts the expression.
             PathMatch::Regex(text) => compile(text)
                 .map_or_else(|_| Self::StartsWith(normalize(literal_prefix(text))), Self::Regex),
+            // No path is empty, so an invalid expression matches nothing.
+            PathMatch::FullRegex(text) => {
+                compile_full(text).map_or_else(|_| Self::Exact(Vec::new()), Self::Regex)
+            }
         }
     }
 
@@ -75,7 +81,9 @@ impl Pattern {
 /// look-around.
 pub fn compile(text: &str) -> Result<Regex, regex::Error> {
     compile_proportional(text).or_else(|error| match error {
-        regex::Error::CompiledTooBig(_) => compile_within(text, MAX_REGEX_BYTES),
+        regex::Error::CompiledTooBig(_) => {
+            compile_within(&format!("^{text}"), Case::Insensitive, MAX_REGEX_BYTES)
+        }
         error => Err(error),
     })
 }
@@ -83,13 +91,38 @@ pub fn compile(text: &str) -> Result<Regex, regex::Error> {
 /// Like [`compile`], but fails unless the result is proportional to the text, as it is without
 /// large counts such as `{1000}`.
 pub fn compile_proportional(text: &str) -> Result<Regex, regex::Error> {
-    let (base, per_byte) = PROPORTIONAL_REGEX_BYTES;
-    compile_within(text, (base + per_byte * text.len()).min(MAX_REGEX_BYTES))
+    compile_within(&format!("^{text}"), Case::Insensitive, proportional_bytes(text))
 }
 
-fn compile_within(text: &str, max_bytes: usize) -> Result<Regex, regex::Error> {
-    let regex = RegexBuilder::new(&format!("^{text}"))
-        .case_insensitive(true)
+/// Compiles a regular expression of the Gateway API, which must match a whole text.
+pub fn compile_full(text: &str) -> Result<Regex, regex::Error> {
+    compile_full_proportional(text).or_else(|error| match error {
+        regex::Error::CompiledTooBig(_) => {
+            compile_within(&format!("^(?:{text})$"), Case::Sensitive, MAX_REGEX_BYTES)
+        }
+        error => Err(error),
+    })
+}
+
+/// Like [`compile_full`], with the limit of [`compile_proportional`].
+pub fn compile_full_proportional(text: &str) -> Result<Regex, regex::Error> {
+    compile_within(&format!("^(?:{text})$"), Case::Sensitive, proportional_bytes(text))
+}
+
+/// The cause of an error, without the lines that quote the expression.
+pub fn error_cause(error: &regex::Error) -> String {
+    let text = error.to_string();
+    text.lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned()
+}
+
+fn proportional_bytes(text: &str) -> usize {
+    let (base, per_byte) = PROPORTIONAL_REGEX_BYTES;
+    (base + per_byte * text.len()).min(MAX_REGEX_BYTES)
+}
+
+fn compile_within(anchored: &str, case: Case, max_bytes: usize) -> Result<Regex, regex::Error> {
+    let regex = RegexBuilder::new(anchored)
+        .case_insensitive(case == Case::Insensitive)
         .unicode(false)
         // Otherwise `%0A` in a path would evade `.*`.
         .dot_matches_new_line(true)
@@ -120,6 +153,15 @@ pub fn normalize(path: &str) -> Vec<u8> {
     let mut path = decode(path.as_bytes());
     path.dedup_by(|one, two| *one == b'/' && *two == b'/');
     path
+}
+
+/// Like [`normalize`], but borrows a path that is normal already.
+pub fn normalized(path: &str) -> Cow<'_, [u8]> {
+    if path.contains('%') || path.contains("//") {
+        Cow::Owned(normalize(path))
+    } else {
+        Cow::Borrowed(path.as_bytes())
+    }
 }
 
 /// All paths that some server might interpret a request's path as. There are at most 32.

@@ -22,14 +22,27 @@ pub enum ProblemKind {
     NotServed,
     /// A backend or certificate cannot be used.
     InvalidReference,
+    /// The object does not answer for a host that is reserved for other namespaces.
+    HostReserved,
+    /// An object in another namespace uses the same host.
+    HostConflict,
+    /// Another Gateway has an overlapping listener at the same addresses.
+    SharedListener,
     /// The object is served without one of its settings.
     Ignored,
     /// A Service or Gateway does not exist. That is normal while a set of manifests is being
     /// applied.
     Missing,
+    /// A Gateway waits for an address of the pool.
+    NoAddress,
 }
 
 impl ProblemKind {
+    /// Whether new objects normally have the problem for a moment.
+    pub fn is_transient(self) -> bool {
+        matches!(self, Self::Missing | Self::NoAddress)
+    }
+
     /// The reason of the event.
     pub fn reason(self) -> &'static str {
         match self {
@@ -37,6 +50,10 @@ impl ProblemKind {
             Self::Closed => "RouteClosed",
             Self::NotServed => "NotServed",
             Self::InvalidReference => "InvalidReference",
+            Self::HostReserved => "HostReserved",
+            Self::HostConflict => "HostConflict",
+            Self::SharedListener => "ListenerShared",
+            Self::NoAddress => "AddressNotAssigned",
             Self::Ignored => "SettingIgnored",
             Self::Missing => "ReferenceNotFound",
         }

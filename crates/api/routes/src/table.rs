@@ -1,140 +1,125 @@
 //! The routing table of a proxy.
 //!
-//! A request goes to the most specific listener for its host, and there to the most specific route
-//! hostname with a matching rule. Rules are ranked as the Gateway API specifies, which also
-//! satisfies Ingress: exact path, longest prefix, method, most headers, most query parameters,
-//! oldest object, object name, and position in the object. Default backends get the requests that
-//! match no rule. A regular expression ranks like a prefix of its length, as in ingress-nginx.
+//! ```text
+//! local address ─▶ port ─▶ listener ─▶ route hostname ─▶ rules by rank
+//! ```
 //!
-//! Rules with a policy are compared with the normalized path, as nginx does, and all others with
-//! the path as it was sent.
+//! An address that a Gateway owns has its own ports, and all other addresses share one set. Within
+//! a port, traffic goes to the most specific listener for its host, and there to the most specific
+//! route hostname with a matching rule. Default backends get the requests that match no rule.
 
-use std::cmp::Reverse;
+mod candidate;
+mod lookup;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use http::request::Parts;
-use percent_encoding::percent_decode_str;
 
-use crate::ingress::is_acme_challenge;
-use crate::path::{self, Case, Pattern};
+use self::candidate::Candidate;
+pub use self::lookup::{
+    Handshake, MatchedRule, NoRule, PortRoutes, StreamRule, Termination, TlsTarget,
+};
 use crate::policy::Policy;
-use crate::{Header, HostMap, Match, PathMatch, Routes, Rule};
+use crate::{
+    ClientValidation, DeclaredListener, HTTP_PORT, HTTPS_PORT, Host, HostMap, Listener,
+    ListenerProtocol, PortProtocol, ReservedHosts, Routes, Transport,
+};
 
-/// Rules by port and host.
+/// Rules by address, port and host.
 #[derive(Debug, Default)]
 pub struct Table {
-    plain: Listeners,
-    secure: Listeners,
+    shared: Ports,
+    own: BTreeMap<IpAddr, Ports>,
+    ca_bundles: HashMap<String, Arc<str>>,
+    reserved_hosts: Option<Arc<ReservedHosts>>,
     has_policies: bool,
     has_restrictions: bool,
 }
 
-type Listeners = HostMap<HostMap<Vec<Candidate>>>;
+type Ports = BTreeMap<(u16, Transport), PortTable>;
+/// Candidates by host, in the order of their ranks.
+type Candidates = HostMap<Vec<Arc<Candidate>>>;
 
-#[derive(Debug, Clone)]
-struct Candidate {
-    rule: Arc<Rule>,
-    /// Index into `rule.matches`. `None` if that is empty.
-    match_idx: Option<usize>,
-    /// The compiled path of the match at `match_idx`.
-    pattern: Option<Arc<Pattern>>,
-    policy: Option<Arc<Policy>>,
-    rank: Arc<Rank>,
+#[derive(Debug)]
+struct PortTable {
+    protocol: PortProtocol,
+    listeners: HostMap<ListenerTable>,
+    /// The rules with a fixed response. They are not in `listeners`, where they would hide the less
+    /// specific listeners.
+    responses: Candidates,
 }
 
-/// The precedence of a candidate among those of its host. The lowest wins.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
-    is_default: bool,
-    path: Reverse<(bool, usize)>,
-    method: Reverse<bool>,
-    n_headers: Reverse<usize>,
-    n_query: Reverse<usize>,
-    created: Arc<str>,
-    name: Arc<str>,
-    order: (usize, usize),
+/// All listeners with one address, port and host.
+#[derive(Debug)]
+struct ListenerTable {
+    protocol: ListenerProtocol,
+    rules: Candidates,
+    /// Whether a Gateway has this listener, rather than only Ingresses.
+    is_declared: bool,
+    /// The names of Secrets, each with the object that names it.
+    certificates: Vec<(String, Arc<Source>)>,
+    client_validation: Option<Arc<ClientValidation>>,
+    /// The namespaces that have this listener or rules in it. Only set if hosts are reserved.
+    namespaces: BTreeSet<String>,
 }
 
-/// The rule that matches a request.
-#[derive(Debug, Clone)]
-pub struct MatchedRule {
-    pub rule: Arc<Rule>,
-    /// The length of the matched path prefix.
-    pub prefix_bytes: usize,
-    pub policy: Option<Arc<Policy>>,
-    /// The policies of other rules that the request must satisfy too, because a pod might interpret
-    /// the request's path as a path of those rules.
-    pub guards: Vec<Arc<Policy>>,
-    /// The decoded groups of the rule's regular expression, from `$0` on, if the policy rewrites or
-    /// redirects this rule's paths.
-    pub captures: Option<Vec<Vec<u8>>>,
-    /// Whether the rule is for ACME's HTTP-01 challenges, which need neither credentials nor HTTPS.
-    pub is_acme_challenge: bool,
-    /// Whether the normalized path is `/`. Only set for rules with a policy.
-    pub is_root: bool,
+/// The object that a rule comes from.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Source {
+    pub namespace: String,
+    /// Such as `Ingress` or `HTTPRoute`.
+    pub kind: String,
+    pub name: String,
 }
 
-/// The rules of one object with their expressions compiled, so that a change of another object does
-/// not compile them again.
+/// A port at which the proxy must listen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct OpenPort {
+    /// A Gateway's own address, or `None` for the shared addresses.
+    pub address: Option<IpAddr>,
+    pub number: u16,
+    pub protocol: PortProtocol,
+}
+
+/// The routes of one object with their expressions compiled, so that a change of another object
+/// does not compile them again.
 #[derive(Debug)]
 pub struct CompiledRoutes {
+    source: Arc<Source>,
     policy: Option<Arc<Policy>>,
     /// The candidates of each rule. Every rule has at least one.
-    rules: Vec<Vec<Candidate>>,
+    rules: Vec<Vec<Arc<Candidate>>>,
+    listeners: Vec<DeclaredListener>,
+    addresses: Vec<IpAddr>,
+    ca_bundle: Option<(String, Arc<str>)>,
+    reserved_hosts: Option<Arc<ReservedHosts>>,
 }
 
 impl CompiledRoutes {
-    /// `name` must be unique within a table.
+    /// `name` is `namespace/Kind/name`, and must be unique within a table.
     pub fn new(name: &str, routes: &Routes) -> Self {
-        let (name, created) = (Arc::from(name), Arc::from(routes.created.as_str()));
+        let mut parts = name.splitn(3, '/');
+        let mut part = || parts.next().unwrap_or_default().to_owned();
+        let source = Arc::new(Source { namespace: part(), kind: part(), name: part() });
         let policy = routes.annotated.as_ref().map(|annotated| Arc::new(annotated.policy.clone()));
-        let rules = routes
-            .effective_rules()
-            .iter()
-            .enumerate()
-            .map(|(idx, rule)| Self::candidates(&name, &created, idx, rule, policy.as_ref()))
-            .collect();
-        Self { policy, rules }
-    }
-
-    fn candidates(
-        name: &Arc<str>,
-        created: &Arc<str>,
-        rule_idx: usize,
-        rule: &Rule,
-        policy: Option<&Arc<Policy>>,
-    ) -> Vec<Candidate> {
-        let shared = Arc::new(rule.clone());
-        let indexes: Vec<Option<usize>> = match rule.matches.len() {
-            0 => vec![None],
-            n_matches => (0..n_matches).map(Some).collect(),
-        };
-        let candidates = indexes.into_iter().map(|match_idx| {
-            let condition = match_idx.map(|idx| &rule.matches[idx]);
-            let rank = Rank {
-                is_default: rule.is_default,
-                path: Reverse(condition.map_or((false, 0), |it| match &it.path {
-                    PathMatch::Exact(path) => (true, path.len()),
-                    // The root ranks like the empty `Prefix`, which matches the same paths.
-                    other if other.text() == "/" => (false, 0),
-                    other => (false, other.text().len()),
-                })),
-                method: Reverse(condition.is_some_and(|it| it.method.is_some())),
-                n_headers: Reverse(condition.map_or(0, |it| it.headers.len())),
-                n_query: Reverse(condition.map_or(0, |it| it.query.len())),
-                created: Arc::clone(created),
-                name: Arc::clone(name),
-                order: (rule_idx, match_idx.unwrap_or(0)),
-            };
-            Candidate {
-                rule: Arc::clone(&shared),
-                match_idx,
-                pattern: condition.map(|it| Arc::new(Pattern::new(&it.path))),
-                policy: policy.cloned(),
-                rank: Arc::new(rank),
-            }
-        });
-        candidates.collect()
+        let has_reservations = !routes.reserved_hosts.is_empty();
+        Self {
+            rules: candidate::compile(name, routes, &source, policy.as_ref()),
+            source,
+            policy,
+            listeners: routes.listeners.clone(),
+            addresses: routes.addresses.clone(),
+            ca_bundle: routes
+                .ca_bundle
+                .as_ref()
+                .map(|it| (it.name.clone(), it.pem.as_str().into())),
+            reserved_hosts: has_reservations
+                .then(|| Arc::new(ReservedHosts::new(&routes.reserved_hosts))),
+        }
     }
 }
 
@@ -145,198 +130,161 @@ impl Table {
         Self::from_compiled(&all.into_iter().map(compile).collect::<Vec<_>>())
     }
 
+    /// The control plane sends no listeners with conflicting protocols, but the objects of one
+    /// change may arrive one after the other. Until all have, a Gateway's listener decides, and
+    /// rules for another protocol are left out.
     pub fn from_compiled<'a>(all: impl IntoIterator<Item = &'a CompiledRoutes>) -> Self {
-        let mut table = Self::default();
-        for CompiledRoutes { policy, rules } in all {
-            table.has_policies |= policy.is_some();
-            table.has_restrictions |= policy.as_ref().is_some_and(|it| it.is_restrictive());
-            for candidates in rules {
-                table.add(candidates);
-            }
+        let all: Vec<&CompiledRoutes> = all.into_iter().collect();
+        let reserved_hosts = all.iter().find_map(|routes| routes.reserved_hosts.clone());
+        let mut table = Self { reserved_hosts, ..Self::default() };
+        for routes in &all {
+            table.add_settings(routes);
         }
-        for listeners in [&mut table.plain, &mut table.secure] {
-            for candidates in listeners.values_mut().flat_map(HostMap::values_mut) {
+        for candidates in all.iter().flat_map(|routes| &routes.rules) {
+            table.add_rule(candidates);
+        }
+        if !all.is_empty() {
+            // These ports are open even without rules, and answer with 404.
+            table.port_mut(None, HTTP_PORT, PortProtocol::Http);
+            table.port_mut(None, HTTPS_PORT, PortProtocol::Tls);
+        }
+        let addresses = table.own.values_mut().chain([&mut table.shared]);
+        for port in addresses.flat_map(|ports| ports.values_mut()) {
+            let rules = port.listeners.values_mut().map(|listener| &mut listener.rules);
+            for candidates in rules.chain([&mut port.responses]).flat_map(HostMap::values_mut) {
                 candidates.sort_by(|one, two| one.rank.cmp(&two.rank));
             }
         }
         table
     }
 
+    /// Adds everything of an object but its rules.
+    fn add_settings(&mut self, routes: &CompiledRoutes) {
+        self.has_policies |= routes.policy.is_some();
+        self.has_restrictions |= routes.policy.as_ref().is_some_and(|it| it.is_restrictive());
+        self.ca_bundles.extend(routes.ca_bundle.clone());
+        for address in &routes.addresses {
+            self.own.entry(*address).or_default();
+        }
+        for declared in &routes.listeners {
+            for address in declared.listener.addresses() {
+                if let Some(entry) = self.listener_mut(address, &declared.listener, &routes.source)
+                {
+                    entry.is_declared = true;
+                    entry.client_validation = declared.client_validation.clone().map(Arc::new);
+                    let with_source = |name: &String| (name.clone(), Arc::clone(&routes.source));
+                    entry.certificates.extend(declared.certificates.iter().map(with_source));
+                }
+            }
+        }
+    }
+
     /// Adds the candidates of one rule.
-    fn add(&mut self, candidates: &[Candidate]) {
-        for (listener, host) in candidates[0].rule.listeners_and_hosts() {
-            let port = if listener.secure { &mut self.secure } else { &mut self.plain };
-            let by_host = port.entry(&listener.host, HostMap::default);
-            by_host.entry(host, Vec::new).extend_from_slice(candidates);
+    fn add_rule(&mut self, candidates: &[Arc<Candidate>]) {
+        let (rule, source) = (&candidates[0].rule, &candidates[0].source);
+        for (listener, host) in rule.listeners_and_hosts() {
+            for address in listener.addresses() {
+                let list = if rule.response.is_some() {
+                    let host = if *host == Host::Any { &listener.host } else { host };
+                    let protocol = listener.protocol().port_protocol();
+                    let port = self.port_mut(address, listener.port(), protocol);
+                    port.map(|port| port.responses.entry(host, Vec::new))
+                } else {
+                    let entry = self.listener_mut(address, listener, source);
+                    entry.map(|entry| entry.rules.entry(host, Vec::new))
+                };
+                if let Some(list) = list {
+                    list.extend_from_slice(candidates);
+                }
+            }
         }
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.plain.is_empty() && self.secure.is_empty()
+    /// Finds or adds a port. `None` if it has another protocol.
+    fn port_mut(
+        &mut self,
+        address: Option<IpAddr>,
+        number: u16,
+        protocol: PortProtocol,
+    ) -> Option<&mut PortTable> {
+        let ports = match address {
+            Some(address) => self.own.entry(address).or_default(),
+            None => &mut self.shared,
+        };
+        let port = ports.entry((number, protocol.transport())).or_insert_with(|| PortTable {
+            protocol,
+            listeners: HostMap::default(),
+            responses: HostMap::default(),
+        });
+        (port.protocol == protocol).then_some(port)
     }
 
-    /// Finds the rule for a request. `host` must be in lower case and have no port. `secure`
-    /// selects port 443 instead of 80.
-    pub fn find(&self, secure: bool, host: &str, request: &Parts) -> Option<MatchedRule> {
-        let port = if secure { &self.secure } else { &self.plain };
-        let sent = request.uri.path();
-        let normalized = if self.has_policies { path::normalize(sent) } else { Vec::new() };
-        let found = candidates(port, host).find(|candidate| {
-            let is_path_match = if candidate.policy.is_some() {
-                candidate.matches_decoded(&normalized, Case::Sensitive)
-            } else {
-                candidate.path().is_none_or(|it| matches_raw_path(it, sent))
-            };
-            is_path_match && candidate.matches_conditions(request)
-        })?;
-        let guards =
-            if self.has_restrictions { guards(port, host, request, found) } else { Vec::new() };
-        Some(MatchedRule {
-            rule: Arc::clone(&found.rule),
-            prefix_bytes: found.path().map_or(0, |path| path.text().len()),
-            policy: found.policy.clone(),
-            guards,
-            captures: found.captures(&normalized),
-            is_acme_challenge: found.is_acme_challenge(),
-            is_root: normalized == b"/",
-        })
-    }
-}
-
-/// The candidates for a host in the order of their precedence: those of its listener, then the
-/// default backends for all hosts.
-fn candidates<'a>(port: &'a Listeners, host: &'a str) -> impl Iterator<Item = &'a Candidate> {
-    let for_host = move |hosts: &'a HostMap<Vec<Candidate>>| hosts.find(host).flatten();
-    let defaults = port.find("").flat_map(for_host);
-    let own = port.find(host).take(1).flat_map(for_host);
-    own.chain(defaults.filter(|candidate| candidate.rule.is_default))
-}
-
-/// The restrictive policies that `found` would let a request evade. With an open `/` and a
-/// protected `/admin` in front of one application, `/Admin` and `/admin;x` match the rule for `/`,
-/// although many servers treat them as `/admin`.
-fn guards(port: &Listeners, host: &str, request: &Parts, found: &Candidate) -> Vec<Arc<Policy>> {
-    let mut guards: Vec<Arc<Policy>> = Vec::new();
-    if !candidates(port, host).any(|it| it.restrictive_policy().is_some()) {
-        return guards;
-    }
-    let interpretations = path::interpretations(request.uri.path());
-    let lookups = interpretations
-        .iter()
-        .flat_map(|path| [(path, Case::Sensitive), (path, Case::Insensitive)]);
-    let by_path = lookups
-        .filter_map(|(path, case)| {
-            candidates(port, host)
-                .find(|it| it.matches_decoded(path, case) && it.matches_conditions(request))
-        })
-        .filter(|it| !it.is_acme_challenge() && !it.differs_in_case_from(found));
-    let by_host = candidates(port, host).filter(|it| {
-        let closes_host = it.policy.as_ref().is_some_and(|it| it.closes_hosts);
-        closes_host && !it.rule.is_default && found.policy.is_some()
-    });
-    let enforced = found.policy.as_ref().filter(|_| !found.is_acme_challenge());
-    for policy in by_path.chain(by_host).filter_map(Candidate::restrictive_policy) {
-        if !guards.iter().chain(enforced).any(|it| Arc::ptr_eq(it, policy)) {
-            guards.push(Arc::clone(policy));
-        }
-    }
-    guards
-}
-
-impl Candidate {
-    fn condition(&self) -> Option<&Match> {
-        self.match_idx.map(|idx| &self.rule.matches[idx])
-    }
-
-    fn path(&self) -> Option<&PathMatch> {
-        self.condition().map(|condition| &condition.path)
-    }
-
-    fn matches_decoded(&self, path: &[u8], case: Case) -> bool {
-        self.pattern.as_ref().is_none_or(|pattern| pattern.matches(path, case))
-    }
-
-    fn matches_conditions(&self, request: &Parts) -> bool {
-        self.condition().is_none_or(|expected| conditions_match(expected, request))
-    }
-
-    fn restrictive_policy(&self) -> Option<&Arc<Policy>> {
-        self.policy.as_ref().filter(|it| it.is_restrictive())
-    }
-
-    fn is_acme_challenge(&self) -> bool {
-        self.path().is_some_and(|path| {
-            !matches!(path, PathMatch::Regex(_)) && is_acme_challenge(path.text())
-        })
-    }
-
-    /// Whether the two paths differ in case alone, which shows that their application tells them
-    /// apart.
-    fn differs_in_case_from(&self, other: &Self) -> bool {
-        self.path().zip(other.path()).is_some_and(|(one, two)| {
-            one.text() != two.text() && one.text().eq_ignore_ascii_case(two.text())
-        })
-    }
-
-    fn captures(&self, path: &[u8]) -> Option<Vec<Vec<u8>>> {
-        let (policy, text) = (self.policy.as_ref()?, self.path()?.text());
-        let target = policy.rewrite_target.as_deref();
-        if policy.redirect.is_none() && target.is_none_or(|target| target == text) {
+    /// Finds or adds a listener for an object. `None` if it or its port has another protocol.
+    fn listener_mut(
+        &mut self,
+        address: Option<IpAddr>,
+        listener: &Listener,
+        user: &Source,
+    ) -> Option<&mut ListenerTable> {
+        let (protocol, has_reservations) = (listener.protocol(), self.reserved_hosts.is_some());
+        let port = self.port_mut(address, listener.port(), protocol.port_protocol())?;
+        let entry = port.listeners.entry(&listener.host, || ListenerTable {
+            protocol,
+            rules: HostMap::default(),
+            is_declared: false,
+            certificates: Vec::new(),
+            client_validation: None,
+            namespaces: BTreeSet::new(),
+        });
+        if entry.protocol != protocol {
             return None;
         }
-        self.pattern.as_ref()?.captures(path)
-    }
-}
-
-/// Whether a path matches as the client sent it, without normalization.
-fn matches_raw_path(expected: &PathMatch, path: &str) -> bool {
-    match expected {
-        PathMatch::Exact(exact) => exact == path,
-        PathMatch::Prefix(prefix) => {
-            let rest = path.strip_prefix(prefix.as_str());
-            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        if has_reservations && !entry.namespaces.contains(&user.namespace) {
+            entry.namespaces.insert(user.namespace.clone());
         }
-        PathMatch::StartsWith(_) | PathMatch::Regex(_) => false,
+        Some(entry)
+    }
+
+    /// Whether the table was built from no objects.
+    pub fn is_empty(&self) -> bool {
+        self.shared.is_empty()
+    }
+
+    /// The ports at which the proxy must listen, in order.
+    pub fn open_ports(&self) -> Vec<OpenPort> {
+        let own = self.own.iter().map(|(address, ports)| (Some(*address), ports));
+        let by_address = std::iter::once((None, &self.shared)).chain(own);
+        let open = by_address.flat_map(|(address, ports)| {
+            ports.iter().map(move |(&(number, _), port)| OpenPort {
+                address,
+                number,
+                protocol: port.protocol,
+            })
+        });
+        open.collect()
+    }
+
+    /// The routes for a connection or a datagram that has arrived at a local address. `number` is
+    /// the port as objects name it, even if the node has bound another one. `None` if nothing is
+    /// served there.
+    pub fn port(&self, local: IpAddr, number: u16, transport: Transport) -> Option<PortRoutes<'_>> {
+        let own = self.own.get(&local.to_canonical());
+        let port = own.unwrap_or(&self.shared).get(&(number, transport))?;
+        Some(PortRoutes { table: self, port, number, is_shared: own.is_none() })
+    }
+
+    /// Finds the rule for a request to port 80 of the shared addresses, or with `secure` to port
+    /// 443. `host` must be in lower case and have no port. Rules that need a client certificate are
+    /// not found.
+    pub fn find(&self, secure: bool, host: &str, request: &Parts) -> Option<MatchedRule> {
+        let number = if secure { HTTPS_PORT } else { HTTP_PORT };
+        let port = self.shared.get(&(number, Transport::Tcp))?;
+        let routes = PortRoutes { table: self, port, number, is_shared: true };
+        routes.find(host, request, Handshake::default()).ok()
+    }
+
+    /// The certificates of a `CaBundle` in PEM format.
+    pub fn ca_bundle(&self, name: &str) -> Option<&Arc<str>> {
+        self.ca_bundles.get(name)
     }
 }
-
-/// Whether a request has the expected method, headers and query.
-fn conditions_match(expected: &Match, request: &Parts) -> bool {
-    expected.method.as_deref().is_none_or(|method| method == request.method.as_str())
-        && expected.headers.iter().all(|header| header_matches(request, header))
-        && expected.query.iter().all(|expected| query_matches(request, expected))
-}
-
-fn header_matches(request: &Parts, expected: &Header) -> bool {
-    let mut values = request.headers.get_all(&expected.name).iter();
-    // Repeated headers are compared as one comma-separated list.
-    match (values.next(), values.next()) {
-        (Some(value), None) => value.as_bytes() == expected.value.as_bytes(),
-        (Some(_), Some(_)) => {
-            let all: Vec<&[u8]> = request
-                .headers
-                .get_all(&expected.name)
-                .iter()
-                .map(|value| value.as_bytes())
-                .collect();
-            all.join(&b","[..]) == expected.value.as_bytes()
-        }
-        _ => false,
-    }
-}
-
-/// Only the first parameter with the name counts, as the Gateway API recommends.
-fn query_matches(request: &Parts, expected: &Header) -> bool {
-    let query = request.uri.query().unwrap_or_default();
-    let pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-    let mut named = pairs.filter(|(name, _)| url_decode(name) == expected.name.as_bytes());
-    named.next().is_some_and(|(_, value)| url_decode(value) == expected.value.as_bytes())
-}
-
-/// Decodes percent-encoding and plus signs.
-fn url_decode(text: &str) -> Vec<u8> {
-    percent_decode_str(&text.replace('+', " ")).collect()
-}
-
-#[cfg(test)]
-mod tests;

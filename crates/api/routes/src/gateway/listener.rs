@@ -1,153 +1,157 @@
-//! Listeners: which ones are served, with which certificates, and which routes may attach to them.
+//! Evaluates one listener by itself: its protocol, certificates and kinds of routes.
 
-use super::types::{Gateway, GatewayListener, ObjectRef};
-use super::{ConditionReason, GROUP, ObjectResolver, is_reference_allowed};
-use crate::{Host, Listener, Routes};
+use super::references::Referrer;
+use super::types::{FrontendValidation, Gateway, GatewayListener, ObjectRef};
+use super::{ConditionReason, GROUP, ObjectName, ObjectResolver, ParentKey, RouteKind};
+use crate::{ClientValidation, Host, Listener, ListenerProtocol};
 
-/// The result of evaluating one listener of a Gateway.
-#[derive(Debug, Clone)]
-pub struct ListenerState<'a> {
-    pub spec: &'a GatewayListener,
-    /// Set if the listener's protocol or port is not supported.
+/// The reason for a listener or a route that names only hosts that are reserved for others.
+pub(super) const HOSTNAME_RESERVED: &str = "HostnameReserved";
+
+/// The result of evaluating one listener of a Gateway or a ListenerSet.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ListenerState {
+    pub spec: GatewayListener,
+    /// `None` if the protocol is not supported.
+    pub protocol: Option<ListenerProtocol>,
+    /// Set if the listener's protocol, port, hostname or validation of clients is unusable.
     pub rejection: Option<ConditionReason>,
-    /// Set if the listener has an invalid certificate reference or route kind.
+    /// Set if traffic could not be told from that of another listener.
+    pub conflict: Option<ConditionReason>,
+    /// Set if the listener has an invalid reference or route kind.
     pub unresolved_refs: Option<ConditionReason>,
-    pub allows_http_routes: bool,
-    /// The namespace and name of each Secret that the listener refers to and may use.
-    pub secrets: Vec<(String, String)>,
+    /// The kinds of routes that may attach.
+    pub kinds: Vec<RouteKind>,
+    /// The Secrets that the listener refers to and may use.
+    pub secrets: Vec<ObjectName>,
     /// Whether any of `secrets` contains a certificate.
     pub has_certificate: bool,
+    pub client_validation: Option<ClientValidation>,
+    /// The listener in the proxies' tables. It is set if the listener is accepted and its Gateway
+    /// is served, even without a certificate, so that no other listener gets its requests.
+    pub active: Option<Listener>,
 }
 
-impl ListenerState<'_> {
-    /// Whether the listener accepts requests. An HTTPS listener needs a certificate.
-    pub fn is_served(&self) -> bool {
-        self.rejection.is_none() && (self.spec.protocol != "HTTPS" || self.has_certificate)
-    }
-
-    /// The listener as the proxies' routing table represents it.
-    pub fn proxy_listener(&self) -> Listener {
-        Listener { secure: self.spec.protocol == "HTTPS", host: self.host() }
+impl ListenerState {
+    /// Evaluates a listener of `owner`, which is `gateway` or one of its ListenerSets.
+    pub(super) fn new(
+        spec: &GatewayListener,
+        owner: &ParentKey,
+        gateway: &Gateway,
+        resolver: &dyn ObjectResolver,
+    ) -> Self {
+        let validation = gateway.spec.tls.frontend.validation(spec.port);
+        let mut state = Self {
+            spec: spec.clone(),
+            protocol: protocol(spec, validation.is_some()),
+            rejection: None,
+            conflict: None,
+            unresolved_refs: None,
+            kinds: Vec::new(),
+            secrets: Vec::new(),
+            has_certificate: false,
+            client_validation: None,
+            active: None,
+        };
+        let Some(protocol) = state.protocol else {
+            let name = &spec.protocol;
+            let message =
+                format!("unsupported protocol {name}: expected HTTP, HTTPS, TLS, TCP or UDP");
+            state.rejection = Some(ConditionReason::new("UnsupportedProtocol", message));
+            return state;
+        };
+        let namespace = owner.name.namespace.as_str();
+        state.resolve_kinds(protocol);
+        if let Some(validation) = validation.filter(|_| protocol == ListenerProtocol::MutualHttps) {
+            let namespace = gateway.metadata.namespace.as_deref().unwrap_or_default();
+            state.resolve_validation(validation, Referrer { kind: "Gateway", namespace, resolver });
+        }
+        if protocol.terminates_tls() {
+            state.resolve_certificates(Referrer { kind: owner.kind.name(), namespace, resolver });
+        }
+        if !resolver.reserved_hosts().allows(&state.host(), namespace) {
+            let message = format!("{} is reserved for other namespaces", spec.hostname);
+            state.rejection = Some(ConditionReason::new(HOSTNAME_RESERVED, message));
+        }
+        state
     }
 
     pub fn host(&self) -> Host {
-        Host::from_gateway(self.spec.hostname.as_deref().unwrap_or_default())
+        Host::from_gateway(&self.spec.hostname)
     }
-}
 
-/// Evaluates the listeners of a Gateway.
-pub fn listeners<'a>(
-    gateway: &'a Gateway,
-    resolver: &dyn ObjectResolver,
-) -> Vec<ListenerState<'a>> {
-    let namespace = gateway.metadata.namespace.as_deref().unwrap_or_default();
-    gateway
-        .spec
-        .listeners
-        .iter()
-        .map(|spec| {
-            let mut state = listener(spec, namespace, resolver);
-            state.rejection =
-                state.rejection.take().or_else(|| check_client_validation(gateway, spec));
-            state
-        })
-        .collect()
-}
+    /// The reason why the listener is not accepted, if it is not.
+    pub fn refusal(&self) -> Option<&ConditionReason> {
+        self.rejection.as_ref().or(self.conflict.as_ref())
+    }
 
-fn listener<'a>(
-    spec: &'a GatewayListener,
-    namespace: &str,
-    resolver: &dyn ObjectResolver,
-) -> ListenerState<'a> {
-    let mut unresolved = None;
-    let mut secrets = Vec::new();
-    let mut has_certificate = false;
-    for reference in spec.tls.iter().flat_map(|tls| &tls.certificate_refs) {
-        match secret(reference, namespace, resolver) {
-            Ok((namespace, name)) => {
-                if resolver.has_certificate(&namespace, &name) {
-                    has_certificate = true;
-                } else {
-                    let message = format!(
-                        "Secret {namespace}/{name} does not contain a certificate and its key"
-                    );
-                    unresolved = Some(ConditionReason::new("InvalidCertificateRef", message));
-                }
-                secrets.push((namespace, name));
-            }
-            Err(reason) => unresolved = Some(reason),
+    /// Whether the listener is accepted, and has a certificate if it needs one.
+    pub fn is_valid(&self) -> bool {
+        let needs_certificate = self.protocol.is_some_and(ListenerProtocol::terminates_tls);
+        self.refusal().is_none() && (self.has_certificate || !needs_certificate)
+    }
+
+    /// Records a problem with a reference, unless there is one already.
+    fn report(&mut self, unresolved: Option<ConditionReason>) {
+        self.unresolved_refs = self.unresolved_refs.take().or(unresolved);
+    }
+
+    fn resolve_kinds(&mut self, protocol: ListenerProtocol) {
+        let (supported, named) =
+            (RouteKind::for_protocol(protocol), &self.spec.allowed_routes.kinds);
+        let names = |reference: &ObjectRef, kind: &RouteKind| {
+            reference.kind == kind.name() && matches!(reference.group.as_str(), "" | GROUP)
+        };
+        self.kinds = supported
+            .iter()
+            .copied()
+            .filter(|kind| named.is_empty() || named.iter().any(|it| names(it, kind)))
+            .collect();
+        let other = named.iter().find(|it| !supported.iter().any(|kind| names(it, kind)));
+        let unresolved = other.map(|other| {
+            let (kind, protocol) = (&other.kind, &self.spec.protocol);
+            let message = format!("routes of kind {kind} cannot use the protocol {protocol}");
+            ConditionReason::new("InvalidRouteKinds", message)
+        });
+        self.report(unresolved);
+    }
+
+    fn resolve_validation(&mut self, validation: &FrontendValidation, gateway: Referrer<'_>) {
+        let (ca_bundles, unresolved) =
+            gateway.ca_bundles(&validation.ca_certificate_refs, "InvalidCACertificateKind");
+        if ca_bundles.is_empty() {
+            let message =
+                "spec.tls.frontend of the Gateway has no valid CA certificate for its port";
+            self.rejection = Some(ConditionReason::new("NoValidCACertificate", message));
         }
+        let allows_insecure_fallback = validation.allows_insecure_fallback();
+        self.client_validation = Some(ClientValidation { ca_bundles, allows_insecure_fallback });
+        self.report(unresolved);
     }
-    let kinds =
-        spec.allowed_routes.as_ref().map(|allowed| allowed.kinds.as_slice()).unwrap_or_default();
-    let is_http = |kind: &ObjectRef| {
-        kind.kind == "HTTPRoute" && (kind.group.is_empty() || kind.group == GROUP)
-    };
-    if let Some(other) = kinds.iter().find(|kind| !is_http(kind)) {
-        let message = format!("routes of kind {} are not supported", other.kind);
-        unresolved = Some(ConditionReason::new("InvalidRouteKinds", message));
-    }
-    ListenerState {
-        spec,
-        rejection: check_supported(spec),
-        unresolved_refs: unresolved,
-        allows_http_routes: kinds.is_empty() || kinds.iter().any(is_http),
-        secrets,
-        has_certificate,
-    }
-}
 
-/// The proxies have only two ports, which listeners address as 80 and 443 even if a node binds
-/// other numbers.
-fn check_supported(spec: &GatewayListener) -> Option<ConditionReason> {
-    match (spec.protocol.as_str(), spec.port) {
-        ("HTTP", 80) | ("HTTPS", 443) => None,
-        ("HTTP" | "HTTPS", _) => {
-            let message = "unsupported port: expected 80 for HTTP or 443 for HTTPS";
-            Some(ConditionReason::new("PortUnavailable", message))
+    fn resolve_certificates(&mut self, owner: Referrer<'_>) {
+        const INVALID: &str = "InvalidCertificateRef";
+        let mut unresolved = None;
+        for reference in &self.spec.tls.certificate_refs {
+            let secret = owner.secret(reference, INVALID);
+            self.secrets.extend(secret.as_ref().ok().cloned());
+            let checked = secret.and_then(|secret| owner.check_certificate(&secret, INVALID));
+            self.has_certificate |= checked.is_ok();
+            unresolved = unresolved.or(checked.err());
         }
-        (other, _) => {
-            let message = format!("unsupported protocol {other}: expected HTTP or HTTPS");
-            Some(ConditionReason::new("UnsupportedProtocol", message))
-        }
+        self.report(unresolved);
     }
 }
 
-/// Rejects a listener whose clients must present certificates, because the proxies do not check
-/// them and would admit everyone.
-fn check_client_validation(gateway: &Gateway, spec: &GatewayListener) -> Option<ConditionReason> {
-    let frontend = &gateway.spec.tls["frontend"];
-    let mut per_port = frontend["perPort"].as_array().into_iter().flatten();
-    let for_port = per_port.find(|entry| entry["port"] == spec.port);
-    let settings = for_port.map_or(&frontend["default"], |entry| &entry["tls"]);
-    let is_required = spec.protocol == "HTTPS" && !settings["validation"].is_null();
-    let message = "the validation of client certificates (spec.tls.frontend) is not supported";
-    is_required.then(|| ConditionReason::new("UnsupportedValue", message))
-}
-
-/// Resolves a certificate reference to a Secret's namespace and name, without checking that the
-/// Secret exists.
-fn secret(
-    reference: &ObjectRef,
-    own_namespace: &str,
-    resolver: &dyn ObjectResolver,
-) -> Result<(String, String), ConditionReason> {
-    let namespace = reference.namespace.as_deref().unwrap_or(own_namespace);
-    let name = reference.name.as_str();
-    let is_secret = reference.group.is_empty() && matches!(reference.kind.as_str(), "" | "Secret");
-    if !is_secret {
-        let message = format!("{} {name} is not a Secret", reference.kind);
-        return Err(ConditionReason::new("InvalidCertificateRef", message));
-    }
-    if !is_reference_allowed(resolver, ("Gateway", own_namespace), ("", "Secret", namespace, name))
-    {
-        let message = format!("no ReferenceGrant allows Secret {namespace}/{name}");
-        return Err(ConditionReason::new("RefNotPermitted", message));
-    }
-    Ok((namespace.to_owned(), name.to_owned()))
-}
-
-/// An empty set of routes, which makes nodes open their ports for a Gateway that has no HTTPRoutes.
-pub fn routes_of_gateway(gateway: &Gateway) -> Routes {
-    Routes { created: crate::rule::created(&gateway.metadata), ..Routes::default() }
+fn protocol(spec: &GatewayListener, validates_clients: bool) -> Option<ListenerProtocol> {
+    Some(match (spec.protocol.as_str(), spec.tls.mode.as_deref()) {
+        ("HTTP", _) => ListenerProtocol::Http,
+        ("HTTPS", _) if validates_clients => ListenerProtocol::MutualHttps,
+        ("HTTPS", _) => ListenerProtocol::Https,
+        ("TLS", Some("Passthrough")) => ListenerProtocol::TlsPassthrough,
+        ("TLS", _) => ListenerProtocol::TlsTerminate,
+        ("TCP", _) => ListenerProtocol::Tcp,
+        ("UDP", _) => ListenerProtocol::Udp,
+        _ => return None,
+    })
 }

@@ -1,83 +1,175 @@
-//! Collects the problems of Gateways and HTTPRoutes: rejected listeners and routes, invalid
+//! Collects the problems of the Gateway API's objects: rejected listeners and routes, invalid
 //! references and unsupported settings. Most are also in the objects' statuses, but few users look
 //! there.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
-use super::{Gateway, HttpRoute, ObjectResolver, evaluate, listeners};
-use crate::{Problem, ProblemKind};
+use super::attachment::{Applicant, Attachment};
+use super::backend::BACKEND_NOT_FOUND;
+use super::listener::HOSTNAME_RESERVED;
+use super::policy::TARGET_NOT_FOUND;
+use super::types::{BackendTlsPolicy, Gateway, RouteRule};
+use super::{
+    ConditionReason, GatewayAddresses, ListenerState, ObjectName, ObjectResolver, Parent,
+    ParentKind,
+};
+use crate::{Host, ListenerProtocol, Problem, ProblemKind};
 
-/// The problems of a Gateway whose class Kontiki implements.
-pub fn gateway_problems(gateway: &Gateway, resolver: &dyn ObjectResolver) -> Vec<Problem> {
-    let mut problems = Vec::new();
-    for listener in listeners(gateway, resolver) {
-        let name = &listener.spec.name;
-        if let Some(rejection) = &listener.rejection {
-            let message = format!("listener {name} is not served: {}", rejection.message);
-            problems.push(Problem::new(ProblemKind::NotServed, message));
+impl Parent {
+    /// The problems of a Gateway or a ListenerSet.
+    pub fn problems(&self) -> Vec<Problem> {
+        let kind = self.key.kind.name();
+        let unserved = match (&self.rejection, &self.addresses) {
+            (Some(rejection), _) => Some((ProblemKind::NotServed, &rejection.message)),
+            (_, GatewayAddresses::NotUsable(cause)) => Some((ProblemKind::NotServed, cause)),
+            (_, GatewayAddresses::NotAssigned(cause)) => Some((ProblemKind::NoAddress, cause)),
+            _ => None,
+        };
+        let mut problems = Vec::from_iter(unserved.map(|(severity, cause)| {
+            Problem::new(severity, format!("this {kind} is not served: {cause}"))
+        }));
+        for listener in &self.listeners {
+            let name = &listener.spec.name;
+            if let Some(refusal) = listener.refusal() {
+                let message = format!("listener {name} is not served: {}", refusal.message);
+                problems.push(Problem::new(refusal_kind(refusal), message));
+            }
+            if let Some(unresolved) = &listener.unresolved_refs {
+                let message = format!("listener {name}: {}", unresolved.message);
+                problems.push(Problem::new(ProblemKind::InvalidReference, message));
+            }
         }
-        if let Some(unresolved) = &listener.unresolved_refs {
-            let message = format!("listener {name}: {}", unresolved.message);
+        if let (ParentKind::Gateway, Some(Err(invalid))) = (self.key.kind, &self.client_certificate)
+        {
+            let message = format!("backends get no client certificate: {}", invalid.message);
             problems.push(Problem::new(ProblemKind::InvalidReference, message));
         }
-        if let Some(tls) = &listener.spec.tls {
-            let field = format!("tls.options of listener {name}");
-            problems.extend(unsupported(&field, &tls.options));
+        problems.extend(self.other_problems.iter().cloned());
+        problems
+    }
+}
+
+fn refusal_kind(refusal: &ConditionReason) -> ProblemKind {
+    match refusal.reason {
+        HOSTNAME_RESERVED => ProblemKind::HostReserved,
+        TARGET_NOT_FOUND => ProblemKind::Missing,
+        _ => ProblemKind::NotServed,
+    }
+}
+
+pub(super) fn ignored_infrastructure(gateway: &Gateway) -> Vec<Problem> {
+    let infrastructure = &gateway.spec.infrastructure;
+    let labels = unsupported("spec.infrastructure.labels", &infrastructure.labels);
+    let annotations = unsupported("spec.infrastructure.annotations", &infrastructure.annotations);
+    labels.into_iter().chain(annotations).collect()
+}
+
+/// The settings of an object's listeners that have no effect, or only for some hosts.
+pub(super) fn of_listener_settings(
+    parent: &Parent,
+    gateway: &Gateway,
+    resolver: &dyn ObjectResolver,
+) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for ListenerState { spec, .. } in &parent.listeners {
+        let name = &spec.name;
+        problems.extend(unsupported(&format!("tls.options of listener {name}"), &spec.tls.options));
+        if spec.protocol == "TLS" && gateway.spec.tls.frontend.validation(spec.port).is_some() {
+            problems.push(Problem::ignored(format!(
+                "listener {name} does not validate client certificates: spec.tls.frontend only applies to HTTPS"
+            )));
         }
     }
-    let spec = &gateway.spec;
-    let listener_sets = &spec.allowed_listeners["namespaces"]["from"];
-    if listener_sets != "None" {
-        problems.extend(unsupported("spec.allowedListeners", listener_sets));
-    }
-    problems.extend(unsupported("spec.addresses", &spec.addresses));
-    problems.extend(unsupported("spec.infrastructure", &spec.infrastructure));
-    problems.extend(unsupported("spec.tls.backend", &spec.tls["backend"]));
+    let with_certificates: BTreeSet<Host> = parent
+        .listeners
+        .iter()
+        .filter(|it| it.rejection.is_none())
+        .filter(|it| it.protocol.is_some_and(ListenerProtocol::terminates_tls))
+        .map(ListenerState::host)
+        .collect();
+    let namespace = &parent.key.name.namespace;
+    problems.extend(resolver.reserved_hosts().problems(&with_certificates, namespace));
     problems
 }
 
-/// The problems of an HTTPRoute with the Gateways that Kontiki implements.
-pub fn route_problems(route: &HttpRoute, resolver: &dyn ObjectResolver) -> Vec<Problem> {
-    let evaluated = evaluate(route, resolver);
-    if let Some(cause) = evaluated.excess {
-        let message = format!("this route is too large to be served: {cause}");
-        return vec![Problem::new(ProblemKind::TooLarge, message)];
-    }
-    let parents = evaluated.parents;
-    let Some(first) = parents.first() else {
-        return Vec::new();
-    };
-    let mut problems = Vec::new();
-    for parent in &parents {
-        let cause = match &parent.accepted {
-            Ok(listeners) if listeners.is_empty() => "none of its matching listeners is supported",
-            Ok(_) => continue,
-            Err(rejection) => rejection.message.as_str(),
-        };
-        let gateway = &parent.parent_ref.name;
-        let message = format!("Gateway {gateway} does not serve this route: {cause}");
-        problems.push(Problem::new(ProblemKind::NotServed, message));
-    }
-    if let Some(unresolved) = &first.unresolved_refs {
+pub(super) fn shared_listener(other: &ObjectName, port: u16) -> Problem {
+    let message = format!(
+        "Gateway {other} has the same addresses and an overlapping listener on port {port}, so its routes answer here too; to separate them, give them different hostnames or ports, or addresses of their own with the setting address-pool"
+    );
+    Problem::new(ProblemKind::SharedListener, message)
+}
+
+pub(super) fn too_large(cause: &str) -> Problem {
+    Problem::new(ProblemKind::TooLarge, format!("this route is too large to be served: {cause}"))
+}
+
+/// The problems of a route with the parents of the built-in controller.
+pub(super) fn of_route(
+    applicant: &Applicant<'_>,
+    attachments: &[Attachment<'_>],
+    unresolved_refs: Option<&ConditionReason>,
+) -> Vec<Problem> {
+    let mut problems: Vec<Problem> = attachments.iter().filter_map(of_attachment).collect();
+    if let Some(unresolved) = unresolved_refs {
         let kind = match unresolved.reason {
-            "BackendNotFound" => ProblemKind::Missing,
+            BACKEND_NOT_FOUND => ProblemKind::Missing,
             _ => ProblemKind::InvalidReference,
         };
         problems.push(Problem::new(kind, &unresolved.message));
     }
-    for (idx, rule) in route.spec.rules.iter().enumerate() {
-        let field = |name: &str| format!("spec.rules[{idx}].{name}");
-        problems.extend(unsupported(&field("retry"), &rule.retry));
-        problems.extend(unsupported(&field("sessionPersistence"), &rule.session_persistence));
-        let mut filters = rule.backend_refs.iter().flat_map(|it| &it.filters);
-        if filters.any(|filter| filter.request_redirect.is_some()) {
-            let field = field("backendRefs");
-            let message =
-                format!("the filter RequestRedirect in {field} is not supported and is ignored");
-            problems.push(Problem::ignored(message));
-        }
+    if applicant.kind.has_hosts() && attachments.iter().any(Attachment::is_served) {
+        let hosts: BTreeSet<Host> = if applicant.route.spec.hostnames.is_empty() {
+            let listeners = attachments.iter().flat_map(|it| it.listeners.iter().flatten());
+            listeners.map(|listener| listener.host()).collect()
+        } else {
+            applicant.hosts.iter().cloned().collect()
+        };
+        let reserved = applicant.resolver.reserved_hosts();
+        problems.extend(reserved.problems(&hosts, applicant.namespace));
+    }
+    problems.extend(applicant.route.spec.rules.iter().enumerate().flat_map(ignored_in_rule));
+    problems
+}
+
+fn of_attachment(attachment: &Attachment<'_>) -> Option<Problem> {
+    let (kind, cause) = match (&attachment.listeners, &attachment.parent.addresses) {
+        _ if attachment.is_served() => return None,
+        (Err(refusal), _) => (refusal_kind(refusal), refusal.message.as_str()),
+        (Ok(_), GatewayAddresses::NotAssigned(_)) => (ProblemKind::NoAddress, "it has no address"),
+        (Ok(_), _) => (ProblemKind::NotServed, "none of its matching listeners is served"),
+    };
+    let (parent, name) = (attachment.parent.key.kind.name(), &attachment.parent_ref.name);
+    Some(Problem::new(kind, format!("{parent} {name} does not serve this route: {cause}")))
+}
+
+fn ignored_in_rule((idx, rule): (usize, &RouteRule)) -> Vec<Problem> {
+    let field = |name: &str| format!("spec.rules[{idx}].{name}");
+    let mut problems = Vec::from_iter(unsupported(&field("retry"), &rule.retry));
+    problems.extend(unsupported(&field("sessionPersistence"), &rule.session_persistence));
+    let mut filters = rule.backend_refs.iter().flat_map(|it| &it.filters);
+    if filters.any(|filter| filter.common.request_redirect.is_some()) {
+        let field = field("backendRefs");
+        let message =
+            format!("the filter RequestRedirect in {field} is not supported and is ignored");
+        problems.push(Problem::ignored(message));
     }
     problems
+}
+
+pub(super) fn of_policy(
+    policy: &BackendTlsPolicy,
+    rejection: Option<&ConditionReason>,
+    unresolved_refs: Option<&ConditionReason>,
+) -> Vec<Problem> {
+    let rejected = rejection.map(|it| {
+        Problem::new(refusal_kind(it), format!("this policy is not accepted: {}", it.message))
+    });
+    let unresolved =
+        unresolved_refs.map(|it| Problem::new(ProblemKind::InvalidReference, &it.message));
+    let ignored = unsupported("spec.options", &policy.spec.options);
+    [rejected, unresolved, ignored].into_iter().flatten().collect()
 }
 
 fn unsupported(field: &str, value: &Value) -> Option<Problem> {

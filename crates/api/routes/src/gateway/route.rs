@@ -1,257 +1,197 @@
-//! HTTPRoutes: the listeners to which they attach, and their translation into rules.
+//! Evaluates a route of any kind: its status for each parent, and its rules for the proxies.
 
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::attachment::{Applicant, Attachment};
+use super::backend::{Backends, Origination, Target};
 use super::duration::parse_duration_ms;
-use super::listener::{ListenerState, listeners};
-use super::types::{
-    BackendRef, Condition, Gateway, HttpRoute, HttpRouteMatch, HttpRouteRule, ParentRef,
+use super::references::Referrer;
+use super::types::{ParentRef, Route, RouteFilter, RouteRule};
+use super::{
+    ConditionReason, Gateways, ListenerState, ObjectName, ObjectResolver, ParentKey, Policies,
+    RouteKind, matches, problems,
 };
-use super::{ConditionReason, ObjectResolver, is_reference_allowed};
-use crate::{Backend, Filter, Host, Listener, Match, PathMatch, Port, Routes, Rule};
+use crate::{Host, Listener, ListenerProtocol, Problem, Routes, Rule, created, limits};
 
 /// One year. Replaces a route's timeout of zero, which disables the proxy's default timeout.
 const UNLIMITED_MS: u64 = 365 * 24 * 3_600_000;
 
-/// The result of evaluating an HTTPRoute.
-#[derive(Debug)]
-pub struct EvaluatedRoute {
-    /// One entry per parent reference to a Gateway that Kontiki implements.
-    pub parents: Vec<ParentStatus>,
-    /// The rules for the proxies.
-    pub routes: Routes,
-    /// The size limit that the rules exceed, if any. `routes` then has no rules.
-    pub excess: Option<String>,
+/// What routes are evaluated against.
+#[derive(Clone, Copy)]
+pub struct Context<'a> {
+    pub gateways: &'a Gateways,
+    pub policies: &'a Policies,
+    pub resolver: &'a dyn ObjectResolver,
 }
 
-/// The status of a route for one Gateway.
+/// The result of evaluating a route. It is empty if the route has no parent of the built-in
+/// controller.
+#[derive(Debug, Default)]
+pub struct EvaluatedRoute {
+    /// One entry for each reference to such a parent.
+    pub parents: Vec<ParentStatus>,
+    /// Set if a backend reference is invalid.
+    pub unresolved_refs: Option<ConditionReason>,
+    /// The rules for the proxies.
+    pub routes: Routes,
+    pub problems: Vec<Problem>,
+}
+
+/// The status of a route for one Gateway or ListenerSet.
 #[derive(Debug)]
 pub struct ParentStatus {
     pub parent_ref: ParentRef,
+    pub parent: ParentKey,
+    /// The parent, or the Gateway of a ListenerSet.
+    pub gateway: ObjectName,
     /// The names of the listeners that the route attaches to, or the reason why there are none.
     pub accepted: Result<Vec<String>, ConditionReason>,
-    /// Set if a backend reference is invalid.
-    pub unresolved_refs: Option<ConditionReason>,
+    /// Whether the BackendTLSPolicies of the route's Services apply at one of these listeners.
+    pub uses_policies: bool,
 }
 
-/// Computes an HTTPRoute's statuses and its rules for the proxies.
-pub fn evaluate(route: &HttpRoute, resolver: &dyn ObjectResolver) -> EvaluatedRoute {
-    let namespace = route.metadata.namespace.as_deref().unwrap_or_default();
-    let unsupported = route.spec.rules.iter().find_map(unsupported);
-    // An extension may restrict access, so the route's requests must fail instead of reaching
-    // another route.
-    let mut filters = route.spec.rules.iter().flat_map(all_filters);
-    let is_closed = filters.any(|filter| filter.kind == "ExtensionRef");
-    let refs = route.spec.rules.iter().flat_map(|rule| &rule.backend_refs);
-    let unresolved = refs.into_iter().find_map(|reference| {
-        let (namespace, port) = match target(reference, namespace, resolver) {
-            Ok(target) => target,
-            Err(reason) => return Some(reason),
-        };
-        let name = &reference.name;
-        let message = format!("Service {namespace}/{name} does not exist or has no port {port}");
-        let exists = resolver.has_port(&namespace, name, port);
-        (!exists).then(|| ConditionReason::new("BackendNotFound", message))
-    });
-    let mut proxy_listeners = Vec::new();
-    let mut parents = Vec::new();
-    for parent_ref in &route.spec.parent_refs {
-        let gateway_namespace = parent_ref.namespace.as_deref().unwrap_or(namespace);
-        let gateway = resolver.gateway(gateway_namespace, &parent_ref.name);
-        let Some(gateway) = gateway.filter(|_| parent_ref.is_gateway()) else {
-            continue;
-        };
-        let attached = attach(route, parent_ref, &gateway, resolver);
-        if unsupported.is_none() || is_closed {
-            let attached = attached.iter().flatten();
-            proxy_listeners.extend(attached.map(|(_, listener)| listener.clone()));
-        }
-        let accepted = unsupported.clone().map_or(attached, Err);
-        parents.push(ParentStatus {
-            parent_ref: parent_ref.clone(),
-            accepted: accepted.map(|all| all.into_iter().map(|(name, _)| name).collect()),
-            unresolved_refs: unresolved.clone(),
-        });
+/// Computes a route's statuses, rules and problems.
+pub fn evaluate(kind: RouteKind, route: &Route, context: Context<'_>) -> EvaluatedRoute {
+    let Context { gateways, policies, resolver } = context;
+    let applicant = Applicant::new(kind, route, resolver);
+    let mut attachments = applicant.attach(gateways);
+    if attachments.is_empty() {
+        return EvaluatedRoute::default();
     }
-    let hostnames = route.spec.hostnames.iter();
-    let hosts: Vec<Host> = hostnames.map(|it| Host::from_gateway(it)).collect();
-    let backend = |reference| backend(reference, target(reference, namespace, resolver));
-    let rules = route
-        .spec
-        .rules
-        .iter()
-        .map(|rule| Rule {
-            listeners: proxy_listeners.clone(),
-            hosts: hosts.clone(),
-            matches: rule.matches.iter().map(to_match).collect(),
-            is_default: false,
-            filters: rule.filters.clone(),
-            backends: rule.backend_refs.iter().map(backend).collect(),
-            is_missing_500: true,
-            timeout_ms: timeout_ms(rule),
-        })
-        .map(|mut rule| {
-            if is_closed {
-                rule.filters.clear();
-                rule.backends.clear();
+    let referrer = Referrer { kind: kind.name(), namespace: applicant.namespace, resolver };
+    let backends = Backends { kind, route: referrer, policies };
+    let references = route.spec.rules.iter().flat_map(RouteRule::all_backend_refs);
+    let targets: Vec<_> = references.map(|reference| backends.target(reference)).collect();
+    let has_policies = targets.iter().flatten().any(|it| policies.has_target(&it.service));
+    let unresolved_refs = targets.into_iter().find_map(unresolved);
+
+    let (rules, unsupported) = translate(&applicant, &attachments, backends, has_policies);
+    let mut routes = Routes::new(created(&route.metadata), rules);
+    let excess = limits::exceeded_limit(&routes);
+    if excess.is_some() {
+        routes = Routes::default();
+    }
+    if let Some(cause) = excess.clone().or(unsupported) {
+        for attachment in &mut attachments {
+            attachment.listeners = Err(ConditionReason::new("UnsupportedValue", &cause));
+        }
+    }
+    let problems = match excess {
+        Some(cause) => vec![problems::too_large(&cause)],
+        None => problems::of_route(&applicant, &attachments, unresolved_refs.as_ref()),
+    };
+    let parents = attachments.into_iter().map(parent_status).collect();
+    EvaluatedRoute { parents, unresolved_refs, routes, problems }
+}
+
+/// The rules of a route, and what is unsupported in it.
+fn translate(
+    applicant: &Applicant<'_>,
+    attachments: &[Attachment<'_>],
+    backends: Backends<'_>,
+    has_policies: bool,
+) -> (Vec<Rule>, Option<String>) {
+    let specs = &applicant.route.spec.rules;
+    let templates: Vec<Rule> = specs.iter().map(|spec| template(applicant, spec)).collect();
+    if let Some(cause) = matches::unusable_regex(templates.iter().flat_map(|it| &it.matches)) {
+        return (Vec::new(), Some(cause));
+    }
+    // An unknown filter may restrict access, so the route keeps its requests and fails them,
+    // instead of leaving them to another route.
+    let unsupported = specs.iter().flat_map(RouteRule::all_filters).find_map(unsupported_filter);
+    let mut rules = Vec::new();
+    for (origination, listeners) in by_origination(attachments, has_policies) {
+        for (template, spec) in templates.iter().zip(specs) {
+            let mut rule = template.clone();
+            rule.listeners.extend(listeners.iter().cloned());
+            if unsupported.is_none() {
+                let resolved =
+                    spec.backend_refs.iter().map(|it| backends.backend(it, &origination));
+                rule.backends.extend(resolved);
+                rule.filters = backends.filters(&spec.filters, &origination);
             }
-            rule
-        });
-    let mut routes = Routes {
-        created: crate::rule::created(&route.metadata),
-        rules: rules.filter(|rule| !rule.listeners.is_empty()).collect(),
-        annotated: None,
-    };
-    let excess = crate::limits::exceeded_limit(&routes);
-    if let Some(cause) = &excess {
-        routes.rules.clear();
-        for parent in &mut parents {
-            parent.accepted = Err(ConditionReason::new("UnsupportedValue", cause));
+            rules.push(rule);
         }
     }
-    EvaluatedRoute { parents, routes, excess }
+    (rules, unsupported)
 }
 
-/// The listeners of a Gateway that a route attaches to.
-fn attach(
-    route: &HttpRoute,
-    parent: &ParentRef,
-    gateway: &Arc<Gateway>,
-    resolver: &dyn ObjectResolver,
-) -> Result<Vec<(String, Listener)>, ConditionReason> {
-    let all = listeners(gateway, resolver);
-    let is_selected = |listener: &&ListenerState<'_>| {
-        parent.section_name.as_ref().is_none_or(|name| *name == listener.spec.name)
-            && parent.port.is_none_or(|port| port == listener.spec.port)
-    };
-    let selected: Vec<_> = all.iter().filter(is_selected).collect();
-    if selected.is_empty() {
-        let message = "the Gateway has no listener with this name and port";
-        return Err(ConditionReason::new("NoMatchingParent", message));
-    }
-    let allowed = |listener: &&ListenerState<'_>| allows(listener, gateway, route, resolver);
-    let allowed: Vec<_> = selected.into_iter().filter(allowed).collect();
-    if allowed.is_empty() {
-        let message = "no listener allows routes of this kind and namespace";
-        return Err(ConditionReason::new("NotAllowedByListeners", message));
-    }
-    let hosts_overlap = |listener: &&ListenerState<'_>| {
-        let hosts = &route.spec.hostnames;
-        let intersects = |host: &String| Host::from_gateway(host).intersects(&listener.host());
-        hosts.is_empty() || hosts.iter().any(intersects)
-    };
-    let intersecting: Vec<_> = allowed.into_iter().filter(hosts_overlap).collect();
-    if intersecting.is_empty() {
-        let message = "no listener matches a hostname of this route";
-        return Err(ConditionReason::new("NoMatchingListenerHostname", message));
-    }
-    let served = intersecting.into_iter().filter(|listener| listener.rejection.is_none());
-    Ok(served.map(|listener| (listener.spec.name.clone(), listener.proxy_listener())).collect())
+fn unresolved(target: Result<Target, ConditionReason>) -> Option<ConditionReason> {
+    target.and_then(|target| target.port_name).err()
 }
 
-fn allows(
-    listener: &ListenerState<'_>,
-    gateway: &Gateway,
-    route: &HttpRoute,
-    resolver: &dyn ObjectResolver,
-) -> bool {
-    let allowed = listener.spec.allowed_routes.as_ref();
-    let namespaces = allowed.and_then(|allowed| allowed.namespaces.as_ref());
-    let namespace = route.metadata.namespace.as_deref().unwrap_or_default();
-    let from = namespaces.and_then(|it| it.from.as_deref()).unwrap_or("Same");
-    let selector = namespaces.and_then(|it| it.selector.as_ref());
-    listener.allows_http_routes
-        && match from {
-            "All" => true,
-            "Selector" => {
-                selector.is_some_and(|selector| resolver.namespace_matches(selector, namespace))
-            }
-            _ => gateway.metadata.namespace.as_deref() == Some(namespace),
-        }
+/// Describes a filter that the schema allows but the proxy does not implement.
+fn unsupported_filter(filter: &RouteFilter) -> Option<String> {
+    let common = &filter.common;
+    let is_supported = filter.request_mirror.is_some()
+        || common.request_header_modifier.is_some()
+        || common.response_header_modifier.is_some()
+        || common.request_redirect.is_some()
+        || common.url_rewrite.is_some()
+        || common.cors.is_some();
+    (!is_supported).then(|| format!("the filter {} is not supported", common.kind))
 }
 
-/// Finds a feature in a rule that the schema allows but the proxy does not implement.
-fn unsupported(rule: &HttpRouteRule) -> Option<ConditionReason> {
-    let conditions = rule.matches.iter().flat_map(|route_match| {
-        let by_name = route_match.headers.iter().chain(&route_match.query_params);
-        route_match.path.iter().chain(by_name)
-    });
-    let is_regex = |it: &Condition| it.r#type.as_deref() == Some("RegularExpression");
-    if conditions.into_iter().any(is_regex) {
-        let message = "regular expression matches are not supported";
-        return Some(ConditionReason::new("UnsupportedValue", message));
-    }
-    let other = all_filters(rule).find(|filter| {
-        filter.request_header_modifier.is_none()
-            && filter.response_header_modifier.is_none()
-            && filter.request_redirect.is_none()
-            && filter.url_rewrite.is_none()
-    });
-    other.map(|filter| {
-        let message = format!("the filter {} is not supported", filter.kind);
-        ConditionReason::new("UnsupportedValue", message)
-    })
-}
-
-fn all_filters(rule: &HttpRouteRule) -> impl Iterator<Item = &Filter> {
-    let of_backends = rule.backend_refs.iter().flat_map(|it| &it.filters);
-    rule.filters.iter().chain(of_backends)
-}
-
-fn to_match(route_match: &HttpRouteMatch) -> Match {
-    let path = route_match.path.as_ref();
-    let value = path.map_or("/", |path| path.value.as_str());
-    let is_exact = path.is_some_and(|path| path.r#type.as_deref() == Some("Exact"));
-    Match {
-        path: if is_exact { PathMatch::Exact(value.to_owned()) } else { PathMatch::prefix(value) },
-        method: route_match.method.clone(),
-        headers: route_match.headers.iter().map(Condition::header).collect(),
-        query: route_match.query_params.iter().map(Condition::header).collect(),
-    }
-}
-
-/// Resolves a backend reference to a namespace and port, without checking that the Service exists.
-fn target(
-    reference: &BackendRef,
-    own_namespace: &str,
-    resolver: &dyn ObjectResolver,
-) -> Result<(String, i32), ConditionReason> {
-    let name = reference.name.as_str();
-    let namespace = reference.namespace.as_deref().unwrap_or(own_namespace);
-    let group = reference.group.as_deref().unwrap_or_default();
-    let kind = reference.kind.as_deref().unwrap_or("Service");
-    let Some(port) = reference.port.filter(|_| (group, kind) == ("", "Service")) else {
-        let message = format!("{kind} {name} is not a Service with a port");
-        return Err(ConditionReason::new("InvalidKind", message));
-    };
-    let from = ("HTTPRoute", own_namespace);
-    if !is_reference_allowed(resolver, from, ("", "Service", namespace, name)) {
-        let message = format!("no ReferenceGrant allows Service {namespace}/{name}");
-        return Err(ConditionReason::new("RefNotPermitted", message));
-    }
-    Ok((namespace.to_owned(), port))
-}
-
-/// An invalid backend keeps its weight, so that its share of the requests fails.
-fn backend(reference: &BackendRef, target: Result<(String, i32), ConditionReason>) -> Backend {
-    let service = target.as_ref().map_or_else(|_| String::new(), |_| reference.name.clone());
-    let (namespace, port) = target.unwrap_or_default();
-    Backend {
-        namespace,
-        service,
-        port: Port::Number(port),
-        weight: reference.weight.unwrap_or(1),
-        filters: reference.filters.clone(),
-    }
-}
-
-/// The shorter of the two timeouts, or 0 if the rule sets neither.
-fn timeout_ms(rule: &HttpRouteRule) -> u64 {
-    let both = [&rule.timeouts.request, &rule.timeouts.backend_request];
-    both.into_iter()
+/// A rule without listeners, filters and backends.
+fn template(applicant: &Applicant<'_>, rule: &RouteRule) -> Rule {
+    let [request_timeout_ms, backend_timeout_ms] =
+        [&rule.timeouts.request, &rule.timeouts.backend_request]
+            .map(|text| text.as_deref().and_then(parse_duration_ms));
+    let timeout_ms = [request_timeout_ms, backend_timeout_ms]
+        .into_iter()
         .flatten()
-        .filter_map(|text| parse_duration_ms(text))
         .map(|limit_ms| if limit_ms == 0 { UNLIMITED_MS } else { limit_ms })
-        .min()
-        .unwrap_or(0)
+        .min();
+    Rule {
+        hosts: applicant.allowed_hosts.iter().filter(|it| **it != Host::Any).cloned().collect(),
+        matches: rule.matches.iter().map(matches::translate).collect(),
+        is_missing_500: true,
+        timeout_ms: timeout_ms.unwrap_or(0),
+        request_timeout_ms,
+        backend_timeout_ms,
+        name: rule.name.clone(),
+        is_grpc: applicant.kind == RouteKind::Grpc,
+        ..Rule::default()
+    }
+}
+
+/// The active listeners of a route, grouped by how they connect to its backends. Each group needs
+/// its own copy of the rules, so there is only one unless a backend has a BackendTLSPolicy.
+fn by_origination(
+    attachments: &[Attachment<'_>],
+    has_policies: bool,
+) -> BTreeMap<Origination, BTreeSet<Listener>> {
+    let mut groups = BTreeMap::<Origination, BTreeSet<Listener>>::new();
+    for attachment in attachments {
+        let secret = attachment.parent.client_certificate.iter().flatten().next();
+        for state in attachment.listeners.iter().flatten() {
+            let Some(listener) = &state.active else {
+                continue;
+            };
+            let origination = if has_policies && uses_policies(state) {
+                let client_certificate = secret.map(ToString::to_string);
+                Origination { uses_policies: true, client_certificate }
+            } else {
+                Origination::default()
+            };
+            groups.entry(origination).or_default().insert(listener.clone());
+        }
+    }
+    groups
+}
+
+/// Whether the proxy makes its own connections to backends, rather than forwarding a client's.
+fn uses_policies(listener: &ListenerState) -> bool {
+    listener.protocol.is_some_and(|it| it == ListenerProtocol::Http || it.terminates_tls())
+}
+
+fn parent_status(attachment: Attachment<'_>) -> ParentStatus {
+    let Attachment { parent_ref, parent, listeners } = attachment;
+    ParentStatus {
+        parent_ref: parent_ref.clone(),
+        parent: parent.key.clone(),
+        gateway: parent.gateway.clone(),
+        uses_policies: listeners.iter().flatten().copied().any(uses_policies),
+        accepted: listeners.map(|all| all.iter().map(|it| it.spec.name.clone()).collect()),
+    }
 }

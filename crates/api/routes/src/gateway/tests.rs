@@ -1,217 +1,216 @@
-//! Which routes attach to which listeners, and how references are resolved.
+//! A cluster of Gateway API objects for tests, which can be turned into a proxy's table.
 
-use std::sync::Arc;
+mod backends;
+mod listeners;
+mod routes;
+mod traffic;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{Filter, PathMatch, Table};
+use crate::{Handshake, NoRule, Routes, Table};
 
-/// A Gateway `gate` in the namespace `infra`. All Services and Secrets exist, except those whose
-/// names begin with `no`.
+/// All Services, Secrets and ConfigMaps exist, except those whose names begin with `no`. A Gateway
+/// owns the addresses that it names. Port 22 of the shared addresses is in use.
 #[derive(Default)]
-struct FakeResolver {
-    grant: Option<Value>,
+struct Cluster {
+    /// In the order of their creation.
+    objects: Vec<Value>,
+    reserved: BTreeMap<String, Vec<String>>,
+    ingress_hosts: BTreeSet<String>,
 }
 
-fn decode<T: serde::de::DeserializeOwned>(value: Value) -> T {
-    serde_json::from_value(value).unwrap()
+fn decode<T: serde::de::DeserializeOwned>(value: &Value) -> T {
+    serde_json::from_value(value.clone()).unwrap()
 }
 
-impl ObjectResolver for FakeResolver {
-    fn gateway(&self, namespace: &str, name: &str) -> Option<Arc<Gateway>> {
-        let gateway = json!({"metadata": {"name": name, "namespace": "infra"}, "spec": {"listeners": [
-            {"name": "any", "port": 80, "protocol": "HTTP"},
-            {"name": "hosts", "port": 80, "protocol": "HTTP", "hostname": "*.a.io",
-                "allowedRoutes": {"namespaces": {"from": "All"}}},
-            {"name": "team", "port": 443, "protocol": "HTTPS", "hostname": "b.io",
-                "tls": {"certificateRefs": [{"name": "cert"}]},
-                "allowedRoutes": {"namespaces": {"from": "Selector", "selector": {}}}},
-            {"name": "odd", "port": 8080, "protocol": "HTTP",
-                "tls": {"certificateRefs": [{"name": "no-cert"}]},
-                "allowedRoutes": {"kinds": [{"kind": "GRPCRoute"}]}},
-        ]}});
-        (namespace == "infra" && name == "gate").then(|| Arc::new(decode(gateway)))
+fn object_name(name: &str) -> ObjectName {
+    let (namespace, name) = name.split_once('/').unwrap_or(("infra", name));
+    ObjectName::new(namespace, name)
+}
+
+/// A listener from the words `NAME PROTOCOL PORT [HOSTNAME]`, which allows all namespaces. Its
+/// Secret has its name. The protocol `Passthrough` is TLS in that mode.
+fn listener(text: &str) -> Value {
+    let words: Vec<&str> = text.split(' ').collect();
+    let mut listener = json!({"name": words[0], "protocol": words[1],
+        "port": words[2].parse::<u16>().unwrap(), "hostname": words.get(3).copied().unwrap_or(""),
+        "allowedRoutes": {"namespaces": {"from": "All"}}});
+    match words[1] {
+        "HTTPS" | "TLS" => listener["tls"] = json!({"certificateRefs": [{"name": words[0]}]}),
+        "Passthrough" => {
+            listener["protocol"] = json!("TLS");
+            listener["tls"] = json!({"mode": "Passthrough"});
+        }
+        _ => {}
+    }
+    listener
+}
+
+fn listeners(texts: &[&str]) -> Value {
+    texts.iter().copied().map(listener).collect()
+}
+
+/// The spec of a route that sends everything from `parent`, which is `GATEWAY[:LISTENER]` in the
+/// namespace `infra`, to port 80 of a Service.
+fn forward(parent: &str, hostnames: &[&str], service: &str) -> Value {
+    let mut parts = parent.split(':');
+    let (name, section) = (parts.next(), parts.next());
+    json!({
+        "parentRefs": [{"name": name, "namespace": "infra", "sectionName": section}],
+        "hostnames": hostnames,
+        "rules": [{"backendRefs": [{"name": service, "port": 80}]}],
+    })
+}
+
+fn validation(config_map: &str) -> Value {
+    json!({"validation": {"caCertificateRefs": [{"kind": "ConfigMap", "name": config_map}]}})
+}
+
+impl Cluster {
+    /// Adds an object. `name` may begin with a namespace other than `infra`. Returns its spec.
+    fn add(&mut self, kind: &str, name: &str, spec: Value) -> &mut Value {
+        let ObjectName { namespace, name } = object_name(name);
+        let created = format!("2026-01-01T00:00:{:02}Z", self.objects.len());
+        let metadata = json!({"name": name, "namespace": namespace, "creationTimestamp": created});
+        self.objects.push(json!({"kind": kind, "metadata": metadata, "spec": spec}));
+        &mut self.objects.last_mut().unwrap()["spec"]
     }
 
+    fn add_gateway(&mut self, name: &str, texts: &[&str]) -> &mut Value {
+        let allowed = json!({"namespaces": {"from": "Same"}});
+        let spec = json!({"listeners": listeners(texts), "allowedListeners": allowed});
+        self.add("Gateway", name, spec)
+    }
+
+    fn add_set(&mut self, name: &str, gateway: &str, texts: &[&str]) {
+        let parent = json!({"name": gateway, "namespace": "infra"});
+        self.add("ListenerSet", name, json!({"parentRef": parent, "listeners": listeners(texts)}));
+    }
+
+    fn of_kind<T: serde::de::DeserializeOwned>(&self, kind: &str) -> Vec<Arc<T>> {
+        let objects = self.objects.iter().filter(|object| object["kind"] == kind);
+        objects.map(|object| Arc::new(decode(object))).collect()
+    }
+
+    fn gateways(&self) -> Gateways {
+        Gateways::evaluate(self.of_kind("Gateway"), self.of_kind("ListenerSet"), self)
+    }
+
+    fn policies(&self) -> Policies {
+        Policies::evaluate(self.of_kind("BackendTLSPolicy"), self)
+    }
+
+    /// The Gateway or the ListenerSet with a name.
+    fn parent(&self, name: &str) -> Parent {
+        let gateways = self.gateways();
+        gateways.parents().find(|parent| parent.key.name == object_name(name)).unwrap().clone()
+    }
+
+    /// For each listener of a parent, the reason why it is not accepted, or `ok`.
+    fn verdicts(&self, name: &str) -> String {
+        let parent = self.parent(name);
+        let reasons = parent.listeners.iter().map(|it| it.refusal().map_or("ok", |it| it.reason));
+        reasons.collect::<Vec<_>>().join(" ")
+    }
+
+    fn evaluate(&self, route: &Value) -> Option<EvaluatedRoute> {
+        let kind = RouteKind::from_name(route["kind"].as_str()?)?;
+        let (gateways, policies) = (self.gateways(), self.policies());
+        let context = Context { gateways: &gateways, policies: &policies, resolver: self };
+        Some(evaluate(kind, &decode(route), context))
+    }
+
+    /// Adds a route, and evaluates it.
+    fn add_route(&mut self, kind: &str, name: &str, spec: Value) -> EvaluatedRoute {
+        self.add(kind, name, spec);
+        self.evaluate(self.objects.last().unwrap()).unwrap()
+    }
+
+    /// The table of a proxy, which gets its objects as JSON.
+    fn table(&self) -> Table {
+        let mut sent = BTreeMap::<String, Routes>::new();
+        let mut send = |kind: &str, name: &ObjectName, routes: &Routes| {
+            sent.insert(format!("{}/{kind}/{}", name.namespace, name.name), decode(&json!(routes)));
+        };
+        for parent in self.gateways().parents() {
+            send(parent.key.kind.name(), &parent.key.name, &parent.routes());
+        }
+        for object in &self.objects {
+            if let Some(evaluated) = self.evaluate(object) {
+                let name = ObjectName::of(&decode(&object["metadata"]));
+                send(object["kind"].as_str().unwrap(), &name, &evaluated.routes);
+            }
+        }
+        let reserved = self.reserved_hosts().routes(&BTreeMap::new());
+        send("Settings", &object_name("kube-system/settings"), &reserved);
+        Table::new(sent.iter().map(|(name, routes)| (name.as_str(), routes)))
+    }
+}
+
+/// The Service that gets a request for `HOST/PATH` at `ADDRESS:PORT`, or the status without one.
+fn answer(table: &Table, local: &str, url: &str, handshake: Handshake<'_>) -> String {
+    let local: std::net::SocketAddr = local.parse().unwrap();
+    let Some(port) = table.port(local.ip(), local.port(), Transport::Tcp) else {
+        return "closed".to_owned();
+    };
+    let (host, path) = url.split_at(url.find('/').unwrap());
+    let request = http::Request::get(path).body(()).unwrap().into_parts().0;
+    match port.find(host, &request, handshake) {
+        Ok(matched) => matched.rule.backends[0].service.clone(),
+        Err(NoRule::NotFound) => "404".to_owned(),
+        Err(NoRule::Misdirected) => "421".to_owned(),
+    }
+}
+
+impl ObjectResolver for Cluster {
     fn grants(&self, namespace: &str) -> Vec<Arc<ReferenceGrant>> {
-        let grant = self.grant.clone().filter(|_| namespace == "infra");
-        grant.into_iter().map(|grant| Arc::new(decode(json!({"spec": grant})))).collect()
+        let mut grants = self.of_kind::<ReferenceGrant>("ReferenceGrant");
+        grants.retain(|grant| grant.metadata.namespace.as_deref() == Some(namespace));
+        grants
     }
 
     fn namespace_matches(&self, _: &LabelSelector, namespace: &str) -> bool {
         namespace == "team"
     }
 
-    fn has_port(&self, _: &str, service: &str, port: i32) -> bool {
-        !service.starts_with("no") && port == 80
+    fn service(&self, name: &ObjectName) -> Option<Arc<Service>> {
+        let ports = json!([
+            {"name": "http", "port": 80},
+            {"name": "https", "port": 443},
+            {"name": "dns-tcp", "port": 53, "protocol": "TCP"},
+            {"name": "dns", "port": 53, "protocol": "UDP"},
+        ]);
+        (!name.name.starts_with("no")).then(|| Arc::new(decode(&json!({"spec": {"ports": ports}}))))
     }
 
-    fn has_certificate(&self, _: &str, secret: &str) -> bool {
-        !secret.starts_with("no")
+    fn has_certificate(&self, secret: &ObjectName) -> bool {
+        !secret.name.starts_with("no")
     }
-}
 
-fn route(namespace: &str, spec: Value) -> HttpRoute {
-    decode(json!({"metadata": {"name": "r", "namespace": namespace}, "spec": spec}))
-}
-
-/// The listeners that a route attaches to, or the reason why not.
-fn attached(namespace: &str, spec: Value) -> String {
-    let evaluated = evaluate(&route(namespace, spec), &FakeResolver::default());
-    let parent = &evaluated.parents[0];
-    match &parent.accepted {
-        Ok(listeners) => listeners.join(" "),
-        Err(reason) => reason.reason.to_owned(),
+    fn has_ca_bundle(&self, config_map: &ObjectName) -> bool {
+        !config_map.name.starts_with("no")
     }
-}
 
-#[test]
-fn routes_attach_to_allowed_listeners_with_matching_hostnames() {
-    let section = |name: &str| json!({"parentRefs": [{"name": "gate", "namespace": "infra", "sectionName": name}]});
-    let gate = json!([{"name": "gate", "namespace": "infra"}]);
-    let all = || json!({"parentRefs": gate});
-    let host = |name: &str| json!({"parentRefs": gate, "hostnames": [name]});
-    let cors = json!({"parentRefs": gate, "rules": [{"filters": [{"type": "CORS", "cors": {}}]}]});
-    for (namespace, spec, expected) in [
-        ("infra", all(), "any hosts"),
-        ("team", all(), "hosts team"),
-        ("other", all(), "hosts"),
-        ("other", host("x.a.io"), "hosts"),
-        ("other", host("b.io"), "NoMatchingListenerHostname"),
-        ("other", section("any"), "NotAllowedByListeners"),
-        ("infra", section("odd"), "NotAllowedByListeners"),
-        ("infra", section("none"), "NoMatchingParent"),
-        ("infra", cors, "UnsupportedValue"),
-    ] {
-        let listeners = attached(namespace, spec.clone());
-        assert_eq!(listeners, expected, "{namespace} {spec}");
+    fn reserved_hosts(&self) -> Arc<ReservedHosts> {
+        Arc::new(ReservedHosts::new(&self.reserved))
     }
-    let foreign = json!({"parentRefs": [{"name": "other"}, {"kind": "Service", "name": "gate"}]});
-    let evaluated = evaluate(&route("infra", foreign), &FakeResolver::default());
-    assert!(evaluated.parents.is_empty());
-}
 
-#[test]
-fn route_with_an_extension_keeps_its_requests_and_fails_them() {
-    let spec = json!({"parentRefs": [{"name": "gate"}], "rules": [{
-        "matches": [{"path": {"type": "PathPrefix", "value": "/admin"}}],
-        "filters": [{"type": "ExtensionRef", "extensionRef": {"kind": "Middleware", "name": "login"}}],
-        "backendRefs": [{"name": "web", "port": 80}],
-    }]});
-    assert_eq!(attached("infra", spec.clone()), "UnsupportedValue");
-    let evaluated = evaluate(&route("infra", spec), &FakeResolver::default());
-    let rule = &evaluated.routes.rules[0];
-    assert_eq!(rule.matches[0].path, PathMatch::prefix("/admin"));
-    assert!(rule.backends.is_empty() && rule.filters.is_empty() && rule.is_missing_500);
-}
+    fn addresses(&self, gateway: &Gateway) -> GatewayAddresses {
+        match gateway.spec.addresses.first() {
+            None => GatewayAddresses::Shared,
+            Some(any) if any.value.is_empty() => GatewayAddresses::NotAssigned("wait".to_owned()),
+            Some(address) => GatewayAddresses::Own(vec![address.value.parse().unwrap()]),
+        }
+    }
 
-#[test]
-fn invalid_listeners_report_reasons() {
-    let resolver = FakeResolver::default();
-    let gateway = resolver.gateway("infra", "gate").unwrap();
-    let states = listeners(&gateway, &resolver);
-    let served: Vec<bool> = states.iter().map(ListenerState::is_served).collect();
-    assert_eq!(served, [true, true, true, false]);
-    assert_eq!(states[2].secrets, [("infra".to_owned(), "cert".to_owned())]);
-    let odd = &states[3];
-    assert_eq!(odd.rejection.as_ref().unwrap().reason, "PortUnavailable");
-    assert_eq!(odd.unresolved_refs.as_ref().unwrap().reason, "InvalidRouteKinds");
-    assert!(!odd.allows_http_routes);
-}
+    fn port_user(&self, address: Option<IpAddr>, _: Transport, port: u16) -> Option<String> {
+        (address.is_none() && port == 22).then(|| "SSH".to_owned())
+    }
 
-#[test]
-fn cross_namespace_backend_requires_a_reference_grant() {
-    let spec = json!({"parentRefs": [{"name": "gate", "namespace": "infra"}], "rules": [{
-        "backendRefs": [{"name": "web", "namespace": "infra", "port": 80, "weight": 3}],
-    }]});
-    let route = route("other", spec);
-    let refused = evaluate(&route, &FakeResolver::default());
-    let reason = refused.parents[0].unresolved_refs.clone().unwrap();
-    assert_eq!(reason.reason, "RefNotPermitted");
-    assert_eq!(
-        refused.routes.rules[0].backends[0].service, "",
-        "requests for a forbidden backend must fail"
-    );
-    let grant = |name: &str| FakeResolver {
-        grant: Some(json!({
-            "from": [{"group": GROUP, "kind": "HTTPRoute", "namespace": "other"}],
-            "to": [{"group": "", "kind": "Service", "name": name}],
-        })),
-    };
-    let other_service = evaluate(&route, &grant("api"));
-    assert!(other_service.parents[0].unresolved_refs.is_some());
-    let granted = evaluate(&route, &grant("web"));
-    assert_eq!(granted.parents[0].unresolved_refs, None);
-    assert_eq!(granted.routes.rules[0].backends[0].service, "web");
-}
-
-#[test]
-fn http_route_rule_is_translated_for_the_routing_table() {
-    let filter = json!({"type": "URLRewrite", "urlRewrite": {"hostname": "in.io"}});
-    let spec = json!({
-        "parentRefs": [{"name": "gate", "namespace": "infra"}],
-        "hostnames": ["www.a.io"],
-        "rules": [{
-            "matches": [{"path": {"type": "PathPrefix", "value": "/x/"}, "method": "GET"}],
-            "filters": [filter],
-            "timeouts": {"request": "1m", "backendRequest": "1500ms"},
-            "backendRefs": [{"name": "nonexistent", "port": 80}],
-        }],
-    });
-    let evaluated = evaluate(&route("other", spec), &FakeResolver::default());
-    let reason = evaluated.parents[0].unresolved_refs.as_ref().unwrap().reason;
-    assert_eq!(reason, "BackendNotFound");
-    let rule = &evaluated.routes.rules[0];
-    assert_eq!(rule.matches[0].path, PathMatch::Prefix("/x".into()));
-    assert_eq!((rule.timeout_ms, rule.is_missing_500), (1500, true));
-    assert_eq!(rule.filters, [decode::<Filter>(filter)]);
-    assert_eq!(
-        rule.backends[0].service, "nonexistent",
-        "a missing Service stays in the table, because it may be created later"
-    );
-
-    // Round-trip through JSON, as on the way to an agent.
-    let routes = serde_json::to_value(&evaluated.routes).unwrap();
-    let table = Table::new([("other/HTTPRoute/r", &decode(routes))]);
-    let find = |host: &str, path: &str| {
-        let request = http::Request::get(path).body(()).unwrap();
-        table.find(false, host, &request.into_parts().0).is_some()
-    };
-    assert!(find("www.a.io", "/x/y") && !find("api.a.io", "/x") && !find("www.a.io", "/y"));
-}
-
-#[test]
-fn unsupported_features_of_routes_are_problems() {
-    let problems = |parent: &str, rule: Value| {
-        let route = route("infra", json!({"parentRefs": [{"name": parent}], "rules": [rule]}));
-        let problems = route_problems(&route, &FakeResolver::default());
-        Vec::from_iter(problems.into_iter().map(|problem| problem.message))
-    };
-    let mirror = json!({"filters": [{"type": "RequestMirror"}], "retry": {"attempts": 2}});
-    assert_eq!(
-        problems("gate", mirror.clone()),
-        [
-            "Gateway gate does not serve this route: the filter RequestMirror is not supported",
-            "spec.rules[0].retry is not supported and is ignored"
-        ]
-    );
-    assert_eq!(problems("foreign", mirror), [""; 0]);
-    assert_eq!(problems("gate", json!({})), [""; 0]);
-}
-
-#[test]
-fn listener_that_requires_client_certificates_is_not_served() {
-    let resolver = FakeResolver::default();
-    let mut gateway = Gateway::clone(&resolver.gateway("infra", "gate").unwrap());
-    assert!(listeners(&gateway, &resolver)[2].is_served());
-    gateway.spec.tls = json!({"frontend": {"default": {"validation": {"caCertificateRefs": []}}}});
-    let states = listeners(&gateway, &resolver);
-    assert!(states[0].is_served() && !states[2].is_served());
-    let message = &gateway_problems(&gateway, &resolver)[0].message;
-    assert!(
-        message.starts_with("listener team is not served: the validation of client"),
-        "{message}"
-    );
+    fn ingress_hosts(&self) -> &BTreeSet<String> {
+        &self.ingress_hosts
+    }
 }

@@ -253,7 +253,7 @@ fn service(auth: &ExternalAuth, own_namespace: &str) -> Option<Backend> {
         service: service.to_owned(),
         port: Port::Number(authority.port_u16().unwrap_or(default_port).into()),
         weight: 1,
-        filters: Vec::new(),
+        ..Backend::default()
     })
 }
 

@@ -159,9 +159,7 @@ fn check_regexes(rules: &mut [Rule], problems: &mut Vec<Problem>) {
         if compiled.is_none() {
             *path = PathMatch::StartsWith(path::literal_prefix(path.text()).to_owned());
         } else if let Some(Err(error)) = compiled {
-            // The error's last line names the cause; the other lines quote the expression.
-            let error = error.to_string();
-            let cause = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
+            let cause = path::error_cause(&error);
             problems.push(Problem::closed(format!(
                 "the path {} is not a supported regular expression: {cause}",
                 quote(path.text())

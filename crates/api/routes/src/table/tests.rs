@@ -5,10 +5,10 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::ingress::tests::FakeResolver;
-use crate::{Filter, Host, Listener, ingress};
+use crate::{Filter, FixedResponse, Header, Match, PathMatch, Rule, ingress};
 
 /// The routes of an Ingress with paths like `host type path service`; the host `-` means none.
-fn ingress(default: &str, paths: &[&str]) -> Routes {
+pub(crate) fn ingress(default: &str, paths: &[&str]) -> Routes {
     let rules = paths.iter().map(|line| {
         let words: Vec<&str> = line.split(' ').collect();
         json!({"host": words[0].trim_matches('-'), "http": {"paths": [{
@@ -31,10 +31,12 @@ fn request(text: &str) -> (String, Parts) {
     (host.to_owned(), request.body(()).unwrap().into_parts().0)
 }
 
-fn service(table: &Table, text: &str) -> String {
+/// The Service that gets a request, or `none`.
+pub(crate) fn service(table: &Table, text: &str) -> String {
     let (host, parts) = request(text);
     let found = table.find(false, &host, &parts);
-    found.map_or("none".into(), |found| found.rule.backends[0].service.clone())
+    let backend = found.as_ref().and_then(|found| found.rule.backends.first());
+    backend.map_or("none", |backend| backend.service.as_str()).to_owned()
 }
 
 #[test]
@@ -103,29 +105,18 @@ fn older_object_wins_between_equal_rules() {
 #[test]
 fn methods_headers_and_queries_narrow_a_path() {
     let named = |name: &str, value: &str| Header { name: name.into(), value: value.into() };
-    let base = Match {
-        path: PathMatch::prefix("/"),
-        method: None,
-        headers: Vec::new(),
-        query: Vec::new(),
-    };
+    let base = Match::for_path(PathMatch::prefix("/"));
     let edited = |edit: &dyn Fn(&mut Match)| {
         let mut edited = base.clone();
         edit(&mut edited);
         edited
     };
     let rule = |host: &str, service: &str, request_match: Match| Rule {
-        listeners: vec![Listener { secure: false, host: Host::Any }],
+        listeners: vec![Listener::shared(false, Host::Any)],
         hosts: vec![Host::from_gateway(host)],
         matches: vec![request_match],
         filters: vec![Filter::default()],
-        backends: vec![crate::Backend {
-            namespace: String::new(),
-            service: service.into(),
-            port: crate::Port::Number(80),
-            weight: 1,
-            filters: Vec::new(),
-        }],
+        backends: vec![crate::Backend { service: service.into(), ..Default::default() }],
         ..Rule::default()
     };
     let query = edited(&|it| it.query = vec![named("q", "a b")]);
@@ -133,8 +124,6 @@ fn methods_headers_and_queries_narrow_a_path() {
     let method = |name: &str| edited(&|it| it.method = Some(name.into()));
     let path = edited(&|it| it.path = PathMatch::prefix("/long"));
     let routes = Routes {
-        created: String::new(),
-        annotated: None,
         rules: vec![
             rule("*.io", "plain", base.clone()),
             rule("*.io", "query", query),
@@ -143,6 +132,7 @@ fn methods_headers_and_queries_narrow_a_path() {
             rule("*.io", "path", path),
             rule("a.io", "host", method("PUT")),
         ],
+        ..Routes::default()
     };
     let table = Table::new([("x", &routes)]);
     let with = |text: &str, header: Option<&str>| {
@@ -165,4 +155,27 @@ fn methods_headers_and_queries_narrow_a_path() {
     assert_eq!(with("GET a.io/", Some("3")), "plain");
     assert_eq!(with("POST a.io/", Some("2")), "post");
     assert_eq!(with("POST a.io/long/", Some("2")), "path");
+}
+
+#[test]
+fn fixed_response_takes_its_path_and_nothing_else() {
+    let token = "/.well-known/acme-challenge/token";
+    let response =
+        FixedResponse { status: 200, content_type: "text/plain".into(), body: "key".into() };
+    let rule = Rule {
+        listeners: vec![Listener::shared(false, Host::from_ingress("x.a.io"))],
+        matches: vec![Match::for_path(PathMatch::Exact(token.into()))],
+        response: Some(response.clone()),
+        ..Rule::default()
+    };
+    let challenge = Routes::new("2026-01-01".into(), vec![rule]);
+    assert!(challenge.rules.is_empty(), "old agents would answer with an error");
+    let site = ingress("", &["*.a.io Prefix / site", &format!("*.a.io Exact {token} older")]);
+    let table = Table::new([("d/Ingress/site", &site), ("d/Challenge/x", &challenge)]);
+    let (host, parts) = request(&format!("GET x.a.io{token}"));
+    let found = table.find(false, &host, &parts).unwrap();
+    assert_eq!((found.rule.response.as_ref(), found.port), (Some(&response), 80));
+    assert_eq!(found.source.kind, "Challenge");
+    assert_eq!(service(&table, "GET x.a.io/"), "site");
+    assert_eq!(service(&table, &format!("GET y.a.io{token}")), "older");
 }
