@@ -1,16 +1,29 @@
 //! Queries of a snapshot that the API server, the dispatcher and the controllers share: the objects
-//! that a label selector selects, the references and problems of Ingresses and Gateway API objects,
-//! and the cluster-wide settings.
+//! that a label selector selects, the evaluation and the problems of Ingresses and Gateway API
+//! objects, and the cluster-wide settings.
 //!
 //! Not here: writes, I/O, a clock.
 
+mod gateway_addresses;
+mod gateway_index;
+mod gateway_resolver;
+mod host_index;
+mod inputs;
+mod node_ports;
 mod resolver;
+mod route_object;
 mod route_problems;
 pub mod selector;
 mod selector_index;
 mod settings;
+#[cfg(test)]
+mod tests;
 
+pub use gateway_addresses::gateway_addresses;
+pub use gateway_index::{GatewayIndex, IndexedRoute, parent_object_key};
+pub use host_index::{HostConflict, HostIndex};
+pub use node_ports::{MACHINE_PORTS, gateway_node_ports};
 pub use resolver::SnapshotResolver;
 pub use route_problems::{route_excess, route_problems, route_warnings};
 pub use selector_index::{SelectorIndex, select};
-pub use settings::{cluster_settings, is_cluster_settings};
+pub use settings::{cluster_settings, cluster_settings_key, is_cluster_settings, reserved_hosts};

@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kontiki_apimachinery::cluster_settings::{ClusterSettings, NAME, NAMESPACE};
 use kontiki_base::resources::CONFIG_MAPS;
+use kontiki_routes::ReservedHosts;
 use kontiki_state::{Key, Object, Snapshot};
 
 static DEFAULTS: LazyLock<Arc<ClusterSettings>> = LazyLock::new(Arc::default);
@@ -21,6 +22,22 @@ pub fn cluster_settings(snapshot: &Snapshot) -> Arc<ClusterSettings> {
         Ok::<_, Infallible>(ClusterSettings::parse(&data.unwrap_or_default()).0)
     });
     settings
+}
+
+/// The setting `reserved-hosts`, which is indexed once for each revision of the ConfigMap.
+pub fn reserved_hosts(snapshot: &Snapshot) -> Arc<ReservedHosts> {
+    let Some(object) = snapshot.find(CONFIG_MAPS, NAMESPACE, NAME) else {
+        return Arc::default();
+    };
+    let Ok(reserved) = object.project(|_: &Object| {
+        Ok::<_, Infallible>(ReservedHosts::new(&cluster_settings(snapshot).reserved_hosts))
+    });
+    reserved
+}
+
+/// The key of the settings' ConfigMap.
+pub fn cluster_settings_key() -> Key {
+    Key::new(CONFIG_MAPS, NAMESPACE, NAME)
 }
 
 /// Whether a key is that of the settings' ConfigMap.

@@ -1,12 +1,15 @@
-//! `NetworkLimits`: refuses Ingresses, HTTPRoutes, NetworkPolicies and Services that would become
-//! too large on the nodes.
+//! `NetworkLimits`: refuses Ingresses, routes, NetworkPolicies and Services that would become too
+//! large on the nodes.
 //!
 //! A stored object that is beyond the limits can still be changed, so that it can be shrunk or its
 //! finalizers removed.
 
 use k8s_openapi::api::networking::v1::NetworkPolicySpec;
 use kontiki_base::json::from_value;
-use kontiki_base::resources::{HTTP_ROUTES, INGRESSES, NETWORK_POLICIES, SERVICES};
+use kontiki_base::resources::{
+    GRPC_ROUTES, HTTP_ROUTES, INGRESSES, NETWORK_POLICIES, SERVICES, TCP_ROUTES, TLS_ROUTES,
+    UDP_ROUTES,
+};
 use kontiki_base::status::Status;
 use kontiki_policy::network_policy::policy_excess;
 use kontiki_queries::route_excess;
@@ -26,6 +29,10 @@ impl Plugin for NetworkLimits {
             &[
                 OperationMatcher::write(INGRESSES),
                 OperationMatcher::write(HTTP_ROUTES),
+                OperationMatcher::write(GRPC_ROUTES),
+                OperationMatcher::write(TLS_ROUTES),
+                OperationMatcher::write(TCP_ROUTES),
+                OperationMatcher::write(UDP_ROUTES),
                 OperationMatcher::write(NETWORK_POLICIES),
                 OperationMatcher::write(SERVICES),
             ]
