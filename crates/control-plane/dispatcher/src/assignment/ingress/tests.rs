@@ -1,8 +1,12 @@
 //! Tests of the routes and certificates that agents are sent.
 
+use kontiki_base::resources::ResourceId;
+use kontiki_internal_proto::node::Assignment;
+use kontiki_routes::gateway;
+use kontiki_state::{Command, Header, Key, Op, Proposal};
 use serde_json::{Value, json};
 
-use super::{INGRESS_CLASSES, INGRESSES, SECRETS};
+use super::{CONFIG_MAPS, INGRESS_CLASSES, INGRESSES, SECRETS};
 use crate::testing::{Agent, TestCluster, names};
 
 fn ingress(class: &str) -> Value {
@@ -22,6 +26,27 @@ fn cluster_with_ingress() -> std::sync::Arc<TestCluster> {
     cluster
 }
 
+/// Creates a custom resource, which `TestCluster::put` cannot.
+fn create(cluster: &TestCluster, resource: &ResourceId, namespace: &str, name: &str, spec: Value) {
+    let key = Key::new(resource, namespace, name);
+    let header = Header { uid: key.to_string().into(), ..Header::default() };
+    let object = json!({"metadata": {"namespace": namespace, "name": name}, "spec": spec});
+    let op = Op::Create { key, header, bytes: object.to_string().into() };
+    let (index, proposals) =
+        (cluster.store.snapshot().index() + 1, vec![Proposal::batch(vec![op])]);
+    assert!(cluster.store.apply(index, 1, &Command::Batch { proposals }).results[0][0].is_done());
+}
+
+/// The object of an assignment with a name as `names` returns it.
+fn sent(assignment: &Assignment, name: &str) -> Value {
+    let idx = names(assignment).iter().position(|it| it == name).unwrap();
+    serde_json::from_slice(&assignment.changes[idx].object().unwrap().object_json).unwrap()
+}
+
+fn put_settings(cluster: &TestCluster, data: Value) {
+    cluster.put(CONFIG_MAPS, "kube-system", "kontiki-settings", json!({"data": data}));
+}
+
 #[tokio::test]
 async fn nodes_get_routes_and_certificates_instead_of_objects() {
     let cluster = cluster_with_ingress();
@@ -36,8 +61,7 @@ async fn nodes_get_routes_and_certificates_instead_of_objects() {
     cluster.put("secrets", "default", "tls", data);
     let update = agent.assignment().await;
     assert_eq!(names(&update), ["certificates.ingress/tls"]);
-    let json: Value =
-        serde_json::from_slice(&update.changes[0].object().unwrap().object_json).unwrap();
+    let json = sent(&update, "certificates.ingress/tls");
     assert_eq!(json["chainPem"], "cert");
     assert_eq!(json["keyPem"], "key");
 
@@ -71,12 +95,63 @@ async fn nodes_get_only_the_password_hashes_of_an_adopted_ingress() {
     cluster.put(SECRETS, "default", "users", json!({"data": data}));
     let update = agent.assignment().await;
     assert_eq!(names(&update), ["routes.ingress/Ingress/web"]);
-    let json: Value =
-        serde_json::from_slice(&update.changes[0].object().unwrap().object_json).unwrap();
+    let json = sent(&update, "routes.ingress/Ingress/web");
     let users = &json["annotated"]["policy"]["basicAuth"]["users"];
     assert_eq!(*users, json!({"ann": "{PLAIN}pw"}));
 
     let class = json!({"spec": {"controller": "k8s.io/ingress-nginx"}});
     cluster.put(INGRESS_CLASSES, "", "nginx", class);
     agent.expect(&["-routes.ingress/Ingress/web"]).await;
+}
+
+#[tokio::test]
+async fn certificate_and_ca_of_a_listener_with_client_validation_stay_with_it() {
+    let cluster = TestCluster::new();
+    // Both are `-----BEGIN CERTIFICATE-----`.
+    let pem = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURS0tLS0t";
+    cluster.put(SECRETS, "default", "tls", json!({"data": {"tls.crt": pem, "tls.key": pem}}));
+    let put_ca = |name: &str, text: &str| {
+        let data = json!({"ca.crt": format!("-----BEGIN CERTIFICATE-----{text}")});
+        cluster.put(CONFIG_MAPS, "default", name, json!({"data": data}));
+    };
+    put_ca("ca", "first");
+    let class = json!({"controllerName": gateway::CONTROLLER});
+    create(&cluster, gateway::CLASSES, "", "kontiki", class);
+    let validation = json!({"caCertificateRefs": [{"kind": "ConfigMap", "name": "ca"}]});
+    let spec = json!({
+        "gatewayClassName": "kontiki",
+        "tls": {"frontend": {"default": {"validation": validation}}},
+        "listeners": [{"name": "a", "protocol": "HTTPS", "port": 443, "hostname": "a.io",
+            "tls": {"certificateRefs": [{"name": "tls"}]}}],
+    });
+    create(&cluster, gateway::GATEWAYS, "default", "gate", spec);
+    let dispatcher = cluster.replica(1);
+    let (mut agent, complete) = Agent::start(&dispatcher, "n1").await;
+    let hosts = &sent(&complete, "certificates.ingress/tls")["hosts"];
+    assert_eq!(*hosts, json!([]), "an old agent would use it without validating clients");
+    let listener = &sent(&complete, "routes.ingress/Gateway/gate")["listeners"][0];
+    assert_eq!(listener["certificates"], json!(["default/tls"]));
+    assert_eq!(listener["clientValidation"]["caBundles"], json!(["default/ca"]));
+
+    put_ca("unrelated", "other");
+    put_ca("ca", "second");
+    let update = agent.assignment().await;
+    assert_eq!(names(&update), ["routes.ingress/ConfigMap/ca"]);
+    let bundle = &sent(&update, "routes.ingress/ConfigMap/ca")["caBundle"];
+    assert!(bundle["pem"].as_str().unwrap().ends_with("second"), "{bundle}");
+}
+
+#[tokio::test]
+async fn settings_withdraw_a_reserved_host_and_then_everything() {
+    let cluster = cluster_with_ingress();
+    let data = json!({"data": {"tls.crt": "Y2VydA==", "tls.key": "a2V5"}});
+    cluster.put(SECRETS, "default", "tls", data);
+    let dispatcher = cluster.replica(1);
+    let (mut agent, _) = Agent::start(&dispatcher, "n1").await;
+
+    put_settings(&cluster, json!({"reserved-hosts": "a.io shop"}));
+    agent.expect(&["-certificates.ingress/tls", "routes.ingress/Settings/kontiki-settings"]).await;
+    put_settings(&cluster, json!({"disable": "ingress"}));
+    let removed = ["-routes.ingress/Ingress/web", "-routes.ingress/Settings/kontiki-settings"];
+    agent.expect(&removed).await;
 }
