@@ -64,6 +64,7 @@ pub static CONTROLLERS: &[&dyn Controller] = &[
     &crate::network::gateway_api::ClassStatus,
     &crate::network::gateway_api::GatewayStatus,
     &crate::network::gateway_api::RouteStatus,
+    &crate::network::gateway_api::PolicyStatus,
     &crate::workloads::horizontal_pod_autoscaler::HorizontalPodAutoscalers,
     &crate::workloads::disruption::DisruptionController,
     &crate::workloads::disruption::StaleTargets,

@@ -10,3 +10,4 @@ pub(crate) mod load_balancer;
 pub(crate) mod route_problems;
 pub(crate) mod service_cidrs;
 pub(crate) mod service_endpoints;
+pub(crate) mod status_owner;

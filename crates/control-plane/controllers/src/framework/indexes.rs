@@ -5,7 +5,7 @@
 //! view's snapshot. So the answer only depends on that snapshot, and controllers remain pure
 //! functions.
 
-use std::cell::RefCell;
+use std::cell::{Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{ReplicationController, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kontiki_apimachinery::selector::LabelSelector;
-use kontiki_queries::SelectorIndex;
+use kontiki_queries::{GatewayIndex, HostIndex, SelectorIndex};
 use kontiki_state::{Collection, Difference, Object, Revision};
 use serde::de::DeserializeOwned;
 
@@ -31,6 +31,8 @@ pub struct Indexes {
     /// The addresses in the status of every Ingress and Gateway, and the nodes that they were taken
     /// from.
     pub(crate) proxy_addresses: RefCell<(Collection, BTreeSet<String>)>,
+    gateway_api: RefCell<GatewayIndex>,
+    pub(crate) hosts: RefCell<HostIndex>,
     pub(crate) zones: RefCell<Zones>,
 }
 
@@ -71,6 +73,12 @@ pub trait Selects: Resource + DeserializeOwned + Send + Sync + 'static {
 }
 
 impl View<'_> {
+    /// The evaluation of all Gateway API objects. Drop the result before you call this again.
+    pub(crate) fn gateway_api(&self) -> Ref<'_, GatewayIndex> {
+        self.indexes.gateway_api.borrow_mut().update(self.snapshot);
+        self.indexes.gateway_api.borrow()
+    }
+
     /// The keys of the objects of kind `T` that select `object`. Undecodable ones select nothing.
     pub(crate) fn selecting<T: Selects>(&self, object: &Object) -> Vec<WorkKey> {
         let mut by_kind = self.indexes.selectors.borrow_mut();

@@ -1,38 +1,64 @@
 //! The Gateway API: creates the definitions of its kinds at the first start, and maintains the
 //! status of its objects.
 //!
-//! Statuses are computed by `kontiki_routes::gateway`, which the dispatcher also uses to configure
-//! the nodes' proxies.
+//! Statuses follow from `kontiki_queries::GatewayIndex`, which the dispatcher also uses to
+//! configure the nodes' proxies. While the settings disable `ingress`, no status is written.
 
+mod class;
+mod conditions;
 mod definitions;
-mod status;
+mod gateway;
+mod policy;
+mod route;
 
+pub use class::ClassStatus;
 pub use definitions::Definitions;
-use kontiki_apimachinery::json::lenient::items;
-use serde_json::{Value, json};
-pub use status::{ClassStatus, GatewayStatus, RouteStatus};
+pub use gateway::GatewayStatus;
+use kontiki_queries::{cluster_settings, is_cluster_settings};
+use kontiki_routes::gateway::{BACKEND_TLS_POLICIES, GATEWAYS, LISTENER_SETS};
+pub use policy::PolicyStatus;
+pub use route::RouteStatus;
+use serde_json::Value;
 
 use crate::framework::prelude::*;
 
-/// The type, status, reason and message of a condition.
-type Condition<'a> = (&'a str, bool, &'a str, &'a str);
+fn is_disabled(view: &View<'_>) -> bool {
+    cluster_settings(view.snapshot).disabled.ingress
+}
 
-/// Merges new conditions into the old ones. The transition time of a condition only changes with
-/// its status.
-fn conditions(view: &View<'_>, meta: &ObjectMeta, old: &Value, new: &[Condition<'_>]) -> Value {
-    let condition = |(kind, holds, reason, message): &Condition<'_>| {
-        let status = if *holds { "True" } else { "False" };
-        let same = items(old).iter().find(|it| it["type"] == *kind && it["status"] == status);
-        let now = || kontiki_apimachinery::time::rfc3339(view.now_ms).into();
-        let since = same.map_or_else(now, |it| it["lastTransitionTime"].clone());
-        json!({
-            "type": kind,
-            "status": status,
-            "reason": reason,
-            "message": message,
-            "lastTransitionTime": since,
-            "observedGeneration": meta.generation.unwrap_or_default(),
-        })
+/// Whether there is any object whose status depends on many others.
+fn is_in_use(view: &View<'_>) -> bool {
+    [GATEWAYS, LISTENER_SETS, BACKEND_TLS_POLICIES].iter().any(|it| view.snapshot.count(it) > 0)
+}
+
+/// Maps any object to the singleton key, if the Gateway API is in use.
+fn singleton_if_in_use(view: &View<'_>, _: &Object) -> Vec<WorkKey> {
+    Vec::from_iter(is_in_use(view).then(WorkKey::singleton))
+}
+
+/// Maps an object to the singleton key, if the evaluation of any object depends on it.
+fn singleton_if_input(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    let is_input = is_in_use(view)
+        && (is_cluster_settings(&object.key) || view.gateway_api().is_input(&object.key));
+    Vec::from_iter(is_input.then(WorkKey::singleton))
+}
+
+/// The keys of the routes that depend on an object.
+pub(crate) fn routes_reading(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    let index = view.gateway_api();
+    index.readers(&object.key).map(|route| WorkKey::for_object(&route.object)).collect()
+}
+
+/// Whether an update of a Gateway or a ListenerSet changes its spec, or more of its status than the
+/// numbers of attached routes. Otherwise each new route would reconcile all others.
+pub(crate) fn changes_more_than_route_counts(previous: &Object, parent: &Object) -> bool {
+    let essentials = |object: &Object| {
+        let mut value = object.value();
+        let listeners = value.pointer_mut("/status/listeners").and_then(Value::as_array_mut);
+        for listener in listeners.into_iter().flatten().filter_map(Value::as_object_mut) {
+            listener.remove("attachedRoutes");
+        }
+        ["spec", "status"].map(|field| value.get_mut(field).map(Value::take))
     };
-    new.iter().map(condition).collect()
+    essentials(previous) != essentials(parent)
 }

@@ -1,20 +1,23 @@
-//! Ingresses that the nodes' proxies serve: their status lists the addresses of these nodes.
+//! Ingresses that the nodes' proxies serve: their status lists the addresses of these nodes, unless
+//! another controller has written it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, IngressClassSpec};
-use kontiki_base::resources::{INGRESS_CLASSES, INGRESSES, NODES};
-use kontiki_queries::SnapshotResolver;
+use kontiki_base::resources::{CONFIG_MAPS, INGRESS_CLASSES, INGRESSES, NODES};
+use kontiki_queries::{SnapshotResolver, cluster_settings, is_cluster_settings};
+use kontiki_routes::gateway::{CLASSES, GATEWAYS, Gateway, Gateways};
 use kontiki_routes::ingress::{CLASS, CONTROLLER, claim};
 use kontiki_routes::{NODE_CONDITION, NODE_LABEL};
 use serde_json::json;
 
 use crate::framework::nodes::{changes_reachability, has_condition, is_ready};
 use crate::framework::prelude::*;
+use crate::network::status_owner::other_status_manager;
 
 /// The maximum number of addresses in a status, which is the limit of the Gateway API.
-const MAX_ADDRESSES: usize = 16;
+pub(crate) const MAX_ADDRESSES: usize = 16;
 /// The status of a new Ingress is not updated for this long, because its creator may update it
 /// immediately and would get a conflict. It must be at least two seconds, because creation times
 /// have a resolution of one second.
@@ -45,6 +48,9 @@ impl Controller for IngressAddresses {
             INGRESSES => own_key,
             INGRESS_CLASSES => |view, _| view.keys(INGRESSES),
             NODES if changes_reachability => |view, _| view.keys(INGRESSES),
+            GATEWAYS if changes_requested_addresses => |view, _| view.keys(INGRESSES),
+            CLASSES => |view, _| view.keys(INGRESSES),
+            CONFIG_MAPS => ingresses_if_settings,
         ]
     }
 
@@ -53,23 +59,55 @@ impl Controller for IngressAddresses {
         let Some(ingress) = view.get::<Ingress>(&key.namespace, &key.name)? else {
             return Ok(plan);
         };
-        if claim(&ingress, &SnapshotResolver(view.snapshot)).is_some() {
-            let age_ms = view.now_ms.saturating_sub(created_ms(&ingress.metadata));
-            if age_ms < STATUS_DELAY_MS {
-                plan.requeue_after_ms(STATUS_DELAY_MS - age_ms);
-                return Ok(plan);
-            }
-            let entries: Vec<_> = addresses(view).into_iter().map(|ip| json!({"ip": ip})).collect();
-            let balancer = if entries.is_empty() { json!({}) } else { json!({"ingress": entries}) };
-            plan.set_status(&ingress.object, &json!({"loadBalancer": balancer}));
+        if claim(&ingress, &SnapshotResolver(view.snapshot)).is_none() {
+            return Ok(plan);
         }
+        let is_disabled = cluster_settings(view.snapshot).disabled.ingress;
+        let fields = ["loadBalancer", "ingress"];
+        if let Some(manager) = other_status_manager(&ingress.object, self.field_manager(), &fields)
+        {
+            if !is_disabled {
+                let message = format!(
+                    "{manager} has written the addresses in the status, so Kontiki leaves them; if that controller is gone, clear status.loadBalancer"
+                );
+                plan.warn(&ingress, "StatusNotUpdated", message);
+            }
+            return Ok(plan);
+        }
+        let age_ms = view.now_ms.saturating_sub(created_ms(&ingress.metadata));
+        if age_ms < STATUS_DELAY_MS {
+            plan.requeue_after_ms(STATUS_DELAY_MS - age_ms);
+            return Ok(plan);
+        }
+        let addresses = if is_disabled {
+            Vec::new()
+        } else {
+            shared_addresses(view, view.gateway_api().gateways())
+        };
+        let entries: Vec<_> = addresses.into_iter().map(|ip| json!({"ip": ip})).collect();
+        let balancer = if entries.is_empty() { json!({}) } else { json!({"ingress": entries}) };
+        plan.set_status(&ingress.object, &json!({"loadBalancer": balancer}));
         Ok(plan)
     }
 }
 
-/// The sorted addresses of the ready nodes that run a proxy. The result is cached, because a change
-/// of a node reconciles all Ingresses.
-pub(crate) fn addresses(view: &View<'_>) -> BTreeSet<String> {
+/// Maps the settings' ConfigMap to all Ingresses.
+fn ingresses_if_settings(view: &View<'_>, config_map: &Object) -> Vec<WorkKey> {
+    if is_cluster_settings(&config_map.key) { view.keys(INGRESSES) } else { Vec::new() }
+}
+
+/// Whether an update of a Gateway may take a node's address from the Ingresses, or return one.
+fn changes_requested_addresses(previous: &Object, gateway: &Object) -> bool {
+    let (Ok(old), Ok(new)) = (previous.typed::<Gateway>(), gateway.typed::<Gateway>()) else {
+        return true;
+    };
+    old.spec.addresses != new.spec.addresses
+        || old.spec.gateway_class_name != new.spec.gateway_class_name
+}
+
+/// The sorted addresses of the ready nodes that run a proxy, except those that Gateways own. The
+/// nodes' addresses are cached, because a change of a node reconciles all Ingresses.
+pub(crate) fn shared_addresses(view: &View<'_>, gateways: &Gateways) -> Vec<String> {
     let nodes = view.snapshot.collection(NODES);
     let mut cached = view.indexes.proxy_addresses.borrow_mut();
     let (seen, addresses) = &mut *cached;
@@ -77,7 +115,8 @@ pub(crate) fn addresses(view: &View<'_>) -> BTreeSet<String> {
         *addresses = collect_addresses(view);
     }
     *seen = nodes;
-    addresses.clone()
+    let is_owned = |address: &str| address.parse().is_ok_and(|ip| gateways.is_own_address(ip));
+    addresses.iter().filter(|address| !is_owned(address)).take(MAX_ADDRESSES).cloned().collect()
 }
 
 fn collect_addresses(view: &View<'_>) -> BTreeSet<String> {
@@ -87,12 +126,11 @@ fn collect_addresses(view: &View<'_>) -> BTreeSet<String> {
             && has_condition(node, NODE_CONDITION)
             && node.object.header.label(NODE_LABEL) != Some("false")
     });
-    let addresses = serving.filter_map(|node| {
+    let address = |node: &Stored<Node>| {
         let addresses = node.status.as_ref()?.addresses.as_deref()?;
         let of_type = |kind: &str| addresses.iter().find(|address| address.type_ == kind);
         let address = of_type("ExternalIP").or_else(|| of_type("InternalIP"))?;
         Some(address.address.clone())
-    });
-    let addresses: BTreeSet<String> = addresses.collect();
-    addresses.into_iter().take(MAX_ADDRESSES).collect()
+    };
+    serving.filter_map(address).collect()
 }

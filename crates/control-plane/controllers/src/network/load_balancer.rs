@@ -12,10 +12,12 @@ use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::Ingress;
 use kontiki_base::resources::{
-    ENDPOINT_SLICES, INGRESS_CLASSES, INGRESSES, NODE_PORT_CLAIMS, NODES, SERVICES,
+    CONFIG_MAPS, ENDPOINT_SLICES, INGRESS_CLASSES, INGRESSES, NODE_PORT_CLAIMS, NODES, SERVICES,
 };
-use kontiki_queries::SnapshotResolver;
-use kontiki_routes::gateway::{CLASSES, GATEWAYS, Gateway};
+use kontiki_queries::{
+    MACHINE_PORTS, SnapshotResolver, cluster_settings, gateway_node_ports, is_cluster_settings,
+};
+use kontiki_routes::gateway::{CLASSES, GATEWAYS, LISTENER_SETS};
 use kontiki_routes::ingress;
 use serde_json::{Value, json};
 
@@ -36,8 +38,6 @@ const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers"
 const TYPE: &str = "spec.type";
 const LOAD_BALANCER: &str = "LoadBalancer";
 
-/// The ports of SSH, of traffic between replicas, and of the tunnels between nodes.
-const MACHINE_PORTS: [(&str, i32); 4] = [("TCP", 22), ("TCP", 6444), ("UDP", 8472), ("UDP", 8473)];
 /// The ports of the nodes' proxies. They are reserved while an Ingress or a Gateway uses the
 /// proxies.
 const PROXY_PORTS: [(&str, i32); 2] = [("TCP", 80), ("TCP", 443)];
@@ -62,7 +62,9 @@ impl Controller for LoadBalancer {
             INGRESSES => singleton_key,
             INGRESS_CLASSES => singleton_key,
             GATEWAYS => singleton_key,
+            LISTENER_SETS => singleton_key,
             CLASSES => singleton_key,
+            CONFIG_MAPS => if_settings,
         ]
     }
 
@@ -157,18 +159,20 @@ fn machine_ports(view: &View<'_>) -> Ports {
     to_ports(MACHINE_PORTS.into_iter().chain(api))
 }
 
-/// The ports that the HTTP proxies use, and which Services therefore cannot get unless they already
-/// have them.
+/// The ports that the proxies use at the nodes' addresses, and which Services therefore cannot get
+/// unless they already have them.
 fn proxy_ports(view: &View<'_>) -> Ports {
-    let ingresses = view.list_decodable::<Ingress>(None);
-    let mut gateways = view
-        .snapshot
-        .list(GATEWAYS, None, None)
-        .filter_map(|gateway| gateway.typed::<Gateway>().ok());
+    if cluster_settings(view.snapshot).disabled.ingress {
+        return Ports::new();
+    }
+    let (ingresses, index) = (view.list_decodable::<Ingress>(None), view.gateway_api());
     let resolver = SnapshotResolver(view.snapshot);
-    let is_served = ingresses.iter().any(|it| ingress::claim(it, &resolver).is_some())
-        || gateways.any(|gateway| resolver.is_built_in_class(&gateway.spec.gateway_class_name));
-    to_ports(PROXY_PORTS.into_iter().filter(|_| is_served))
+    let is_served = !index.gateways().is_empty()
+        || ingresses.iter().any(|it| ingress::claim(it, &resolver).is_some());
+    let of_gateways = gateway_node_ports(view.snapshot, index.gateways())
+        .into_iter()
+        .map(|(transport, port)| (transport.as_str(), i32::from(port)));
+    to_ports(PROXY_PORTS.into_iter().filter(|_| is_served).chain(of_gateways))
 }
 
 fn to_ports(ports: impl Iterator<Item = (&'static str, i32)>) -> Ports {
@@ -327,6 +331,10 @@ fn if_load_balancer(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
         let own = has_addresses(object).then(|| WorkKey::for_object(object));
         own.into_iter().chain(has_node_ports.then(WorkKey::singleton)).collect()
     }
+}
+
+fn if_settings(_: &View<'_>, config_map: &Object) -> Vec<WorkKey> {
+    is_cluster_settings(&config_map.key).then(WorkKey::singleton).into_iter().collect()
 }
 
 /// Endpoints only matter to Services with `externalTrafficPolicy: Local`.

@@ -1,22 +1,39 @@
-//! Records events for the problems that keep Ingresses, Gateways and HTTPRoutes from being served
-//! as specified.
+//! Records events for the problems that keep Ingresses and the Gateway API's objects from being
+//! served as specified, and for hosts that several namespaces use.
 
 use k8s_openapi::api::networking::v1::Ingress;
-use kontiki_base::resources::{INGRESS_CLASSES, INGRESSES, SECRETS, SERVICES};
-use kontiki_queries::route_problems;
-use kontiki_routes::gateway::{CLASSES, GATEWAYS, GRANTS, HTTP_ROUTES};
-use kontiki_routes::{ProblemKind, ingress};
+use kontiki_base::resources::{
+    CONFIG_MAPS, INGRESS_CLASSES, INGRESSES, ResourceId, SECRETS, SERVICES,
+};
+use kontiki_queries::{is_cluster_settings, route_problems};
+use kontiki_routes::gateway::{
+    BACKEND_TLS_POLICIES, CLASSES, GATEWAYS, GRANTS, GRPC_ROUTES, HTTP_ROUTES, LISTENER_SETS,
+    TCP_ROUTES, TLS_ROUTES, UDP_ROUTES,
+};
+use kontiki_routes::ingress;
 use serde::Deserialize;
 
 use crate::framework::prelude::*;
+use crate::network::gateway_api::{changes_more_than_route_counts, routes_reading};
 
 /// Events are repeated at this interval, so that they do not expire while the problem lasts.
 const REPEAT_MS: u64 = 30 * 60_000;
-/// A new object may refer to a missing Service for this long, because the next manifest probably
-/// creates it.
-const MISSING_GRACE_MS: u64 = 5_000;
+/// A new object may refer to a missing Service or lack an address for this long, because the next
+/// manifest or a controller probably supplies it.
+const TRANSIENT_GRACE_MS: u64 = 5_000;
+const RESOURCES: [&ResourceId; 9] = [
+    INGRESSES,
+    GATEWAYS,
+    LISTENER_SETS,
+    HTTP_ROUTES,
+    GRPC_ROUTES,
+    TLS_ROUTES,
+    TCP_ROUTES,
+    UDP_ROUTES,
+    BACKEND_TLS_POLICIES,
+];
 
-/// Records events. A work key stands for the Ingress, the Gateway and the HTTPRoute of its name.
+/// Records events. A work key stands for the objects of all `RESOURCES` with its name.
 pub struct RouteProblems;
 
 impl Controller for RouteProblems {
@@ -30,24 +47,40 @@ impl Controller for RouteProblems {
             INGRESS_CLASSES => |view, _| view.keys(INGRESSES),
             SECRETS => users_of_secret,
             SERVICES => users_of_service,
+            GATEWAYS if changes_more_than_route_counts => affected_by_parent,
+            LISTENER_SETS if changes_more_than_route_counts => affected_by_parent,
             HTTP_ROUTES => own_key,
-            GATEWAYS => |view, gateway| [own_key(view, gateway), view.keys(HTTP_ROUTES)].concat(),
-            CLASSES => |view, _| [view.keys(GATEWAYS), view.keys(HTTP_ROUTES)].concat(),
-            GRANTS => |view, _| [view.keys(GATEWAYS), view.keys(HTTP_ROUTES)].concat(),
+            GRPC_ROUTES => own_key,
+            TLS_ROUTES => own_key,
+            TCP_ROUTES => own_key,
+            UDP_ROUTES => own_key,
+            BACKEND_TLS_POLICIES => own_key,
+            CLASSES => |view, _| view.keys(GATEWAYS),
+            GRANTS => routes_reading,
+            CONFIG_MAPS => all_if_settings,
         ]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
         let mut plan = Plan::default();
-        for resource in [INGRESSES, GATEWAYS, HTTP_ROUTES] {
+        let index = view.gateway_api();
+        for resource in RESOURCES {
             let Some(object) = view.snapshot.find(resource, &key.namespace, &key.name) else {
                 continue;
             };
-            let problems = route_problems(view.snapshot, &object.value());
+            let mut problems = route_problems(view.snapshot, &index, &object);
+            let mut hosts = view.indexes.hosts.borrow_mut();
+            // The rival is told from here, because nothing else reconciles it.
+            for conflict in hosts.conflicts(view.snapshot, index.gateways(), &object) {
+                let (rival, problem) =
+                    (typed::<WithMetadata>(conflict.rival)?, conflict.rival_problem);
+                plan.warn(&rival, problem.kind.reason(), problem.message);
+                problems.push(conflict.problem);
+            }
             let stored = typed::<WithMetadata>(object)?;
-            let grace_end_ms = created_ms(&stored.metadata) + MISSING_GRACE_MS;
+            let grace_end_ms = created_ms(&stored.metadata) + TRANSIENT_GRACE_MS;
             for problem in problems {
-                if problem.kind == ProblemKind::Missing && view.now_ms < grace_end_ms {
+                if problem.kind.is_transient() && view.now_ms < grace_end_ms {
                     plan.requeue_after_ms(grace_end_ms - view.now_ms);
                 } else {
                     plan.warn(&stored, problem.kind.reason(), problem.message);
@@ -64,8 +97,21 @@ struct WithMetadata {
     metadata: ObjectMeta,
 }
 
-/// The keys of the Ingresses that refer to a Secret. Gateways are left out, because their status
-/// already follows their Secrets.
+/// The keys of a Gateway or a ListenerSet, of its routes, and of all Gateways, with whose listeners
+/// its own may overlap.
+fn affected_by_parent(view: &View<'_>, parent: &Object) -> Vec<WorkKey> {
+    [own_key(view, parent), routes_reading(view, parent), view.keys(GATEWAYS)].concat()
+}
+
+fn all_if_settings(view: &View<'_>, config_map: &Object) -> Vec<WorkKey> {
+    if !is_cluster_settings(&config_map.key) {
+        return Vec::new();
+    }
+    RESOURCES.into_iter().flat_map(|resource| view.keys(resource)).collect()
+}
+
+/// The keys of the Ingresses that refer to a Secret. The Gateway API's objects are left out here
+/// and for Services, because their statuses change with these, which reconciles them.
 fn users_of_secret(view: &View<'_>, secret: &Object) -> Vec<WorkKey> {
     let name = &*secret.key.name;
     ingresses_where(view, secret, |ingress| {
@@ -121,5 +167,26 @@ mod tests {
         let reasons: Vec<&str> = plan.events.iter().map(|event| &*event.reason).collect();
         assert_eq!(reasons, ["RouteClosed"], "the missing Service is within its grace period");
         assert!(plan.requeue_after.is_some());
+    }
+
+    #[test]
+    fn both_namespaces_that_use_a_host_get_an_event() {
+        let store = TestStore::default();
+        for namespace in ["blue", "red"] {
+            let ingress = json!({
+                "metadata": {"name": "shop", "namespace": namespace},
+                "spec": {"ingressClassName": "nginx", "rules": [{"host": "shop.io"}]},
+            });
+            let namespace = json!({"metadata": {"name": namespace}});
+            for (resource, object) in [(NAMESPACES, namespace), (INGRESSES, ingress)] {
+                let mut plan = Plan::default();
+                plan.create_value(resource, object);
+                store.apply(plan);
+            }
+        }
+        let plan = store.reconcile(&RouteProblems, &WorkKey::new("red", "shop"));
+        let conflicts = plan.events.iter().filter(|event| event.reason == "HostConflict");
+        let told: Vec<&str> = conflicts.map(|event| &*event.involved.namespace).collect();
+        assert_eq!(told, ["blue", "red"]);
     }
 }

@@ -363,7 +363,8 @@ fn ingress_and_gateway_controllers_converge() {
         "gateway-api-controller",
         "gateway-class-controller",
         "gateway-controller",
-        "http-route-controller",
+        "gateway-route-controller",
+        "backend-tls-policy-controller",
         "ingress-address-controller",
         "built-in-classes-controller",
     ];

@@ -8,14 +8,18 @@ use serde_json::{Value, json};
 
 use crate::world::World;
 
+mod gateways;
+
 /// The controllers of Ingresses and the Gateway API.
 const CONTROLLERS: &[&str] = &[
     "crd-naming-controller",
     "gateway-api-controller",
     "gateway-class-controller",
     "gateway-controller",
-    "http-route-controller",
+    "gateway-route-controller",
+    "backend-tls-policy-controller",
     "ingress-address-controller",
+    "service-lb-controller",
 ];
 
 /// Two nodes with ready proxies.
@@ -145,9 +149,6 @@ fn gateway_api_crds_are_valid() {
         let errors = kind.validate(&definition, None);
         assert!(errors.is_empty(), "{name}: {errors:?}");
     }
-    let names: Vec<Value> =
-        definitions::all().iter().map(|it| it["metadata"]["name"].clone()).collect();
-    assert_eq!(names, definitions::NAMES.map(|id| id.as_str()));
 }
 
 #[test]
@@ -160,11 +161,11 @@ fn applying_other_gateway_api_crds_causes_no_conflict() {
         let live = world.get(CRD_RESOURCE, "", &name).unwrap();
         release["metadata"]["annotations"]["gateway.networking.k8s.io/bundle-version"] =
             "v9".into();
-        release["spec"]["versions"][1]["deprecated"] = true.into();
+        release["spec"]["versions"][0]["deprecated"] = true.into();
         let owner = FieldManager::new(definition, "kubectl", "2026-01-01T00:00:00Z");
         let applied =
             owner.apply(Some(&live), &release, false).expect("the definitions have no owner");
-        assert_eq!(applied["spec"]["versions"][1]["deprecated"], true, "{name}");
+        assert_eq!(applied["spec"]["versions"][0]["deprecated"], true, "{name}");
     }
 }
 
@@ -173,9 +174,12 @@ fn gateways_and_routes_report_their_conditions() {
     let mut world = world();
     let class = world.get(gateway::CLASSES, "", "kontiki").unwrap();
     assert_eq!(summary(&class["status"]["conditions"]), "Accepted=True(Accepted)");
+    let features = class["status"]["supportedFeatures"].as_array().unwrap();
+    assert!(features.contains(&json!({"name": "ListenerSet"})));
+    assert!(features.is_sorted_by_key(|feature| feature["name"].as_str().map(str::to_owned)));
     let spec = json!({"gatewayClassName": "kontiki", "listeners": [
         {"name": "http", "port": 80, "protocol": "HTTP"},
-        {"name": "odd", "port": 8080, "protocol": "HTTP"},
+        {"name": "odd", "port": 22, "protocol": "HTTP"},
     ]});
     let gate = json!({"metadata": {"name": "gate", "namespace": "default"}, "spec": spec});
     world.create(gateway::GATEWAYS, gate);
@@ -188,7 +192,7 @@ fn gateways_and_routes_report_their_conditions() {
     let gate = status(&world, gateway::GATEWAYS, "gate");
     assert_eq!(
         summary(&gate["conditions"]),
-        "Accepted=True(ListenersNotValid) Programmed=True(Programmed)"
+        "Accepted=True(ListenersNotValid) Programmed=True(Programmed) ResolvedRefs=True(ResolvedRefs)"
     );
     assert_eq!(gate["addresses"][1], json!({"type": "IPAddress", "value": "192.0.2.2"}));
     assert_eq!(gate["listeners"][0]["attachedRoutes"], 1);
