@@ -1,6 +1,6 @@
-//! Requests to URLs from the machine's own configuration: OIDC providers and S3 servers.
+//! Requests to URLs from the operator's own configuration: OIDC providers, S3 and ACME servers.
 //!
-//! Only the machine's operator can set these URLs, so the restrictions on the addresses of
+//! Only an administrator can set these URLs, so the restrictions on the addresses of
 //! extensions do not apply. Requests are rare or large, so each has a connection of its own.
 
 use std::sync::Arc;
@@ -35,7 +35,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 /// Sends a request over HTTP or HTTPS and returns the response's head. Redirects are not followed,
 /// and the caller must apply a time-out. Errors never contain the URL, whose query may be a
-/// credential.
+/// credential. A `Host` among the headers replaces that of the URL.
 pub async fn send(
     method: Method,
     url: &Url,
@@ -90,7 +90,7 @@ fn build_request(
     mut headers: HeaderMap,
     body: Bytes,
 ) -> Result<Request<Full<Bytes>>, Error> {
-    headers.insert(HOST, HeaderValue::from_str(host).map_err(failed)?);
+    headers.entry(HOST).or_insert(HeaderValue::from_str(host).map_err(failed)?);
     headers.insert(USER_AGENT, HeaderValue::from_static("kontiki"));
     let mut request = Request::new(Full::new(body));
     *request.method_mut() = method;

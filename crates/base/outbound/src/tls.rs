@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, ring};
@@ -52,6 +53,17 @@ impl Trust {
         let provider = Arc::new(ring::default_provider());
         bundle_verifier(pem.as_bytes(), &provider).map_err(Error::Unreachable)?;
         Ok(Self::Bundle(pem.as_bytes().into()))
+    }
+
+    /// The authorities in PEM text, in addition to the machine's, if it has any.
+    pub fn system_and(pem: &str) -> Result<Self, Error> {
+        Self::from_pem(pem)?;
+        let mut bundle = format!("{pem}\n");
+        for der in authorities::load(Path::new("/"), env_var).unwrap_or_default() {
+            let text = BASE64_STANDARD.encode(der);
+            bundle += &format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n");
+        }
+        Ok(Self::Bundle(bundle.as_bytes().into()))
     }
 
     /// The configuration of a client that trusts these authorities.
