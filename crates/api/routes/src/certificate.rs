@@ -1,0 +1,205 @@
+//! Parses TLS Secrets. The control plane reports on a Secret with the same parser with which the
+//! proxies load it, so a certificate is served exactly if no event says otherwise.
+//!
+//! rustls' own loader is stricter than nginx and Go: it refuses certificates of X.509 version 1 and
+//! P-521 keys.
+
+mod p521_key;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Secret;
+use kontiki_apimachinery::time::rfc3339;
+use rustls::crypto::ring::sign::any_supported_type;
+use rustls::pki_types::pem::{self, PemObject as _};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SigningKey};
+use x509_parser::prelude::{FromDer as _, GeneralName, SubjectPublicKeyInfo, X509Certificate};
+use x509_parser::public_key::PublicKey;
+use x509_parser::time::ASN1Time;
+
+use self::p521_key::P521Key;
+use crate::problem::quote;
+use crate::{Host, Problem, ProblemKind};
+
+/// The sizes of RSA keys with which ring signs.
+const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=4096;
+/// The number of names that a message lists.
+const MAX_LISTED_NAMES: usize = 5;
+
+/// The result of parsing a TLS Secret.
+pub type Parsed = Result<TlsCertificate, Error>;
+
+/// A certificate chain with its key.
+#[derive(Debug, Clone)]
+pub struct TlsCertificate {
+    pub key: Arc<CertifiedKey>,
+    /// The DNS names among the subject's alternative names, or else its common names.
+    pub names: Vec<Host>,
+    /// The start of the validity, in Unix milliseconds.
+    pub not_before_ms: u64,
+    /// The end of the validity, in Unix milliseconds.
+    pub not_after_ms: u64,
+}
+
+/// The reason why a certificate cannot be served. No message quotes the Secret.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error("tls.crt contains no certificate in PEM format")]
+    NoCertificate,
+    #[error("tls.crt contains a damaged certificate")]
+    InvalidCertificate,
+    #[error("tls.key contains no private key in PEM format")]
+    NoKey,
+    #[error("tls.key is encrypted; remove its passphrase with `openssl pkey`")]
+    EncryptedKey,
+    #[error("the RSA key has {0} bits: expected 2048, 3072 or 4096")]
+    RsaKeySize(usize),
+    #[error("tls.key is damaged or unsupported: expected RSA, P-256, P-384, P-521 or Ed25519")]
+    UnsupportedKey,
+    #[error("tls.key does not match the first certificate in tls.crt")]
+    KeyMismatch,
+}
+
+impl TlsCertificate {
+    pub fn from_secret(secret: &Secret) -> Parsed {
+        let field = |name: &str| secret.data.as_ref()?.get(name).map(|data| data.0.as_slice());
+        Self::from_pem(field("tls.crt").unwrap_or_default(), field("tls.key").unwrap_or_default())
+    }
+
+    /// Parses a chain, whose first certificate is the leaf, and its key. Dates are not checked.
+    pub fn from_pem(chain_pem: &[u8], key_pem: &[u8]) -> Parsed {
+        let chain: Vec<_> = CertificateDer::pem_slice_iter(normalized(chain_pem).as_bytes())
+            .collect::<Result<_, _>>()
+            .map_err(|_| Error::InvalidCertificate)?;
+        let der = chain.first().ok_or(Error::NoCertificate)?;
+        let (_, leaf) = X509Certificate::from_der(der).map_err(|_| Error::InvalidCertificate)?;
+        let key = signing_key(&private_key(&normalized(key_pem))?, leaf.public_key())?;
+        let unix_ms = |time: ASN1Time| u64::try_from(time.timestamp()).map_or(0, |s| s * 1000);
+        Ok(Self {
+            names: names(&leaf),
+            not_before_ms: unix_ms(leaf.validity().not_before),
+            not_after_ms: unix_ms(leaf.validity().not_after),
+            key: Arc::new(CertifiedKey::new(chain.clone(), key)),
+        })
+    }
+
+    /// Whether clients accept the certificate for a lower-case name.
+    pub fn covers(&self, name: &str) -> bool {
+        self.names.iter().any(|own| own.covers(name))
+    }
+
+    /// Whether the certificate is of use for a host. One matching name is enough for a wildcard,
+    /// because a listener may have several certificates.
+    pub fn suits(&self, host: &Host) -> bool {
+        *host == Host::Any || self.names.iter().any(|own| own.intersects(host))
+    }
+
+    /// The problem of a certificate that has expired or is not valid yet.
+    pub fn date_problem(&self, secret: &str, now_ms: u64) -> Option<Problem> {
+        let cause = if now_ms > self.not_after_ms {
+            format!("expired at {}; renew it", rfc3339(self.not_after_ms))
+        } else if now_ms < self.not_before_ms {
+            format!("is not valid before {}", rfc3339(self.not_before_ms))
+        } else {
+            return None;
+        };
+        let message = format!("the certificate in the TLS Secret {secret} {cause}");
+        Some(Problem::new(ProblemKind::InvalidReference, message))
+    }
+}
+
+/// The problem of a Secret that cannot be served, or that is not for all of its hosts.
+pub fn problem(secret: &str, parsed: &Parsed, hosts: &[Host]) -> Option<Problem> {
+    let message = match parsed {
+        Err(error) => format!("the TLS Secret {secret} cannot be served: {error}"),
+        Ok(certificate) => {
+            let missing: Vec<_> = hosts.iter().filter(|host| !certificate.suits(host)).collect();
+            if missing.is_empty() {
+                return None;
+            }
+            format!(
+                "the certificate in the TLS Secret {secret} is not valid for {}; it is for {}",
+                list(missing),
+                list(&certificate.names),
+            )
+        }
+    };
+    Some(Problem::new(ProblemKind::InvalidReference, message))
+}
+
+/// A host as users write it.
+pub fn host_text(host: &Host) -> String {
+    match host {
+        Host::Any => "*".to_owned(),
+        Host::Exact(name) => name.clone(),
+        Host::Label(parent) | Host::Below(parent) => format!("*.{parent}"),
+    }
+}
+
+fn list<'a>(hosts: impl IntoIterator<Item = &'a Host>) -> String {
+    let mut hosts = hosts.into_iter();
+    let listed = hosts.by_ref().take(MAX_LISTED_NAMES).map(|host| quote(&host_text(host)));
+    let text = Vec::from_iter(listed).join(", ");
+    match hosts.count() {
+        0 if text.is_empty() => "no host".to_owned(),
+        0 => text,
+        n_more => format!("{text} and {n_more} more"),
+    }
+}
+
+/// Removes byte order marks, which a chain of concatenated files also has in its middle.
+fn normalized(pem: &[u8]) -> String {
+    String::from_utf8_lossy(pem).replace('\u{feff}', "")
+}
+
+fn private_key(pem: &str) -> Result<PrivateKeyDer<'static>, Error> {
+    PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|error| match error {
+        _ if pem.contains("BEGIN ENCRYPTED") || pem.contains("4,ENCRYPTED") => Error::EncryptedKey,
+        pem::Error::NoItemsFound => Error::NoKey,
+        _ => Error::UnsupportedKey,
+    })
+}
+
+/// Loads a key, if it is the one of the certificate's public key.
+fn signing_key(
+    der: &PrivateKeyDer<'_>,
+    certified: &SubjectPublicKeyInfo<'_>,
+) -> Result<Arc<dyn SigningKey>, Error> {
+    let expected = &*certified.subject_public_key.data;
+    if let Ok(key) = any_supported_type(der) {
+        let is_match = key.public_key().is_some_and(|own| {
+            SubjectPublicKeyInfo::from_der(&own)
+                .is_ok_and(|(_, own)| *own.subject_public_key.data == *expected)
+        });
+        return if is_match { Ok(key) } else { Err(Error::KeyMismatch) };
+    }
+    if let Some(key) = P521Key::from_der(der) {
+        return if key.matches(expected) { Ok(Arc::new(key)) } else { Err(Error::KeyMismatch) };
+    }
+    Err(match certified.parsed() {
+        Ok(PublicKey::RSA(rsa)) if !RSA_BITS.contains(&rsa.key_size()) => {
+            Error::RsaKeySize(rsa.key_size())
+        }
+        _ => Error::UnsupportedKey,
+    })
+}
+
+fn names(leaf: &X509Certificate<'_>) -> Vec<Host> {
+    let extension = leaf.subject_alternative_name().ok().flatten();
+    let mut names: Vec<&str> = extension
+        .iter()
+        .flat_map(|extension| &extension.value.general_names)
+        .filter_map(|name| match name {
+            GeneralName::DNSName(name) => Some(*name),
+            _ => None,
+        })
+        .collect();
+    if names.is_empty() {
+        names.extend(leaf.subject().iter_common_name().filter_map(|name| name.as_str().ok()));
+    }
+    // An empty name would match all hosts.
+    names.into_iter().filter(|name| !name.is_empty()).map(Host::from_ingress).collect()
+}

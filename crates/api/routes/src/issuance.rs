@@ -1,0 +1,40 @@
+//! The names through which users, the issuer of certificates and its readers communicate.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+/// An Ingress or a Gateway with this annotation set to `false` gets no certificates.
+pub const ISSUE_ANNOTATION: &str = "kontiki.io/issue-certificates";
+/// The label of the Secrets that the issuer has written. Removing it ends their renewal.
+pub const ISSUED_LABEL: &str = "kontiki.io/issued";
+/// The annotation of such a Secret that names the issuer: `local`, or an ACME directory.
+pub const ISSUER_ANNOTATION: &str = "kontiki.io/issuer";
+
+/// The reason of the event that an order has begun.
+pub const ISSUING: &str = "Issuing";
+/// The reason of the event that a certificate has been stored.
+pub const ISSUED: &str = "Issued";
+/// The reason of the warning that an order or a write has failed.
+pub const ISSUE_FAILED: &str = "IssueFailed";
+/// The reason of the warning that a host cannot have a certificate, or has to wait for one.
+pub const NOT_ISSUED: &str = "NotIssued";
+
+/// The Secret that is served while the Secret `name` does not exist. A local cluster keeps its
+/// certificates there, so that users can still create their own Secret at any time.
+pub fn stand_in_name(name: &str) -> String {
+    format!("{name}.kontiki-local")
+}
+
+pub fn opts_out(metadata: &ObjectMeta) -> bool {
+    let value = metadata.annotations.as_ref().and_then(|all| all.get(ISSUE_ANNOTATION));
+    // A misspelled value must not order certificates.
+    value.is_some_and(|value| !value.eq_ignore_ascii_case("true"))
+}
+
+/// Whether an object asks cert-manager or kube-lego for its certificates.
+pub fn names_other_issuer(metadata: &ObjectMeta) -> bool {
+    metadata.annotations.iter().flatten().any(|(key, value)| match key.split_once('/') {
+        Some(("kubernetes.io", "tls-acme")) => value != "false",
+        Some((domain, _)) => domain.ends_with("cert-manager.io") || domain == "certmanager.k8s.io",
+        None => false,
+    })
+}
