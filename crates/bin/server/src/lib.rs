@@ -452,6 +452,7 @@ fn manager_options(
         service_ranges: api.options().service_ranges.clone(),
         profiles: profiles.map(scheduling::profile).collect::<Result<_>>()?,
         api_client: local_requests::handler(rest.clone()),
+        local_certificates: config.local_certificates,
         only: None,
     })
 }

@@ -1,4 +1,5 @@
-//! Runs the controllers, the scheduler and the expiry of Events, on the leader only.
+//! Runs the controllers, the scheduler, the issuer of certificates and the expiry of Events, on the
+//! leader only.
 //!
 //! The loops start when this replica becomes leader, and are aborted when it stops being leader.
 //! All their proposals contain the term in which they were computed, so proposals of a former
@@ -12,6 +13,7 @@ mod controllers_loop;
 mod event_expiry;
 mod events;
 mod feed;
+mod issuer_loop;
 mod placement;
 mod queue;
 mod recorder;
@@ -62,6 +64,8 @@ pub struct Options {
     /// Scheduler profiles in addition to the default one.
     pub profiles: Vec<Profile>,
     pub api_client: ApiClient,
+    /// Whether the local authority stands in for missing TLS Secrets while no issuer is set.
+    pub local_certificates: bool,
     /// The names of the controllers to run. `None` runs all.
     pub only: Option<&'static [&'static str]>,
 }
@@ -145,6 +149,8 @@ async fn lead<B: ReplicatedStore + Clone>(backend: &B, options: &Options, leader
     let mut scheduler = AbortOnDrop(spawn(TaskKind::Scheduler, scheduler));
     let expiry = event_expiry::run(backend.clone(), options.clone(), leader_term);
     let mut expiry = AbortOnDrop(spawn(TaskKind::Controller, expiry));
+    let issuer = issuer_loop::run(backend.clone(), options.clone(), leader_term);
+    let _issuer = AbortOnDrop(spawn(TaskKind::Controller, issuer));
     tokio::select! {
         biased;
         _ = &mut controllers.0 => {}

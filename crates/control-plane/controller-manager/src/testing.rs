@@ -39,6 +39,7 @@ pub fn options() -> Options {
         api_client: Arc::new(|_| {
             Box::pin(std::future::ready(Err("no API in this test".to_owned())))
         }),
+        local_certificates: false,
         only: None,
     }
 }

@@ -1,0 +1,94 @@
+//! Hands challenges to the proxies through a ConfigMap, and waits until they answer them.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use http::header::HOST;
+use http::{HeaderMap, Method};
+use kontiki_outbound::{Proxies, Trust, direct, read_body};
+use kontiki_routes::challenges::{CONFIG_MAP, Challenge};
+use kontiki_state::Object;
+use url::Url;
+
+use crate::{Context, Error};
+
+/// How long the proxies may take to answer a challenge. After that the ACME server is asked anyway,
+/// because many replicas cannot reach the addresses that the world uses.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+const MAX_PROBED_ADDRESSES: usize = 16;
+const MAX_PROBE_BYTES: usize = 1024;
+
+pub async fn publish(context: &Context, challenges: &[Challenge]) -> Result<(), Error> {
+    let entries = || challenges.iter().map(Challenge::to_entry);
+    context.edit_config_map(CONFIG_MAP, |data| data.extend(entries())).await
+}
+
+/// Removes the challenges that satisfy a condition, and all malformed entries.
+pub async fn withdraw(
+    context: &Context,
+    is_over: impl Fn(&Challenge) -> bool,
+) -> Result<(), Error> {
+    let is_kept = |text: &str| Challenge::from_entry(text).is_some_and(|it| !is_over(&it));
+    context.edit_config_map(CONFIG_MAP, |data| data.retain(|_, text| is_kept(text))).await
+}
+
+/// Waits until the owners' addresses answer the challenges, so that a slow node does not cost a
+/// failed validation. All challenges travel together, so one stands for the others.
+pub async fn await_propagation(
+    context: &Context,
+    challenges: &[Challenge],
+    owners: &[Arc<Object>],
+) {
+    let Some(challenge) = challenges.first() else {
+        return;
+    };
+    let probing = async {
+        loop {
+            tokio::time::sleep(PROBE_INTERVAL).await;
+            let probes = addresses(context, owners).into_iter().map(|it| answer(it, challenge));
+            let answers = join_all(probes).await;
+            let is_right =
+                |it: &Option<Bytes>| it.as_ref().is_some_and(|it| *it == challenge.response);
+            if !answers.is_empty() && answers.iter().all(is_right) {
+                return;
+            }
+        }
+    };
+    if tokio::time::timeout(PROPAGATION_TIMEOUT, probing).await.is_err() {
+        tracing::info!(
+            host = challenge.host,
+            "this replica cannot fetch an ACME challenge from the nodes; asking the server anyway"
+        );
+    }
+}
+
+/// The addresses in the owners' current statuses.
+fn addresses(context: &Context, owners: &[Arc<Object>]) -> Vec<SocketAddr> {
+    let snapshot = context.cluster.snapshot();
+    let mut found = BTreeSet::new();
+    for owner in owners.iter().filter_map(|owner| snapshot.get(&owner.key)) {
+        let object = owner.value();
+        for (list, field) in
+            [("/status/loadBalancer/ingress", "ip"), ("/status/addresses", "value")]
+        {
+            let entries = object.pointer(list).and_then(|it| it.as_array()).into_iter().flatten();
+            found.extend(entries.filter_map(|entry| entry[field].as_str()?.parse::<IpAddr>().ok()));
+        }
+    }
+    let probed = found.into_iter().take(MAX_PROBED_ADDRESSES);
+    probed.map(|ip| SocketAddr::new(ip, context.network.http_port)).collect()
+}
+
+async fn answer(address: SocketAddr, challenge: &Challenge) -> Option<Bytes> {
+    let url = Url::parse(&format!("http://{address}{}", challenge.path())).ok()?;
+    let headers = HeaderMap::from_iter([(HOST, challenge.host.parse().ok()?)]);
+    let no_proxies = Proxies::default();
+    let sending =
+        direct::send(Method::GET, &url, &Trust::System, &no_proxies, headers, Bytes::new());
+    read_body(sending.await.ok()?.into_body(), MAX_PROBE_BYTES).await.ok()
+}

@@ -1,0 +1,315 @@
+//! The recent orders, from which follows when the next one may begin.
+//!
+//! The limits are a little below those of Let's Encrypt. The ledger is a ConfigMap, and an order is
+//! entered as failed before it begins, so neither a crash nor a change of leader resets a limit.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kontiki_apimachinery::cluster_settings::ClusterSettings;
+use kontiki_state::Snapshot;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{Data, config_map_data};
+use crate::secret::request_digest;
+use crate::{Context, Error, digest};
+
+pub const NAME: &str = "kontiki-acme-orders";
+
+const MINUTE_MS: u64 = 60_000;
+const HOUR_MS: u64 = 60 * MINUTE_MS;
+const WEEK_MS: u64 = 7 * 24 * HOUR_MS;
+const ORDERS: Rate = Rate { count: 250, window_ms: 3 * HOUR_MS };
+const FAILED_VALIDATIONS: Rate = Rate { count: 4, window_ms: HOUR_MS };
+const DUPLICATES: Rate = Rate { count: 4, window_ms: WEEK_MS };
+const PER_DOMAIN: Rate = Rate { count: 45, window_ms: WEEK_MS };
+/// The only server to which `PER_DOMAIN` applies. Others would be held back for no reason.
+const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/";
+/// The pause after the first failure. It grows fourfold with each further one.
+const FIRST_BACK_OFF_MS: u64 = MINUTE_MS;
+const MAX_BACK_OFF_MS: u64 = 6 * HOUR_MS;
+/// An order that did not reach the server has cost nothing.
+const MAX_UNREACHABLE_BACK_OFF_MS: u64 = 15 * MINUTE_MS;
+/// The size of the ledger, beyond which the oldest entries are dropped.
+const MAX_BYTES: usize = 512 << 10;
+
+struct Rate {
+    count: usize,
+    window_ms: u64,
+}
+
+impl Rate {
+    /// When one more event is allowed after these, which are in order.
+    fn next_ms(&self, times_ms: &[u64]) -> u64 {
+        times_ms.iter().rev().nth(self.count - 1).map_or(0, |ms| ms.saturating_add(self.window_ms))
+    }
+}
+
+/// The reason why an order has to wait.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub enum Limit {
+    #[error("the last order failed")]
+    BackOff,
+    #[error("the ACME server is overloaded")]
+    Overloaded,
+    #[error("{} orders were placed within 3 hours", ORDERS.count)]
+    Orders,
+    #[error("the validation of a host failed {} times within an hour", FAILED_VALIDATIONS.count)]
+    FailedValidations,
+    #[error("{} certificates were issued for the domain within a week", PER_DOMAIN.count)]
+    PerDomain,
+    #[error("{} certificates were issued for these hosts within a week", DUPLICATES.count)]
+    Duplicates,
+}
+
+/// An order, as far as it matters for the limits.
+#[derive(Clone)]
+pub struct Order {
+    pub directory: String,
+    pub hosts: BTreeSet<String>,
+    /// Whether it replaces a certificate for the same hosts that is due.
+    pub is_renewal: bool,
+    /// The key of its failures. It includes the settings, so that correcting them ends a back-off.
+    attempt_key: String,
+}
+
+impl Order {
+    pub fn new(
+        directory: &str,
+        settings: &ClusterSettings,
+        hosts: &BTreeSet<String>,
+        is_renewal: bool,
+    ) -> Self {
+        let options = [&settings.acme_email, &settings.acme_ca_bundle];
+        let options = digest(options.into_iter().flatten().map(String::as_str).chain([directory]));
+        let attempt_key = request_digest(&options, hosts);
+        Self { directory: directory.to_owned(), hosts: hosts.clone(), is_renewal, attempt_key }
+    }
+
+    pub fn request_digest(&self) -> String {
+        request_digest(&self.directory, &self.hosts)
+    }
+
+    /// The key of a count at this order's server.
+    fn key(&self, counted: &str, name: &str) -> String {
+        digest([&self.directory, counted, name])
+    }
+
+    /// The keys of the domains against whose limit the certificate counts.
+    fn domain_keys(&self) -> BTreeSet<String> {
+        let is_limited = self.directory.starts_with(LETS_ENCRYPT) && !self.is_renewal;
+        let hosts = self.hosts.iter().filter(|_| is_limited);
+        hosts.map(|host| self.key("domain", registered_domain(host))).collect()
+    }
+}
+
+/// A server's request to wait.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RetryAfter {
+    pub until_ms: u64,
+    /// Whether it applies to all orders (status 503), as opposed to one (429).
+    pub is_overload: bool,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Ledger {
+    /// The latest times of each kind of event, in Unix milliseconds.
+    times: BTreeMap<String, Vec<u64>>,
+    back_offs: BTreeMap<String, BackOff>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct BackOff {
+    failures: u32,
+    until_ms: u64,
+}
+
+impl Ledger {
+    pub fn read(snapshot: &Snapshot) -> Self {
+        Self::from_data(&config_map_data(snapshot, NAME))
+    }
+
+    /// A damaged ledger counts as empty, as does one that an administrator has deleted.
+    fn from_data(data: &Data) -> Self {
+        data.get("ledger").and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
+    }
+
+    pub async fn update(context: &Context, change: impl Fn(&mut Self, u64)) -> Result<(), Error> {
+        let edit = |data: &mut Data| {
+            let (mut ledger, now_ms) = (Self::from_data(data), context.cluster.clock.unix_ms());
+            change(&mut ledger, now_ms);
+            data.insert("ledger".to_owned(), ledger.prune_and_encode(now_ms));
+        };
+        context.edit_config_map(NAME, edit).await
+    }
+
+    /// Until when an order has to wait, and why. `None` if it may begin.
+    pub fn wait(&self, order: &Order, now_ms: u64) -> Option<(u64, Limit)> {
+        let times = |key: &str| self.times.get(key).map_or(&[][..], Vec::as_slice);
+        let back_off = |key: &str| self.back_offs.get(key).map_or(0, |it| it.until_ms);
+        let issued = times(&order.request_digest());
+        let mut duplicate_ms = DUPLICATES.next_ms(issued);
+        if order.is_renewal {
+            // Private authorities issue certificates that last a day or less.
+            duplicate_ms = duplicate_ms.min(issued.last().map_or(0, |ms| ms + HOUR_MS));
+        }
+        let mut waits = vec![
+            (back_off(&order.attempt_key), Limit::BackOff),
+            (back_off(&order.key("overload", "")), Limit::Overloaded),
+            (ORDERS.next_ms(times(&order.key("orders", ""))), Limit::Orders),
+            (duplicate_ms, Limit::Duplicates),
+        ];
+        for host in &order.hosts {
+            let failures = times(&order.key("failures", host));
+            waits.push((FAILED_VALIDATIONS.next_ms(failures), Limit::FailedValidations));
+        }
+        for key in order.domain_keys() {
+            waits.push((PER_DOMAIN.next_ms(times(&key)), Limit::PerDomain));
+        }
+        waits.into_iter().max().filter(|(until_ms, _)| *until_ms > now_ms)
+    }
+
+    pub fn begin(&mut self, order: &Order, now_ms: u64) {
+        self.count(order.key("orders", ""), &ORDERS, now_ms);
+        let back_off = self.back_offs.entry(order.attempt_key.clone()).or_default();
+        back_off.failures = back_off.failures.saturating_add(1);
+        back_off.until_ms = now_ms + back_off_ms(back_off.failures);
+    }
+
+    pub fn succeed(&mut self, order: &Order, now_ms: u64) {
+        self.back_offs.remove(&order.attempt_key);
+        self.count(order.request_digest(), &DUPLICATES, now_ms);
+        for key in order.domain_keys() {
+            self.count(key, &PER_DOMAIN, now_ms);
+        }
+    }
+
+    pub fn fail(&mut self, order: &Order, error: &Error, retry: Option<RetryAfter>, now_ms: u64) {
+        let back_off = self.back_offs.entry(order.attempt_key.clone()).or_default();
+        let max_ms = match error {
+            Error::Unreachable(_) => MAX_UNREACHABLE_BACK_OFF_MS,
+            _ => MAX_BACK_OFF_MS,
+        };
+        let asked_ms = retry.map_or(0, |retry| retry.until_ms.min(now_ms + WEEK_MS));
+        back_off.until_ms = asked_ms.max(now_ms + back_off_ms(back_off.failures).min(max_ms));
+        if retry.is_some_and(|retry| retry.is_overload) {
+            let all = BackOff { failures: 0, until_ms: asked_ms.min(now_ms + MAX_BACK_OFF_MS) };
+            self.back_offs.insert(order.key("overload", ""), all);
+        }
+        if let Error::Validation { hosts, .. } = error {
+            for host in hosts {
+                self.count(order.key("failures", host), &FAILED_VALIDATIONS, now_ms);
+            }
+        }
+    }
+
+    fn count(&mut self, key: String, rate: &Rate, now_ms: u64) {
+        let times = self.times.entry(key).or_default();
+        times.push(now_ms);
+        times.drain(..times.len().saturating_sub(rate.count));
+    }
+
+    fn prune_and_encode(&mut self, now_ms: u64) -> String {
+        let mut kept_ms = WEEK_MS;
+        loop {
+            let oldest_ms = now_ms.saturating_sub(kept_ms);
+            self.times.retain(|_, times| times.last().is_some_and(|ms| *ms >= oldest_ms));
+            self.back_offs.retain(|_, back_off| back_off.until_ms >= oldest_ms);
+            let json = serde_json::to_string(self).expect("a ledger serializes");
+            if json.len() <= MAX_BYTES || kept_ms == 0 {
+                return json;
+            }
+            kept_ms /= 2;
+        }
+    }
+}
+
+fn back_off_ms(n_failures: u32) -> u64 {
+    let factor = 4u64.saturating_pow(n_failures.saturating_sub(1));
+    FIRST_BACK_OFF_MS.saturating_mul(factor).min(MAX_BACK_OFF_MS)
+}
+
+/// Estimates a host's registered domain without the public suffix list: its last two labels, or
+/// three below a suffix such as `co.uk`.
+fn registered_domain(host: &str) -> &str {
+    let lengths: Vec<usize> = host.rsplit('.').map(str::len).collect();
+    let n_labels = if matches!(lengths[..], [2, 0..=3, ..]) { 3 } else { 2 };
+    host.rmatch_indices('.').nth(n_labels - 1).map_or(host, |(idx, _)| &host[idx + 1..])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn order(hosts: &[&str], is_renewal: bool) -> Order {
+        let hosts = hosts.iter().map(|host| (*host).to_owned()).collect();
+        Order::new(LETS_ENCRYPT, &ClusterSettings::default(), &hosts, is_renewal)
+    }
+
+    fn invalid(host: &str) -> Error {
+        Error::Validation { hosts: vec![host.to_owned()], detail: String::new() }
+    }
+
+    #[test]
+    fn back_off_grows_and_an_unfinished_order_counts_as_failed() {
+        let (mut ledger, order) = (Ledger::default(), order(&["a.test"], false));
+        let (mut now_ms, mut pauses_min) = (0, Vec::new());
+        for _ in 0..7 {
+            ledger.begin(&order, now_ms);
+            let (until_ms, _) = ledger.wait(&order, now_ms).unwrap();
+            pauses_min.push((until_ms - now_ms) / MINUTE_MS);
+            now_ms = until_ms;
+        }
+        assert_eq!(pauses_min, [1, 4, 16, 64, 256, 360, 360]);
+    }
+
+    #[test]
+    fn failures_of_a_host_count_in_every_order_that_has_it() {
+        let mut ledger = Ledger::default();
+        for other in ["a.test", "b.test", "c.test", "d.test"] {
+            let order = order(&["bad.test", other], false);
+            assert_eq!(ledger.wait(&order, 0), None);
+            ledger.fail(&order, &invalid("bad.test"), None, 0);
+        }
+        let wait = ledger.wait(&order(&["bad.test"], false), 0);
+        assert_eq!(wait, Some((HOUR_MS, Limit::FailedValidations)));
+        assert_eq!(ledger.wait(&order(&["a.test"], false), 0), None);
+    }
+
+    #[test]
+    fn retry_after_applies_to_one_order_or_to_all() {
+        for is_overload in [false, true] {
+            let (mut ledger, first) = (Ledger::default(), order(&["a.test"], false));
+            let retry = RetryAfter { until_ms: HOUR_MS, is_overload };
+            ledger.fail(&first, &Error::Refused(String::new()), Some(retry), 0);
+            assert_eq!(ledger.wait(&first, 0).unwrap().0, HOUR_MS);
+            assert_eq!(ledger.wait(&order(&["b.test"], false), 0).is_some(), is_overload);
+        }
+    }
+
+    #[test]
+    fn issued_certificates_are_limited_but_renewals_go_on() {
+        let mut ledger = Ledger::default();
+        (0..4).for_each(|_| ledger.succeed(&order(&["a.shop.co.uk"], false), 0));
+        let wait = |ledger: &Ledger, host, is_renewal| ledger.wait(&order(&[host], is_renewal), 0);
+        assert_eq!(wait(&ledger, "a.shop.co.uk", false), Some((WEEK_MS, Limit::Duplicates)));
+        assert_eq!(wait(&ledger, "a.shop.co.uk", true), Some((HOUR_MS, Limit::Duplicates)));
+        (4..45).for_each(|idx| ledger.succeed(&order(&[&format!("{idx}.shop.co.uk")], false), 0));
+        assert_eq!(wait(&ledger, "shop.co.uk", false), Some((WEEK_MS, Limit::PerDomain)));
+        assert_eq!(wait(&ledger, "shop.co.uk", true), None);
+        assert_eq!(wait(&ledger, "other.co.uk", false), None);
+        (0..250).for_each(|idx| ledger.begin(&order(&[&format!("{idx}.test")], false), 0));
+        assert_eq!(wait(&ledger, "other.co.uk", false), Some((3 * HOUR_MS, Limit::Orders)));
+    }
+
+    #[test]
+    fn oldest_entries_make_room() {
+        let mut ledger = Ledger::default();
+        for idx in 0..20_000 {
+            ledger.times.insert(digest([&*idx.to_string()]), vec![WEEK_MS / 20_000 * idx]);
+        }
+        assert!(ledger.prune_and_encode(WEEK_MS).len() <= MAX_BYTES);
+        assert!(ledger.times.contains_key(&digest(["19999"])));
+    }
+}

@@ -1,0 +1,99 @@
+//! Obtains and renews the certificates of Ingresses and Gateways, on the leader.
+//!
+//! ```text
+//! Ingresses, Gateways ─▶ requests ─▶ scheduler ─▶ acme or local ─▶ secret
+//!                                        ▲          │    └─▶ ConfigMap of challenges ─▶ proxies
+//!                                        └─ ledger ◀┘
+//! ```
+//!
+//! Level-triggered: each pass compares the requested Secrets with the stored ones. All that a new
+//! leader needs is in the store. The issuer never deletes a Secret, and only replaces one that
+//! still contains what the issuer has written.
+//!
+//! Not here: the cluster's own certificates (`kontiki-pki`); answering challenges (the proxies).
+
+mod acme;
+mod cluster;
+mod ledger;
+mod local;
+mod ownership;
+mod requests;
+mod scheduler;
+mod secret;
+#[cfg(test)]
+mod tests;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use kontiki_outbound::{Proxies, env_var};
+use sha2::{Digest as _, Sha256};
+
+pub use self::cluster::{Cluster, Event};
+
+/// The namespace of the issuer's own objects.
+const SYSTEM_NAMESPACE: &str = kontiki_apimachinery::cluster_settings::NAMESPACE;
+
+/// Runs until it is dropped. With `local_by_default`, the local authority stands in for missing
+/// Secrets while the settings name no issuer.
+pub async fn run(cluster: Cluster, local_by_default: bool) -> Infallible {
+    let network = acme::Network { proxies: Proxies::new(env_var), http_port: 80 };
+    scheduler::run(Arc::new(Context::new(cluster, network)), local_by_default).await
+}
+
+/// What all jobs share.
+struct Context {
+    cluster: Cluster,
+    network: acme::Network,
+    /// Held while one of the issuer's own objects is read and written, so that concurrent jobs do
+    /// not conflict.
+    own_objects: tokio::sync::Mutex<()>,
+    /// Held while an account is registered, so that the first orders do not each create one.
+    registration: tokio::sync::Mutex<()>,
+}
+
+impl Context {
+    fn new(cluster: Cluster, network: acme::Network) -> Self {
+        Self { cluster, network, own_objects: Default::default(), registration: Default::default() }
+    }
+}
+
+/// Why a certificate was not obtained or stored.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("failed to write {object}: {cause}")]
+    Write { object: String, cause: String },
+    #[error(
+        "the Secret {SYSTEM_NAMESPACE}/{name} is unusable ({cause}); delete it to get a new one"
+    )]
+    OwnSecret { name: String, cause: String },
+    #[error("failed to create a key or a certificate: {0}")]
+    Signing(#[from] rcgen::Error),
+    #[error("invalid setting acme-ca-bundle: {0}")]
+    Bundle(kontiki_outbound::Error),
+    #[error("the request to the ACME server failed: {0}")]
+    Unreachable(String),
+    #[error("the ACME server refused the order: {0}")]
+    Refused(String),
+    #[error(
+        "the ACME server could not validate {}; check that the name resolves to this cluster and \
+         that port 80 is open. The server says: {detail}", hosts[0]
+    )]
+    Validation { hosts: Vec<String>, detail: String },
+    #[error("the ACME server's response is unusable: {0}")]
+    InvalidResponse(&'static str),
+    #[error("the new certificate is unusable: {0}")]
+    Certificate(#[from] kontiki_routes::certificate::Error),
+    #[error("the ACME server did not complete the order in time")]
+    Timeout,
+}
+
+/// A short digest of some texts, for names and keys.
+fn digest<'a>(parts: impl IntoIterator<Item = &'a str>) -> String {
+    let mut hasher = Sha256::new();
+    for part in parts {
+        hasher.update(part);
+        hasher.update([0]);
+    }
+    hex::encode(&hasher.finalize()[..12])
+}

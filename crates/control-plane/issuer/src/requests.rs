@@ -1,0 +1,235 @@
+//! Finds the certificates that Ingresses and Gateways ask for.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use k8s_openapi::api::networking::v1::Ingress;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kontiki_apimachinery::cluster_settings::{ClusterSettings, Issuer};
+use kontiki_apimachinery::names;
+use kontiki_base::resources::{GATEWAYS, HTTP_ROUTES, INGRESSES, ResourceId, SECRETS};
+use kontiki_queries::{SnapshotResolver, certificates};
+use kontiki_routes::certificate::host_text;
+use kontiki_routes::{Host, gateway, ingress, issuance};
+use kontiki_state::{Key, Object, Revision, Snapshot};
+use serde::Deserialize;
+
+use crate::ownership::HostOwners;
+
+/// The resource of cert-manager's Certificates.
+pub const CERT_MANAGER_CERTIFICATES: &str = "certificates.cert-manager.io";
+/// The most names that Let's Encrypt puts into one certificate.
+const MAX_NAMES: usize = 100;
+/// The most reasons that are reported for one Secret.
+const MAX_REFUSALS: usize = 8;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Mode {
+    /// The URL of the directory.
+    Acme(String),
+    Local,
+    /// The local authority, without a setting. It never takes the name of a user's Secret.
+    StandIn,
+}
+
+impl Mode {
+    /// `None` if no certificates are issued.
+    pub fn new(settings: &ClusterSettings, local_by_default: bool) -> Option<Self> {
+        match &settings.certificate_issuer {
+            _ if settings.disabled.ingress => None,
+            Some(Issuer::Acme(directory)) => Some(Self::Acme(directory.clone())),
+            Some(Issuer::Local) => Some(Self::Local),
+            Some(Issuer::Disabled) => None,
+            None => local_by_default.then_some(Self::StandIn),
+        }
+    }
+}
+
+/// The certificate that one TLS Secret should contain.
+#[derive(Clone)]
+pub struct Request {
+    /// The Secret that the owners name.
+    pub named: Key,
+    /// The Secret that is written: the named one, or its stand-in.
+    pub secret: Key,
+    /// The names that may be certified.
+    pub hosts: BTreeSet<String>,
+    /// The Ingresses and Gateways, which get the events.
+    pub owners: Vec<Arc<Object>>,
+    /// Why some hosts are left out.
+    pub refusals: BTreeSet<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct WithMetadata {
+    metadata: ObjectMeta,
+}
+
+#[derive(Deserialize)]
+struct CertManagerCertificate {
+    spec: CertManagerSpec,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct CertManagerSpec {
+    secret_name: String,
+}
+
+/// The hostnames of the routes that attach to each listener of each Gateway, with the revisions at
+/// which the routes were created.
+type RouteHosts = BTreeMap<(Key, String), Vec<(Host, Revision)>>;
+
+/// The requests, whether or not their Secrets exist.
+pub fn find(snapshot: &Snapshot, settings: &ClusterSettings, mode: &Mode) -> Vec<Request> {
+    let route_hosts = route_hosts(snapshot);
+    let host_owners = host_owners(snapshot, settings, &route_hosts);
+    let mut requests = BTreeMap::new();
+    let mut excluded = BTreeSet::new();
+    for owner in snapshot.list(INGRESSES, None, None).chain(snapshot.list(GATEWAYS, None, None)) {
+        for reference in certificates::references(snapshot, &owner) {
+            // A ReferenceGrant allows reading a Secret, not creating it.
+            if reference.secret.namespace != owner.key.namespace {
+                continue;
+            }
+            if is_excluded(&owner, mode) {
+                excluded.insert(reference.secret.clone());
+            }
+            let hosts = match reference.listener {
+                Some(listener) if reference.hosts == [Host::Any] => {
+                    let attached = route_hosts.get(&(owner.key.clone(), listener));
+                    attached.into_iter().flatten().map(|(host, _)| host.clone()).collect()
+                }
+                _ => reference.hosts,
+            };
+            for host in hosts.iter().filter(|host| **host != Host::Any) {
+                requests
+                    .entry(reference.secret.clone())
+                    .or_insert_with(|| Request::new(&reference.secret, mode))
+                    .add(&owner, host_text(host), mode, &host_owners);
+            }
+        }
+    }
+    if *mode != Mode::StandIn {
+        excluded.extend(secrets_of_cert_manager(snapshot));
+    }
+    requests.into_values().filter(|request| !excluded.contains(&request.named)).collect()
+}
+
+impl Request {
+    fn new(named: &Key, mode: &Mode) -> Self {
+        let mut secret = named.clone();
+        if *mode == Mode::StandIn {
+            secret.name = issuance::stand_in_name(&named.name).into();
+        }
+        Self {
+            named: named.clone(),
+            secret,
+            hosts: BTreeSet::new(),
+            owners: Vec::new(),
+            refusals: BTreeSet::new(),
+        }
+    }
+
+    fn add(&mut self, owner: &Arc<Object>, name: String, mode: &Mode, owners: &HostOwners<'_>) {
+        if self.owners.last().is_none_or(|last| last.key != owner.key) {
+            self.owners.push(Arc::clone(owner));
+        }
+        if self.hosts.contains(&name) {
+            return;
+        }
+        let is_acme = matches!(mode, Mode::Acme(_));
+        let refusal = if !names::dns1123_subdomain(&self.secret.name).is_empty() {
+            "the name of the Secret is invalid or too long".to_owned()
+        } else if name.parse::<IpAddr>().is_ok() {
+            "it is an IP address: expected a DNS name".to_owned()
+        } else if is_acme && name.starts_with("*.") {
+            "HTTP-01 cannot validate a wildcard; list the hosts, or use cert-manager".to_owned()
+        } else if let Err(refusal) = owners.check(&name, &self.named.namespace) {
+            refusal.to_string()
+        } else if self.hosts.len() == MAX_NAMES {
+            format!("a certificate has at most {MAX_NAMES} names; use a second Secret")
+        } else {
+            self.hosts.insert(name);
+            return;
+        };
+        if self.refusals.len() < MAX_REFUSALS {
+            self.refusals.insert(format!("{name} gets no certificate, because {refusal}"));
+        }
+    }
+}
+
+fn is_excluded(owner: &Object, mode: &Mode) -> bool {
+    owner.typed::<WithMetadata>().ok().is_none_or(|it| {
+        // A stand-in is in nobody's way.
+        issuance::opts_out(&it.metadata)
+            || (*mode != Mode::StandIn && issuance::names_other_issuer(&it.metadata))
+    })
+}
+
+fn secrets_of_cert_manager(snapshot: &Snapshot) -> Vec<Key> {
+    let resource = ResourceId::new(CERT_MANAGER_CERTIFICATES);
+    let secret_of = |object: Arc<Object>| {
+        let certificate = object.typed::<CertManagerCertificate>().ok()?;
+        Some(Key::new(SECRETS, Arc::clone(&object.key.namespace), &*certificate.spec.secret_name))
+    };
+    snapshot.list(&resource, None, None).filter_map(secret_of).collect()
+}
+
+fn route_hosts(snapshot: &Snapshot) -> RouteHosts {
+    let mut found = RouteHosts::new();
+    for object in snapshot.list(HTTP_ROUTES, None, None) {
+        let Ok(route) = object.typed::<gateway::HttpRoute>() else {
+            continue;
+        };
+        for parent in gateway::evaluate(&route, &SnapshotResolver(snapshot)).parents {
+            let namespace = parent.parent_ref.namespace.as_deref().unwrap_or(&object.key.namespace);
+            let gateway = Key::new(GATEWAYS, namespace, &*parent.parent_ref.name);
+            for listener in parent.accepted.into_iter().flatten() {
+                let hosts = route.spec.hostnames.iter().map(|name| Host::from_gateway(name));
+                let attached = found.entry((gateway.clone(), listener)).or_default();
+                attached.extend(hosts.map(|host| (host, object.created)));
+            }
+        }
+    }
+    found
+}
+
+/// The hostnames of a route count for the namespace of its Gateway, which holds the certificate.
+fn host_owners<'a>(
+    snapshot: &Snapshot,
+    settings: &'a ClusterSettings,
+    route_hosts: &RouteHosts,
+) -> HostOwners<'a> {
+    let resolver = SnapshotResolver(snapshot);
+    let mut owners = HostOwners::new(&settings.reserved_hosts);
+    for object in snapshot.list(INGRESSES, None, None) {
+        if let Ok(parsed) = object.typed::<Ingress>()
+            && ingress::claim(&parsed, &resolver).is_some()
+        {
+            let rules = parsed.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
+            let routed = rules.filter_map(|rule| rule.host.as_deref()).map(Host::from_ingress);
+            let secured = ingress::certificates(&parsed).into_iter().flat_map(|(_, hosts)| hosts);
+            for host in routed.chain(secured) {
+                owners.claim(&host, &object.key.namespace, object.created);
+            }
+        }
+    }
+    for object in snapshot.list(GATEWAYS, None, None) {
+        if let Ok(parsed) = object.typed::<gateway::Gateway>()
+            && resolver.is_built_in_class(&parsed.spec.gateway_class_name)
+        {
+            for listener in gateway::listeners(&parsed, &resolver) {
+                owners.claim(&listener.host(), &object.key.namespace, object.created);
+                let attached = route_hosts.get(&(object.key.clone(), listener.spec.name.clone()));
+                let attached = attached.filter(|_| listener.host() == Host::Any);
+                for (host, created) in attached.into_iter().flatten() {
+                    owners.claim(host, &object.key.namespace, object.created.max(*created));
+                }
+            }
+        }
+    }
+    owners
+}
