@@ -3,6 +3,7 @@
 //! answer names what has to change.
 
 mod cause;
+mod certificates;
 mod claim;
 mod container;
 mod ingress;
@@ -40,8 +41,8 @@ use crate::placement;
 pub struct Explanation {
     /// The most likely cause comes first. Empty if nothing is wrong.
     pub causes: Vec<Cause>,
-    /// The object's state in one line, followed by a workload's failure conditions; empty for a
-    /// pod.
+    /// The object's state in one line, followed by a workload's failure conditions or an Ingress's
+    /// certificates; empty for a pod.
     pub workload: Vec<String>,
     /// The pod that was asked for, or the pod that stands for a workload's unready pods.
     pub pod: Option<Pod>,

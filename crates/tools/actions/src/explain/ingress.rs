@@ -10,10 +10,10 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_client::typed::{Decode, is_warning, name_of, namespace_of};
 use kontiki_routes::ingress::{self, Resolver};
-use kontiki_routes::{NODE_LABEL, ProblemKind};
+use kontiki_routes::{NODE_LABEL, ProblemKind, issuance};
 
 use super::reader::{Lookup, Reader, core};
-use super::{Cause, Explanation, service};
+use super::{Cause, Explanation, certificates, service};
 
 const CLASSES: &str = "/apis/networking.k8s.io/v1/ingressclasses";
 
@@ -29,6 +29,7 @@ pub async fn explain(reader: &Reader<'_>, ingress: &Ingress) -> Result<Explanati
 
     let mut causes = Vec::new();
     let mut ignored = Vec::new();
+    let mut hosts = Vec::new();
     if references.is_complete {
         if addresses.is_empty() {
             causes.extend(no_address(name, ingress, &references));
@@ -38,6 +39,13 @@ pub async fn explain(reader: &Reader<'_>, ingress: &Ingress) -> Result<Explanati
                 ProblemKind::Ignored => ignored.push(Cause::new(problem.message)),
                 _ => causes.push(Cause::new(problem.message)),
             }
+        }
+        let has_tls = !ingress::certificates(ingress).is_empty();
+        if has_tls && ingress::claim(ingress, &references).is_some() {
+            let events = reader.events(&ingress.metadata).await;
+            let report = certificates::report(ingress, &references, &events, reader.now_ms);
+            causes.extend(report.causes);
+            hosts = report.hosts;
         }
     } else {
         // The control plane reports the same problems as events, although these outlast their
@@ -56,7 +64,9 @@ pub async fn explain(reader: &Reader<'_>, ingress: &Ingress) -> Result<Explanati
         "" => format!("ingresses/{name} has no address"),
         _ => format!("ingresses/{name} is served at {addresses}"),
     };
-    Ok(Explanation::of_state(state, causes))
+    let mut explanation = Explanation::of_state(state, causes);
+    explanation.workload.extend(hosts);
+    Ok(explanation)
 }
 
 /// `None` if the Ingress has no valid class, which is among its problems.
@@ -98,9 +108,23 @@ impl References {
         let services =
             BTreeSet::from_iter(ingress::services(ingress).filter(|name| !name.is_empty()));
         references.secrets = references.get_all(reader, &core(namespace, "secrets"), secrets).await;
+        references.add_stand_ins(reader, namespace, ingress).await;
         references.services =
             references.get_all(reader, &core(namespace, "services"), services).await;
         references
+    }
+
+    /// Puts the local authority's Secrets in the place of missing ones, as the control plane does.
+    async fn add_stand_ins(&mut self, reader: &Reader<'_>, namespace: &str, ingress: &Ingress) {
+        let collection = core(namespace, "secrets");
+        for (name, _) in ingress::certificates(ingress) {
+            if !self.secrets.contains_key(name)
+                && let Lookup::Found(secret) =
+                    reader.get_quietly(&collection, &issuance::stand_in_name(name)).await
+            {
+                self.secrets.insert(name.to_owned(), Arc::new(secret));
+            }
+        }
     }
 
     async fn get_all<T: Decode>(
