@@ -130,13 +130,9 @@ pub fn problem(secret: &str, parsed: &Parsed, hosts: &[Host]) -> Option<Problem>
     Some(Problem::new(ProblemKind::InvalidReference, message))
 }
 
-/// A host as users write it.
+/// A host for a message.
 pub fn host_text(host: &Host) -> String {
-    match host {
-        Host::Any => "*".to_owned(),
-        Host::Exact(name) => name.clone(),
-        Host::Label(parent) | Host::Below(parent) => format!("*.{parent}"),
-    }
+    if *host == Host::Any { "*".to_owned() } else { host.text() }
 }
 
 fn list<'a>(hosts: impl IntoIterator<Item = &'a Host>) -> String {

@@ -1,6 +1,10 @@
 //! ACME's HTTP-01 challenges (RFC 8555, section 8.3), which the issuer keeps in a ConfigMap until
 //! they are validated, and which reach the proxies as routes.
 
+mod rules;
+
+pub use self::rules::routes;
+
 /// The name of the ConfigMap in `kube-system`. Each key is a token, and its value is the host and
 /// the response, separated by a space.
 pub const CONFIG_MAP: &str = "kontiki-acme-challenges";

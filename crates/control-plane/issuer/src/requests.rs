@@ -8,9 +8,8 @@ use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kontiki_apimachinery::cluster_settings::{ClusterSettings, Issuer};
 use kontiki_apimachinery::names;
-use kontiki_base::resources::{GATEWAYS, HTTP_ROUTES, INGRESSES, ResourceId, SECRETS};
-use kontiki_queries::{SnapshotResolver, certificates};
-use kontiki_routes::certificate::host_text;
+use kontiki_base::resources::{GATEWAYS, INGRESSES, LISTENER_SETS, ResourceId, SECRETS};
+use kontiki_queries::{GatewayIndex, SnapshotResolver, certificates, parent_object_key};
 use kontiki_routes::{Host, gateway, ingress, issuance};
 use kontiki_state::{Key, Object, Revision, Snapshot};
 use serde::Deserialize;
@@ -84,11 +83,14 @@ type RouteHosts = BTreeMap<(Key, String), Vec<(Host, Revision)>>;
 
 /// The requests, whether or not their Secrets exist.
 pub fn find(snapshot: &Snapshot, settings: &ClusterSettings, mode: &Mode) -> Vec<Request> {
-    let route_hosts = route_hosts(snapshot);
-    let host_owners = host_owners(snapshot, settings, &route_hosts);
+    let mut index = GatewayIndex::default();
+    index.update(snapshot);
+    let route_hosts = route_hosts(&index);
+    let host_owners = host_owners(snapshot, settings, &index, &route_hosts);
     let mut requests = BTreeMap::new();
     let mut excluded = BTreeSet::new();
-    for owner in snapshot.list(INGRESSES, None, None).chain(snapshot.list(GATEWAYS, None, None)) {
+    let resources = [INGRESSES, GATEWAYS, LISTENER_SETS];
+    for owner in resources.into_iter().flat_map(|resource| snapshot.list(resource, None, None)) {
         for reference in certificates::references(snapshot, &owner) {
             // A ReferenceGrant allows reading a Secret, not creating it.
             if reference.secret.namespace != owner.key.namespace {
@@ -108,7 +110,7 @@ pub fn find(snapshot: &Snapshot, settings: &ClusterSettings, mode: &Mode) -> Vec
                 requests
                     .entry(reference.secret.clone())
                     .or_insert_with(|| Request::new(&reference.secret, mode))
-                    .add(&owner, host_text(host), mode, &host_owners);
+                    .add(&owner, host.text(), mode, &host_owners);
             }
         }
     }
@@ -178,19 +180,17 @@ fn secrets_of_cert_manager(snapshot: &Snapshot) -> Vec<Key> {
     snapshot.list(&resource, None, None).filter_map(secret_of).collect()
 }
 
-fn route_hosts(snapshot: &Snapshot) -> RouteHosts {
+fn route_hosts(index: &GatewayIndex) -> RouteHosts {
     let mut found = RouteHosts::new();
-    for object in snapshot.list(HTTP_ROUTES, None, None) {
-        let Ok(route) = object.typed::<gateway::HttpRoute>() else {
+    for indexed in index.routes() {
+        let Ok(route) = indexed.object.typed::<gateway::Route>() else {
             continue;
         };
-        for parent in gateway::evaluate(&route, &SnapshotResolver(snapshot)).parents {
-            let namespace = parent.parent_ref.namespace.as_deref().unwrap_or(&object.key.namespace);
-            let gateway = Key::new(GATEWAYS, namespace, &*parent.parent_ref.name);
-            for listener in parent.accepted.into_iter().flatten() {
+        for status in &indexed.evaluated.parents {
+            for listener in status.accepted.iter().flatten() {
                 let hosts = route.spec.hostnames.iter().map(|name| Host::from_gateway(name));
-                let attached = found.entry((gateway.clone(), listener)).or_default();
-                attached.extend(hosts.map(|host| (host, object.created)));
+                let key = (parent_object_key(&status.parent), listener.clone());
+                found.entry(key).or_default().extend(hosts.map(|it| (it, indexed.object.created)));
             }
         }
     }
@@ -201,6 +201,7 @@ fn route_hosts(snapshot: &Snapshot) -> RouteHosts {
 fn host_owners<'a>(
     snapshot: &Snapshot,
     settings: &'a ClusterSettings,
+    index: &GatewayIndex,
     route_hosts: &RouteHosts,
 ) -> HostOwners<'a> {
     let resolver = SnapshotResolver(snapshot);
@@ -209,19 +210,14 @@ fn host_owners<'a>(
         if let Ok(parsed) = object.typed::<Ingress>()
             && ingress::claim(&parsed, &resolver).is_some()
         {
-            let rules = parsed.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
-            let routed = rules.filter_map(|rule| rule.host.as_deref()).map(Host::from_ingress);
-            let secured = ingress::certificates(&parsed).into_iter().flat_map(|(_, hosts)| hosts);
-            for host in routed.chain(secured) {
+            for host in ingress::hosts(&parsed) {
                 owners.claim(&host, &object.key.namespace, object.created);
             }
         }
     }
-    for object in snapshot.list(GATEWAYS, None, None) {
-        if let Ok(parsed) = object.typed::<gateway::Gateway>()
-            && resolver.is_built_in_class(&parsed.spec.gateway_class_name)
-        {
-            for listener in gateway::listeners(&parsed, &resolver) {
+    for parent in index.gateways().parents() {
+        if let Some(object) = snapshot.get(&parent_object_key(&parent.key)) {
+            for listener in parent.listeners.iter().filter(|listener| listener.active.is_some()) {
                 owners.claim(&listener.host(), &object.key.namespace, object.created);
                 let attached = route_hosts.get(&(object.key.clone(), listener.spec.name.clone()));
                 let attached = attached.filter(|_| listener.host() == Host::Any);

@@ -19,8 +19,8 @@ use kontiki_apimachinery::cluster_settings::{self, ClusterSettings};
 use kontiki_apimachinery::time::rfc3339;
 use kontiki_base::metrics::FAMILIES;
 use kontiki_base::resources::{
-    CONFIG_MAPS, GATEWAY_CLASSES, GATEWAYS, HTTP_ROUTES, INGRESS_CLASSES, INGRESSES, NAMESPACES,
-    ResourceId, SECRETS,
+    CONFIG_MAPS, GATEWAY_CLASSES, GATEWAYS, GRPC_ROUTES, HTTP_ROUTES, INGRESS_CLASSES, INGRESSES,
+    LISTENER_SETS, NAMESPACES, ResourceId, SECRETS, TLS_ROUTES,
 };
 use kontiki_routes::challenges;
 use kontiki_routes::issuance::{ISSUE_FAILED, ISSUED, ISSUING, NOT_ISSUED};
@@ -349,14 +349,23 @@ impl Changes {
             name: Some(name.into()),
             ..Interest::resource(CONFIG_MAPS)
         };
-        let inputs =
-            [INGRESSES, INGRESS_CLASSES, GATEWAYS, GATEWAY_CLASSES, HTTP_ROUTES, NAMESPACES]
-                .map(Interest::resource)
-                .into_iter()
-                .chain([
-                    Interest::resource(ResourceId::new(CERT_MANAGER_CERTIFICATES)),
-                    config_map(cluster_settings::NAME),
-                ]);
+        let inputs = [
+            INGRESSES,
+            INGRESS_CLASSES,
+            GATEWAYS,
+            GATEWAY_CLASSES,
+            LISTENER_SETS,
+            HTTP_ROUTES,
+            GRPC_ROUTES,
+            TLS_ROUTES,
+            NAMESPACES,
+        ]
+        .map(Interest::resource)
+        .into_iter()
+        .chain([
+            Interest::resource(ResourceId::new(CERT_MANAGER_CERTIFICATES)),
+            config_map(cluster_settings::NAME),
+        ]);
         let others = [Interest::resource(SECRETS), config_map(ledger::NAME)];
         let subscribe = |(interest, is_input): (Interest, bool)| {
             let (any, in_requests) = (Arc::clone(&any), Arc::clone(&in_requests));

@@ -1,16 +1,23 @@
 //! Finds the TLS Secrets of Ingresses and Gateways, and parses each revision of them once.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::api::networking::v1::Ingress;
-use kontiki_apimachinery::cluster_settings::Issuer;
-use kontiki_base::resources::{GATEWAYS, INGRESSES, SECRETS};
+use kontiki_apimachinery::cluster_settings::{Issuer, NAMESPACE};
+use kontiki_base::resources::{
+    CONFIG_MAPS, GATEWAY_CLASSES, GATEWAYS, INGRESSES, LISTENER_SETS, SECRETS,
+};
 use kontiki_routes::certificate::{Parsed, TlsCertificate};
-use kontiki_routes::{Host, gateway, ingress, issuance};
+use kontiki_routes::gateway::{
+    CONTROLLER, Gateway, GatewayClass, Gateways, ListenerSet, ObjectName, Parent,
+};
+use kontiki_routes::{HTTP_PORT, Host, ListenerProtocol, Routes, challenges, ingress, issuance};
 use kontiki_state::{Key, Object, Snapshot};
 
+use crate::gateway_resolver::GatewayResolver;
 use crate::{SnapshotResolver, cluster_settings};
 
 /// An entry of an Ingress's `tls`, or a certificate of a listener.
@@ -18,11 +25,11 @@ use crate::{SnapshotResolver, cluster_settings};
 pub struct TlsReference {
     pub secret: Key,
     pub hosts: Vec<Host>,
-    /// The name of the listener, for a Gateway.
+    /// The name of the listener, for a Gateway or a ListenerSet.
     pub listener: Option<String>,
 }
 
-/// The references of an Ingress or a Gateway. There are none if Kontiki does not serve it.
+/// The references of an Ingress, a Gateway or a ListenerSet, as far as Kontiki serves it.
 pub fn references(snapshot: &Snapshot, object: &Object) -> Vec<TlsReference> {
     let resolver = SnapshotResolver(snapshot);
     let mut found = Vec::new();
@@ -34,20 +41,64 @@ pub fn references(snapshot: &Snapshot, object: &Object) -> Vec<TlsReference> {
             let secret = Key::new(SECRETS, Arc::clone(&object.key.namespace), name);
             found.push(TlsReference { secret, hosts, listener: None });
         }
-    } else if object.key.resource == *GATEWAYS
-        && let Ok(parsed) = object.typed::<gateway::Gateway>()
-        && resolver.is_built_in_class(&parsed.spec.gateway_class_name)
-    {
-        let listeners = gateway::listeners(&parsed, &resolver);
-        for listener in listeners.iter().filter(|listener| listener.rejection.is_none()) {
-            found.extend(listener.secrets.iter().map(|(namespace, name)| TlsReference {
-                secret: Key::new(SECRETS, namespace.as_str(), name.as_str()),
-                hosts: vec![listener.host()],
-                listener: Some(listener.spec.name.clone()),
+    } else if let Some(parent) = evaluate_alone(snapshot, object) {
+        for listener in parent.listeners.iter().filter(|listener| listener.active.is_some()) {
+            found.extend(listener.secrets.iter().map(|ObjectName { namespace, name }| {
+                TlsReference {
+                    secret: Key::new(SECRETS, namespace.as_str(), name.as_str()),
+                    hosts: vec![listener.host()],
+                    listener: Some(listener.spec.name.clone()),
+                }
             }));
         }
     }
     found
+}
+
+/// Evaluates a Gateway or a ListenerSet without the others, whose conflicts with it do not matter
+/// for its certificates.
+fn evaluate_alone(snapshot: &Snapshot, object: &Object) -> Option<Parent> {
+    let (gateway, sets) = match &object.key.resource {
+        GATEWAYS => (object.typed::<Gateway>().ok()?, Vec::new()),
+        LISTENER_SETS => {
+            let set = object.typed::<ListenerSet>().ok()?;
+            let name = set.gateway()?;
+            (snapshot.find(GATEWAYS, &name.namespace, &name.name)?.typed().ok()?, vec![set])
+        }
+        _ => return None,
+    };
+    let class = snapshot.find(GATEWAY_CLASSES, "", &gateway.spec.gateway_class_name)?;
+    if class.typed::<GatewayClass>().ok()?.spec.controller_name != CONTROLLER {
+        return None;
+    }
+    let evaluated = Gateways::evaluate(vec![gateway], sets, &GatewayResolver::new(snapshot));
+    evaluated.parents().find(|it| *it.key.kind.resource() == object.key.resource).cloned()
+}
+
+/// The key of the ConfigMap with the pending ACME challenges.
+pub fn challenges_key() -> Key {
+    Key::new(CONFIG_MAPS, NAMESPACE, challenges::CONFIG_MAP)
+}
+
+/// The routes that answer the pending challenges, if there are any. A Gateway's own addresses get
+/// the challenges for the hosts of its TLS listeners, unless it uses port 80 for another protocol.
+pub fn challenge_routes(snapshot: &Snapshot, gateways: &Gateways) -> Option<Routes> {
+    let config_map = snapshot.get(&challenges_key())?.typed::<ConfigMap>().ok()?;
+    let data = config_map.data.as_ref().filter(|data| !data.is_empty())?;
+    let listeners =
+        || gateways.parents().flat_map(|it| &it.listeners).filter_map(|it| it.active.as_ref());
+    let occupied: BTreeSet<_> = listeners()
+        .filter(|it| it.port() == HTTP_PORT)
+        .filter(|it| !matches!(it.protocol(), ListenerProtocol::Http | ListenerProtocol::Udp))
+        .flat_map(|it| it.addresses().flatten())
+        .collect();
+    let own_addresses = |host: &str| {
+        let secure =
+            listeners().filter(|it| it.protocol().terminates_tls() && it.host.covers(host));
+        let addresses: BTreeSet<_> = secure.flat_map(|it| it.addresses().flatten()).collect();
+        addresses.difference(&occupied).copied().collect()
+    };
+    Some(challenges::routes(data, own_addresses))
 }
 
 /// The Secret that is served for a reference: the named one, or else its stand-in.

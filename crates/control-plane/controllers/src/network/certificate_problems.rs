@@ -3,7 +3,9 @@
 //!
 //! The other problems of an Ingress's certificates need no clock, and are among its route problems.
 
-use kontiki_base::resources::{GATEWAY_CLASSES, GATEWAYS, INGRESS_CLASSES, INGRESSES, SECRETS};
+use kontiki_base::resources::{
+    GATEWAY_CLASSES, GATEWAYS, INGRESS_CLASSES, INGRESSES, LISTENER_SETS, SECRETS,
+};
 use kontiki_queries::certificates;
 use kontiki_routes::certificate;
 
@@ -15,7 +17,7 @@ const REPEAT_MS: u64 = 30 * 60_000;
 /// The maximum number of events for one object.
 const MAX_PROBLEMS: usize = 32;
 
-/// A work key stands for the Ingress and the Gateway of its name.
+/// A work key stands for the Ingress, the Gateway and the ListenerSet of its name.
 pub struct CertificateProblems;
 
 impl Controller for CertificateProblems {
@@ -27,6 +29,7 @@ impl Controller for CertificateProblems {
         watches![
             INGRESSES => own_key,
             GATEWAYS => own_key,
+            LISTENER_SETS => own_key,
             INGRESS_CLASSES => |view, _| view.keys(INGRESSES),
             GATEWAY_CLASSES => |view, _| view.keys(GATEWAYS),
             SECRETS => users_of_secret,
@@ -35,7 +38,7 @@ impl Controller for CertificateProblems {
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
         let mut plan = Plan::default();
-        for resource in [INGRESSES, GATEWAYS] {
+        for resource in [INGRESSES, GATEWAYS, LISTENER_SETS] {
             let Some(object) = view.snapshot.find(resource, &key.namespace, &key.name) else {
                 continue;
             };
@@ -67,12 +70,16 @@ impl Controller for CertificateProblems {
 
 fn users_of_secret(view: &View<'_>, secret: &Object) -> Vec<WorkKey> {
     let ingresses = view.snapshot.list(INGRESSES, Some(&secret.key.namespace), None);
+    // Evaluating all listeners is too much work for the many Secrets that are not for TLS.
+    let is_tls = secret.header.field("type") == Some("kubernetes.io/tls");
+    let namespace = (!is_tls).then_some(&*secret.key.namespace);
+    let gateways = [GATEWAYS, LISTENER_SETS].map(|it| view.snapshot.list(it, namespace, None));
     let uses_secret = |object: &Object| {
         let references = certificates::references(view.snapshot, object);
         references.iter().any(|reference| reference.secret == secret.key)
     };
     ingresses
-        .chain(view.snapshot.list(GATEWAYS, None, None))
+        .chain(gateways.into_iter().flatten())
         .filter(|object| uses_secret(object))
         .map(|object| WorkKey::for_object(&object))
         .collect()

@@ -1,6 +1,10 @@
 //! The local authority, and which Secrets the issuer writes.
 
-use kontiki_base::resources::{GATEWAY_CLASSES, GATEWAYS, HTTP_ROUTES, ResourceId, SECRETS};
+use kontiki_base::resources::{
+    CONFIG_MAPS, GATEWAY_CLASSES, GATEWAYS, HTTP_ROUTES, ResourceId, SECRETS,
+};
+use kontiki_queries::certificates::challenge_routes;
+use kontiki_routes::challenges::CONFIG_MAP;
 use kontiki_routes::gateway::CONTROLLER;
 use serde_json::json;
 
@@ -98,14 +102,14 @@ fn settings_turn_the_issuer_off() {
 #[test]
 fn listener_asks_for_its_hostname_or_those_of_its_routes() {
     let fixture = Fixture::new(json!({}));
-    let listener = |name: &str, hostname: Option<&str>, namespace: &str| {
+    let listener = |name: &str, hostname: &str, namespace: &str| {
         json!({"name": name, "hostname": hostname, "port": 443, "protocol": "HTTPS",
             "tls": {"certificateRefs": [{"name": name, "namespace": namespace}]}})
     };
     let listeners = [
-        listener("any", None, "a"),
-        listener("fixed", Some("f.test"), "a"),
-        listener("foreign", Some("g.test"), "b"),
+        listener("any", "", "a"),
+        listener("fixed", "f.test", "a"),
+        listener("foreign", "g.test", "b"),
     ];
     fixture.put(GATEWAY_CLASSES, "", "own", json!({"spec": {"controllerName": CONTROLLER}}));
     let gateway = json!({"spec": {"gatewayClassName": "own", "listeners": listeners}});
@@ -117,4 +121,11 @@ fn listener_asks_for_its_hostname_or_those_of_its_routes() {
     let found = requests::find(&snapshot, &settings, &Mode::Local);
     let found = found.iter().map(|it| format!("{} {:?}", it.secret.name, it.hosts));
     assert_eq!(Vec::from_iter(found), [r#"any {"r.test"}"#, r#"fixed {"f.test"}"#]);
+
+    let mut index = kontiki_queries::GatewayIndex::default();
+    index.update(&snapshot);
+    assert_eq!(challenge_routes(&snapshot, index.gateways()), None);
+    fixture.put(CONFIG_MAPS, "kube-system", CONFIG_MAP, json!({"data": {"t": "f.test t.k"}}));
+    let routes = challenge_routes(&fixture.store.snapshot(), index.gateways()).unwrap();
+    assert_eq!(routes.effective_rules()[0].listeners[0].port(), 80);
 }
