@@ -49,6 +49,7 @@ pub async fn run(world: Arc<World>, id: Id) {
             service_ranges: Default::default(),
             profiles: Vec::new(),
             api_client: Arc::new(|_| std::future::ready(Err("no API server".to_owned())).boxed()),
+            local_certificates: false,
             only: Some(CONTROLLERS),
         };
         let leadership = local.consensus().leadership();

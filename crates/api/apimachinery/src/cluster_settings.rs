@@ -90,6 +90,8 @@ pub enum Issuer {
     Acme(String),
     /// An authority of the cluster's own.
     Local,
+    /// Nobody, not even in a local cluster.
+    Disabled,
 }
 
 /// The reason why a value is invalid.
@@ -192,13 +194,14 @@ fn issuer(text: &str) -> Result<Issuer, Error> {
         !rest.starts_with('/') && !rest.is_empty() && rest.bytes().all(|it| it.is_ascii_graphic())
     });
     match text {
+        "none" => Ok(Issuer::Disabled),
         "local" => Ok(Issuer::Local),
         "letsencrypt" => Ok(Issuer::Acme(LETS_ENCRYPT.to_owned())),
         "letsencrypt-staging" => Ok(Issuer::Acme(LETS_ENCRYPT_STAGING.to_owned())),
         _ if is_url => Ok(Issuer::Acme(text.to_owned())),
         _ => Err(invalid(
             text,
-            "letsencrypt, letsencrypt-staging, local, or the https:// URL of an ACME directory",
+            "letsencrypt, letsencrypt-staging, local, none, or the https:// URL of an ACME directory",
         )),
     }
 }

@@ -61,6 +61,17 @@ pub trait Resolver {
     fn ingress_class(&self, name: &str) -> Option<Arc<IngressClass>>;
     fn secret(&self, namespace: &str, name: &str) -> Option<Arc<Secret>>;
     fn service(&self, namespace: &str, name: &str) -> Option<Arc<Service>>;
+
+    /// The certificate that is served for a TLS Secret. `None` if the Secret does not exist.
+    fn certificate(&self, namespace: &str, name: &str) -> Option<Arc<crate::certificate::Parsed>> {
+        let secret = self.secret(namespace, name)?;
+        Some(Arc::new(crate::certificate::TlsCertificate::from_secret(&secret)))
+    }
+
+    /// Whether the cluster's settings name an issuer of certificates.
+    fn has_issuer(&self) -> bool {
+        false
+    }
 }
 
 /// The reason why Kontiki serves an Ingress.

@@ -9,11 +9,14 @@
 
 use kontiki_base::resources::ResourceId;
 
+pub mod certificate;
+pub mod challenges;
 pub mod definitions;
 pub mod gateway;
 mod host;
 pub mod htpasswd;
 pub mod ingress;
+pub mod issuance;
 mod limits;
 mod listener;
 mod old_agents;

@@ -59,6 +59,7 @@ pub static CONTROLLERS: &[&dyn Controller] = &[
     &crate::network::endpoint_slice_mirroring::EndpointSliceMirroring,
     &crate::network::endpoints::EndpointsController,
     &crate::network::ingress::IngressAddresses,
+    &crate::network::certificate_problems::CertificateProblems,
     &crate::network::route_problems::RouteProblems,
     &crate::network::gateway_api::Definitions,
     &crate::network::gateway_api::ClassStatus,

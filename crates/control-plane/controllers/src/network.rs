@@ -1,5 +1,6 @@
 //! Controllers of Services, their endpoints, Ingresses and the Gateway API.
 
+pub(crate) mod certificate_problems;
 pub(crate) mod endpoint_pod;
 pub(crate) mod endpoint_slice;
 pub(crate) mod endpoint_slice_mirroring;

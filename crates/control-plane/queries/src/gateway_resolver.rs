@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Service};
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kontiki_apimachinery::cluster_settings::{self, ClusterSettings};
@@ -17,7 +17,7 @@ use kontiki_routes::gateway::{
     GatewayAddresses, GatewayClass, Gateways, LISTENER_SETS, ListenerSet, ObjectName,
     ObjectResolver, Policies, ReferenceGrant,
 };
-use kontiki_routes::{Host, ReservedHosts, Transport, ingress};
+use kontiki_routes::{Host, ReservedHosts, Transport, ingress, issuance};
 use kontiki_state::{Key, Object, Snapshot};
 use serde::de::DeserializeOwned;
 
@@ -161,12 +161,9 @@ impl ObjectResolver for GatewayResolver<'_> {
     }
 
     fn has_certificate(&self, secret: &ObjectName) -> bool {
-        let secret = self.typed::<Secret>(SECRETS, &secret.namespace, &secret.name);
-        let has = |name: &str, begin: &str| {
-            let data = secret.as_ref().and_then(|secret| secret.data.as_ref()?.get(name));
-            data.is_some_and(|data| str::from_utf8(&data.0).is_ok_and(|text| text.contains(begin)))
-        };
-        has("tls.crt", BEGIN_CERTIFICATE) && has("tls.key", "-----BEGIN ")
+        let find = |name: &str| self.find(SECRETS, &secret.namespace, name);
+        let served = find(&secret.name).or_else(|| find(&issuance::stand_in_name(&secret.name)));
+        served.is_some_and(|secret| crate::certificates::parse(&secret).is_ok())
     }
 
     fn has_ca_bundle(&self, config_map: &ObjectName) -> bool {

@@ -4,6 +4,7 @@
 //!
 //! Not here: writes, I/O, a clock.
 
+pub mod certificates;
 mod gateway_addresses;
 mod gateway_index;
 mod gateway_resolver;

@@ -23,4 +23,16 @@ impl ingress::Resolver for SnapshotResolver<'_> {
     fn service(&self, namespace: &str, name: &str) -> Option<Arc<Service>> {
         self.0.find(SERVICES, namespace, name)?.typed().ok()
     }
+
+    fn certificate(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> Option<Arc<kontiki_routes::certificate::Parsed>> {
+        crate::certificates::served(self.0, namespace, name)
+    }
+
+    fn has_issuer(&self) -> bool {
+        crate::certificates::has_issuer(self.0)
+    }
 }

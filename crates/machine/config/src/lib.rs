@@ -99,6 +99,10 @@ pub struct ServerConfig {
     /// Whether webhooks and aggregated API servers may have loopback addresses of this machine. If
     /// so, anyone who can configure a webhook can connect to all local services.
     pub allow_loopback_extensions: bool,
+    /// Whether the cluster's own authority signs certificates in place of missing TLS Secrets, as
+    /// long as the setting `certificate-issuer` is absent. `kontiki up` turns this on.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub local_certificates: bool,
     /// Bearer tokens: CSV of token,user,uid,"group,group".
     pub token_auth_file: Option<PathBuf>,
     /// OIDC providers: an `AuthenticationConfiguration` of `apiserver.config.k8s.io` in YAML.
@@ -281,6 +285,7 @@ impl Default for ServerConfig {
             stated: BTreeSet::new(),
             event_ttl: None,
             allow_loopback_extensions: false,
+            local_certificates: false,
             token_auth_file: None,
             authentication_config: None,
             allow_service_external_ips: false,

@@ -60,7 +60,7 @@ pub fn cookie(
 fn default_path(rule: &Rule) -> &str {
     let is_plain = |text: &str| text.bytes().all(|it| it.is_ascii_graphic() && it != b';');
     match rule.matches.first().map(|it| &it.path) {
-        None | Some(PathMatch::Regex(_)) => "/",
+        None | Some(PathMatch::Regex(_) | PathMatch::FullRegex(_)) => "/",
         Some(path) if path.text().is_empty() || !is_plain(path.text()) => "/",
         Some(path) => path.text(),
     }

@@ -162,6 +162,7 @@ fn server_config(layout: &Layout, settings: &Settings, idx: u32, tokens: PathBuf
         service_cidr: settings.service_cidr.clone(),
         // Webhooks under development usually run on the same machine.
         allow_loopback_extensions: true,
+        local_certificates: true,
         name,
         ..ServerConfig::default()
     }

@@ -8,7 +8,7 @@ use super::{
     spec_rules, translate,
 };
 use crate::problem::quote;
-use crate::{Backend, Port, Problem, ProblemKind};
+use crate::{Backend, Host, Port, Problem, ProblemKind, certificate, issuance};
 
 /// The problems of an Ingress, the most severe first. The Ingresses of other controllers have no
 /// problems.
@@ -20,8 +20,9 @@ pub fn problems(ingress: &Ingress, resolver: &dyn Resolver) -> Vec<Problem> {
     let mut problems = translation.problems;
     let backends = translation.routes.backends();
     problems.extend(backends.filter_map(|backend| check_backend(backend, resolver)));
-    let secrets = certificates(ingress).into_iter();
-    problems.extend(secrets.filter_map(|(name, _)| check_certificate(ingress, name, resolver)));
+    for (name, hosts) in certificates(ingress) {
+        problems.extend(check_certificate(ingress, name, &hosts, resolver));
+    }
     problems.sort_by(|one, two| (one.kind, &one.message).cmp(&(two.kind, &two.message)));
     problems.dedup();
     problems
@@ -77,21 +78,23 @@ fn check_backend(backend: &Backend, resolver: &dyn Resolver) -> Option<Problem> 
     }
 }
 
-fn check_certificate(ingress: &Ingress, name: &str, resolver: &dyn Resolver) -> Option<Problem> {
-    let cause = match resolver.secret(namespace(ingress), name) {
-        None => "does not exist",
-        Some(secret) => {
-            let is_pem = |key: &str| {
-                let data = secret.data.as_ref().and_then(|data| data.get(key));
-                data.is_some_and(|data| String::from_utf8_lossy(&data.0).contains("-----BEGIN "))
-            };
-            if is_pem("tls.crt") && is_pem("tls.key") {
-                return None;
-            }
-            "does not contain tls.crt and tls.key in PEM format"
-        }
-    };
-    let message =
-        format!("the TLS Secret {name} {cause}; until it does, HTTPS needs a default certificate");
+fn check_certificate(
+    ingress: &Ingress,
+    name: &str,
+    hosts: &[Host],
+    resolver: &dyn Resolver,
+) -> Option<Problem> {
+    if let Some(parsed) = resolver.certificate(namespace(ingress), name) {
+        return certificate::problem(name, &parsed, hosts);
+    }
+    // The issuer reports on the Secrets that it is responsible for.
+    let metadata = &ingress.metadata;
+    let is_left_alone = issuance::opts_out(metadata) || issuance::names_other_issuer(metadata);
+    if resolver.has_issuer() && !is_left_alone && hosts != [Host::Any] {
+        return None;
+    }
+    let message = format!(
+        "the TLS Secret {name} does not exist; until it does, HTTPS needs a default certificate"
+    );
     Some(Problem::new(ProblemKind::InvalidReference, message))
 }

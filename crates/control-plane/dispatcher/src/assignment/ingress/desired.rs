@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::api::networking::v1::Ingress;
 use kontiki_base::resources::{CONFIG_MAPS, INGRESSES, SECRETS};
 use kontiki_proto::node::AssignmentChange;
+use kontiki_queries::certificates::{challenge_routes, challenges_key, served_secret};
 use kontiki_queries::{
     GatewayIndex, IndexedRoute, SnapshotResolver, cluster_settings, cluster_settings_key,
     parent_object_key, reserved_hosts,
@@ -17,7 +18,7 @@ use kontiki_routes::gateway::{CA_KEY, ObjectName, Parent};
 use kontiki_routes::ingress::Claim;
 use kontiki_routes::{
     CERTIFICATES, CaBundle, Certificate, Host, ROUTES, ReservedHosts, Routes, WildcardUsers,
-    created, ingress,
+    created, ingress, issuance,
 };
 use kontiki_state::{Key, Object, Revision, Snapshot};
 use parking_lot::Mutex;
@@ -72,6 +73,7 @@ impl Desired {
         for route in index.routes() {
             collector.add_route(route);
         }
+        collector.add_challenges(index);
         collector.add_reservations();
         collector.add_ca_bundles();
         collector.add_certificates();
@@ -186,6 +188,17 @@ impl Collector<'_> {
         }
     }
 
+    /// Adds the responses to the pending ACME challenges.
+    fn add_challenges(&mut self, index: &GatewayIndex) {
+        let key = challenges_key();
+        if let Some(object) = self.snapshot.get(&key)
+            && let Some(routes) = challenge_routes(self.snapshot, index.gateways())
+        {
+            self.desired.insert_routes("ConfigMap", &object, json_of(&routes));
+        }
+        self.desired.referenced.insert(key);
+    }
+
     /// Without other routes, the reservations are left out, because they would make nodes open
     /// their ports.
     fn add_reservations(&mut self) {
@@ -220,9 +233,9 @@ impl Collector<'_> {
             // A certificate without hosts is still used by the listeners and backends that name it.
             let chunks = hosts.chunks(MAX_CERTIFICATE_HOSTS).map(<[Host]>::to_vec);
             for (idx, hosts) in chunks.chain(hosts.is_empty().then(Vec::new)).enumerate() {
-                if let Some(object) = self.snapshot.get(&secret)
-                    && let Some(certificate) = certificate(&object, hosts)
+                if let Some(object) = served_secret(self.snapshot, &secret.namespace, &secret.name)
                 {
+                    let certificate = certificate(&object, hosts);
                     let name = match idx {
                         0 => secret.name.to_string(),
                         _ => format!("{}/{idx}", secret.name),
@@ -231,7 +244,9 @@ impl Collector<'_> {
                     self.desired.insert(key, &object, json_of(&certificate));
                 }
             }
-            self.desired.referenced.insert(secret);
+            let stand_in = issuance::stand_in_name(&secret.name);
+            let stand_in = Key::new(SECRETS, Arc::clone(&secret.namespace), stand_in);
+            self.desired.referenced.extend([secret, stand_in]);
         }
     }
 }
@@ -247,19 +262,16 @@ fn ca_certificates(config_map: &Object) -> Option<String> {
     config_map.typed::<ConfigMap>().ok()?.data.as_ref()?.get(CA_KEY).cloned()
 }
 
-/// The certificate in a TLS Secret, or `None` if a key is missing.
-fn certificate(object: &Object, hosts: Vec<Host>) -> Option<Certificate> {
-    let secret = object.typed::<Secret>().ok()?;
+/// The certificate in a TLS Secret. An unusable one is sent too, with empty texts, so that its
+/// hosts are still redirected to HTTPS.
+fn certificate(object: &Object, hosts: Vec<Host>) -> Certificate {
+    let secret = object.typed::<Secret>().unwrap_or_default();
     let text = |name: &str| {
         let bytes = secret.data.as_ref()?.get(name)?;
-        String::from_utf8(bytes.0.clone()).ok()
+        Some(String::from_utf8_lossy(&bytes.0).into_owned())
     };
-    Some(Certificate {
-        created: created(&secret.metadata),
-        hosts,
-        chain_pem: text("tls.crt")?,
-        key_pem: text("tls.key")?,
-    })
+    let (chain_pem, key_pem) = text("tls.crt").zip(text("tls.key")).unwrap_or_default();
+    Certificate { created: created(&secret.metadata), hosts, chain_pem, key_pem }
 }
 
 fn json_of<T: Serialize>(value: &T) -> Bytes {
